@@ -52,7 +52,7 @@ class BeaconNames:
 
 
 class Beacon(Lender, ABC):
-    """What a discovery sees of the node: what to announce, and whom to tell of what it found."""
+    """A discovery's view of the node: gives the names to announce, and takes the addresses found."""
 
     port: int
 
@@ -144,7 +144,7 @@ class PeerLink:
 
 
 class NetworkHost(Guide, Mirror, ABC):
-    """What a network sees of the node: its identity, its part of the ledger, addresses, and the other peers."""
+    """A network's view of the node: its identity, its part of the ledger, addresses, and the other peers."""
 
     identity: Identity
     state_directory: Path

@@ -1,4 +1,4 @@
-"""What a node lends its discoveries: its UDP socket, a secret of the token, a directory, and whom it knows.
+"""Lends discoveries parts of the node: its UDP socket, a secret of the token, a directory, and its known peers.
 
 In turn they are mirrors: they tell where others see a socket of this machine.
 """
@@ -25,7 +25,7 @@ Send: TypeAlias = Callable[[bytes, Address], None]
 
 
 class Mirror:
-    """Who can tell where others see a socket of this machine: a discovery, and through the node a network."""
+    """Finds a socket's external address: a discovery implements this, and networks ask it through the node."""
 
     async def outside_of(self, udp: socket.socket) -> Address | None:
         """Ask others, for half a second at most, where they see a bound UDP socket of this machine; None: unknown.

@@ -37,7 +37,7 @@ MAX_DATAGRAM = 1200
 
 
 class TransportHost(ABC):
-    """What a transport sees of the node. All calls are made in the event loop's thread."""
+    """A transport's view of the node. All calls are made in the event loop's thread."""
 
     identity: Identity
 

@@ -133,7 +133,7 @@ class ClusterWish:
 
 @shape()
 class ErrorDetail:
-    """What went wrong: a word for programs, a sentence for people, and what to do."""
+    """The error of a failed request: a code for programs, a message for people, and advice."""
 
     code: str
     message: str
@@ -231,7 +231,7 @@ class Bandwidth:
 
 @shape()
 class Announced:
-    """What a write answers."""
+    """The answer of EdgeVPN's API to a write."""
 
     State: str
 

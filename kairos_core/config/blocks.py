@@ -193,7 +193,7 @@ class KubeVip(Settings):
 
 
 class K3s(Settings):
-    """What the operator changes in how k3s is run."""
+    """The operator's changes to the environment and arguments of k3s."""
 
     enabled: bool | None = setting(default=None, description="Run k3s here; with a network token it is implied.")
     env: Environment = setting(default_factory=dict, repr=False, description="Environment variables of k3s.")
@@ -206,7 +206,7 @@ class K3s(Settings):
 
 
 class CloudConfig(Settings):
-    """What a cloud-config says to Kairos. Other tools' blocks (install, users, stages …) stand beside it."""
+    """Kairos' blocks of a cloud-config. Other tools' blocks (install, users, stages …) stand beside it."""
 
     hostname: HostnameTemplate = setting(
         default=None,

@@ -1,4 +1,4 @@
-"""What the node shows to its plugins: the beacon to discoveries, a host to the transport, a host to networks."""
+"""The plugins' views of the node: a beacon for discoveries, a host for the transport, a host for networks."""
 
 from __future__ import annotations
 

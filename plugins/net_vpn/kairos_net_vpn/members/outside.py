@@ -10,14 +10,14 @@ from kairos_core import Address
 
 @dataclass(slots=True)
 class OutsideEndpoints:
-    """What others have told of this node's endpoint."""
+    """This node's external endpoints, as DHT nodes and peers report them."""
 
     mirrored: Address | None = None
     """Where DHT nodes see the socket: counts until a peer reports an endpoint."""
     reported: tuple[str, ...] = ()
     """Where peers see this node."""
     seen: tuple[str, ...] = ()
-    """What this node has published."""
+    """The endpoints that this node has published."""
 
     def told(self, mapped: Address | None, own_hosts: Collection[str]) -> tuple[str, ...]:
         """Return the endpoints to publish, without this node's own addresses: the rest are a NAT's.
