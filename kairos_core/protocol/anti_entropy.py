@@ -10,17 +10,16 @@ entry is compared with more and more rarely.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
 from kairos_core.errors import ProtocolError
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.dissemination import Disseminator
+from kairos_core.protocol.dissemination import Disseminator, WantStream
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.ledger import Ledger
 from kairos_core.protocol.membership import Member
-from kairos_core.protocol.probing import Send
+from kairos_core.protocol.probe_callbacks import Send
 from kairos_core.protocol.sketch import CELLS, decode_cells
 from kairos_core.protocol.wire import MAX_CELLS, Cells, Compare
 
@@ -83,11 +82,13 @@ class Comparison:
 
 
 class AntiEntropy:
-    """Compares our ledger with those of peers. `stream` asks for a stream: ids to give and to want, or both empty."""
+    """Compares our ledger with those of peers, and asks for a stream where they differ much."""
 
-    def __init__(self, ledger: Ledger, disseminator: Disseminator, ours: bytes, send: Send) -> None:
-        self.stream: Callable[[Member, Address, Sequence[bytes], Sequence[bytes]], None] = lambda *_: None
+    def __init__(
+        self, ledger: Ledger, disseminator: Disseminator, ours: bytes, send: Send, want_stream: WantStream
+    ) -> None:
         self._ledger, self._disseminator, self._ours, self._send = ledger, disseminator, ours, send
+        self._want_stream = want_stream
         self._current: Comparison | None = None
         self._streaming_until = -1e9
         self._filling_until = -1e9
@@ -239,4 +240,4 @@ class AntiEntropy:
 
     def _stream(self, current: Comparison, give: tuple[bytes, ...], want: tuple[bytes, ...], now: float) -> None:
         if self.may_stream(now):
-            self.stream(current.member, current.address, give, want)
+            self._want_stream(current.member, current.address, give, want)

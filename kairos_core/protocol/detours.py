@@ -16,23 +16,26 @@ from kairos_core.protocol.membership import Member
 class Detours:
     """Finds a member's other path: the detour of one that does not answer, the direct one of one with a detour."""
 
-    def __init__(self, random: Random, ping: Callable[[Member, int, Address], None]) -> None:
-        self.find: Callable[[PeerId], Address | None] = lambda _: None
-        """Returns the detour to a peer, if there is one."""
-        self.ours: Callable[[], Collection[Address]] = lambda: ()
-        """Returns the addresses of this node."""
-        self._random, self._ping = random, ping
+    def __init__(
+        self,
+        random: Random,
+        ping: Callable[[Member, int, Address], None],
+        find: Callable[[PeerId], Address | None],
+        ours: Callable[[], Collection[Address]],
+    ) -> None:
+        """`find` returns the detour to a peer, if there is one; `ours` returns the addresses of this node."""
+        self._random, self._ping, self._find, self._ours = random, ping, find, ours
 
     def begin(self, member: Member) -> Address | None:
         """Begin a probe: return where to ping a member. If that is a detour, look for a direct path too."""
-        if member.address is None and (detour := self.find(member.peer)) is not None:
+        if member.address is None and (detour := self._find(member.peer)) is not None:
             member.learn([detour])
         self._search(member)
         return member.address
 
     def ping(self, member: Member, nonce: int) -> None:
         """Ping a member by its detour too, where there is one, since its other addresses may lead nowhere."""
-        detour = self.find(member.peer)
+        detour = self._find(member.peer)
         if detour is not None and detour != member.address:
             self._ping(member, nonce, detour)
 
@@ -40,7 +43,7 @@ class Detours:
         """Ping a member that is reached by a detour at one of its own addresses, another one each time."""
         if member.address is None or not member.address.is_detour:
             return
-        ours = self.ours()  # machines behind two routers may have the same address
+        ours = self._ours()  # machines behind two routers may have the same address
         direct = next((each for each in member.candidates if not each.is_detour and each not in ours), None)
         if direct is not None:
             member.candidates.remove(direct)

@@ -7,7 +7,7 @@ the entry, where chance alone would miss one node in twenty. Announcements repai
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from math import inf
@@ -18,7 +18,8 @@ from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.entry import SHORT_ID, Entry
 from kairos_core.protocol.ledger import Ledger
 from kairos_core.protocol.membership import Member, Membership
-from kairos_core.protocol.probing import Prober, Send
+from kairos_core.protocol.probe_callbacks import Send
+from kairos_core.protocol.probing import Prober
 from kairos_core.protocol.rate_limiter import RateLimiter
 from kairos_core.protocol.welcome import Welcome
 from kairos_core.protocol.wire import MAX_BODY, MAX_PUSH, Bulk, Have, Pull, in_datagrams
@@ -58,17 +59,21 @@ that lacks more entries fetches them over a stream."""
 
 _IDS = MAX_BODY // SHORT_ID
 
+WantStream = Callable[[Member, Address, tuple[bytes, ...], tuple[bytes, ...]], None]
+"""Asks for a stream to a member: the ids of entries to give and of those to fetch, or none to compare whole ledgers."""
+
 
 class Disseminator:
-    """Passes new entries on to peers. `fetch` asks for a stream that brings entries too large for datagrams."""
+    """Passes new entries on to peers, and fetches over a stream those that are too large for datagrams."""
 
-    def __init__(self, ledger: Ledger, membership: Membership, prober: Prober, send: Send, drops: Counter[str]) -> None:
-        self.fetch: Callable[[Member, Address, tuple[bytes, ...]], None] = lambda _, __, ___: None
+    def __init__(
+        self, ledger: Ledger, membership: Membership, prober: Prober, send: Send, want_stream: WantStream
+    ) -> None:
         self.newcomers = Welcome()
         self.budget = RateLimiter(ANSWER_RATE, ANSWER_BURST)
         self._announced = RateLimiter(ANNOUNCED_RATE, ANNOUNCED_BURST)
         self._ledger, self._membership, self._prober = ledger, membership, prober
-        self._send, self._drops = send, drops
+        self._send, self._want_stream = send, want_stream
         self._late: deque[tuple[float, Address, bytes]] = deque()
         self._asked: dict[bytes, float] = {}  # by datagram: id, and until when not to ask again
         self._fetched: dict[bytes, float] = {}  # over a stream: id, and until when not to ask again
@@ -113,7 +118,7 @@ class Disseminator:
         missing = self._missing(ids, now, self._fetched)
         if missing:
             self._fetched.update(dict.fromkeys(missing, now + FETCH_AGAIN))
-            self.fetch(member, source, missing)
+            self._want_stream(member, source, (), missing)
 
     def receive_pull(self, member: Member, ids: Iterable[bytes], source: Address, now: float) -> None:
         """Answer a peer's PULL with the entries that it asks for. Raises ProtocolError (greedy)."""

@@ -23,7 +23,7 @@ from typing import Any
 from kairos_core.errors import ProtocolError
 from kairos_core.model import PeerId
 from kairos_core.protocol.identity import Identity, recipient_key_of
-from kairos_core.protocol.orders import ADMIT, ERA, SEAL, Order, OrderBook, sign_order
+from kairos_core.protocol.orders import ADMIT, ERA, SEAL, Order, OrderBook, era_of, sign_order
 from kairos_core.protocol.seal import is_exchange_key, open_sealed, seal_to
 
 ERA_ID = 8
@@ -102,10 +102,6 @@ class Lineage:
         """The peers to which all heads are sealed."""
         return frozenset.intersection(*(era.recipients for era in self.heads)) if self.heads else frozenset()
 
-    def is_obsolete(self, order: Order) -> bool:
-        """Say whether an order belongs to an era that a later one follows; no machine needs it any more."""
-        return order.kind in (ERA, SEAL, ADMIT) and _era_of(order) in self.past
-
 
 def read_lineage(book: OrderBook) -> Lineage:
     """Read the eras whose orders are complete."""
@@ -117,7 +113,7 @@ def read_lineage(book: OrderBook) -> Lineage:
 def _read_era(order: Order, book: OrderBook) -> Era | None:
     match order.body:
         case {"hash": bytes(digest), "nonce": bytes(nonce), "follows": bytes(names), "parts": int(count)}:
-            parts, admitted = ([o for o in book.of(kind).values() if _era_of(o) == order.subject] for kind in _SEALS)
+            parts, admitted = ([o for o in book.of(kind).values() if era_of(o) == order.subject] for kind in _SEALS)
             follows = frozenset(names[at : at + ERA_ID].hex() for at in range(0, len(names), ERA_ID))
             if len(parts) >= count:
                 return Era(order.subject, digest, nonce, follows, book.network, (*parts, *admitted))
@@ -186,10 +182,6 @@ class EraSigner:
 
 def _secret(operator: Identity, network: bytes, nonce: bytes) -> bytes:
     return operator.secret("era", network + nonce)
-
-
-def _era_of(order: Order) -> str:
-    return order.subject.partition(".")[0]
 
 
 def _peers(names: object) -> Iterator[PeerId]:

@@ -26,6 +26,7 @@ from kairos_core.protocol.introduction import Introducer, addresses_of
 from kairos_core.protocol.ledger import Change, Ledger
 from kairos_core.protocol.membership import Member, Membership
 from kairos_core.protocol.otp import Keyring
+from kairos_core.protocol.probe_callbacks import ProbeCallbacks
 from kairos_core.protocol.probing import Prober
 from kairos_core.protocol.seal import DatagramSeal, nonce_of
 from kairos_core.protocol.wire import (
@@ -109,24 +110,24 @@ class Gossip:
         self._events: deque[Event] = deque()
         self._nonces: tuple[set[bytes], set[bytes]] = (set(), set())
         self.membership = Membership(self._tag)
-        self._prober = Prober(self.membership, random, self._tag, self._send, self.drops)
-        self._disseminator = Disseminator(ledger, self.membership, self._prober, self._send, self.drops)
-        self._anti_entropy = AntiEntropy(ledger, self._disseminator, self._tag, self._send)
+        self._prober = Prober(self.membership, random, self._tag, self._probe_callbacks(find_detour), self.drops)
+        self._disseminator = Disseminator(ledger, self.membership, self._prober, self._send, self._want_stream)
+        self._anti_entropy = AntiEntropy(ledger, self._disseminator, self._tag, self._send, self._want_stream)
         self._blocklist = Blocklist()
         self._banned: dict[bytes, PeerId] = {}  # by tag
         self._introducer = Introducer(identity.peer_id, ledger, self._prober, self._disseminator, self._send)
-        self._connect(find_detour)
+        ledger.changed = self._events.append
 
-    def _connect(self, find_detour: Callable[[PeerId], Address | None]) -> None:
-        self._prober.digest = lambda: self.ledger.digest
-        self._prober.died = lambda member: self._events.append(PeerDead(member.peer))
-        self._prober.lived = lambda member: self._events.append(PeerAlive(member.peer))
-        self._prober.call = self._call
-        self.detours = self._prober.detours
-        self.detours.find, self.detours.ours = find_detour, self._addresses
-        self._anti_entropy.stream = self._want_stream
-        self.ledger.changed = self._events.append
-        self._disseminator.fetch = lambda member, address, ids: self._want_stream(member, address, (), ids)
+    def _probe_callbacks(self, find_detour: Callable[[PeerId], Address | None]) -> ProbeCallbacks:
+        return ProbeCallbacks(
+            send=self._send,
+            lived=lambda member: self._events.append(PeerAlive(member.peer)),
+            died=lambda member: self._events.append(PeerDead(member.peer)),
+            call=self._call,
+            digest=lambda: self.ledger.digest,
+            find_detour=find_detour,
+            addresses=self._addresses,
+        )
 
     # -- what comes in ------------------------------------------------------------------------------------------
 
@@ -384,7 +385,7 @@ class Gossip:
         own = self.ledger.held(PEERS, str(self.identity.peer_id))
         return addresses_of(own) if own is not None else ()
 
-    def _call(self, member: Member, now: float) -> None:
+    def _call(self, member: Member) -> None:
         if member.address is not None:
             self._events.append(SyncWanted(member.peer, member.address))
 

@@ -23,7 +23,8 @@ from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.entry import Entry, decode_entry
 from kairos_core.protocol.ledger import Ledger
 from kairos_core.protocol.membership import MAX_CANDIDATES, Member
-from kairos_core.protocol.probing import Prober, Send
+from kairos_core.protocol.probe_callbacks import Send
+from kairos_core.protocol.probing import Prober
 from kairos_core.protocol.wire import MAX_PUSH, Ack, Datagram, Ping, Push, Who, tag_of
 
 

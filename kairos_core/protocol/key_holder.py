@@ -33,7 +33,6 @@ class KeyHolder:
         self.needs_approval = terms.approve
         self.keyring, self._identities = keyring, identities
         self._of_token = {era_id(secret): secret for secret in terms.secrets}
-        book.is_obsolete = lambda order: self.lineage.is_obsolete(order)  # noqa: PLW0108 - the lineage is replaced
 
     def update(self) -> bool:
         """Read the orders again; return whether the keyring has switched to another secret."""
@@ -52,6 +51,7 @@ class KeyHolder:
         if not self._of_token.keys() <= lineage.ids:  # the token is newer than these orders
             return dict(self._of_token)
         self.lineage = lineage
+        self.book.retire(lineage.past)
         return {
             era.id: self._of_token.get(era.id) or next(filter(None, map(era.open, self._identities)), None)
             for era in lineage.heads

@@ -88,6 +88,7 @@ class Ledger:
         self._digest = 0
         self._followers: list[Follower] = []
         self.drops: Counter[str] = Counter()
+        # These two are no arguments: `Gossip` and `OrderCarrier`, which set them, are themselves made from the ledger.
         self.changed: Callable[[Change], None] = lambda _: None
         """Called with each change that readers see, whichever node wrote or sent the entry."""
         self.is_exempt: Callable[[Entry, float], bool] = lambda _entry, _unix_now: False

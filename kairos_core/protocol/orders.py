@@ -9,7 +9,7 @@ the higher serial holds. No order undoes a revocation. Kinds that this version d
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -73,6 +73,11 @@ def decode_order(raw: bytes) -> Order:
     raise ProtocolError(Drop.MALFORMED, "order")
 
 
+def era_of(order: Order) -> str:
+    """Return the name of the era that an order of the kind ERA, SEAL or ADMIT belongs to."""
+    return order.subject.partition(".")[0]
+
+
 class OrderBook:
     """The verified orders of one network. Its content does not depend on the sequence in which they came."""
 
@@ -81,8 +86,7 @@ class OrderBook:
         self.revoked: frozenset[PeerId] = frozenset()
         self.version = 0
         """Grows with each change, so that readers know when to look again."""
-        self.is_obsolete: Callable[[Order], bool] = lambda _: False
-        """Says which orders no node needs any more: they are neither taken nor kept."""
+        self._past_eras: frozenset[str] = frozenset()
         self._orders: dict[str, dict[str, Order]] = {}
 
     def __iter__(self) -> Iterator[Order]:
@@ -104,7 +108,7 @@ class OrderBook:
             return None
         if not is_signed_by(self.operator, _CONTEXT + self.network + raw[:-SIGNATURE], raw[-SIGNATURE:]):
             raise ProtocolError(Drop.BAD_ORDER)
-        return None if self.is_obsolete(order) else order
+        return None if self._is_obsolete(order) else order
 
     def take(self, raw: bytes) -> Order | None:
         """Verify an order and keep it; return it if it is news. Raises ProtocolError."""
@@ -118,8 +122,15 @@ class OrderBook:
         self.version += 1
         return order
 
+    def retire(self, past_eras: frozenset[str]) -> None:
+        """Name all eras that a later one follows. No node needs their orders: they are neither taken nor kept."""
+        self._past_eras = past_eras
+
     def expire(self, unix_now: float) -> None:
         """Forget the orders whose time has passed, and the obsolete ones."""
-        for order in [order for order in self if order.is_over(unix_now) or self.is_obsolete(order)]:
+        for order in [order for order in self if order.is_over(unix_now) or self._is_obsolete(order)]:
             del self._orders[order.kind][order.subject]
             self.version += 1
+
+    def _is_obsolete(self, order: Order) -> bool:
+        return order.kind in (ERA, SEAL, ADMIT) and era_of(order) in self._past_eras

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from itertools import count
 from math import inf
 from random import Random
@@ -23,8 +23,9 @@ from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.indirect_probes import HELPERS, MAX_RELAYS, ask_for_help, review_witness
 from kairos_core.protocol.membership import Member, Membership
 from kairos_core.protocol.membership_updates import UpdateQueue
+from kairos_core.protocol.probe_callbacks import ProbeCallbacks
 from kairos_core.protocol.rate_limiter import RateLimiter
-from kairos_core.protocol.wire import Ack, Datagram, Life, MembershipUpdate, Ping, Probe, Reached, Updates
+from kairos_core.protocol.wire import Ack, Life, MembershipUpdate, Ping, Probe, Reached, Updates
 
 PROBE_INTERVAL = 1.0
 """Seconds between probes, and until a probe has failed. Lowering it finds dead members sooner; a probe costs 2 x 86
@@ -62,20 +63,17 @@ socket."""
 UPDATE_FANOUT = 3
 """Peers that membership updates are pushed to at once; probes carry them to the others. Raising it takes fewer hops."""
 
-Send = Callable[[Datagram, Address], None]
-
 
 class Prober:
-    """Detects which members are alive. `call` asks for a stream to a member; `died` and `lived` report its state."""
+    """Detects which members are alive, and reports each change to `callbacks`."""
 
-    def __init__(self, membership: Membership, random: Random, ours: bytes, send: Send, drops: Counter[str]) -> None:
+    def __init__(
+        self, membership: Membership, random: Random, ours: bytes, callbacks: ProbeCallbacks, drops: Counter[str]
+    ) -> None:
         self.incarnation = 0
-        self.died: Callable[[Member], None] = lambda _: None
-        self.lived: Callable[[Member], None] = lambda _: None
-        self.call: Callable[[Member, float], None] = lambda _, __: None
-        self.digest: Callable[[], bytes] = lambda: bytes(8)
-        self.detours = Detours(random, self._ping)
-        self._table, self._random, self._ours, self._send = membership, random, ours, send
+        self._callbacks = callbacks
+        self._detours = Detours(random, self._ping, callbacks.find_detour, callbacks.addresses)
+        self._table, self._random, self._ours, self._send = membership, random, ours, callbacks.send
         self._drops, self._queue = drops, UpdateQueue()
         self._round: list[Member] = []
         self._next_round = 0.0
@@ -106,7 +104,7 @@ class Prober:
             member.prefer(address, now)
             member.witness = None
         if not was_alive:
-            self.lived(member)
+            self._callbacks.lived(member)
         if was_dead:
             self._try_the_dead(now, member.witness)
 
@@ -114,12 +112,13 @@ class Prober:
         """Answer a ping. It may be a replay and proves nothing, so we ping a sender that we do not know alive."""
         self.receive_updates(ping.updates, now)
         self._compare(member, ping, now)
-        self._send(Ack(ping.nonce, self.incarnation, self.digest(), self._queue.to_carry(_update_of(member))), source)
+        carried = self._queue.to_carry(_update_of(member))
+        self._send(Ack(ping.nonce, self.incarnation, self._callbacks.digest(), carried), source)
         if member.life is not Life.ALIVE:
             member.learn([source])
             if member.probe is None:
                 self.begin(member, now)
-        self.detours.test(member, source)
+        self._detours.test(member, source)
 
     def receive_push(self, member: Member, source: Address, now: float) -> None:
         """Ask a member that does not live for us, and sends entries, where they came from.
@@ -130,7 +129,7 @@ class Prober:
             member.prefer(source, now)
             member.probe = None
             self.begin(member, now)
-        self.detours.test(member, source)
+        self._detours.test(member, source)
 
     def receive_ack(self, member: Member, ack: Ack, source: Address, now: float) -> None:
         """Take an ACK. Raises ProtocolError (replayed) where its nonce is of no ping of ours."""
@@ -201,7 +200,7 @@ class Prober:
             self._lost(member, now)
         if member.alive and before is Life.DEAD:
             member.next_probe = inf
-            self.lived(member)
+            self._callbacks.lived(member)
             self._try_the_dead(now)
         self._schedule(member)
 
@@ -324,7 +323,7 @@ class Prober:
         return self._burst <= PROBE_BURST
 
     def _start(self, member: Member, now: float) -> None:
-        if (address := self.detours.begin(member)) is None:
+        if (address := self._detours.begin(member)) is None:
             member.next_probe = inf
             return
         nonce = self._random.getrandbits(32)
@@ -333,7 +332,7 @@ class Prober:
         member.next_probe = inf
         self._ping(member, nonce, address)
         if is_last:
-            self.detours.ping(member, nonce)
+            self._detours.ping(member, nonce)
             ask_for_help(member, nonce, self._send)
         self._schedule(member)
 
@@ -344,7 +343,7 @@ class Prober:
         # Another address may lead to the member: the one that gave no answer goes to the end.
         member.candidates.append(member.candidates.pop(0))
         if not is_last:
-            self.detours.ping(member, nonce)
+            self._detours.ping(member, nonce)
             member.probe = (nonce, now + PROBE_INTERVAL - DIRECT_TIMEOUT, True)
             if member.alive:
                 self._ping(member, nonce, member.candidates[0])
@@ -369,14 +368,14 @@ class Prober:
         if member.misses == MISSES_BEFORE_STREAM and not member.alive:
             if self._calls.has(None, 1.0, now):
                 self._calls.spend(None, 1.0, now)
-                self.call(member, now)
+                self._callbacks.call(member)
             else:
                 member.misses -= 1  # its turn will come
 
     def _lost(self, member: Member, now: float) -> None:
         member.next_probe, member.probe, member.misses = inf, None, 0
         self._next_dead = max(self._next_dead, now + PROBE_INTERVAL)
-        self.died(member)
+        self._callbacks.died(member)
 
     def _schedule(self, member: Member) -> None:
         suspicion = member.suspected + self._table.suspicion if member.life is Life.SUSPECT else inf

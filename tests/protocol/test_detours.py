@@ -28,10 +28,10 @@ class Pair:
     def __init__(self, *identities: Identity) -> None:
         self.now, self.is_direct, self.is_relayed = 0.0, False, True
         self.nodes = [
-            Gossip(who, KEYRING, Ledger(KEYRING.network), Random(seed)) for seed, who in enumerate(identities)
+            Gossip(who, KEYRING, Ledger(KEYRING.network), Random(seed), self._finder(detour))
+            for seed, (who, detour) in enumerate(zip(identities, reversed(DETOURS), strict=True))
         ]
-        for node, lan, detour in zip(self.nodes, LANS, reversed(DETOURS), strict=True):
-            node.detours.find = self._finder(detour)
+        for node, lan in zip(self.nodes, LANS, strict=True):
             value = {"addresses": [str(lan)]}
             node.write(draft(node.identity.peer_id, PEERS, str(node.identity.peer_id), value), 0.0, UNIX)
 
@@ -118,8 +118,7 @@ def test_a_detour_in_the_ledger_is_of_another_machine_and_is_not_taken(alice: Id
 
 
 def test_a_stream_by_a_detour_tells_no_address(alice: Identity, bob: Identity) -> None:
-    node = Gossip(alice, KEYRING, Ledger(KEYRING.network), Random(1))
-    node.detours.find = lambda _: DETOURS[1]
+    node = Gossip(alice, KEYRING, Ledger(KEYRING.network), Random(1), lambda _: DETOURS[1])
     node.met(bob.peer_id, None, 0.0)
     assert node.membership.members[bob.peer_id].address is None
     node.handle_timer(0.0, UNIX)

@@ -9,10 +9,18 @@ import pytest
 
 from kairos_core.model import Address, PeerId
 from kairos_core.protocol.membership import Membership
+from kairos_core.protocol.probe_callbacks import ProbeCallbacks, Send
 from kairos_core.protocol.probing import Prober
 from kairos_core.protocol.wire import TAG, Ack, Datagram, Ping, Probe, Reached, Updates
 
 HUB = 0
+
+
+def sending_by(send: Send) -> ProbeCallbacks:
+    def ignore(_: object) -> None:
+        return None
+
+    return ProbeCallbacks(send, ignore, ignore, ignore, digest=lambda: bytes(8), find_detour=ignore, addresses=tuple)
 
 
 class Star:
@@ -24,7 +32,7 @@ class Star:
         self._tags = [random.randbytes(TAG) for _ in range(size)]
         self._tables = [Membership(tag) for tag in self._tags]
         self._probers = [
-            Prober(self._tables[at], random, tag, partial(self._send, at), Counter())
+            Prober(self._tables[at], random, tag, sending_by(partial(self._send, at)), Counter())
             for at, tag in enumerate(self._tags)
         ]
         for one, other in permutations(range(size), 2):
