@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +16,8 @@ ROOT = Path(__file__).parent.parent
 CORE = sorted((ROOT / "kairos_core").rglob("*.py"))
 KIT = sorted((ROOT / "testing/kairos_testing").rglob("*.py"))
 PLUGINS = sorted(path for path in ROOT.glob("plugins/*/kairos_*/**/*.py"))
+PACKAGES = [path.parent for path in (*CORE, *KIT, *PLUGINS) if path.match("kairos_*/__init__.py")]
+"""The top package of each distribution."""
 PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
 LAYERS = [
@@ -179,6 +182,16 @@ def test_no_module_has_more_than_400_lines(path: Path) -> None:
 @pytest.mark.parametrize("path", [*CORE, *KIT, *PLUGINS], ids=relative)
 def test_every_module_says_what_it_is(path: Path) -> None:
     assert ast.get_docstring(ast.parse(path.read_text())), f"{relative(path)} has no docstring"
+
+
+@pytest.mark.parametrize("package", PACKAGES, ids=relative)
+def test_no_two_classes_of_a_distribution_have_one_name(package: Path) -> None:
+    places = defaultdict(list)
+    for path in sorted(package.rglob("*.py")):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.ClassDef):
+                places[node.name].append(f"{relative(path)}:{node.lineno}")
+    assert {name: where for name, where in places.items() if len(where) > 1} == {}, "one word for one thing"
 
 
 def test_every_public_name_is_there_and_loaded_from_where_it_is_declared() -> None:

@@ -17,7 +17,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from kairos_core.api import edgevpn, members, orders, v1
 from kairos_core.api.concurrency import ConcurrencyLimit
-from kairos_core.api.guard import MAX_REQUEST_BODY, Gate, Guard, is_local
+from kairos_core.api.guard import MAX_REQUEST_BODY, Guard, GuardMiddleware, is_local
 from kairos_core.api.openapi import openapi_operation
 from kairos_core.api.operation import Call, Operation, Refusal, error_response
 from kairos_core.api.page import page_routes
@@ -54,7 +54,7 @@ def build_app(control: Control, guard: Guard, stopping: asyncio.Event) -> ASGIAp
     ]
     app = Starlette(routes=[*routes, *page_routes()], exception_handlers={HTTPException: _no_route})
     app.router.redirect_slashes = False  # it would send clients to whatever the Host header says
-    return Gate(app, guard)
+    return GuardMiddleware(app, guard)
 
 
 class _Endpoint:

@@ -70,7 +70,7 @@ class Guard:
         raise Refusal(401, "token_needed", f"{what}: over TCP it needs the API token", advice)
 
 
-class Gate:
+class GuardMiddleware:
     """ASGI middleware around the app: the origin check, the headers of every response, and paths by segment."""
 
     def __init__(self, app: ASGIApp, guard: Guard) -> None:

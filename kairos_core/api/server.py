@@ -89,7 +89,7 @@ class _Server(uvicorn.Server):
             access_log=False,
             proxy_headers=False,  # a header must not say who the client is
             server_header=False,
-            date_header=False,  # set by the gate: uvicorn's needs a wake-up each second
+            date_header=False,  # set by GuardMiddleware: uvicorn's needs a wake-up each second
             workers=1,
             h11_max_incomplete_event_size=MAX_HEAD,
             timeout_graceful_shutdown=GOODBYE,

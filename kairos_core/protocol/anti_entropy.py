@@ -18,7 +18,7 @@ from kairos_core.model import Address, PeerId
 from kairos_core.protocol.dissemination import Disseminator, WantStream
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.ledger import Ledger
-from kairos_core.protocol.membership import Member
+from kairos_core.protocol.membership import MemberState
 from kairos_core.protocol.probe_callbacks import Send
 from kairos_core.protocol.sketch import CELLS, decode_cells
 from kairos_core.protocol.wire import MAX_CELLS, Cells, Compare
@@ -63,7 +63,7 @@ MAX_WANTED = 64
 class Comparison:
     """One comparison under way: the cells received so far, all of the peer's ledger with the digest `digest`."""
 
-    member: Member
+    member: MemberState
     address: Address
     deadline: float
     size: int = FIRST_CELLS
@@ -117,7 +117,7 @@ class AntiEntropy:
     def forget(self, peer: PeerId) -> None:
         self._fruitless.pop(peer, None)
 
-    def compare(self, member: Member, digest: bytes, address: Address, now: float) -> None:
+    def compare(self, member: MemberState, digest: bytes, address: Address, now: float) -> None:
         """Take the digest in a peer's ACK, and start a comparison if the ledgers differ by loss."""
         if digest == self._ledger.digest:
             self._fruitless.pop(member.peer, None)
@@ -141,7 +141,7 @@ class AntiEntropy:
 
     # -- messages -----------------------------------------------------------------------------------------------
 
-    def receive_compare(self, member: Member, asked: Compare, source: Address, now: float) -> None:
+    def receive_compare(self, member: MemberState, asked: Compare, source: Address, now: float) -> None:
         """Answer a COMPARE with cells of our sketch. Raises ProtocolError (greedy, malformed)."""
         cells = self._ledger.sketch.encode(asked.start, asked.count)
         if now < self._filling_until:
@@ -155,7 +155,7 @@ class AntiEntropy:
         self._yield_to(member, now)
         self._send(Cells(self._ledger.digest, asked.start, cells), source)
 
-    def receive_cells(self, member: Member, message: Cells, now: float) -> None:
+    def receive_cells(self, member: MemberState, message: Cells, now: float) -> None:
         """Take the cells that answer our COMPARE. Raises ProtocolError (replayed, malformed, bad_sketch)."""
         current = self._current
         if current is None or current.member is not member:
@@ -202,7 +202,7 @@ class AntiEntropy:
         else:
             self._stream(current, tuple(held), lacking, now)
 
-    def _yield_to(self, member: Member, now: float) -> None:
+    def _yield_to(self, member: MemberState, now: float) -> None:
         """Let a peer that compares with us go on; of two nodes that began at once, the lesser tag goes on."""
         times, due = self._fruitless.get(member.peer, (0, 0.0))
         self._fruitless[member.peer] = (times, max(due, now + CELLS_TIMEOUT))

@@ -17,7 +17,7 @@ from kairos_core.model import Address, PeerId
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.entry import SHORT_ID, Entry
 from kairos_core.protocol.ledger import Ledger
-from kairos_core.protocol.membership import Member, Membership
+from kairos_core.protocol.membership import Membership, MemberState
 from kairos_core.protocol.probe_callbacks import Send
 from kairos_core.protocol.probing import Prober
 from kairos_core.protocol.rate_limiter import RateLimiter
@@ -59,7 +59,7 @@ that lacks more entries fetches them over a stream."""
 
 _IDS = MAX_BODY // SHORT_ID
 
-WantStream = Callable[[Member, Address, tuple[bytes, ...], tuple[bytes, ...]], None]
+WantStream = Callable[[MemberState, Address, tuple[bytes, ...], tuple[bytes, ...]], None]
 """Asks for a stream to a member: the ids of entries to give and of those to fetch, or none to compare whole ledgers."""
 
 
@@ -110,7 +110,7 @@ class Disseminator:
         for at in range(0, len(missing), _IDS):
             self._send(Pull(missing[at : at + _IDS]), source)
 
-    def receive_bulk(self, member: Member, ids: Iterable[bytes], source: Address, now: float) -> None:
+    def receive_bulk(self, member: MemberState, ids: Iterable[bytes], source: Address, now: float) -> None:
         """Take an announcement of entries that only a stream carries, and fetch the missing ones.
 
         A peer also answers our PULL so. Hence entries that we have just asked for by datagram are fetched too.
@@ -120,11 +120,11 @@ class Disseminator:
             self._fetched.update(dict.fromkeys(missing, now + FETCH_AGAIN))
             self._want_stream(member, source, (), missing)
 
-    def receive_pull(self, member: Member, ids: Iterable[bytes], source: Address, now: float) -> None:
+    def receive_pull(self, member: MemberState, ids: Iterable[bytes], source: Address, now: float) -> None:
         """Answer a peer's PULL with the entries that it asks for. Raises ProtocolError (greedy)."""
         self.give(member, [entry for short_id in ids if (entry := self._ledger.find(short_id))], source, now)
 
-    def give(self, member: Member, entries: Iterable[Entry], to: Address, now: float) -> None:
+    def give(self, member: MemberState, entries: Iterable[Entry], to: Address, now: float) -> None:
         """Send entries to a peer that lacks them, within its budget. Raises ProtocolError (greedy)."""
         large: list[bytes] = []
         for push in in_datagrams(self._small(entries, large)):

@@ -68,7 +68,7 @@ VISIT = 15.0
 MAX_NAME = 63
 
 
-class Kind(IntEnum):
+class DoorMessageType(IntEnum):
     """The first byte of a message of the door."""
 
     NOTICE, ASK, PART, KNOCK = range(1, 5)
@@ -147,12 +147,12 @@ class Door:
 
     def notify(self, address: Address, now: float) -> None:
         """Tell the node at an address which orders this door has."""
-        self._send(_HEAD.pack(Kind.NOTICE, self._cookie(address), self._digest, 0), address, now)
+        self._send(_HEAD.pack(DoorMessageType.NOTICE, self._cookie(address), self._digest, 0), address, now)
 
     def knock(self, me: PeerId, name: str, now: float) -> None:
         """Tell the doors that have answered lately that this machine waits; each replies with a NOTICE."""
         for address in self.doors(now):
-            head = _HEAD.pack(Kind.KNOCK, self._doors[address][0], self._digest, 0)
+            head = _HEAD.pack(DoorMessageType.KNOCK, self._doors[address][0], self._digest, 0)
             self._send(head + me.public_key + name.encode()[:MAX_NAME], address, now)
 
     def doors(self, now: float) -> list[Address]:
@@ -173,16 +173,16 @@ class Door:
             raise ProtocolError(Drop.MALFORMED, "door")
         (kind, cookie, digest, number), rest = _HEAD.unpack_from(message), message[_HEAD.size :]
         is_proven = hmac.compare_digest(cookie, self._cookie(source))
-        if kind == Kind.NOTICE:
+        if kind == DoorMessageType.NOTICE:
             self._receive_notice(cookie, digest, source, now)
-        elif kind == Kind.PART and len(rest) > _TOTAL.size:
+        elif kind == DoorMessageType.PART and len(rest) > _TOTAL.size:
             self._receive_part((cookie, digest, number), rest, source, now)
-        elif kind == Kind.ASK:
+        elif kind == DoorMessageType.ASK:
             if is_proven and digest == self._digest:
                 self._give(number, source, now)
             else:
                 self.notify(source, now)
-        elif kind == Kind.KNOCK and len(rest) >= 32:
+        elif kind == DoorMessageType.KNOCK and len(rest) >= 32:
             if is_proven:
                 visitor = Visitor(PeerId(rest[:32]), plain_name(rest[32:].decode("latin-1")), source, now)
                 _remember(self._visitors, visitor.peer, visitor, MAX_REMEMBERED)
@@ -193,7 +193,8 @@ class Door:
     def _give(self, number: int, asker: Address, now: float) -> None:
         if not (_spend(self._to_one, asker.host, now) and _spend(self._to_all, None, now)):
             raise ProtocolError(Drop.GREEDY, "orders at the door")
-        head = _HEAD.pack(Kind.PART, self._cookie(asker), self._digest, number) + _TOTAL.pack(len(self._bundle))
+        head = _HEAD.pack(DoorMessageType.PART, self._cookie(asker), self._digest, number)
+        head += _TOTAL.pack(len(self._bundle))
         self._send(head + self._bundle[number * PART_SIZE : (number + 1) * PART_SIZE], asker, now)
 
     def _receive_notice(self, cookie: bytes, digest: bytes, source: Address, now: float) -> None:
@@ -212,7 +213,7 @@ class Door:
             hosts = Counter(address.host for address in self._transfers)
             del self._transfers[max(self._transfers, key=lambda address: hosts[address.host])]
         _remember(self._transfers, door, transfer, MAX_TRANSFERS)
-        self._send(_HEAD.pack(Kind.ASK, *transfer.question), door, now)
+        self._send(_HEAD.pack(DoorMessageType.ASK, *transfer.question), door, now)
 
     def _receive_part(self, head: tuple[bytes, bytes, int], rest: bytes, source: Address, now: float) -> None:
         (total,), transfer = _TOTAL.unpack_from(rest), self._transfers.get(source)

@@ -24,7 +24,7 @@ from kairos_core.protocol.entry import SHORT_ID, SIGNATURE, Entry, entry_id
 from kairos_core.protocol.identity import Identity
 from kairos_core.protocol.introduction import Introducer, addresses_of
 from kairos_core.protocol.ledger import Change, Ledger
-from kairos_core.protocol.membership import Member, Membership
+from kairos_core.protocol.membership import Membership, MemberState
 from kairos_core.protocol.otp import Keyring
 from kairos_core.protocol.probe_callbacks import ProbeCallbacks
 from kairos_core.protocol.probing import Prober
@@ -175,7 +175,7 @@ class Gossip:
         young.add(nonce)
         self._nonces = (young, old)
 
-    def _receive(self, member: Member, message: Datagram, source: Address, now: float) -> None:
+    def _receive(self, member: MemberState, message: Datagram, source: Address, now: float) -> None:
         match message:
             case Ping():
                 self._prober.receive_ping(member, message, source, now)
@@ -385,9 +385,9 @@ class Gossip:
         own = self.ledger.held(PEERS, str(self.identity.peer_id))
         return addresses_of(own) if own is not None else ()
 
-    def _call(self, member: Member) -> None:
+    def _call(self, member: MemberState) -> None:
         if member.address is not None:
             self._events.append(SyncWanted(member.peer, member.address))
 
-    def _want_stream(self, member: Member, to: Address, give: Sequence[bytes], want: Sequence[bytes]) -> None:
+    def _want_stream(self, member: MemberState, to: Address, give: Sequence[bytes], want: Sequence[bytes]) -> None:
         self._events.append(SyncWanted(member.peer, to, tuple(give), tuple(want)))

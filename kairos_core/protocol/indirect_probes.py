@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from kairos_core.model import Address
-from kairos_core.protocol.membership import Member, Membership
+from kairos_core.protocol.membership import Membership, MemberState
 from kairos_core.protocol.wire import Datagram, Life, Probe
 
 HELPERS = 3
@@ -29,7 +29,7 @@ WITNESS_MISSES = 4
 
 
 def ask_for_help(
-    member: Member, nonce: int, send: Callable[[Datagram, Address], None], drawn: Iterable[Member] = ()
+    member: MemberState, nonce: int, send: Callable[[Datagram, Address], None], drawn: Iterable[MemberState] = ()
 ) -> None:
     """Ask a member's witness, and the peers drawn at random, to ping it; each once."""
     for helper in dict.fromkeys((member.witness, *drawn)):
@@ -37,7 +37,7 @@ def ask_for_help(
             send(Probe(nonce, member.tag), helper.address)
 
 
-def review_witness(member: Member, table: Membership) -> None:
+def review_witness(member: MemberState, table: Membership) -> None:
     """Guess a witness for a new member that has missed a probe, and give up that of a dead one."""
     if member.life is Life.DEAD and member.misses % WITNESS_MISSES == 0:
         member.witness = None

@@ -22,7 +22,7 @@ from kairos_core.protocol.dissemination import Disseminator
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.entry import Entry, decode_entry
 from kairos_core.protocol.ledger import Ledger
-from kairos_core.protocol.membership import MAX_CANDIDATES, Member
+from kairos_core.protocol.membership import MAX_CANDIDATES, MemberState
 from kairos_core.protocol.probe_callbacks import Send
 from kairos_core.protocol.probing import Prober
 from kairos_core.protocol.wire import MAX_PUSH, Ack, Datagram, Ping, Push, Who, tag_of
@@ -40,7 +40,7 @@ class Introducer:
         if own is not None and len(own.raw) <= MAX_PUSH:
             self._send(Push((own.raw,)), address)
 
-    def receive_who(self, member: Member, asked: Who, source: Address, now: float) -> None:
+    def receive_who(self, member: MemberState, asked: Who, source: Address, now: float) -> None:
         """Take a WHO, and send our `peers` entry to its sender. Raises ProtocolError (replayed, greedy)."""
         self._prober.receive_ack(member, Ack(asked.nonce, asked.incarnation, asked.digest), source, now)
         own = self._ledger.held(PEERS, str(self._me))

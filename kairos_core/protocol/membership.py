@@ -59,7 +59,7 @@ this is 12 days. Stops a member from using up another's incarnations by one fals
 
 
 @dataclass(slots=True, eq=False)
-class Member:
+class MemberState:
     """One peer: its addresses and its state. Times are monotonic seconds."""
 
     peer: PeerId
@@ -76,7 +76,7 @@ class Member:
     search: int | None = None  # nonce of the ping that looks for a direct path, while a detour is in use
     direct_at: float = -1e9  # when an address that is no detour last worked
     round_trip: float | None = None  # seconds, by probes
-    witness: Member | None = field(default=None, repr=False)  # a peer that reaches it while we do not
+    witness: MemberState | None = field(default=None, repr=False)  # a peer that reaches it while we do not
 
     def took(self, seconds: float) -> None:
         """Take the time of an answered probe. A slow answer counts little: it may have waited for a busy machine."""
@@ -119,20 +119,20 @@ class Membership:
     """The table of peers, without this node. `ours` is the tag of this node, its place in the ring."""
 
     def __init__(self, ours: bytes) -> None:
-        self.members: dict[PeerId, Member] = {}
-        self.dead: dict[PeerId, Member] = {}
+        self.members: dict[PeerId, MemberState] = {}
+        self.dead: dict[PeerId, MemberState] = {}
         self._ours = ours
-        self._by_tag: dict[bytes, Member] = {}
+        self._by_tag: dict[bytes, MemberState] = {}
         self._ring: list[bytes] = []  # the tags of the living, in order
         self._census = int.from_bytes(ours)  # of the whole ring and us
         self._alive_peers: frozenset[PeerId] | None = None  # None: a peer died or came back, compute it anew
 
-    def add(self, peer: PeerId, tag: bytes, addresses: Sequence[Address]) -> tuple[Member, bool]:
+    def add(self, peer: PeerId, tag: bytes, addresses: Sequence[Address]) -> tuple[MemberState, bool]:
         """Add a peer, or further addresses of a known one; return it, and whether it is new."""
         member = self.members.get(peer)
         is_new = member is None
         if member is None:
-            member = self.members[peer] = self._by_tag[tag] = Member(peer, tag)
+            member = self.members[peer] = self._by_tag[tag] = MemberState(peer, tag)
         member.learn(addresses)
         return member, is_new
 
@@ -143,10 +143,10 @@ class Membership:
             self.become(member, Life.UNKNOWN)
             del self.members[peer], self._by_tag[member.tag]
 
-    def by_tag(self, tag: bytes) -> Member | None:
+    def by_tag(self, tag: bytes) -> MemberState | None:
         return self._by_tag.get(tag)
 
-    def alive(self) -> list[Member]:
+    def alive(self) -> list[MemberState]:
         """Return the peers that are alive, as far as we know. The cost grows with their number."""
         return [self._by_tag[tag] for tag in self._ring]
 
@@ -162,11 +162,11 @@ class Membership:
         """The number of living nodes, this one included."""
         return len(self._ring) + 1
 
-    def living(self, place: int) -> Member:
+    def living(self, place: int) -> MemberState:
         """Return the living peer at a place from 0 to size - 2 in the order of tags, in constant time."""
         return self._by_tag[self._ring[place]]
 
-    def neighbours(self) -> tuple[Member | None, Member | None]:
+    def neighbours(self) -> tuple[MemberState | None, MemberState | None]:
         """Return the predecessor and the successor of this node in the ring of living peers.
 
         The ring is ordered by tags, so all nodes agree on it: an entry that each passes to a neighbour reaches all.
@@ -193,7 +193,7 @@ class Membership:
                 counted ^= number
         return counted.to_bytes(TAG)
 
-    def odd_one(self, nonce: int, census: bytes) -> Member | None:
+    def odd_one(self, nonce: int, census: bytes) -> MemberState | None:
         """Return the member that is alive for us and not for the sender of a census, or the other way round.
 
         None where no member differs, or several do. The chance that two differences look like the tag of a third member
@@ -207,7 +207,7 @@ class Membership:
         """Seconds that a suspect has to refute, in a network of the present size."""
         return max(MIN_SUSPICION, SUSPICION * log10(self.size + 1))
 
-    def become(self, member: Member, life: Life) -> None:
+    def become(self, member: MemberState, life: Life) -> None:
         """Set the state of a member, in the table, the ring and the census."""
         was_alive, member.life = member.alive, life
         if member.alive is not was_alive:
@@ -222,7 +222,7 @@ class Membership:
         else:
             self.dead.pop(member.peer, None)
 
-    def saw(self, member: Member, now: float, incarnation: int | None = None) -> bool:
+    def saw(self, member: MemberState, now: float, incarnation: int | None = None) -> bool:
         """Take proof that a member is alive; return whether it has refuted a suspicion, of which others should hear."""
         was, then = member.life, member.incarnation
         member.heard, member.misses = now, 0
@@ -231,13 +231,13 @@ class Membership:
         self.become(member, Life.ALIVE)
         return was in (Life.SUSPECT, Life.DEAD) and member.incarnation > then
 
-    def suspect(self, member: Member, now: float) -> None:
+    def suspect(self, member: MemberState, now: float) -> None:
         """Begin to suspect a living member."""
         if member.life is Life.ALIVE:
             self.become(member, Life.SUSPECT)
             member.suspected = now
 
-    def believe(self, member: Member, update: MembershipUpdate, now: float) -> bool:
+    def believe(self, member: MemberState, update: MembershipUpdate, now: float) -> bool:
         """Apply a membership update; return whether it was new to us. Raises ProtocolError (bad_news)."""
         # A member that we met on a stream only has told us no incarnation yet.
         if member.incarnation and update.incarnation > member.incarnation + MAX_LEAP:
@@ -256,7 +256,7 @@ class Membership:
             self.suspect(member, now)
         return is_news
 
-    def _believe_alive(self, member: Member, update: MembershipUpdate) -> bool:
+    def _believe_alive(self, member: MemberState, update: MembershipUpdate) -> bool:
         if update.incarnation <= member.incarnation and member.life is not Life.UNKNOWN:
             return False
         member.incarnation = update.incarnation

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.membership import Member
+from kairos_core.protocol.membership import MemberState
 from kairos_core.protocol.wire import Datagram
 
 Send = Callable[[Datagram, Address], None]
@@ -17,11 +17,11 @@ class ProbeCallbacks:
     """The functions that a `Prober` calls. None of them may call the prober in turn."""
 
     send: Send
-    lived: Callable[[Member], None]
+    lived: Callable[[MemberState], None]
     """Reports a member that is alive now, and was not before."""
-    died: Callable[[Member], None]
+    died: Callable[[MemberState], None]
     """Reports a member that is declared dead."""
-    call: Callable[[Member], None]
+    call: Callable[[MemberState], None]
     """Asks for a stream to a member that answers no ping."""
     digest: Callable[[], bytes]
     """Returns the digest of the ledger, which each ACK carries."""

@@ -18,10 +18,10 @@ from random import Random
 
 from kairos_core.errors import ProtocolError
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.detours import Detours
+from kairos_core.protocol.detours import DetourProber
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.indirect_probes import HELPERS, MAX_RELAYS, ask_for_help, review_witness
-from kairos_core.protocol.membership import Member, Membership
+from kairos_core.protocol.membership import Membership, MemberState
 from kairos_core.protocol.membership_updates import UpdateQueue
 from kairos_core.protocol.probe_callbacks import ProbeCallbacks
 from kairos_core.protocol.rate_limiter import RateLimiter
@@ -72,27 +72,27 @@ class Prober:
     ) -> None:
         self.incarnation = 0
         self._callbacks = callbacks
-        self._detours = Detours(random, self._ping, callbacks.find_detour, callbacks.addresses)
+        self._detours = DetourProber(random, self._ping, callbacks.find_detour, callbacks.addresses)
         self._table, self._random, self._ours, self._send = membership, random, ours, callbacks.send
         self._drops, self._queue = drops, UpdateQueue()
-        self._round: list[Member] = []
+        self._round: list[MemberState] = []
         self._next_round = 0.0
         self._next_dead = 0.0
         self._tried_dead = -1e9
         self._burst_ends, self._burst = 0.0, 0
-        self._agenda: list[tuple[float, int, Member]] = []
+        self._agenda: list[tuple[float, int, MemberState]] = []
         self._order = count()
-        self._relays: dict[int, tuple[Member, int, Address, float]] = {}
+        self._relays: dict[int, tuple[MemberState, int, Address, float]] = {}
         self._calls = RateLimiter(STREAM_RATE, STREAM_BURST)
 
     # -- what comes in ------------------------------------------------------------------------------------------
 
-    def begin(self, member: Member, now: float) -> None:
+    def begin(self, member: MemberState, now: float) -> None:
         """Probe a member that the ledger has just named."""
         member.next_probe = now
         self._schedule(member)
 
-    def saw(self, member: Member, address: Address | None, now: float, incarnation: int | None = None) -> None:
+    def saw(self, member: MemberState, address: Address | None, now: float, incarnation: int | None = None) -> None:
         """Take proof that a member is alive; `address` is its source, None for an answer through another member."""
         was_alive, was_dead = member.alive, member.life is Life.DEAD
         if self._table.saw(member, now, incarnation):
@@ -108,7 +108,7 @@ class Prober:
         if was_dead:
             self._try_the_dead(now, member.witness)
 
-    def receive_ping(self, member: Member, ping: Ping, source: Address, now: float) -> None:
+    def receive_ping(self, member: MemberState, ping: Ping, source: Address, now: float) -> None:
         """Answer a ping. It may be a replay and proves nothing, so we ping a sender that we do not know alive."""
         self.receive_updates(ping.updates, now)
         self._compare(member, ping, now)
@@ -120,7 +120,7 @@ class Prober:
                 self.begin(member, now)
         self._detours.test(member, source)
 
-    def receive_push(self, member: Member, source: Address, now: float) -> None:
+    def receive_push(self, member: MemberState, source: Address, now: float) -> None:
         """Ask a member that does not live for us, and sends entries, where they came from.
 
         Of a member behind a NAT the ledger names addresses that lead nowhere from here.
@@ -131,7 +131,7 @@ class Prober:
             self.begin(member, now)
         self._detours.test(member, source)
 
-    def receive_ack(self, member: Member, ack: Ack, source: Address, now: float) -> None:
+    def receive_ack(self, member: MemberState, ack: Ack, source: Address, now: float) -> None:
         """Take an ACK. Raises ProtocolError (replayed) where its nonce is of no ping of ours."""
         relay = self._relays.pop(ack.nonce, None)
         if relay is not None and relay[0] is member:
@@ -178,7 +178,7 @@ class Prober:
             self.incarnation = update.incarnation + 1
             self._tell(MembershipUpdate(Life.ALIVE, self.incarnation, self._ours), now)
 
-    def _hear(self, member: Member, update: MembershipUpdate, now: float) -> None:
+    def _hear(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
         before = member.life
         try:
             if not self._table.believe(member, update, now):
@@ -204,7 +204,7 @@ class Prober:
             self._try_the_dead(now)
         self._schedule(member)
 
-    def _doubt(self, member: Member, update: MembershipUpdate, now: float) -> None:
+    def _doubt(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
         """Probe a member that others call suspect or dead in an older incarnation than the one that we know.
 
         The member has refuted them, or died while it did. A node that heard the refutation refuses the older update,
@@ -218,20 +218,20 @@ class Prober:
             member.next_probe = now + leisure * self._random.random()
             self._schedule(member)
 
-    def _compare(self, sender: Member, ping: Ping, now: float) -> None:
+    def _compare(self, sender: MemberState, ping: Ping, now: float) -> None:
         """Probe a member that is alive for us and not for the sender of a ping, or the other way round."""
         member = self._table.odd_one(ping.nonce, ping.census)
         if member is not None and member is not sender and not member.alive:
             member.witness = sender
         self._probe_later(member, now)
 
-    def _probe_later(self, member: Member | None, now: float) -> None:
+    def _probe_later(self, member: MemberState | None, now: float) -> None:
         """Probe a member in doubt, after a wait in which an update or an ACK may arrive and cancel the probe."""
         if member is not None and member.probe is None and member.next_probe == inf:
             member.next_probe = now + self._table.suspicion * (1.0 + self._random.random())
             self._schedule(member)
 
-    def _try_the_dead(self, now: float, witness: Member | None = None) -> None:
+    def _try_the_dead(self, now: float, witness: MemberState | None = None) -> None:
         """Probe all dead members, since one has returned: the same broken link may have cut off others too."""
         if now < self._tried_dead + DEAD_PROBE_PAUSE:
             return
@@ -270,13 +270,13 @@ class Prober:
                 if member.address:
                     self._send(Updates(items), member.address)
 
-    def some_living(self, wanted: int, without: Collection[PeerId | None] = ()) -> list[Member]:
+    def some_living(self, wanted: int, without: Collection[PeerId | None] = ()) -> list[MemberState]:
         """Return up to that many living members, drawn at random."""
         places = range(self._table.size - 1)
         drawn = self._random.sample(places, min(len(places), wanted + len(without)))
         return [member for member in map(self._table.living, drawn) if member.peer not in without][:wanted]
 
-    def _next_living(self, now: float) -> Member | None:
+    def _next_living(self, now: float) -> MemberState | None:
         """Return the next member of a shuffled round: one probe a round for each, so detection time is bounded."""
         if not self._round:
             self._round = self._table.alive()
@@ -294,7 +294,7 @@ class Prober:
         if member.probe is None:
             self._start(member, now)
 
-    def _look_at(self, member: Member, now: float) -> None:
+    def _look_at(self, member: MemberState, now: float) -> None:
         """Do all that is due for one member, and schedule its next turn."""
         late = now - member.due
         if late > MAX_TIMER_DELAY and (member.probe or member.life is Life.SUSPECT):
@@ -322,7 +322,7 @@ class Prober:
         self._burst += 1
         return self._burst <= PROBE_BURST
 
-    def _start(self, member: Member, now: float) -> None:
+    def _start(self, member: MemberState, now: float) -> None:
         if (address := self._detours.begin(member)) is None:
             member.next_probe = inf
             return
@@ -336,7 +336,7 @@ class Prober:
             ask_for_help(member, nonce, self._send)
         self._schedule(member)
 
-    def _unanswered(self, member: Member, now: float) -> None:
+    def _unanswered(self, member: MemberState, now: float) -> None:
         """Go on to the next step of a probe: a second try with help, or the end."""
         assert member.probe is not None
         nonce, _, is_last = member.probe
@@ -372,19 +372,19 @@ class Prober:
             else:
                 member.misses -= 1  # its turn will come
 
-    def _lost(self, member: Member, now: float) -> None:
+    def _lost(self, member: MemberState, now: float) -> None:
         member.next_probe, member.probe, member.misses = inf, None, 0
         self._next_dead = max(self._next_dead, now + PROBE_INTERVAL)
         self._callbacks.died(member)
 
-    def _schedule(self, member: Member) -> None:
+    def _schedule(self, member: MemberState) -> None:
         suspicion = member.suspected + self._table.suspicion if member.life is Life.SUSPECT else inf
         due = min(member.probe[1] if member.probe else member.next_probe, suspicion)
         if due != member.due and due < inf:
             heapq.heappush(self._agenda, (due, next(self._order), member))
         member.due = due
 
-    def _ping(self, member: Member, nonce: int, address: Address) -> None:
+    def _ping(self, member: MemberState, nonce: int, address: Address) -> None:
         carried = self._queue.to_carry(_update_of(member))
         self._send(Ping(nonce, self.incarnation, self._table.census(nonce), carried), address)
 
@@ -392,6 +392,6 @@ class Prober:
         self._queue.add(update, self._table.size, now)
 
 
-def _update_of(member: Member) -> MembershipUpdate | None:
+def _update_of(member: MemberState) -> MembershipUpdate | None:
     """Return the update that a suspect or dead member must hear first, to refute it in time; None for others."""
     return member.update if member.life in (Life.SUSPECT, Life.DEAD) else None

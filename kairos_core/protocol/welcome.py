@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.membership import Member
+from kairos_core.protocol.membership import MemberState
 
 WELCOME_TIME = 1.0
 """Seconds for which a newcomer gets announcements. Raising it covers slower joins, at 10 datagrams a second while
@@ -31,11 +31,11 @@ class Welcome:
     """The newcomers of the last second, and the ids to announce to each."""
 
     def __init__(self) -> None:
-        self._newcomers: dict[PeerId, tuple[Member, float]] = {}
+        self._newcomers: dict[PeerId, tuple[MemberState, float]] = {}
         self._ids: dict[PeerId, list[bytes]] = {}
         self.due = float("inf")
 
-    def add(self, member: Member, now: float) -> None:
+    def add(self, member: MemberState, now: float) -> None:
         """Announce new entries to this peer for the next WELCOME_TIME seconds."""
         self._newcomers = {peer: newcomer for peer, newcomer in self._newcomers.items() if newcomer[1] > now}
         if len(self._newcomers) < MAX_WELCOMED:

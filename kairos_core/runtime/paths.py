@@ -9,7 +9,7 @@ from typing import Any
 from kairos_core.cluster.paths import PathFacts, PeerPath, explain_path
 from kairos_core.model import Address, PeerId
 from kairos_core.protocol.buckets import PEERS
-from kairos_core.protocol.membership import Member
+from kairos_core.protocol.membership import MemberState
 from kairos_core.runtime.lan import lan_addresses
 from kairos_core.runtime.node import Node
 
@@ -41,7 +41,7 @@ def _tunnels(states: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, Mapping
                 yield str(row.get("peer")), row
 
 
-def _next_hop(node: Node, member: Member, tunnel: Mapping[str, Any]) -> tuple[Address | None, str]:
+def _next_hop(node: Node, member: MemberState, tunnel: Mapping[str, Any]) -> tuple[Address | None, str]:
     """Return the endpoint at which a peer answers, or else the name of the relay."""
     path, address = str(tunnel.get("path")), member.address
     if path == "direct":

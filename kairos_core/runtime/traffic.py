@@ -9,7 +9,7 @@ from typing import Any
 from kairos_core.cluster.reach import members_of
 from kairos_core.interfaces import Stream, Transport, TransportHost
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.membership import Member
+from kairos_core.protocol.membership import MemberState
 from kairos_core.protocol.otp import NetworkKey
 from kairos_core.runtime.control import Traffic, total
 
@@ -79,11 +79,11 @@ class Meter:
         now = self._clock()
         return {lane: account.traffic(now) for lane, account in self._lanes.items()}
 
-    def by_peer(self, members: Iterable[Member]) -> Mapping[PeerId, Traffic]:
+    def by_peer(self, members: Iterable[MemberState]) -> Mapping[PeerId, Traffic]:
         """Return the traffic of each of these peers."""
         return {member.peer: self._of(member) for member in members}
 
-    def _of(self, member: Member) -> Traffic:
+    def _of(self, member: MemberState) -> Traffic:
         now = self._clock()
         accounts = (self._others.get(each) for each in (member.peer, *member.candidates))
         return total(account.traffic(now) for account in accounts if account is not None)

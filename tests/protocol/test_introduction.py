@@ -7,7 +7,7 @@ from kairos_core.protocol.entry import sign_entry
 from kairos_core.protocol.gossip import Gossip
 from kairos_core.protocol.identity import Identity
 from kairos_core.protocol.ledger import Ledger, draft
-from kairos_core.protocol.membership import Member
+from kairos_core.protocol.membership import MemberState
 from kairos_core.protocol.otp import Keyring
 from kairos_core.protocol.seal import DatagramSeal
 from kairos_core.protocol.token import new_token
@@ -151,9 +151,9 @@ def test_who_that_answers_no_question_of_ours_is_not_given_our_entry(pair: tuple
     assert one.drops == {"replayed": 1}
 
 
-def member(number: int) -> Member:
+def member(number: int) -> MemberState:
     peer = Identity(number.to_bytes(32)).peer_id
-    return Member(peer, number.to_bytes(8), [Address(f"10.0.{number >> 8}.{number & 255}", 1)])
+    return MemberState(peer, number.to_bytes(8), [Address(f"10.0.{number >> 8}.{number & 255}", 1)])
 
 
 def test_a_newcomer_is_told_of_all_that_comes_in_its_first_second_and_of_nothing_later() -> None:

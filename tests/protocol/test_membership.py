@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kairos_core.errors import ProtocolError
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.membership import MAX_LEAP, Member, Membership
+from kairos_core.protocol.membership import MAX_LEAP, Membership, MemberState
 from kairos_core.protocol.membership_updates import MAX_PIGGYBACKED, UpdateQueue
 from kairos_core.protocol.wire import Life, MembershipUpdate
 
@@ -16,7 +16,7 @@ NOW = 1000.0
 US = b"\x50" * 8
 
 
-def table(*tags: int) -> tuple[Membership, list[Member]]:
+def table(*tags: int) -> tuple[Membership, list[MemberState]]:
     membership = Membership(US)
     members = []
     for tag in tags:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kairos_core.interfaces import Transport
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.membership import Member
+from kairos_core.protocol.membership import MemberState
 from kairos_core.runtime.control import Traffic
 from kairos_core.runtime.offers import Kind
 from kairos_core.runtime.plugins import load_plugins
@@ -22,7 +22,7 @@ def test_bytes_are_counted_for_the_lane_and_the_peer() -> None:
     meter.count("datagrams", Address("192.0.2.3", 3), received=1)
     assert (meter.whole().received, meter.whole().sent) == (6, 10)
     assert meter.by_lane()["streams"].received == 5
-    carried = meter.by_peer([Member(PEER, b"tag", [THERE])])[PEER]
+    carried = meter.by_peer([MemberState(PEER, b"tag", [THERE])])[PEER]
     assert (carried.received, carried.sent) == (5, 10)
 
 

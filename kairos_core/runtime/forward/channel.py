@@ -18,7 +18,7 @@ SYN_RETRIES = 2
 _RESET_ON_CLOSE, _FLUSH_ON_CLOSE = struct.pack("ii", 1, 0), struct.pack("ii", 0, 0)  # struct linger
 
 
-class Carrier(Protocol):
+class ChannelOwner(Protocol):
     """The multiplexer as a channel sees it."""
 
     def window(self) -> int:
@@ -34,8 +34,8 @@ class Carrier(Protocol):
 class Channel:
     """One forwarded connection. It owns its socket, and never waits: the event loop and the multiplexer call it."""
 
-    def __init__(self, number: int, connection: socket.socket, carrier: Carrier) -> None:
-        self.number, self._socket, self._carrier = number, connection, carrier
+    def __init__(self, number: int, connection: socket.socket, owner: ChannelOwner) -> None:
+        self.number, self._socket, self._owner = number, connection, owner
         self._loop, self._descriptor = asyncio.get_running_loop(), connection.fileno()
         self._credit = 0  # bytes that we may send
         self._granted = 0  # bytes that the peer may send
@@ -101,7 +101,7 @@ class Channel:
             self._loop.remove_reader(self._descriptor)
             self._loop.remove_writer(self._descriptor)
             self._socket.close()
-            self._carrier.release(self)
+            self._owner.release(self)
 
     def _finish_connecting(self, error: int = 0) -> None:
         error = error or self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
@@ -114,7 +114,7 @@ class Channel:
         if self._is_started and not self._is_queued:
             self._is_queued = True
             self._loop.remove_reader(self._descriptor)
-            self._carrier.enqueue(self)
+            self._owner.enqueue(self)
 
     def _read(self, room: memoryview) -> int:
         if self._has_sent_end or not room:
@@ -175,7 +175,7 @@ class Channel:
         self._ask_for_turn()
 
     def _grant(self) -> None:
-        window = self._carrier.window()
+        window = self._owner.window()
         free = window - self._granted - len(self._backlog)
         if free >= window // 4 and not self._has_received_end:
             self._granted += free
@@ -191,7 +191,7 @@ class Channel:
         self.close()
 
     def _tell(self, kind: FrameKind, number: int = 0) -> None:
-        self._carrier.enqueue(encode_control(kind, self.number, number))
+        self._owner.enqueue(encode_control(kind, self.number, number))
 
 
 def refuse(connection: socket.socket) -> None:
