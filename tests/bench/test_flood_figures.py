@@ -46,7 +46,7 @@ def verdicts(found: Any) -> dict[str, bool | None]:
 
 
 def test_the_attacker_knows_the_targets_key_and_no_initiation_is_like_another(bench: Any) -> None:
-    local = noise.Local(X25519PrivateKey.generate(), bytes(32))
+    local = noise.LocalKeys(X25519PrivateKey.generate(), bytes(32))
     knocks = [bench.spoof.initiation(local.public, number) for number in range(100)]
     for knock in knocks:
         noise.check(local, knock, spec.INITIATION_SIZE)

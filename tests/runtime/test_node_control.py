@@ -206,7 +206,7 @@ async def test_a_network_that_fails_to_say_how_it_does_hides_nothing_else(contro
     def fail(_self):
         raise RuntimeError("broken")
 
-    monkeypatch.setattr("kairos_net_vpn.network.Vpn.state", fail)
+    monkeypatch.setattr("kairos_net_vpn.network.VpnNetwork.state", fail)
     status = control.status()
     assert status.networks["vpn"] == {"failed": 1}
     assert status.network_id

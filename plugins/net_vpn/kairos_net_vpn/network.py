@@ -24,7 +24,7 @@ from kairos_net_vpn.members.diagnosis import DROP_WINDOW, Condition, diagnose
 from kairos_net_vpn.members.exits import Exits, remove_leftovers
 from kairos_net_vpn.members.outside import OutsideEndpoints
 from kairos_net_vpn.members.report import DataPlaneState, report
-from kairos_net_vpn.members.roster import RECORD_VERSION, VPN_TOPIC, RoutePolicy, View, make_roster
+from kairos_net_vpn.members.roster import RECORD_VERSION, VPN_TOPIC, RosterView, RoutePolicy, make_roster
 from kairos_net_vpn.members.statistics import DeadPeerDetection, RecentDrops
 from kairos_net_vpn.members.stock_peers import STOCK_PEERS_TOPIC, AdmittedPeer, admitted_peers
 from kairos_net_vpn.members.ula import ULA_PURPOSE, ula_address, ula_subnet
@@ -33,7 +33,7 @@ from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.routing.pod_routes import PodRoutes
 from kairos_net_vpn.routing.routes import Routes
 from kairos_net_vpn.supervision import handover
-from kairos_net_vpn.supervision.supervisor import Supervisor
+from kairos_net_vpn.supervision.supervisor import DataPlaneSupervisor
 from kairos_net_vpn.wireguard.spec import Timing
 
 _PSK_PURPOSE = "vpn psk"
@@ -48,7 +48,7 @@ no notice of a change. Lowering it costs about 1 ms more often."""
 _log = logging.getLogger(__name__)
 
 
-class Vpn(Network):
+class VpnNetwork(Network):
     """The plugin's network: an encrypted tunnel between all nodes, in which each node leases an address."""
 
     def __init__(
@@ -116,7 +116,7 @@ class Vpn(Network):
             if running is not None:
                 device.adopt(running.tun)
             outside = await host.outside_of(udp) if running is None else None  # before the data plane reads from it
-            supervisor = Supervisor(configure, udp, device, _counter(host), handover_socket=handover_socket)
+            supervisor = DataPlaneSupervisor(configure, udp, device, _counter(host), handover_socket=handover_socket)
             port = udp.getsockname()[1]
             node = _AttachedNode(host, settings, supervisor, device, port=port, lan=lan, timing=self._timing)
             node.outside.mirrored = outside
@@ -190,7 +190,7 @@ class _AttachedNode:
         self,
         host: NetworkHost,
         settings: VpnSettings,
-        supervisor: Supervisor,
+        supervisor: DataPlaneSupervisor,
         device: TunDevice,
         *,
         port: int,
@@ -293,7 +293,7 @@ class _AttachedNode:
         has_other_pods = self._pods.refresh(self._lan.networks)
         if has_other_pods:
             self._supervisor.set_pods(map(str, self._pods.pods.own))
-        view = View(
+        view = RosterView(
             me=host.identity.peer_id,
             own_key=self._key,
             own_hosts=frozenset(self._lan.hosts),

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from kairos_core import Network, Register, VpnSettings, hookimpl
-from kairos_net_vpn.network import Vpn
+from kairos_net_vpn.network import VpnNetwork
 
 
 @hookimpl
 def register_network(register: Register[Network]) -> None:
-    register("vpn", Vpn, settings=VpnSettings, section="p2p.vpn", feature="overlay")
+    register("vpn", VpnNetwork, settings=VpnSettings, section="p2p.vpn", feature="overlay")

@@ -18,7 +18,7 @@ from kairos_net_vpn.peers.handshakes import Environment
 from kairos_net_vpn.peers.path_selection import UnderlayFacts
 from kairos_net_vpn.peers.peer import Endpoint, PeerState
 from kairos_net_vpn.records.vnet import NO_OFFLOADS
-from kairos_net_vpn.wireguard.noise import Local
+from kairos_net_vpn.wireguard.noise import LocalKeys
 from kairos_net_vpn.wireguard.spec import Timing
 
 PSK = bytes(range(32))
@@ -47,7 +47,7 @@ class Node:
         self.endpoint: Endpoint = (f"192.0.2.{number}", 7000)
         self.arrived: list[bytes] = []
         self.forwards: tuple[str, ...] = ()
-        self.local = Local(X25519PrivateKey.from_private_bytes(bytes([number]) * 32), psk)
+        self.local = LocalKeys(X25519PrivateKey.from_private_bytes(bytes([number]) * 32), psk)
         self.timing = timing
         self.clock = 0.0  # seconds by which its wall clock is wrong
         self.restart()

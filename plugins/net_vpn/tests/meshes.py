@@ -7,8 +7,8 @@ import struct
 from collections import deque
 from typing import Any
 
-from kairos_net_vpn.dataplane.inbound import Inbound
-from kairos_net_vpn.dataplane.outbound import Outbound
+from kairos_net_vpn.dataplane.inbound import InboundPipeline
+from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
 from kairos_net_vpn.machine.offloads import Offloads
@@ -71,8 +71,8 @@ class Host:
             each.setblocking(False)
         self.tun = Tun(self.writer.fileno(), ALL, tunnel.drops)
         self.underlay = RelaySocket(self.port, ALL, tunnel, lambda: self.node.wire.now)  # type: ignore[arg-type]
-        self.outbound = Outbound(tunnel, self.tun, self.underlay)
-        self.inbound = Inbound(tunnel, self.tun, self.underlay, self.outbound)
+        self.outbound = OutboundPipeline(tunnel, self.tun, self.underlay)
+        self.inbound = InboundPipeline(tunnel, self.tun, self.underlay, self.outbound)
 
     def receive(self, datagram: bytes, source: Any) -> None:
         self.port.waiting.append((datagram, source))

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from kairos_net_vpn import network
 from kairos_net_vpn.machine.lan import ConnectedNetwork, Lan
 from kairos_net_vpn.members.ula import ula_address, ula_subnet
-from kairos_net_vpn.network import Vpn
+from kairos_net_vpn.network import VpnNetwork
 
 from kairos_core import NetworkError, VpnSettings
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
@@ -54,14 +54,14 @@ def host(request: Any, tmp_path: Any) -> FakeNetworkHost:
 
 
 async def test_with_dhcp_a_taken_address_is_replaced_by_a_free_one(host: FakeNetworkHost) -> None:
-    address = await Vpn(VpnSettings(env={"ADDRESS": str(TAKEN)}))._lease(host)
+    address = await VpnNetwork(VpnSettings(env={"ADDRESS": str(TAKEN)}))._lease(host)
     assert address != TAKEN
     assert host.leases(POOL)[address] == host.identity.peer_id
 
 
 async def test_without_dhcp_a_taken_address_is_an_error_that_names_the_holder(host: FakeNetworkHost) -> None:
     with pytest.raises(NetworkError) as error:
-        await Vpn(VpnSettings(env={"ADDRESS": str(TAKEN), "DHCP": "false"}))._lease(host)
+        await VpnNetwork(VpnSettings(env={"ADDRESS": str(TAKEN), "DHCP": "false"}))._lease(host)
     assert str(host.leases(POOL)[TAKEN]) in str(error.value)
     assert "10.1.0.5" in str(error.value)
 
@@ -73,7 +73,7 @@ async def test_a_pool_that_overlaps_a_network_of_this_machine_is_refused(
     lan = Lan(("10.1.0.9",), 1500, (ConnectedNetwork("eth7", IPv4Network(prefix)),))
     monkeypatch.setattr(network, "read_lan", lambda tunnel: lan)
     with pytest.raises(NetworkError) as error:
-        async with Vpn().attach(host):
+        async with VpnNetwork().attach(host):
             pass
     for part in (prefix, "eth7", "10.1.0.0/24", "Set another p2p.vpn.subnet"):
         assert part in str(error.value)

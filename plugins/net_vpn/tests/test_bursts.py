@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from kairos_net_vpn.dataplane.inbound import Inbound
-from kairos_net_vpn.dataplane.outbound import Outbound
+from kairos_net_vpn.dataplane.inbound import InboundPipeline
+from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.records.bundle import MAX_MERGED, bundle, bundle_tcp, find_runs, merge, split_bulk
 from kairos_net_vpn.records.datagrams import HEADER_SIZE, TAG, Buffer, ReceiveBuffer
 from kairos_net_vpn.records.drops import VpnDrop
@@ -130,10 +130,10 @@ class Way:
         self._one, self._other = one, other
         self._device, self._cable, self._kernel = Tun(), Cable(), Tun()
         self.ways_given = 0
-        outbound: Any = Outbound(one.tunnel, self._device, self._cable, self._yield_processor)  # type: ignore[arg-type]
-        answers: Any = Outbound(other.tunnel, self._kernel, Cable())  # type: ignore[arg-type]
+        outbound: Any = OutboundPipeline(one.tunnel, self._device, self._cable, self._yield_processor)  # type: ignore[arg-type]
+        answers: Any = OutboundPipeline(other.tunnel, self._kernel, Cable())  # type: ignore[arg-type]
         self.outbound = outbound
-        self.inbound: Any = Inbound(other.tunnel, self._kernel, self._cable, answers)  # type: ignore[arg-type]
+        self.inbound: Any = InboundPipeline(other.tunnel, self._kernel, self._cable, answers)  # type: ignore[arg-type]
 
     def _yield_processor(self) -> None:
         self.ways_given += 1

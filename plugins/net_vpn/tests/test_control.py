@@ -13,8 +13,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from kairos_net_vpn.dataplane import control, messages
-from kairos_net_vpn.dataplane.control import MAX_CLAIM, Control, Handover, LineBuffer
-from kairos_net_vpn.dataplane.messages import Ask, Claim, Configure, ForgetPeer, Leave, Message, Ready
+from kairos_net_vpn.dataplane.control import MAX_CLAIM, ControlChannel, Handover, LineBuffer
+from kairos_net_vpn.dataplane.messages import Ask, Configure, DataPlaneReady, ForgetPeer, HandoverClaim, Leave, Message
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.records.timers import NEVER
 
@@ -33,7 +33,7 @@ class Plane:
         self.handover_socket.listen(8)
         self.agent, theirs = socket.socketpair()
         self.agent.settimeout(5)
-        self.control = Control(theirs, self.handover_socket)
+        self.control = ControlChannel(theirs, self.handover_socket)
         self.udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.handover = Handover(self.udp.fileno(), self.udp.fileno(), CONFIGURE.digest(), "program")
         self.claimants: list[socket.socket] = []
@@ -92,8 +92,8 @@ def take(claimant: socket.socket) -> tuple[Message, int]:
     return messages.decode(answer), len(descriptors)
 
 
-CLAIM = messages.encode(Claim(CONFIGURE.digest()))
-OTHER = messages.encode(Claim(Configure(KEY, PSK, "10.1.0.8", "10.1.0.0/24", 1420).digest()))
+CLAIM = messages.encode(HandoverClaim(CONFIGURE.digest()))
+OTHER = messages.encode(HandoverClaim(Configure(KEY, PSK, "10.1.0.8", "10.1.0.0/24", 1420).digest()))
 NEWER = CLAIM.replace(b'"v":1', b'"v":2')
 LEAVE = messages.encode(Leave())
 
@@ -124,12 +124,12 @@ def test_the_next_agent_gets_the_descriptors_and_is_heard(plane: Plane) -> None:
     plane.agent.close()
     plane.turn()
     following = plane.connect(CLAIM)
-    assert take(following) == (Ready("program"), 4)
+    assert take(following) == (DataPlaneReady("program"), 4)
     assert plane.control.ends_at == NEVER
     following.sendall(messages.encode(Ask()))
     assert plane.turn() == [Ask()]
-    plane.control.reply(Ready("answer"))
-    assert messages.decode(following.recv(100)) == Ready("answer")
+    plane.control.reply(DataPlaneReady("answer"))
+    assert messages.decode(following.recv(100)) == DataPlaneReady("answer")
     following.close()
     plane.now += 1000
     plane.turn()
@@ -186,7 +186,7 @@ def test_a_line_without_an_end_costs_the_agent_its_connection(plane: Plane, monk
 
 def test_an_agent_that_does_not_read_holds_up_nothing(plane: Plane) -> None:
     for _ in range(200):
-        plane.control.reply(Ready("x" * 10_000))
+        plane.control.reply(DataPlaneReady("x" * 10_000))
     plane.agent.sendall(messages.encode(Ask()))
     (source, event), *_ = plane.control.poller.poll(0)
     assert event & select.POLLIN
@@ -195,11 +195,11 @@ def test_an_agent_that_does_not_read_holds_up_nothing(plane: Plane) -> None:
 
 def test_an_agent_that_never_reads_its_answers_is_cut_off(plane: Plane) -> None:
     while plane.control.ends_at == NEVER:
-        plane.control.reply(Ready("x" * 100_000))
+        plane.control.reply(DataPlaneReady("x" * 100_000))
         assert len(plane.control._unsent) <= messages.MAX_LINE
         plane.turn()
     assert plane.control.drops == {VpnDrop.BAD_MESSAGE: 1}
-    plane.control.reply(Ready("to nobody"))
+    plane.control.reply(DataPlaneReady("to nobody"))
     assert plane.control._unsent == b""
 
 

@@ -176,11 +176,11 @@ def test_no_altered_reply_is_taken(position: int, mask: int) -> None:
 
 def flood(node: Any, count: int = 300) -> None:
     """Send initiations of strangers that know the node's key, until the node is under load."""
-    from kairos_net_vpn.wireguard.noise import Remote
+    from kairos_net_vpn.wireguard.noise import RemoteKeys
 
     for number in range(count):
         head = spec.INITIATION.to_bytes(4, "little") + number.to_bytes(4, "little") + bytes(108)
-        initiation = Remote(node.wire.nodes[-1].local, node.local.public).with_macs(head)
+        initiation = RemoteKeys(node.wire.nodes[-1].local, node.local.public).with_macs(head)
         node.tunnel.receive(initiation, (f"203.0.113.{number % 250}", number + 1), node.wire.now)
         node.tunnel.take_outbox()
 

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from kairos_net_vpn.dataplane.inbound import Inbound
-from kairos_net_vpn.dataplane.outbound import Outbound
+from kairos_net_vpn.dataplane.inbound import InboundPipeline
+from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.peers.flow_cache import MAX_FLOWS, FlowKey, InboundFlow, flow_key
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.layout import RecordLayout
@@ -117,9 +117,9 @@ class Stream:
             peer = here.knows(there).peer
             peer.uses_records, peer.datagram_size, peer.loss.members = True, 1472, 64
         self.device, self.kernel, self.cable, self.answers = Tun(), Tun(), Cable(), Cable()
-        self.outbound: Any = Outbound(one.tunnel, self.device, self.cable)  # type: ignore[arg-type]
-        back: Any = Outbound(other.tunnel, Tun(), self.answers)  # type: ignore[arg-type]
-        self.inbound: Any = Inbound(other.tunnel, self.kernel, self.answers, back)  # type: ignore[arg-type]
+        self.outbound: Any = OutboundPipeline(one.tunnel, self.device, self.cable)  # type: ignore[arg-type]
+        back: Any = OutboundPipeline(other.tunnel, Tun(), self.answers)  # type: ignore[arg-type]
+        self.inbound: Any = InboundPipeline(other.tunnel, self.kernel, self.answers, back)  # type: ignore[arg-type]
 
     def frame(self, number: int, length: int = 58000) -> bytes:
         """Return a super-packet from one node to the other that is told from others by its number."""

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from kairos_net_vpn.dataplane import messages
-from kairos_net_vpn.dataplane.messages import Ask, Configure, ForgetPeer, PeerStats, Ready, SetPeer, Stats
+from kairos_net_vpn.dataplane.messages import Ask, Configure, DataPlaneReady, ForgetPeer, PeerStats, SetPeer, Stats
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.wireguard import rate_limit, spec
 
@@ -18,7 +18,7 @@ ONE_OF_EACH = [
     SetPeer(bytes(32), ("192.0.2.1:7",), ("10.1.0.8",), psk=bytes(32), keepalive=25.0),
     ForgetPeer(bytes(32)),
     Ask(),
-    Ready(),
+    DataPlaneReady(),
     Stats((PeerStats(bytes(32), "192.0.2.1:7", 3.5, 1, 2),), {"replayed": 2}),
 ]
 STEPS = st.lists(

@@ -7,11 +7,11 @@ from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.dataplane.messages import (
     Ask,
     Configure,
+    DataPlaneReady,
     ForgetPeer,
     Message,
     Moved,
     PeerStats,
-    Ready,
     SetPeer,
     SetPods,
     Stats,
@@ -29,7 +29,7 @@ MESSAGES: list[Message] = [
     ForgetPeer(KEY),
     Moved(),
     Ask(),
-    Ready(),
+    DataPlaneReady(),
     Stats((PeerStats(KEY, None, None, 1, 2), PeerStats(KEY, "192.0.2.1:7", 3.5, 4, 5)), {"replayed": 2}),
 ]
 

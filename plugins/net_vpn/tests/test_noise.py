@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.wireguard import noise, spec
-from kairos_net_vpn.wireguard.noise import Local, Remote
+from kairos_net_vpn.wireguard.noise import LocalKeys, RemoteKeys
 
 _document = json.loads(Path(__file__).with_name("vectors.json").read_text())
 vectors = SimpleNamespace(
@@ -20,22 +20,22 @@ vectors = SimpleNamespace(
 MAC_START, MAC_END = -2 * spec.MAC, -spec.MAC
 
 
-def local(seed: bytes, psk: bytes = vectors.PSK) -> Local:
-    return Local(X25519PrivateKey.from_private_bytes(seed), psk)
+def local(seed: bytes, psk: bytes = vectors.PSK) -> LocalKeys:
+    return LocalKeys(X25519PrivateKey.from_private_bytes(seed), psk)
 
 
 ALICE, BOB = local(vectors.STATIC_INITIATOR), local(vectors.STATIC_RESPONDER)
 
 
 def initiation(index: int = 7) -> tuple[bytes, noise.HandshakeState]:
-    remote = Remote(ALICE, BOB.public)
+    remote = RemoteKeys(ALICE, BOB.public)
     return noise.initiate(ALICE, remote, seed=vectors.EPHEMERAL_INITIATOR, timestamp=vectors.TIMESTAMP, index=index)
 
 
-def response(message: bytes, responder: Local = BOB) -> tuple[bytes, noise.SessionKeys]:
+def response(message: bytes, responder: LocalKeys = BOB) -> tuple[bytes, noise.SessionKeys]:
     noise.check(responder, message, spec.INITIATION_SIZE)
     received = noise.read_initiation(responder, message)
-    remote = Remote(responder, received.public)
+    remote = RemoteKeys(responder, received.public)
     noise.authenticate(received, remote)
     return noise.respond(responder, remote, received, seed=vectors.EPHEMERAL_RESPONDER, index=9)
 
@@ -72,7 +72,7 @@ def test_both_ends_derive_the_transport_keys_of_another_implementation() -> None
 def test_the_responder_learns_the_initiators_key_and_timestamp() -> None:
     received = noise.read_initiation(BOB, initiation()[0])
     assert received.public == ALICE.public
-    assert noise.authenticate(received, Remote(BOB, ALICE.public)) == vectors.TIMESTAMP
+    assert noise.authenticate(received, RemoteKeys(BOB, ALICE.public)) == vectors.TIMESTAMP
 
 
 def test_another_token_fails_at_the_response() -> None:
@@ -85,7 +85,7 @@ def test_another_token_fails_at_the_response() -> None:
 
 def test_a_psk_of_two_peers_takes_the_place_of_the_networks() -> None:
     alone = bytes(range(32))
-    remote = Remote(ALICE, BOB.public, alone)
+    remote = RemoteKeys(ALICE, BOB.public, alone)
     message, handshake = noise.initiate(
         ALICE, remote, seed=vectors.EPHEMERAL_INITIATOR, timestamp=vectors.TIMESTAMP, index=7
     )
@@ -93,7 +93,7 @@ def test_a_psk_of_two_peers_takes_the_place_of_the_networks() -> None:
     with pytest.raises(Refused):
         noise.read_response(ALICE, handshake, refused_answer)
     received = noise.read_initiation(BOB, message)
-    peer = Remote(BOB, ALICE.public, alone)
+    peer = RemoteKeys(BOB, ALICE.public, alone)
     noise.authenticate(received, peer)
     answer, keys = noise.respond(BOB, peer, received, seed=vectors.EPHEMERAL_RESPONDER, index=9)
     assert noise.read_response(ALICE, handshake, answer).send == keys.receive
@@ -116,7 +116,7 @@ def test_a_message_for_another_key_is_refused_by_one_hash() -> None:
 
 def test_a_key_without_a_shared_secret_is_refused() -> None:
     with pytest.raises(Refused) as refused:
-        Remote(ALICE, bytes(32))
+        RemoteKeys(ALICE, bytes(32))
     assert refused.value.drop is VpnDrop.BAD_KEY
 
 
@@ -140,7 +140,7 @@ def test_no_altered_initiation_is_admitted(position: int, mask: int) -> None:
 def test_no_initiation_with_a_right_mac_and_altered_content_is_admitted(position: int, mask: int) -> None:
     message = bytearray(initiation()[0][:MAC_START])
     message[position] ^= mask
-    remade = Remote(ALICE, BOB.public).with_macs(bytes(message))
+    remade = RemoteKeys(ALICE, BOB.public).with_macs(bytes(message))
     with pytest.raises(Refused) as refused:
         response(remade)
     assert refused.value.drop in (VpnDrop.UNSEAL, VpnDrop.BAD_KEY)
@@ -161,7 +161,7 @@ def test_label_of_a_known_second() -> None:
 def test_secrets_are_in_no_repr() -> None:
     message, handshake = initiation()
     _, keys = response(message)
-    shown = repr((ALICE, Remote(ALICE, BOB.public), keys, handshake, noise.read_initiation(BOB, message)))
+    shown = repr((ALICE, RemoteKeys(ALICE, BOB.public), keys, handshake, noise.read_initiation(BOB, message)))
     for secret in (vectors.PSK, vectors.STATIC_INITIATOR, keys.send, keys.receive):
         assert repr(secret)[2:-1] not in shown
         assert secret.hex() not in shown

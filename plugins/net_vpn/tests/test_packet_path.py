@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kairos_net_vpn.dataplane.inbound import Inbound
-from kairos_net_vpn.dataplane.outbound import Outbound
+from kairos_net_vpn.dataplane.inbound import InboundPipeline
+from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
 from kairos_net_vpn.machine.offloads import Offloads, has_aes
@@ -34,8 +34,8 @@ class NodePath:
             each.setblocking(False)
         self.tun = Tun(self.device.fileno(), allowed, tunnel.drops)
         self.underlay = RelaySocket(self.udp, allowed, tunnel, lambda: node.wire.now)
-        self.outbound = Outbound(tunnel, self.tun, self.underlay)
-        self.inbound = Inbound(tunnel, self.tun, self.underlay, self.outbound)
+        self.outbound = OutboundPipeline(tunnel, self.tun, self.underlay)
+        self.inbound = InboundPipeline(tunnel, self.tun, self.underlay, self.outbound)
 
     def send(self, *packets: bytes) -> None:
         for packet in packets:

@@ -12,7 +12,7 @@ from typing import Any
 import pluggy
 import pytest
 from kairos_net_vpn.machine.device import _creation_error
-from kairos_net_vpn.network import Vpn
+from kairos_net_vpn.network import VpnNetwork
 from kairos_net_vpn.records.drops import VpnDrop
 
 from kairos_core import NetworkHost, VpnSettings, hookspecs
@@ -26,7 +26,7 @@ def test_the_entry_point_offers_the_network_vpn() -> None:
     manager.register(point.load())
     offers: list[tuple[Any, ...]] = []
     manager.hook.register_network(register=lambda name, factory, **declared: offers.append((name, factory, declared)))
-    assert offers == [("vpn", Vpn, {"settings": VpnSettings, "section": "p2p.vpn", "feature": "overlay"})]
+    assert offers == [("vpn", VpnNetwork, {"settings": VpnSettings, "section": "p2p.vpn", "feature": "overlay"})]
 
 
 def test_the_data_plane_imports_neither_the_core_nor_an_event_loop() -> None:
@@ -56,7 +56,7 @@ def test_a_tunnel_that_cannot_be_made_says_what_to_do(code: int, says: str) -> N
 
 async def test_create_false_does_nothing_at_all() -> None:
     host: NetworkHost = SharedLedger().host(1)
-    async with Vpn(VpnSettings(create=False)).attach(host) as attachment:
+    async with VpnNetwork(VpnSettings(create=False)).attach(host) as attachment:
         assert (attachment.interface, attachment.node_ip) == (None, None)
     assert not host.published("vpn")
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn.wireguard import rate_limit
-from kairos_net_vpn.wireguard.rate_limit import RateLimiter, TokenBucket
+from kairos_net_vpn.wireguard.rate_limit import HostRateLimiter, TokenBucket
 
 
 def test_a_bucket_gives_a_second_at_once_and_then_its_rate() -> None:
@@ -34,7 +34,7 @@ def test_a_bucket_says_before_whether_it_gives(times: list[float]) -> None:
 
 
 def test_each_host_has_its_own_token_bucket() -> None:
-    hosts = RateLimiter()
+    hosts = HostRateLimiter()
     assert [hosts.take(b"one", 1.0) for _ in range(7)] == [True] * 5 + [False] * 2
     assert hosts.take(b"two", 1.0)
     assert hosts.take(b"one", 1.06)
@@ -42,7 +42,7 @@ def test_each_host_has_its_own_token_bucket() -> None:
 
 
 def test_hosts_are_bounded_and_forgotten() -> None:
-    hosts = RateLimiter()
+    hosts = HostRateLimiter()
     taken = [hosts.take(number.to_bytes(4), 1.0) for number in range(rate_limit.MAX_HOST_BUCKETS + 100)]
     assert sum(taken) == len(hosts) == rate_limit.MAX_HOST_BUCKETS
     assert hosts.take(b"late", 2.0)

@@ -10,7 +10,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn.machine.lan import ConnectedNetwork
-from kairos_net_vpn.members.roster import RoutePolicy, View, make_roster, parse_entry
+from kairos_net_vpn.members.roster import RosterView, RoutePolicy, make_roster, parse_entry
 from kairos_net_vpn.routing.pods import PodPrefixes
 from kairos_net_vpn.routing.subnets import MAX_OFFERED
 
@@ -25,8 +25,8 @@ def entry(key: bytes = BOBS_KEY, **more: Any) -> dict[str, Any]:
     return {"key": key, "port": 700, "address": "10.1.0.2", "hosts": ["192.0.2.2"], **more}
 
 
-def view(entries: Mapping[PeerId, Mapping[str, Any]], **more: Any) -> View:
-    plain = View(
+def view(entries: Mapping[PeerId, Mapping[str, Any]], **more: Any) -> RosterView:
+    plain = RosterView(
         me=ME,
         own_key=MY_KEY,
         own_hosts=frozenset({"192.0.2.1", "172.17.0.1"}),

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn.members import stock_peers
-from kairos_net_vpn.members.roster import View, make_roster
+from kairos_net_vpn.members.roster import RosterView, make_roster
 from kairos_net_vpn.members.stock_peers import (
     StockPeer,
     add_to_view,
@@ -38,8 +38,8 @@ def entry(**named: StockPeer) -> dict[str, Any]:
     return {"peers": {name: peer.document for name, peer in named.items()}}
 
 
-def view(leases: dict[IPv4Address, PeerId]) -> View:
-    return View(
+def view(leases: dict[IPv4Address, PeerId]) -> RosterView:
+    return RosterView(
         me=OTHER,
         own_key=bytes([7]) * 32,
         own_hosts=frozenset(),

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn.machine.prefixes import Prefix
-from kairos_net_vpn.routing.subnets import MAX_ACCEPTED, Offer, RouteFilter, assign_subnets
+from kairos_net_vpn.routing.subnets import MAX_ACCEPTED, RouteFilter, SubnetOffer, assign_subnets
 
 from kairos_core import DEFAULT_ROUTES, MAX_ROUTES, PeerId
 
@@ -22,8 +22,8 @@ def prefixes(*texts: str) -> tuple[Prefix, ...]:
     return tuple(map(ip_network, texts))
 
 
-def offer(peer: PeerId, *texts: str, is_alive: bool = True, is_router: bool = False) -> Offer:
-    return Offer(peer, prefixes(*texts), is_alive, is_router)
+def offer(peer: PeerId, *texts: str, is_alive: bool = True, is_router: bool = False) -> SubnetOffer:
+    return SubnetOffer(peer, prefixes(*texts), is_alive, is_router)
 
 
 def test_the_lowest_of_the_living_carries_and_the_others_stand_by() -> None:
@@ -102,7 +102,7 @@ def test_neither_one_node_nor_all_can_fill_the_routing_table() -> None:
 
 _route = st.sampled_from(prefixes("192.168.5.0/24", "192.168.0.0/16", "172.16.0.0/12", "fd11::/48", "0.0.0.0/0"))
 _offer = st.builds(
-    Offer,
+    SubnetOffer,
     peer=st.sampled_from((LOW, MIDDLE, HIGH)),
     routes=st.lists(_route, max_size=4).map(tuple),
     is_alive=st.booleans(),
@@ -111,7 +111,9 @@ _offer = st.builds(
 
 
 @given(st.lists(_offer, max_size=3, unique_by=lambda offer: offer.peer), st.randoms())
-def test_each_prefix_has_one_carrier_whatever_order_the_offers_come_in(offers: list[Offer], random: object) -> None:
+def test_each_prefix_has_one_carrier_whatever_order_the_offers_come_in(
+    offers: list[SubnetOffer], random: object
+) -> None:
     assignment = assign_subnets(offers, ALL)
     carried = [prefix for routes in assignment.routes.values() for prefix in routes]
     assert len(carried) == len(set(carried))

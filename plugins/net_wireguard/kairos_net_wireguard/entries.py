@@ -30,7 +30,7 @@ MAX_PODS = 4
 
 
 @dataclass(frozen=True, slots=True)
-class NodeEntry:
+class VpnEntry:
     """A node's entry, checked. `routes` are networks behind the node, `pods` the networks of its pods."""
 
     key: bytes
@@ -42,7 +42,7 @@ class NodeEntry:
     pods: tuple[Prefix, ...] = ()
 
 
-def parse_entry(value: Mapping[str, Any]) -> NodeEntry | None:
+def parse_entry(value: Mapping[str, Any]) -> VpnEntry | None:
     """Parse a node's entry; None when it is malformed. Fields of later versions, and texts that say nothing, are
     ignored."""
     key, port, pods = value.get("key"), value.get("port"), value.get("pods", {})
@@ -55,7 +55,7 @@ def parse_entry(value: Mapping[str, Any]) -> NodeEntry | None:
     if not all(isinstance(each, list | tuple) and all(isinstance(text, str) for text in each) for each in texts):
         return None
     hosts, seen, routes, own = texts
-    return NodeEntry(
+    return VpnEntry(
         key,
         port,
         tuple(hosts[:MAX_HOSTS]),

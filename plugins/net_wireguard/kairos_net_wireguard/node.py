@@ -19,7 +19,7 @@ from kairos_net_wireguard.machine import boot_id, read_lan
 from kairos_net_wireguard.own_pods import OwnPods
 from kairos_net_wireguard.prefixes import Prefix
 from kairos_net_wireguard.report import Condition, diagnose, report
-from kairos_net_wireguard.roster import Roster, View, WantedPeer, make_roster
+from kairos_net_wireguard.roster import Roster, RosterView, WantedPeer, make_roster
 from kairos_net_wireguard.stock_peers import STOCK_PEERS_TOPIC, StockPeer, add_to_view, admitted_peers, configure
 
 if TYPE_CHECKING:
@@ -158,11 +158,11 @@ class AttachedNode:
         _log_changes(before, self._roster)
         return self._roster.peers
 
-    def _view(self) -> View:
+    def _view(self) -> RosterView:
         host = self._host
         clusters = {peer: entry.get("network_id") for peer, entry in host.published(PEERS_TOPIC).items()}
         ours = clusters.get(host.identity.peer_id)
-        return View(
+        return RosterView(
             me=host.identity.peer_id,
             own_key=self._key,
             settings=self._settings,

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address, ip_netw
 from typing import Any
 
 from kairos_core import Address, PeerId, PeerLink, VpnSettings
-from kairos_net_wireguard.entries import NodeEntry, parse_entry
+from kairos_net_wireguard.entries import VpnEntry, parse_entry
 from kairos_net_wireguard.pods import NO_PODS, PodPrefixes, assign_pods, halves
 from kairos_net_wireguard.prefixes import Prefix, PrefixSet
 from kairos_net_wireguard.subnets import RouteFilter, assign_subnets
@@ -29,7 +29,7 @@ MAX_ENDPOINTS = 8
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class RosterView:
     """The inputs of `make_roster`: what the ledger and this machine say at one moment."""
 
     me: PeerId
@@ -70,7 +70,7 @@ class Roster:
     malformed: frozenset[PeerId] = frozenset()
 
 
-def make_roster(view: View) -> Roster:
+def make_roster(view: RosterView) -> Roster:
     """Return this node's peers. The same view gives the same roster."""
     parsed = {peer: parse_entry(value) for peer, value in sorted(view.entries.items()) if peer != view.me}
     entries = {peer: entry for peer, entry in parsed.items() if entry is not None and entry.key != view.own_key}
@@ -102,11 +102,11 @@ def make_roster(view: View) -> Roster:
     )
 
 
-def _own_prefixes(view: View) -> tuple[Prefix, ...]:
+def _own_prefixes(view: RosterView) -> tuple[Prefix, ...]:
     return (view.settings.pool,) if view.ula is None else (view.settings.pool, view.ula)
 
 
-def _route_filter(view: View) -> RouteFilter:
+def _route_filter(view: RosterView) -> RouteFilter:
     settings = view.settings
     barred = dict.fromkeys(_own_prefixes(view), "the VPN's own addresses")
     barred |= {route: "which this node offers itself" for route in settings.routes if route.prefixlen}
@@ -117,7 +117,7 @@ def _route_filter(view: View) -> RouteFilter:
     return RouteFilter(settings.accepted, barred, underlay, router)
 
 
-def _addresses(leases: Iterable[IPv4Address], entry: NodeEntry, view: View) -> Iterator[Prefix]:
+def _addresses(leases: Iterable[IPv4Address], entry: VpnEntry, view: RosterView) -> Iterator[Prefix]:
     """Yield a peer's own addresses in the VPN. The IPv6 address follows from the lease, as every node computes it."""
     for lease in leases:
         yield ip_network(lease)
@@ -126,7 +126,7 @@ def _addresses(leases: Iterable[IPv4Address], entry: NodeEntry, view: View) -> I
 
 
 def _make_peer(
-    entry: NodeEntry, link: PeerLink | None, allowed: frozenset[Prefix], inside: PrefixSet, view: View
+    entry: VpnEntry, link: PeerLink | None, allowed: frozenset[Prefix], inside: PrefixSet, view: RosterView
 ) -> WantedPeer:
     if link is not None and not link.alive:
         return WantedPeer(entry.key, view.psk, allowed)
@@ -135,13 +135,13 @@ def _make_peer(
     return WantedPeer(entry.key, view.psk, allowed, endpoints, keepalive)
 
 
-def _is_routed(link: PeerLink | None, view: View) -> bool:
+def _is_routed(link: PeerLink | None, view: RosterView) -> bool:
     """Say whether datagrams to a peer leave the networks of this machine."""
     address = _parse(link.address.host) if link is not None and link.address is not None else None
     return address is not None and not any(address in network for network in view.networks)
 
 
-def _endpoints(entry: NodeEntry, link: PeerLink | None, inside: PrefixSet, view: View) -> Iterator[Address]:
+def _endpoints(entry: VpnEntry, link: PeerLink | None, inside: PrefixSet, view: RosterView) -> Iterator[Address]:
     """Yield the endpoints to try: gossip's address of the peer, its LAN addresses, then where others see it."""
     if entry.port is None:
         return

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from kairos_core import Address, PeerId, PeerLink
 from kairos_net_wireguard.entries import KEY_SIZE
-from kairos_net_wireguard.roster import View, WantedPeer
+from kairos_net_wireguard.roster import RosterView, WantedPeer
 
 STOCK_PEERS_TOPIC = "vpn-peers"
 MAX_STOCK_PEERS = 64
@@ -59,7 +59,7 @@ def admitted_peers(
     return admitted
 
 
-def add_to_view(view: View, admitted: Mapping[bytes, StockPeer]) -> View:
+def add_to_view(view: RosterView, admitted: Mapping[bytes, StockPeer]) -> RosterView:
     """Return a view with an entry, a lease and a link for each stock peer, whose peer id is its public key."""
     entries, leases, links = dict(view.entries), dict(view.leases), list(view.links)
     for key, peer in admitted.items():

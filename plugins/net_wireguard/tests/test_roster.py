@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from kairos_net_wireguard.pods import PodPrefixes
-from kairos_net_wireguard.roster import LAN_KEEPALIVE, ROUTED_KEEPALIVE, View, WantedPeer, make_roster
+from kairos_net_wireguard.roster import LAN_KEEPALIVE, ROUTED_KEEPALIVE, RosterView, WantedPeer, make_roster
 
 from kairos_core import Address, PeerId, PeerLink, VpnSettings
 
@@ -24,8 +24,8 @@ def entry(number: int, **more: Any) -> dict[str, Any]:
     return {"key": key(number), "port": 4000 + number, "hosts": [f"192.0.2.{number}"], "ipv6": True, **more}
 
 
-def view(one: dict[str, Any] | None = None, two: dict[str, Any] | None = None, **more: Any) -> View:
-    known = View(
+def view(one: dict[str, Any] | None = None, two: dict[str, Any] | None = None, **more: Any) -> RosterView:
+    known = RosterView(
         me=ME,
         own_key=key(0),
         settings=VpnSettings(),
@@ -40,7 +40,7 @@ def view(one: dict[str, Any] | None = None, two: dict[str, Any] | None = None, *
     return replace(known, **more)
 
 
-def peer(view: View, number: int) -> WantedPeer:
+def peer(view: RosterView, number: int) -> WantedPeer:
     return make_roster(view).peers[key(number)]
 
 

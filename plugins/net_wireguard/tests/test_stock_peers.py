@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_wireguard.roster import View, WantedPeer, make_roster
+from kairos_net_wireguard.roster import RosterView, WantedPeer, make_roster
 from kairos_net_wireguard.stock_peers import StockPeer, add_to_view, admitted_peers, configure, stock_peer_psk
 
 from kairos_core import Address, PeerId, VpnSettings
@@ -25,7 +25,7 @@ def admitted(*entries: dict[str, Any], holder: PeerId = ONE, node_keys: Any = ()
 
 def peer(**more: Any) -> WantedPeer:
     found = admitted({"peers": {"phone": {**PHONE, **more}}})
-    view = View(me=ONE, own_key=b"", settings=VpnSettings(), psk=PSK, entries={}, links=(), leases={})
+    view = RosterView(me=ONE, own_key=b"", settings=VpnSettings(), psk=PSK, entries={}, links=(), leases={})
     return configure(make_roster(add_to_view(view, found)).peers, found)[KEY]
 
 

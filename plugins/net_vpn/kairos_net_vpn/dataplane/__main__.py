@@ -7,7 +7,7 @@ import socket
 import sys
 
 from kairos_net_vpn.dataplane.confinement import give_up_privileges
-from kairos_net_vpn.dataplane.control import Control
+from kairos_net_vpn.dataplane.control import ControlChannel
 from kairos_net_vpn.dataplane.loop import DataPlane, warn
 
 
@@ -17,7 +17,7 @@ def main(arguments: list[str]) -> int:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     warn(give_up_privileges())
     control, tun, udp, *handover_socket = (int(text) for text in arguments)
-    opened = Control(
+    opened = ControlChannel(
         socket.socket(fileno=control), socket.socket(fileno=handover_socket[0]) if handover_socket else None
     )
     return DataPlane(opened, tun, socket.socket(fileno=udp)).run()

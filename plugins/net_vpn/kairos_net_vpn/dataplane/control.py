@@ -1,14 +1,14 @@
 """The control sockets: messages from the agent, and the handover to the next agent.
 
-    agent            data plane
-    Configure    ->               over the socket pair that it was started with
-                 <-  Ready
-    SetPeer, ForgetPeer, Ask  ->  in any order; each Ask gets one Stats
-    Leave        ->               the data plane ends at once
-    Linger       ->               sets how long the data plane goes on without an agent
-    (end of file)                 the agent has ended: the data plane goes on
-    Claim        ->               from the next agent, over the handover socket: a named one, for the same user only
-                 <-  Ready        with descriptors of the TUN device, the UDP socket, the handover socket, this process
+    agent             data plane
+    Configure     ->                  over the socket pair that it was started with
+                  <-  DataPlaneReady
+    SetPeer, ForgetPeer, Ask  ->      in any order; each Ask gets one Stats
+    Leave         ->                  the data plane ends at once
+    Linger        ->                  sets how long the data plane goes on without an agent
+    (end of file)                     the agent has ended: the data plane goes on
+    HandoverClaim ->                  from the next agent, over the handover socket: a named one, for the same user only
+                  <-  DataPlaneReady  with descriptors of the TUN device, the UDP and handover sockets, this process
 
 An agent with another configuration or version needs a new data plane. So the running one frees the device and ends.
 Bytes that are no message are counted and change nothing.
@@ -25,7 +25,15 @@ from collections import Counter
 from dataclasses import dataclass
 
 from kairos_net_vpn.dataplane import messages
-from kairos_net_vpn.dataplane.messages import Claim, Configure, Leave, Linger, Message, OtherVersion, Ready
+from kairos_net_vpn.dataplane.messages import (
+    Configure,
+    DataPlaneReady,
+    HandoverClaim,
+    Leave,
+    Linger,
+    Message,
+    OtherVersion,
+)
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.records.timers import NEVER
 
@@ -62,7 +70,7 @@ class Handover:
     code: str
 
 
-class Control:
+class ControlChannel:
     """The connection to the agent, and the handover socket for the next one. Only `configuration` blocks."""
 
     def __init__(self, connection: socket.socket, handover_socket: socket.socket | None) -> None:
@@ -221,7 +229,7 @@ class Control:
     def _answer_claim(self, message: Message | None) -> None:
         if isinstance(message, Leave):
             self._end_for_claimant()
-        elif not isinstance(message, Claim) or self._handover is None:
+        elif not isinstance(message, HandoverClaim) or self._handover is None:
             self._disconnect_claimant()
         elif not hmac.compare_digest(message.digest, self._handover.digest):
             self._end_for_claimant()
@@ -241,7 +249,7 @@ class Control:
         """Send the descriptors to the claiming agent, which is our agent from now on."""
         assert self._claimant is not None
         assert self._handover_socket is not None
-        ready = messages.encode(Ready(handover.code))
+        ready = messages.encode(DataPlaneReady(handover.code))
         try:
             with open(os.pidfd_open(os.getpid()), "rb", buffering=0) as process:
                 lent = [handover.tun, handover.udp, self._handover_socket.fileno(), process.fileno()]

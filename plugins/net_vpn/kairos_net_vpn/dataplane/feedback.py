@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from kairos_net_vpn.dataplane.outbound import Outbound
+from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.dataplane.tunnel import Tunnel
 from kairos_net_vpn.peers.session import Session
 from kairos_net_vpn.records import control_frames
@@ -16,7 +16,7 @@ from kairos_net_vpn.records.timers import NEVER
 class Feedback:
     """Sends the feedback of all sessions through `outbound`. `write` hands a frame to the TUN device."""
 
-    def __init__(self, tunnel: Tunnel, outbound: Outbound, write: Callable[[memoryview], None]) -> None:
+    def __init__(self, tunnel: Tunnel, outbound: OutboundPipeline, write: Callable[[memoryview], None]) -> None:
         self._tunnel, self._outbound, self._write = tunnel, outbound, write
         self.wake = NEVER
         """When to call `handle_timer` next."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from kairos_net_vpn.dataplane.feedback import Feedback
-from kairos_net_vpn.dataplane.outbound import IDLE_TIME, Outbound
+from kairos_net_vpn.dataplane.outbound import IDLE_TIME, OutboundPipeline
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
 from kairos_net_vpn.dataplane.tunnel import Tunnel
@@ -35,10 +35,10 @@ _UNORDERED = frozenset({GSO_NONE, GSO_UDP_L4})
 """The `gso_type` of frames that are never held for reordering: single packets, and UDP super-packets."""
 
 
-class Inbound:
+class InboundPipeline:
     """Receives and opens datagrams, and writes the frames that their peers may send to us."""
 
-    def __init__(self, tunnel: Tunnel, tun: Tun, underlay: RelaySocket, outbound: Outbound) -> None:
+    def __init__(self, tunnel: Tunnel, tun: Tun, underlay: RelaySocket, outbound: OutboundPipeline) -> None:
         self._tunnel, self._tun, self._underlay, self._outbound = tunnel, tun, underlay, outbound
         self._wire = ReceiveBuffer()
         self._octets = self._wire.octets
@@ -52,8 +52,8 @@ class Inbound:
     def read(self, now: float) -> None:
         """Receive the datagrams that wait at the socket, up to a limit. Raises OSError when the device is gone.
 
-        The limit depends on how many were found before, as in Outbound.read. After a single datagram the TUN device is
-        read at once: the kernel answers a ping within our write, and to be woken for the answer would take longer.
+        The limit depends on how many were found before, as in OutboundPipeline.read. After a single datagram the TUN
+        device is read at once: the kernel answers a ping within our write, and to be woken for that would take longer.
         """
         self.is_streaming = False
         has_paused, self._read_at = now - self._read_at > IDLE_TIME, now

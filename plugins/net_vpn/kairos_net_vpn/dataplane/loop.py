@@ -21,20 +21,20 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.dataplane.busy_polling import BusyPoll
 from kairos_net_vpn.dataplane.confinement import shut_files
-from kairos_net_vpn.dataplane.control import Control, Handover
-from kairos_net_vpn.dataplane.inbound import Inbound
+from kairos_net_vpn.dataplane.control import ControlChannel, Handover
+from kairos_net_vpn.dataplane.inbound import InboundPipeline
 from kairos_net_vpn.dataplane.messages import (
     Ask,
     Configure,
+    DataPlaneReady,
     ForgetPeer,
     Moved,
     PeerStats,
-    Ready,
     SetPeer,
     SetPods,
     Stats,
 )
-from kairos_net_vpn.dataplane.outbound import Outbound
+from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.dataplane.program import name_of_program
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
@@ -48,7 +48,7 @@ from kairos_net_vpn.peers.peer import Endpoint, Peer, PeerState
 from kairos_net_vpn.records import small_cipher
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.timers import NEVER
-from kairos_net_vpn.wireguard.noise import Local
+from kairos_net_vpn.wireguard.noise import LocalKeys
 
 _now = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 """Returns monotonic seconds. This clock goes on while the machine sleeps, so sessions age as they do for the peers."""
@@ -60,7 +60,7 @@ DEVICE_GONE = 3
 class DataPlane:
     """The loop and its system calls. `Tunnel` makes the decisions."""
 
-    def __init__(self, control: Control, tun: int, udp: socket.socket) -> None:
+    def __init__(self, control: ControlChannel, tun: int, udp: socket.socket) -> None:
         self._control, self._tun, self._udp = control, tun, udp
         self._endpoints = Endpoints(udp.family)
         self._poller = control.poller
@@ -78,15 +78,15 @@ class DataPlane:
         self._control.drops = drops = self._tunnel.drops
         self._device = Tun(self._tun, configure.allowed, drops)
         self._underlay = RelaySocket(self._udp, configure.allowed, self._tunnel, _now)
-        self._outbound = Outbound(self._tunnel, self._device, self._underlay)
-        self._inbound = Inbound(self._tunnel, self._device, self._underlay, self._outbound)
+        self._outbound = OutboundPipeline(self._tunnel, self._device, self._underlay)
+        self._inbound = InboundPipeline(self._tunnel, self._device, self._underlay, self._outbound)
         self._poller.register(self._tun, select.POLLIN)
         self._poller.register(self._udp.fileno(), select.POLLIN)
         small_cipher.load()
         warn(shut_files(sys.path))
         handover = Handover(self._tun, self._udp.fileno(), configure.digest(), code)
         self._control.accept_claims(handover, configure.timing.linger)
-        self._control.reply(Ready(code))
+        self._control.reply(DataPlaneReady(code))
         for message in self._control.early_messages:
             self._handle_message(message)
         try:
@@ -107,7 +107,7 @@ class DataPlane:
 
     def _build(self, configure: Configure) -> Tunnel:
         self._uses_aes = configure.allowed.aes and has_aes()
-        local = Local(X25519PrivateKey.from_private_bytes(configure.private_key), configure.psk)
+        local = LocalKeys(X25519PrivateKey.from_private_bytes(configure.private_key), configure.psk)
         inside = self._inside(configure)
         return Tunnel(
             local,

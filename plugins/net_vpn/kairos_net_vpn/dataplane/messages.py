@@ -107,14 +107,14 @@ class Linger:
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class HandoverClaim:
     """A new agent wants to take over the running data plane. `digest` is that of the agent's own configuration."""
 
     digest: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Ready:
+class DataPlaneReady:
     """The data plane is configured and carries packets. `code` is the digest of its program (program.py)."""
 
     code: str = ""
@@ -152,7 +152,9 @@ class Stats:
     """The endpoints from which peers receive this node's datagrams."""
 
 
-Message: TypeAlias = Configure | SetPeer | ForgetPeer | SetPods | Moved | Ask | Leave | Linger | Claim | Ready | Stats
+Message: TypeAlias = (
+    Configure | SetPeer | ForgetPeer | SetPods | Moved | Ask | Leave | Linger | HandoverClaim | DataPlaneReady | Stats
+)
 
 _KINDS: dict[str, type[Any]] = {
     "configure": Configure,
@@ -163,8 +165,8 @@ _KINDS: dict[str, type[Any]] = {
     "ask": Ask,
     "leave": Leave,
     "linger": Linger,
-    "claim": Claim,
-    "ready": Ready,
+    "claim": HandoverClaim,
+    "ready": DataPlaneReady,
     "stats": Stats,
 }
 _NAMES = {kind: name for name, kind in _KINDS.items()}

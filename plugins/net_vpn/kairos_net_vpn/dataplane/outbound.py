@@ -48,7 +48,7 @@ _FLAGS4, _FLAGS6, _SYN = VNET_HEADER + 33, VNET_HEADER + 53, 2
 """Where a frame has the flags of TCP, behind IPv4 without options and behind IPv6; and the flag of a SYN."""
 
 
-class Outbound:
+class OutboundPipeline:
     """Reads frames, finds the session for each, and seals and sends them."""
 
     def __init__(

@@ -25,7 +25,7 @@ from kairos_net_vpn.records.mss import clamp
 from kairos_net_vpn.records.timers import NEVER
 from kairos_net_vpn.records.vnet import PLAIN_IPV4, VNET_HEADER, header_size, segment
 from kairos_net_vpn.wireguard import spec
-from kairos_net_vpn.wireguard.noise import Local, Remote
+from kairos_net_vpn.wireguard.noise import LocalKeys, RemoteKeys
 from kairos_net_vpn.wireguard.spec import Timing
 
 _PLAIN_IPV4 = bytes([PLAIN_IPV4])
@@ -42,7 +42,7 @@ class Tunnel:
 
     def __init__(  # noqa: PLR0913 - each part is named at the call
         self,
-        local: Local,
+        local: LocalKeys,
         *,
         inside: Inside,
         mtu: int,
@@ -95,7 +95,7 @@ class Tunnel:
     def _add_peer(self, state: PeerState) -> Peer:
         if len(self.table) >= MAX_PEERS:
             raise Refused(VpnDrop.TABLE_FULL)
-        peer = Peer(Remote(self._handshakes.local, state.public, state.psk), self._mtu)
+        peer = Peer(RemoteKeys(self._handshakes.local, state.public, state.psk), self._mtu)
         peer.chacha, peer.drops, peer.buffers = self._chacha, self.drops, self._buffers
         self.table.add(peer)
         return peer

@@ -19,7 +19,7 @@ from kairos_net_vpn.records.datagrams import MAX_PAYLOAD, MAX_SEGMENTS, SOL_UDP,
 from kairos_net_vpn.records.drops import VpnDrop
 
 UDP_GRO = 104
-Control: TypeAlias = list[tuple[int, int, bytes]]
+AncillaryData: TypeAlias = list[tuple[int, int, bytes]]
 _ANCILLARY = socket.CMSG_SPACE(4)
 _TOO_LARGE = frozenset({errno.EINVAL, errno.EMSGSIZE})
 """The errors of a send with UDP_SEGMENT whose datagrams are larger than the path MTU; newer kernels give the second. A
@@ -135,7 +135,9 @@ class Underlay:
             first = end
         return sum(sizes)
 
-    def _send_equal_sizes(self, parts: Sequence[memoryview], size: int, control: Control, endpoint: Endpoint) -> None:
+    def _send_equal_sizes(
+        self, parts: Sequence[memoryview], size: int, control: AncillaryData, endpoint: Endpoint
+    ) -> None:
         """Send datagrams of one size (the last may be shorter), of which each part has one or more."""
         is_many = len(parts) > 1 or len(parts[0]) > size
         try:
@@ -173,7 +175,7 @@ def split(parts: Sequence[memoryview], size: int) -> list[memoryview]:
 
 
 @lru_cache(maxsize=256)
-def _segments(size: int) -> tuple[Control, int, int]:
+def _segments(size: int) -> tuple[AncillaryData, int, int]:
     """Return the control message for datagrams of `size` bytes, and how many bytes one send may have.
 
     The first number of bytes is for datagrams of full size, the second for a last one that is shorter.

@@ -15,7 +15,7 @@ from typing import Any
 from kairos_core import NetworkError, NetworkHost, PeerId
 from kairos_net_vpn.members import stock_peers
 from kairos_net_vpn.members.delegation import Delegation
-from kairos_net_vpn.members.roster import VPN_TOPIC, NodeEntry, parse_entry
+from kairos_net_vpn.members.roster import VPN_TOPIC, VpnEntry, parse_entry
 from kairos_net_vpn.members.stock_peers import MAX_STOCK_PEERS, NAME, STOCK_PEERS_TOPIC, StockPeer
 from kairos_net_vpn.members.ula import ula_address
 
@@ -221,7 +221,7 @@ class AdminRequests:
                 found.append({**node, "endpoint": f"{host}:{entry.port}", "allowed": self._allowed(address, entry)})
         return found
 
-    def _allowed(self, address: IPv4Address, entry: NodeEntry) -> list[str]:
+    def _allowed(self, address: IPv4Address, entry: VpnEntry) -> list[str]:
         """Return the AllowedIPs of a node: its IPv4 address, and its IPv6 address where it has one."""
         ula = self._node.ula if entry.has_ipv6 else None
         return [f"{address}/32", *([f"{ula_address(ula, address)}/128"] if ula is not None else [])]

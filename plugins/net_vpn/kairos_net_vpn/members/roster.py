@@ -31,7 +31,7 @@ from kairos_net_vpn.routing.pods import (
     parse_pod_prefixes,
     read_prefixes,
 )
-from kairos_net_vpn.routing.subnets import MAX_OFFERED, Offer, RouteFilter, SubnetAssignment, assign_subnets
+from kairos_net_vpn.routing.subnets import MAX_OFFERED, RouteFilter, SubnetAssignment, SubnetOffer, assign_subnets
 
 VPN_TOPIC = "vpn"
 RECORD_VERSION = 2
@@ -48,7 +48,7 @@ first packets behind more of them."""
 
 
 @dataclass(frozen=True, slots=True)
-class NodeEntry:
+class VpnEntry:
     """A node's entry of the topic `vpn`, checked. Without a port the node is not reachable now, but keeps its key."""
 
     key: bytes
@@ -71,7 +71,7 @@ class RoutePolicy:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class RosterView:
     """The inputs of `make_roster`: what the ledger and this machine say at one moment."""
 
     me: PeerId
@@ -103,7 +103,7 @@ class Roster:
     pods: PodAssignment
 
 
-def make_roster(view: View) -> Roster:
+def make_roster(view: RosterView) -> Roster:
     """Return this node's peers. The same view gives the same roster.
 
     Two nodes may publish one public key. Only the owner has the private key, so both entries become one peer: the
@@ -127,7 +127,7 @@ def make_roster(view: View) -> Roster:
 class _Inputs:
     """The view, and tables made from it once for all peers: there may be a thousand."""
 
-    view: View
+    view: RosterView
     subnets: SubnetAssignment
     pods: PodAssignment
     links: Mapping[PeerId, PeerLink]
@@ -135,24 +135,24 @@ class _Inputs:
     inside: Prefixes[bool]
 
 
-def _leases_by_peer(view: View) -> dict[PeerId, list[IPv4Address]]:
+def _leases_by_peer(view: RosterView) -> dict[PeerId, list[IPv4Address]]:
     by_peer: dict[PeerId, list[IPv4Address]] = {}
     for address, holder in sorted(view.leases.items()):
         by_peer.setdefault(holder, []).append(address)
     return by_peer
 
 
-def _inside(view: View, subnets: SubnetAssignment, pods: PodAssignment) -> Prefixes[bool]:
+def _inside(view: RosterView, subnets: SubnetAssignment, pods: PodAssignment) -> Prefixes[bool]:
     """Return a table of all prefixes that are reached through the tunnel: nodes, networks behind them, and pods."""
     nodes = (view.pool,) if view.ula is None else (view.pool, view.ula)
     return Prefixes(dict.fromkeys((*subnets.prefixes, *pods.prefixes, *nodes), True))
 
 
 def _assign_pods(
-    entries: Mapping[PeerId, NodeEntry],
+    entries: Mapping[PeerId, VpnEntry],
     links: Mapping[PeerId, PeerLink],
     leases: Mapping[PeerId, list[IPv4Address]],
-    view: View,
+    view: RosterView,
 ) -> PodAssignment:
     """Assign the pod networks that nodes of this cluster claim, and flannel does not send elsewhere."""
     claims = []
@@ -166,20 +166,20 @@ def _assign_pods(
 
 
 def _assign_subnets(
-    entries: Mapping[PeerId, NodeEntry], links: Mapping[PeerId, PeerLink], view: View
+    entries: Mapping[PeerId, VpnEntry], links: Mapping[PeerId, PeerLink], view: RosterView
 ) -> SubnetAssignment:
     """Assign the networks that nodes offer. It costs nothing where no node offers any, which is the rule."""
     router = view.leases.get(view.policy.router) if view.policy.router is not None else None
     offering = {peer: entry.routes for peer, entry in entries.items() if entry.routes or peer == router}
     share = max(1, min(MAX_ROUTES, MAX_OFFERED // max(1, len(offering))))
     offers = [
-        Offer(peer, tuple(read_prefixes(routes[:share])), _is_alive(links.get(peer)), is_router=peer == router)
+        SubnetOffer(peer, tuple(read_prefixes(routes[:share])), _is_alive(links.get(peer)), is_router=peer == router)
         for peer, routes in offering.items()
     ]
     return assign_subnets(offers, _route_filter(view)) if offers else SubnetAssignment()
 
 
-def _route_filter(view: View) -> RouteFilter:
+def _route_filter(view: RosterView) -> RouteFilter:
     barred: list[tuple[Prefix, str]] = [(view.pool, "the VPN's own addresses")]
     barred += [(view.ula, "the VPN's own addresses")] if view.ula is not None else []
     barred += [(route, "which this node offers itself") for route in view.policy.offered if route.prefixlen]
@@ -198,7 +198,7 @@ def _is_alive(link: PeerLink | None) -> bool:
     return link.alive if link is not None else True
 
 
-def parse_entry(value: Mapping[str, Any]) -> NodeEntry | None:
+def parse_entry(value: Mapping[str, Any]) -> VpnEntry | None:
     """Parse a node's entry of the topic `vpn`; None when it is malformed. Fields of later versions are ignored."""
     key, port, hosts = value.get("key"), value.get("port"), value.get("hosts", ())
     if not isinstance(key, bytes) or len(key) != KEY_SIZE:
@@ -213,7 +213,7 @@ def parse_entry(value: Mapping[str, Any]) -> NodeEntry | None:
     pods = parse_pod_prefixes(value.get("pods", {}))
     if pods is None:
         return None
-    return NodeEntry(
+    return VpnEntry(
         key,
         port,
         tuple(hosts[:MAX_ENTRY_HOSTS]),
@@ -233,7 +233,7 @@ def _parse_seen(texts: Any) -> Iterator[Address]:
                 yield Address.parse(text)
 
 
-def _make_peer(peer: PeerId, entry: NodeEntry, inputs: _Inputs) -> SetPeer:
+def _make_peer(peer: PeerId, entry: VpnEntry, inputs: _Inputs) -> SetPeer:
     link, leases = inputs.links.get(peer), inputs.leases.get(peer, ())
     subnets, pods = inputs.subnets, inputs.pods
     detour = [inputs.view.detours[peer]] if entry.port is not None and peer in inputs.view.detours else []
@@ -252,7 +252,7 @@ def _make_peer(peer: PeerId, entry: NodeEntry, inputs: _Inputs) -> SetPeer:
     )
 
 
-def _is_routed(link: PeerLink | None, view: View) -> bool:
+def _is_routed(link: PeerLink | None, view: RosterView) -> bool:
     """Say whether datagrams to a living peer leave the networks of this machine."""
     if link is None or not link.alive or link.address is None:
         return False
@@ -260,13 +260,13 @@ def _is_routed(link: PeerLink | None, view: View) -> bool:
     return host is not None and not any(host in network.prefix for network in view.networks)
 
 
-def _addresses(lease: IPv4Address, entry: NodeEntry, view: View) -> Iterator[IPv4Address | IPv6Address]:
+def _addresses(lease: IPv4Address, entry: VpnEntry, view: RosterView) -> Iterator[IPv4Address | IPv6Address]:
     yield lease
     if entry.has_ipv6 and view.ula is not None:
         yield ula_address(view.ula, lease)
 
 
-def _endpoints(entry: NodeEntry, link: PeerLink | None, inputs: _Inputs) -> Iterable[Address]:
+def _endpoints(entry: VpnEntry, link: PeerLink | None, inputs: _Inputs) -> Iterable[Address]:
     """Return the endpoints to try, in this order: gossip's address of the peer, its LAN addresses, those in `seen`."""
     if entry.port is None:
         return ()

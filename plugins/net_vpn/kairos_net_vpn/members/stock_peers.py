@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from kairos_core import PeerId, PeerLink
 from kairos_net_vpn.dataplane.messages import SetPeer
-from kairos_net_vpn.members.roster import KEY_SIZE, View
+from kairos_net_vpn.members.roster import KEY_SIZE, RosterView
 
 STOCK_PEERS_TOPIC = "vpn-peers"
 MAX_STOCK_PEERS = 64
@@ -123,7 +123,7 @@ def admitted_peers(
     return admitted, frozenset(malformed)
 
 
-def add_to_view(view: View, admitted: Mapping[bytes, AdmittedPeer]) -> View:
+def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedPeer]) -> RosterView:
     """Return a view with an entry, a lease and a link for each stock peer, whose peer id is its public key."""
     entries, leases, links = dict(view.entries), dict(view.leases), list(view.links)
     for key, admission in admitted.items():

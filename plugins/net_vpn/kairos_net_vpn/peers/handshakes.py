@@ -14,7 +14,7 @@ from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.timers import NEVER
 from kairos_net_vpn.wireguard import noise, spec
 from kairos_net_vpn.wireguard.cookies import CookieChecker
-from kairos_net_vpn.wireguard.noise import Local, SessionKeys
+from kairos_net_vpn.wireguard.noise import LocalKeys, SessionKeys
 from kairos_net_vpn.wireguard.spec import Timing
 
 RELAY_AFTER_ATTEMPTS = 2
@@ -41,7 +41,7 @@ class Environment:
 class Handshakes:
     """Makes sessions with peers, and replaces them in time."""
 
-    def __init__(self, local: Local, table: Table, timing: Timing, environment: Environment) -> None:
+    def __init__(self, local: LocalKeys, table: Table, timing: Timing, environment: Environment) -> None:
         self.local = local
         self.outbox: list[tuple[bytes, Endpoint]] = []
         """Datagrams to send, a few for each peer at most. The caller takes them after each call."""

@@ -20,7 +20,7 @@ from kairos_net_vpn.records.loss import LossEstimate
 from kairos_net_vpn.records.timers import NEVER
 from kairos_net_vpn.wireguard import spec
 from kairos_net_vpn.wireguard.cookies import CookieJar
-from kairos_net_vpn.wireguard.noise import HandshakeState, Remote
+from kairos_net_vpn.wireguard.noise import HandshakeState, RemoteKeys
 from kairos_net_vpn.wireguard.spec import Timing
 
 Endpoint: TypeAlias = tuple[Any, ...]
@@ -105,7 +105,7 @@ class Peer:
         "wake",
     )
 
-    def __init__(self, remote: Remote, mtu: int) -> None:
+    def __init__(self, remote: RemoteKeys, mtu: int) -> None:
         self.remote = remote
         self.cookie_jar = CookieJar(remote.public)
         self.mtu = mtu

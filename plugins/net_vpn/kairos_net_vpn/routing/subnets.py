@@ -23,7 +23,7 @@ prefix whenever the ledger changes."""
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class SubnetOffer:
     """The networks that one node offers. `is_router` says that this node's operator named it in `env.ROUTER`."""
 
     peer: PeerId
@@ -62,7 +62,7 @@ class SubnetAssignment:
         return frozenset(prefix for routes in self.routes.values() for prefix in routes if prefix.prefixlen)
 
 
-def assign_subnets(offers: Iterable[Offer], route_filter: RouteFilter) -> SubnetAssignment:
+def assign_subnets(offers: Iterable[SubnetOffer], route_filter: RouteFilter) -> SubnetAssignment:
     """Assign each accepted prefix to the living peer with the lowest peer id among those that offer it.
 
     Where none of them lives, the lowest of all keeps the prefix: lost packets are better than packets that leave by the
@@ -90,7 +90,7 @@ def assign_subnets(offers: Iterable[Offer], route_filter: RouteFilter) -> Subnet
     return assignment
 
 
-def _refusal(prefix: Prefix, offer: Offer, route_filter: RouteFilter, *, is_full: bool) -> str | None:
+def _refusal(prefix: Prefix, offer: SubnetOffer, route_filter: RouteFilter, *, is_full: bool) -> str | None:
     """Return why a prefix is not accepted; None when it is, and the empty text when nobody needs to read why."""
     if prefix.prefixlen == 0:
         return None if offer.is_router else ""

@@ -17,11 +17,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_net_vpn.dataplane import messages
-from kairos_net_vpn.dataplane.messages import Claim, Configure, Leave, Ready
+from kairos_net_vpn.dataplane.messages import Configure, DataPlaneReady, HandoverClaim, Leave
 from kairos_net_vpn.machine.device import remove_leftover
 
 CLAIM_TIMEOUT = 3.0
-"""Seconds that a data plane has to answer a Claim. It answers between two bursts of packets, within a millisecond."""
+"""Seconds that a data plane has to answer a claim. It answers between two bursts of packets, within a millisecond."""
 _DESCRIPTORS = 4
 _PREFIX, _SUFFIX = "vpn-", ".sock"
 
@@ -100,7 +100,7 @@ def _claim(directory: Path, configure: Configure) -> RunningDataPlane | None:
     if connection is None:
         return None
     try:
-        connection.sendall(messages.encode(Claim(configure.digest())))
+        connection.sendall(messages.encode(HandoverClaim(configure.digest())))
         answer, descriptors, flags, _ = socket.recv_fds(connection, 4096, _DESCRIPTORS)
     except OSError as error:
         connection.close()
@@ -122,7 +122,7 @@ def _parse_ready(connection: socket.socket, answer: bytes, descriptors: list[int
         ready = messages.decode(answer)
     except ValueError:
         return None
-    if not isinstance(ready, Ready):
+    if not isinstance(ready, DataPlaneReady):
         return None
     tun, udp, handover_socket, process = descriptors
     return RunningDataPlane(

@@ -14,11 +14,11 @@ from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.dataplane.messages import (
     Ask,
     Configure,
+    DataPlaneReady,
     ForgetPeer,
     Leave,
     Linger,
     Moved,
-    Ready,
     SetPeer,
     SetPods,
     Stats,
@@ -45,7 +45,7 @@ MAX_ENDS = 64
 _log = logging.getLogger(__name__)
 
 
-class Supervisor:
+class DataPlaneSupervisor:
     """Runs one data plane process and sends it peers and settings. The caller owns the sockets and the device.
 
     Without a `handover_socket` (see `handover`) the data plane ends whenever the agent does. `count_drop` gets the name
@@ -239,7 +239,7 @@ class Supervisor:
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT):
                 answer = messages.decode(await reader.readuntil(b"\n"))
-            if isinstance(answer, Ready):
+            if isinstance(answer, DataPlaneReady):
                 return
         except TimeoutError:
             reason = f"it was not ready within {ANSWER_TIMEOUT:.0f} s"

@@ -20,7 +20,7 @@ from collections.abc import Callable, Set
 
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.wireguard import spec, xchacha
-from kairos_net_vpn.wireguard.rate_limit import RateLimiter, TokenBucket
+from kairos_net_vpn.wireguard.rate_limit import HostRateLimiter, TokenBucket
 
 _REPLY = struct.Struct("<II24s32s")
 _MAC1 = slice(-2 * spec.MAC, -spec.MAC)
@@ -89,7 +89,7 @@ class CookieChecker:
         self._cipher: xchacha.CountingCipher | None = None
         self._unproven, self._proven = TokenBucket(UNPROVEN_RATE), TokenBucket(PROVEN_RATE)
         self._replies, self._peer_replies = TokenBucket(REPLY_RATE), TokenBucket(PEER_REPLY_RATE)
-        self._host_limits = RateLimiter()
+        self._host_limits = HostRateLimiter()
         self._loaded_until = float("-inf")
         self.peer_hosts: Set[bytes] = frozenset()
         """The hosts of our peers, which have PEER_REPLY_RATE. `Handshakes` sets it."""

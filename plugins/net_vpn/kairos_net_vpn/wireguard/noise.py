@@ -100,7 +100,7 @@ class SymmetricState:
         return plaintext
 
 
-class Local:
+class LocalKeys:
     """This node's static key pair, and the pre-shared key of the network. `repr` shows only the public key."""
 
     __slots__ = ("_mac1", "_psk", "private", "public")
@@ -112,7 +112,7 @@ class Local:
         self._mac1 = _hash(spec.LABEL_MAC1 + self.public)
 
     def __repr__(self) -> str:
-        return f"Local({self.public.hex()[:8]})"
+        return f"LocalKeys({self.public.hex()[:8]})"
 
     @property
     def psk(self) -> bytes:
@@ -125,7 +125,7 @@ class Local:
             raise Refused(VpnDrop.BAD_MAC)
 
 
-class Remote:
+class RemoteKeys:
     """A peer's static public key, with the values that are computed from it once and not at each handshake.
 
     `psk` is the pre-shared key with this peer; None takes the network's.
@@ -133,7 +133,7 @@ class Remote:
 
     __slots__ = ("_mac1", "_network_psk", "psk", "public", "shared")
 
-    def __init__(self, local: Local, public: bytes, psk: bytes | None = None) -> None:
+    def __init__(self, local: LocalKeys, public: bytes, psk: bytes | None = None) -> None:
         """Raises Refused (bad_key) for a key that gives no shared secret."""
         self.public = public
         self._network_psk = local.psk
@@ -142,7 +142,7 @@ class Remote:
         self._mac1 = _hash(spec.LABEL_MAC1 + public)
 
     def __repr__(self) -> str:
-        return f"Remote({self.public.hex()[:8]})"
+        return f"RemoteKeys({self.public.hex()[:8]})"
 
     def set_psk(self, psk: bytes | None) -> None:
         """Take the pre-shared key for the next handshakes; None means the network's. Sessions go on."""
@@ -183,7 +183,7 @@ class Initiation:
 
 
 def initiate(
-    local: Local, remote: Remote, *, seed: bytes, timestamp: bytes, index: int
+    local: LocalKeys, remote: RemoteKeys, *, seed: bytes, timestamp: bytes, index: int
 ) -> tuple[bytes, HandshakeState]:
     """Return an initiation, and the state for reading the response.
 
@@ -201,7 +201,7 @@ def initiate(
     return remote.with_macs(message), HandshakeState(state, ephemeral, remote.psk)
 
 
-def read_initiation(local: Local, message: bytes) -> Initiation:
+def read_initiation(local: LocalKeys, message: bytes) -> Initiation:
     """Decrypt the public key of an initiator. Costs one key exchange. Raises Refused (unseal, bad_key).
 
     The caller has called `check`.
@@ -213,13 +213,13 @@ def read_initiation(local: Local, message: bytes) -> Initiation:
     return Initiation(public, index, ephemeral, stamp, state)
 
 
-def authenticate(initiation: Initiation, remote: Remote) -> bytes:
+def authenticate(initiation: Initiation, remote: RemoteKeys) -> bytes:
     """Return the timestamp of an initiation. Raises Refused (unseal) if it was not sent by this peer."""
     return initiation.state.decrypt_and_hash(initiation.state.mix_key(remote.shared), initiation.encrypted_timestamp)
 
 
 def respond(
-    local: Local, remote: Remote, initiation: Initiation, *, seed: bytes, index: int
+    local: LocalKeys, remote: RemoteKeys, initiation: Initiation, *, seed: bytes, index: int
 ) -> tuple[bytes, SessionKeys]:
     """Return the response to an authenticated initiation, and the session keys. Raises Refused (bad_key)."""
     ephemeral = X25519PrivateKey.from_private_bytes(seed)
@@ -234,7 +234,7 @@ def respond(
     return remote.with_macs(message), SessionKeys(send, receive, initiation.remote_index)
 
 
-def read_response(local: Local, handshake: HandshakeState, message: bytes) -> SessionKeys:
+def read_response(local: LocalKeys, handshake: HandshakeState, message: bytes) -> SessionKeys:
     """Finish the handshake that `initiate` began, and return the session keys.
 
     The caller has called `check`. Raises Refused (unseal); then `handshake` has not changed, and another response may
@@ -251,7 +251,7 @@ def read_response(local: Local, handshake: HandshakeState, message: bytes) -> Se
     return SessionKeys(send, receive, index)
 
 
-def check(local: Local, message: bytes, size: int) -> None:
+def check(local: LocalKeys, message: bytes, size: int) -> None:
     """Check the size and mac1 of a handshake message. Raises Refused (truncated, malformed, bad_mac)."""
     if len(message) != size:
         raise Refused(VpnDrop.TRUNCATED if len(message) < size else VpnDrop.MALFORMED)

@@ -35,7 +35,7 @@ class TokenBucket:
         return True
 
 
-class RateLimiter:
+class HostRateLimiter:
     """A token bucket for each host, with HOST_RATE and HOST_BURST."""
 
     def __init__(self) -> None:

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from kairos_net_vpn.records.ciphers import Cipher, derive_cipher
 from kairos_net_vpn.records.datagrams import HEADER_SIZE, can_overlay
 from kairos_net_vpn.records.headers import CHACHA, HEADER
-from kairos_net_vpn.wireguard.noise import Local
+from kairos_net_vpn.wireguard.noise import LocalKeys
 
 BEHIND = ip_network("10.9.0.0/16")
 """The network behind the first member, where it has one."""
@@ -36,7 +36,7 @@ class Member:
 
     def __init__(self, number: int) -> None:
         self.number = number
-        self.local = Local(X25519PrivateKey.from_private_bytes(bytes([number]) * 32), bytes(32))
+        self.local = LocalKeys(X25519PrivateKey.from_private_bytes(bytes([number]) * 32), bytes(32))
         self.endpoint = (f"192.0.2.{number}", 7000)
         self.addresses = frozenset(ip_address(text).packed for text in (f"10.1.0.{number}", f"fd00::{number}"))
         self.indices = tuple(number * 0x01010000 + session for session in range(SESSIONS))

@@ -16,7 +16,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.wireguard import rate_limit, spec
-from kairos_net_vpn.wireguard.noise import Remote
+from kairos_net_vpn.wireguard.noise import RemoteKeys
 
 from conftest import Wire
 
@@ -34,7 +34,7 @@ class World:
         self.wire.run(0.1)
         cookie = spec.COOKIE.to_bytes(4, "little") + bytes(60)
         self.known = [*dict.fromkeys(datagram for _, datagram, _ in self.wire.sent), cookie]
-        self.to_bob = Remote(self.alice.local, self.bob.local.public)
+        self.to_bob = RemoteKeys(self.alice.local, self.bob.local.public)
 
 
 def datagram_of(world: World, choices: Choices) -> bytes:

@@ -15,8 +15,8 @@ from unittest.mock import patch
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from frames import check_frame, is_made_of
 from kairos_net_vpn.dataplane import tun
-from kairos_net_vpn.dataplane.inbound import Inbound
-from kairos_net_vpn.dataplane.outbound import Outbound
+from kairos_net_vpn.dataplane.inbound import InboundPipeline
+from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tunnel import Tunnel
 from kairos_net_vpn.machine.offloads import Offloads
@@ -36,7 +36,7 @@ from kairos_net_vpn.records.reassembly import MAX_WAITING
 from kairos_net_vpn.records.reorder_buffer import MAX_HELD_FRAMES
 from kairos_net_vpn.records.timers import NEVER
 from kairos_net_vpn.records.vnet import MAX_GSO_PACKETS, NO_OFFLOADS
-from kairos_net_vpn.wireguard.noise import Local, SessionKeys
+from kairos_net_vpn.wireguard.noise import LocalKeys, SessionKeys
 from kairos_net_vpn.wireguard.spec import Timing
 from kernel import Device, Port
 from member import BEHIND, SESSIONS, Head, Member
@@ -46,7 +46,7 @@ OFFERED = ip_network("172.16.0.0/12")
 STALE = b"\xc5\x3a\x91\x7e\x08\xd2"
 """What lies in the victim's buffers: somebody else's, so it may come out nowhere."""
 ALICE, CAROL, DAVE = MEMBERS = tuple(Member(number) for number in (1, 2, 3))
-LOCAL = Local(X25519PrivateKey.from_private_bytes(bytes([9]) * 32), bytes(32))
+LOCAL = LocalKeys(X25519PrivateKey.from_private_bytes(bytes([9]) * 32), bytes(32))
 NOWHERE = 1 << 30
 """A descriptor that no process has: what is written goes to `Device`."""
 SLACK = 4096
@@ -71,7 +71,7 @@ def _make_stale(memory: memoryview) -> None:
 class Victim:
     """A node with three members. `check` says whether it bears what it got."""
 
-    outbound_path: Outbound | None = None
+    outbound_path: OutboundPipeline | None = None
 
     def __init__(
         self, *, vnet: bool = True, offloads: bool = True, behind: bool = False, relayed: bool = False
@@ -88,7 +88,7 @@ class Victim:
         self.tun.vnet, self.tun.tso, self.tun.uso = vnet, vnet and offloads, vnet and offloads
         self.underlay = RelaySocket(self.port, allowed, self.tunnel, lambda: self.now)
         self.outbound = self._outbound()
-        self.inbound = Inbound(self.tunnel, self.tun, self.underlay, self.outbound)
+        self.inbound = InboundPipeline(self.tunnel, self.tun, self.underlay, self.outbound)
         for stale in (self.tunnel._buffers.opened, self.inbound._wire.octets):
             _make_stale(stale)
         for member in MEMBERS:
@@ -118,11 +118,11 @@ class Victim:
             ),
         )
 
-    def _outbound(self) -> Outbound:
+    def _outbound(self) -> OutboundPipeline:
         """Return the outbound path with the buffers of the last victim: to allocate 8 MB would take longest of all."""
         outbound = Victim.outbound_path
         if outbound is None:
-            outbound = Victim.outbound_path = Outbound(self.tunnel, self.tun, self.underlay)
+            outbound = Victim.outbound_path = OutboundPipeline(self.tunnel, self.tun, self.underlay)
         outbound._tunnel, outbound._tun, outbound._underlay = self.tunnel, self.tun, self.underlay
         outbound._outbound_flows, outbound._hosts = self.tunnel.flows.outbound, self.tunnel.flows.hosts
         return outbound

@@ -25,7 +25,7 @@ from kairos_net_vpn import network
 from kairos_net_vpn.dataplane.messages import Stats
 from kairos_net_vpn.machine.offloads import Offloads
 from kairos_net_vpn.supervision import supervisor
-from kairos_net_vpn.supervision.supervisor import Supervisor
+from kairos_net_vpn.supervision.supervisor import DataPlaneSupervisor
 from kairos_net_vpn.wireguard.spec import Timing
 
 from kairos_core import Address, PeerId, PeerLink, PodNetworks, VpnSettings
@@ -37,7 +37,7 @@ LOOK = 0.05
 network.UPKEEP_INTERVAL = 0.2  # counters are read as soon as a test looks
 
 
-class Watched(Supervisor):
+class Watched(DataPlaneSupervisor):
     """Keeps what a test wants to see of the data plane."""
 
     process: Watched | None = None
@@ -135,7 +135,7 @@ async def report(host: FileHost, attachment: Any) -> None:
 
 
 async def main(directory: Path, number: int, underlay: str, options: dict[str, Any]) -> None:
-    network.Supervisor = Watched  # type: ignore[misc]
+    network.DataPlaneSupervisor = Watched  # type: ignore[misc]
     if program := options.pop("program", ""):
         supervisor.name_of_program = lambda: program  # type: ignore[attr-defined]
     timing = Timing(**options.pop("timing", {}))
@@ -156,7 +156,7 @@ async def main(directory: Path, number: int, underlay: str, options: dict[str, A
         for file in directory.glob("*.json") if needed else (host.file,):
             take(ledger, json.loads(file.read_text()), settings)
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # type: ignore[union-attr]
-    async with network.Vpn(settings, timing=timing, allowed=allowed).attach(host) as attachment:
+    async with network.VpnNetwork(settings, timing=timing, allowed=allowed).attach(host) as attachment:
         tasks = [
             asyncio.create_task(read_others(host, settings)),
             asyncio.create_task(report(host, attachment)),

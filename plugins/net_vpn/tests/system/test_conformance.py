@@ -14,10 +14,10 @@ CHECK = """
 import asyncio
 from kairos_core import VpnSettings
 from kairos_testing.networks import check_network
-from kairos_net_vpn.network import Vpn
+from kairos_net_vpn.network import VpnNetwork
 async def main():
     asyncio.get_running_loop().slow_callback_duration = 60  # slow is the machine, beside other tests
-    await check_network(lambda: Vpn(VpnSettings(use={use})))
+    await check_network(lambda: VpnNetwork(VpnSettings(use={use})))
 asyncio.run(main())
 """
 
