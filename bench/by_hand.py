@@ -17,7 +17,7 @@ import click
 from kairos_testing.agents import Network, install_engine, launch
 from kairos_testing.lab import Lab, LabError, Machine
 
-PATIENCE = 180.0
+CLUSTER_TIMEOUT = 180.0
 """Seconds for a cluster to form."""
 
 TOKEN = "by-hand"
@@ -53,11 +53,11 @@ async def timed(nodes: int, start: Callable[[Sequence[Machine]], Awaitable[None]
         install_engine(lab)
         began = time.monotonic()
         await start(lab.machines)
-        while time.monotonic() < began + PATIENCE:
+        while time.monotonic() < began + CLUSTER_TIMEOUT:
             if any(await asyncio.gather(*(are_ready(machine, nodes) for machine in lab.machines))):
                 return time.monotonic() - began
             await asyncio.sleep(0.2)
-    raise LabError(f"no cluster of {nodes} nodes within {PATIENCE:g} s")
+    raise LabError(f"no cluster of {nodes} nodes within {CLUSTER_TIMEOUT:g} s")
 
 
 async def measure(nodes: int, rounds: int) -> float:

@@ -12,7 +12,7 @@ from pathlib import Path
 from statistics import median
 
 import click
-from relayed_vpn import PATIENCE, stream, until_path
+from relayed_vpn import VPN_TIMEOUT, stream, until_path
 
 from kairos_testing.agents import Network, launch, until
 from kairos_testing.lab import Lab, Machine
@@ -26,7 +26,7 @@ async def prepare(lab: Lab) -> tuple[Machine, str]:
     """Start two agents, iperf3's server and the forward; return the client and the server's VPN address."""
     client, server, network = await lab.add("client"), await lab.add("server"), Network.new(2)
     agents = await launch([client, server], network, role="none")
-    seen = await until(agents, lambda seen: all(each["me"]["address"] for each in seen), PATIENCE, "a VPN")
+    seen = await until(agents, lambda seen: all(each["me"]["address"] for each in seen), VPN_TIMEOUT, "a VPN")
     await until_path(client, seen[1]["me"]["address"], "direct")
     await server.start("iperf3", "--server")
     await client.run("install", "-d", "-o", "65534", "/run/nobody")  # its state goes with the machine

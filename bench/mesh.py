@@ -31,7 +31,7 @@ from kairos_testing.mesh import matrix, median_ms, reach
 FEW = 2
 SETTLE = 25.0
 """Seconds until memory is read: an agent gives back after 15 s what only its start needed."""
-PATIENCE = 60.0
+MESH_TIMEOUT = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,9 +58,9 @@ async def grow(agents: list[Agent], machines: Sequence[Machine], network: Networ
     def attached(seen: list[Status]) -> bool:
         return all(status["me"]["address"] for status in seen)
 
-    seen = await until(agents, attached, PATIENCE, f"a VPN of {len(agents)} agents")
+    seen = await until(agents, attached, MESH_TIMEOUT, f"a VPN of {len(agents)} agents")
     addresses = {agent.machine: str(status["me"]["address"]) for agent, status in zip(agents, seen, strict=True)}
-    await reach(addresses, PATIENCE)
+    await reach(addresses, MESH_TIMEOUT)
     return addresses
 
 

@@ -18,7 +18,7 @@ from kairos_testing.demo import rendezvous
 from kairos_testing.lab import Lab, Machine
 from kairos_testing.lab.site import Router, add_site, configure_router
 
-PATIENCE = 60.0
+VPN_TIMEOUT = 60.0
 SITES = ("shop", "ship")
 
 
@@ -30,15 +30,15 @@ async def make_sites(lab: Lab, delay: float) -> tuple[Machine, Machine, str]:
     await launch([public], Network.new(9), bootstrap=rendezvous(public)["bootstrap"])
     one, other = [await add_site(lab, name, delay=delay) for name in SITES]
     agents = await launch([one, other], Network.new(2), **rendezvous(public))
-    seen = await until(agents, lambda seen: all(each["me"]["address"] for each in seen), PATIENCE, "a VPN")
+    seen = await until(agents, lambda seen: all(each["me"]["address"] for each in seen), VPN_TIMEOUT, "a VPN")
     return one, other, seen[1]["me"]["address"]
 
 
 async def until_path(client: Machine, address: str, wanted: str) -> None:
     """Wait until the VPN goes that way, `direct` or `relay`. Raises TimeoutError."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(VPN_TIMEOUT):
         while True:
-            await client.run("ping", "-c", "1", "-w", f"{PATIENCE:.0f}", address, timeout=2 * PATIENCE)
+            await client.run("ping", "-c", "1", "-w", f"{VPN_TIMEOUT:.0f}", address, timeout=2 * VPN_TIMEOUT)
             peers = json.loads((await client.run("kairos", "vpn", "peers", "--json")).stdout)
             if all((peer["path"] or "").startswith(wanted) for peer in peers):
                 return
@@ -49,7 +49,7 @@ async def stream(client: Machine, address: str, seconds: int, *options: str) -> 
     """Return the Mbit/s of one TCP stream."""
     command = ("iperf3", "--client", address, "--time", str(seconds), "--json", *options)
     await asyncio.sleep(1)  # the server may still be ending the last test
-    output = await client.run(*command, timeout=seconds + PATIENCE)
+    output = await client.run(*command, timeout=seconds + VPN_TIMEOUT)
     result = json.loads(output.stdout)
     if "sum_received" not in result["end"]:
         raise click.ClickException(f"iperf3: {result.get('error')}")
@@ -58,7 +58,7 @@ async def stream(client: Machine, address: str, seconds: int, *options: str) -> 
 
 async def round_trip(client: Machine, address: str, seconds: int) -> str:
     """Return the least, mean and greatest round trip, and their deviation, in milliseconds, as ping says them."""
-    output = await client.run("ping", "-i", "0.2", "-w", str(seconds), address, timeout=seconds + PATIENCE)
+    output = await client.run("ping", "-i", "0.2", "-w", str(seconds), address, timeout=seconds + VPN_TIMEOUT)
     return output.stdout.splitlines()[-1].partition("= ")[2]
 
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 REST = 20.0
 UPDATES = 20
-PATIENCE = 300.0
+AGREEMENT_TIMEOUT = 300.0
 AT_ONCE = 49
 """Agents that join at the same moment. Each pair proves to each other that it lives, so hundreds at once would be
 tens of thousands of datagrams a second, which as many machines send easily, and two processors do not."""
@@ -83,7 +83,7 @@ async def with_nodes(nodes: int) -> Row:
 
 async def agree(agents: Sequence[Gossiper]) -> None:
     """Wait until all hold the same ledger. Raises TimeoutError."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(AGREEMENT_TIMEOUT):
         while len({(await agent.ask())["digest"] for agent in agents}) > 1:  # noqa: ASYNC110 - other processes
             await asyncio.sleep(0.01)
 

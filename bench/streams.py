@@ -24,7 +24,7 @@ from kairos_testing.lab.site import add_site
 from kairos_testing.transports import RecordingHost, running, within
 
 MESSAGE = 1 << 16
-PATIENCE = 300.0
+TRANSFER_TIMEOUT = 300.0
 PORT = 7373
 
 
@@ -58,7 +58,7 @@ async def send(address: Address, messages: int, congestion: str) -> None:
         await stream.send(messages.to_bytes(4))
         for _ in range(messages):
             await stream.send(bytes(MESSAGE))
-        await within(stream.receive(), PATIENCE)
+        await within(stream.receive(), TRANSFER_TIMEOUT)
         print(time.monotonic() - began)
 
 
@@ -74,7 +74,7 @@ async def measure(delay: float, loss: int, megabytes: int, rounds: int, congesti
         for _ in range(rounds):
             for way, speeds in taken.items():
                 client = ("send", way, str(Address(public.ipv4, PORT)), str(messages), congestion)
-                output = await site.run(sys.executable, __file__, *client, timeout=2 * PATIENCE)
+                output = await site.run(sys.executable, __file__, *client, timeout=2 * TRANSFER_TIMEOUT)
                 speeds.append(messages * MESSAGE * 8 / 1e6 / float(output.stdout))
                 click.echo(f"{way}: {speeds[-1]:.2f} Mbit/s", err=True)
     return {way: median(speeds) for way, speeds in taken.items()}

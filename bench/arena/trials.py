@@ -25,13 +25,13 @@ LOOK = 0.1
 SETTLE = 5.0
 """Seconds after a join until updates are measured, so that what the join left to do is done."""
 
-UPDATE_PATIENCE = 10.0
+UPDATE_TIMEOUT = 10.0
 """Seconds after which an update counts as not delivered."""
 
 PAUSE = 0.3
 """Seconds between an update that all have and the next, so that its echoes are counted and disturb nobody."""
 
-PATIENCE = 180.0
+MEMBERSHIP_TIMEOUT = 180.0
 """Seconds for a join, and for a death to be known, until the benchmark gives up."""
 
 
@@ -104,7 +104,7 @@ async def _when_all(agents: Sequence[Agent], is_so: Callable[[State], bool]) -> 
             await asyncio.sleep(LOOK)
         return time.monotonic()
 
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(MEMBERSHIP_TIMEOUT):
         return max(await asyncio.gather(*map(watch, agents)))
 
 
@@ -127,7 +127,7 @@ class Arrivals:
         began = time.monotonic()
         await origin.write(update)
         with suppress(TimeoutError):  # who asked counts what is missing
-            await asyncio.wait_for(self._complete.wait(), UPDATE_PATIENCE)
+            await asyncio.wait_for(self._complete.wait(), UPDATE_TIMEOUT)
         return [when - began for when in self.times.values()]
 
     def _heard(self, agent: Agent, update: str, when: float) -> None:
@@ -146,7 +146,7 @@ async def measure_updates(side: Side, wire: Wire, plan: Plan) -> tuple[int, floa
         times = await arrivals.spread(f"u{number}", random.choice(side.agents))
         side.sample.deliveries += times
         side.sample.undelivered += others - len(times)
-        side.sample.reaches.append(max(times) if len(times) == others else UPDATE_PATIENCE)
+        side.sample.reaches.append(max(times) if len(times) == others else UPDATE_TIMEOUT)
         await asyncio.sleep(PAUSE)
     await asyncio.sleep(2.0)  # serf repeats an event for a while
     return wire.sent()[side.name] - before, time.monotonic() - began

@@ -27,7 +27,7 @@ SIZES = (64, 320, 96, 512, 128, 448, 192, 256)
 PORT = 5301
 CONNECTIONS = 4
 REQUEST, ANSWER = 64, 256
-PATIENCE = 10.0
+START_TIMEOUT = 10.0
 """Seconds until the first datagram."""
 STRIDE = 64
 """Datagrams between two looks at the clock."""
@@ -54,7 +54,7 @@ def count(udp: socket.socket, seconds: float) -> Counter[int]:
     """Count datagrams by size until `seconds` after the first."""
     counts: Counter[int] = Counter()
     # Not settimeout(), which costs a poll() before each receive.
-    udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", int(PATIENCE), 0))
+    udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", int(START_TIMEOUT), 0))
     buffer = bytearray(2048)
     try:
         counts[udp.recv_into(buffer)] += 1
@@ -118,10 +118,10 @@ def fork_asker(address: str, seconds: float, tell: int) -> int:
 
 def connect(address: str) -> socket.socket:
     """Connect to `serve`, which may be starting still."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + START_TIMEOUT
     while True:
         try:
-            connection = socket.create_connection((address, PORT), timeout=PATIENCE)
+            connection = socket.create_connection((address, PORT), timeout=START_TIMEOUT)
             break
         except ConnectionRefusedError:
             if time.monotonic() > end:

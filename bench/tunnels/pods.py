@@ -15,7 +15,7 @@ from kairos_testing.agents import install_engine
 from kairos_testing.k3s.flannel import BRIDGE, POD, TUNNEL, Node
 from kairos_testing.lab import Lab, LabError, Machine
 from tunnels.testbed import Testbed
-from tunnels.tunnel import PATIENCE, Ours, Tunnel
+from tunnels.tunnel import TUNNEL_TIMEOUT, Ours, Tunnel
 
 _TABLE = "99"
 
@@ -43,10 +43,10 @@ class Pods(Tunnel):
         nodes = await _nodes(bed)
         self.hosts = nodes[0].pod(self.number), nodes[1].pod(self.number)
         for machine in bed.machines:
-            deadline = time.monotonic() + PATIENCE
+            deadline = time.monotonic() + TUNNEL_TIMEOUT
             while "kairos0" not in (await machine.run("ip", "route", "show", "proto", "75")).stdout:
                 if time.monotonic() > deadline:
-                    raise LabError(f"{machine.name} has no routes to pods after {PATIENCE:g} s")
+                    raise LabError(f"{machine.name} has no routes to pods after {TUNNEL_TIMEOUT:g} s")
                 await asyncio.sleep(0.1)
 
     def ends(self, bed: Testbed) -> Testbed:

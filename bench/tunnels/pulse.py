@@ -21,7 +21,7 @@ import time
 PORT = 5302
 BEAT = 0.02
 NOTED = 0.3
-PATIENCE = 20.0
+CONNECT_TIMEOUT = 20.0
 
 
 class Silences:
@@ -43,7 +43,7 @@ def serve(address: str) -> None:
     """Send datagrams back and take a stream until it ends."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp, socket.create_server((address, PORT)) as listener:
         udp.bind((address, PORT))
-        listener.settimeout(PATIENCE)
+        listener.settimeout(CONNECT_TIMEOUT)
         stream, _ = listener.accept()
         received, silences, buffer = 0, Silences(), bytearray(1 << 18)
         while True:
@@ -89,10 +89,10 @@ def beat(address: str, seconds: float, mbits: float) -> None:
 
 def connect(address: str) -> socket.socket:
     """Connect to `serve`, which may be starting still."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + CONNECT_TIMEOUT
     while True:
         try:
-            stream = socket.create_connection((address, PORT), timeout=PATIENCE)
+            stream = socket.create_connection((address, PORT), timeout=CONNECT_TIMEOUT)
         except ConnectionRefusedError:
             if time.monotonic() > end:
                 raise

@@ -33,7 +33,7 @@ SETTLE = 1.0
 """Seconds of flood before anything is measured, in which the target notices it and the attacker finds its pace."""
 UPKEEP = 6.0
 """Seconds until an agent has surely asked its data plane for the counters."""
-PATIENCE = 15.0
+START_TIMEOUT = 15.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ class Siege:
 
     async def age(self) -> float:
         """Return how old the session is, by what the first agent has last asked its data plane. Raises LabError."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + START_TIMEOUT
         while (age := self.member()["handshake"]) is None:
             if time.monotonic() > deadline:
                 raise LabError("the first agent does not know of a session with the target")
@@ -109,7 +109,7 @@ class Siege:
 
 
 async def _begun(attack: Process) -> None:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + START_TIMEOUT
     while "begun" not in attack.last_lines():
         if not attack.is_running or time.monotonic() > deadline:
             raise LabError(f"the attack does not begin: {attack.last_lines(3)}")

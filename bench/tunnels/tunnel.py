@@ -19,7 +19,7 @@ from kairos_testing.lab import LabError, Machine, Process
 from kairos_testing.mesh import ping
 from tunnels.testbed import CABLE, Testbed
 
-PATIENCE = 30.0
+TUNNEL_TIMEOUT = 30.0
 """Seconds that a VPN has to carry its first ping."""
 
 
@@ -57,14 +57,14 @@ class Tunnel(ABC):
         """Wait until it carries a ping each way. Raises LabError."""
         ends = self.ends(bed)
         for source, target in ((ends.one, self.hosts[1]), (ends.two, self.hosts[0])):
-            deadline = time.monotonic() + PATIENCE
+            deadline = time.monotonic() + TUNNEL_TIMEOUT
             while await ping(source, target) is None:
                 for daemon in self.daemons:
                     if not daemon.is_running:
                         raise LabError(f"{self.name} has ended:\n{daemon.last_lines()}")
                 if time.monotonic() > deadline:
                     said = "\n".join(daemon.last_lines(5) for daemon in self.daemons)
-                    raise LabError(f"{self.name} carries no ping within {PATIENCE:g} s:\n{said}")
+                    raise LabError(f"{self.name} carries no ping within {TUNNEL_TIMEOUT:g} s:\n{said}")
 
     async def traffic(self, bed: Testbed) -> Traffic:
         """Return the counters now."""
@@ -108,7 +108,7 @@ class Ours(Tunnel):
         def attached(seen: list[Status]) -> bool:
             return all(status["me"]["address"] for status in seen)
 
-        seen = await until(agents, attached, PATIENCE, "a VPN between two agents")
+        seen = await until(agents, attached, TUNNEL_TIMEOUT, "a VPN between two agents")
         one, two = (str(status["me"]["address"]) for status in seen)
         self.hosts = one, two
 
@@ -149,10 +149,10 @@ def output_of(*words: str, stdin: str | None = None) -> str:
 
 async def appeared(machine: Machine, interface: str) -> None:
     """Wait until a daemon has made its device. Raises LabError."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TUNNEL_TIMEOUT
     while (await machine.run("ip", "link", "show", "dev", interface, check=False)).code:
         if time.monotonic() > deadline:
-            raise LabError(f"{machine.name} has no {interface} after {PATIENCE:g} s")
+            raise LabError(f"{machine.name} has no {interface} after {TUNNEL_TIMEOUT:g} s")
         await asyncio.sleep(0.05)
 
 

@@ -43,7 +43,7 @@ MUCH = 256
 """Entries wanted from one peer that make others wait: a node that joins is sent the ledger once and not by all at
 the same time."""
 
-PATIENCE_FOR_OFFER = 5.0
+OFFER_QUEUE_TIMEOUT = 5.0
 """Seconds that an offer waits for another to be over."""
 
 
@@ -230,7 +230,7 @@ class Sessions:
     async def _offer(self, stream: Stream, conversation: Conversation) -> None:
         """Compare the whole ledgers, one peer at a time: what the first brings, the next need not."""
         try:
-            async with asyncio.timeout(PATIENCE_FOR_OFFER):
+            async with asyncio.timeout(OFFER_QUEUE_TIMEOUT):
                 await self._offering.acquire()
         except TimeoutError:
             await self._begin(stream, conversation, None)

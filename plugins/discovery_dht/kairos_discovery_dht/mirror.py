@@ -14,9 +14,9 @@ from kairos_discovery_dht.krpc import ID, Reply, decode_message, encode_query
 ASKED = 6
 """Nodes asked. Two must agree, so more are asked than needed: some no longer answer."""
 
-PATIENCE = 0.4
-"""Seconds until nobody else is waited for. Raising it finds the address on slower links; a network starts so much later
-where no node answers."""
+REPLY_TIMEOUT = 0.4
+"""Seconds to wait for the replies of DHT nodes. Raising it finds the address on slower links; a network starts so much
+later where no node answers."""
 
 
 async def ask_mirrors(udp: socket.socket, nodes: Sequence[Address], agreeing: int = 2) -> Address | None:
@@ -34,7 +34,7 @@ async def ask_mirrors(udp: socket.socket, nodes: Sequence[Address], agreeing: in
             with suppress(OSError):
                 udp.sendto(query, _name(node, udp.family))
         with suppress(TimeoutError, OSError):
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(REPLY_TIMEOUT):
                 while True:
                     data, source = await loop.sock_recvfrom(udp, 2048)
                     with suppress(ProtocolError):

@@ -19,7 +19,7 @@ _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "riscv
 NOT_JOINABLE = "cannot join controller into current storage"
 """k0s' error message when it refuses a token for controllers. Source: cmd/token/create.go."""
 
-RESET_PATIENCE = 300.0
+RESET_TIMEOUT = 300.0
 """Seconds for `k0s reset`: it stops containers one by one."""
 
 MISSING = (
@@ -98,4 +98,4 @@ async def replace_worker_token(program: str, data_directory: str, token_id: str)
 
 async def reset(program: str, data_directory: str) -> None:
     """Let k0s remove its containers, mounts, interfaces and its data. Raises EngineError."""
-    await run_program(program, "reset", f"--data-dir={data_directory}", timeout=RESET_PATIENCE)
+    await run_program(program, "reset", f"--data-dir={data_directory}", timeout=RESET_TIMEOUT)

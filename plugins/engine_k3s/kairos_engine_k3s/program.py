@@ -21,7 +21,7 @@ MISSING = (
 )
 
 
-PATIENCE = 20.0
+VERSION_TIMEOUT = 20.0
 """Seconds that k3s has to tell its version; a busy small machine needs some to read a program of 70 MB."""
 
 
@@ -39,14 +39,16 @@ async def program_version(program: str) -> str:
 
     Its first line is `NAME version v1.35.1+k3s1 (c5b15879)`, with the name that the file has at this moment.
     """
-    _, output = await run_program(program, "--version", timeout=PATIENCE)
+    _, output = await run_program(program, "--version", timeout=VERSION_TIMEOUT)
     return _version_in(output) or "unknown"
 
 
 def told_version(program: str) -> str:
     """Return the version that k3s tells of itself, outside of an event loop; nothing when it cannot tell."""
     try:
-        done = subprocess.run([program, "--version"], capture_output=True, text=True, timeout=PATIENCE, check=True)
+        done = subprocess.run(
+            [program, "--version"], capture_output=True, text=True, timeout=VERSION_TIMEOUT, check=True
+        )
     except (OSError, ValueError, subprocess.SubprocessError):
         return ""
     return _version_in(done.stdout)

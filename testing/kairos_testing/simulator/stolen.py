@@ -24,7 +24,7 @@ from kairos_testing.simulator.world import World
 
 MASTERS = 2
 
-PATIENCE = 2.0
+REPLACE_AFTER = 2.0
 """Virtual seconds of silence after which a master is replaced, once the scenario loses one."""
 
 
@@ -86,13 +86,13 @@ def _lost_master(world: World, thief: Thief) -> None:
     lost = world.random.choice([node for node in world.nodes if node.role is not Role.WORKER])
     lost.crash()
     for node in world.up():
-        node.steering.spec = replace(node.spec, patience=PATIENCE)
+        node.steering.spec = replace(node.spec, patience=REPLACE_AFTER)
 
     def unnoticed(_: World) -> Iterator[str]:
         return (f"{node.name} misses no master" for node in world.up() if lost.peer in node.view().alive)
 
     world.settle(AGREE, complaints=unnoticed)
-    world.run(until=world.now + 2 * PATIENCE)
+    world.run(until=world.now + 2 * REPLACE_AFTER)
     thief.check()
     give(spare, LEAD, spare.peer, {"may": True})
     world.settle(AGREE, complaints=lambda _: iter(() if spare.role is Role.HA else ("the spare is no master",)))
