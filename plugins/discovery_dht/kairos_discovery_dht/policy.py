@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """What this node does for a DHT, and how often it asks."""
+    """The services that this node gives to a DHT, and the rates of its queries."""
 
     is_public: bool
     """Whether the DHT belongs to strangers. Then this node is read-only (BEP 43): it stores nothing, and answers no

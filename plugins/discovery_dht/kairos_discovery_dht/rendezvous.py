@@ -110,7 +110,7 @@ class Rendezvous:
 
     @property
     def reports(self) -> Reports:
-        """What the nodes of the DHT report on our external address."""
+        """The reports of DHT nodes on our external address."""
         return self._questions.reports
 
     @property

@@ -1,4 +1,4 @@
-"""What a machine asks its router, and what the router responds: the same in PCP and in NAT-PMP. Pure."""
+"""A machine's requests to its router and the router's responses, as PCP and NAT-PMP share them. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Request:
     """The external port that this machine would like."""
     lifetime: int
     nonce: bytes = bytes(12)
-    """Whoever knows it may renew and delete the mapping (PCP only)."""
+    """A host that knows this nonce may renew and delete the mapping (PCP only)."""
 
 
 @dataclass(frozen=True, slots=True)

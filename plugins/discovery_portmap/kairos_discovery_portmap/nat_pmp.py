@@ -22,7 +22,7 @@ _PROTOCOLS = {opcode: protocol for protocol, opcode in _OPCODES.items()}
 _REQUEST, _HEADER, _MAPPING = struct.Struct("!BBxxHHI"), struct.Struct("!BBHI"), struct.Struct("!HHI")
 
 RESULTS = ("", "unsupported version", "not authorized", "network failure", "out of resources", "unsupported opcode")
-"""What the result codes mean (RFC 6886, section 3.5)."""
+"""The meaning of each result code (RFC 6886, section 3.5)."""
 
 ADDRESS_REQUEST = bytes([VERSION, _ADDRESS])
 """Asks for the external address."""

@@ -68,7 +68,7 @@ class Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """What a member says first. `receiver` is whom it calls, `call` names the stream that it opens or accepts."""
+    """A member's first frame to a relay. `receiver` is the called member, `call` the stream to open or accept."""
 
     purpose: Purpose
     room: bytes

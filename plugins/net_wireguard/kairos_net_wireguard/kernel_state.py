@@ -48,7 +48,7 @@ class KernelState:
 
 @dataclass(frozen=True, slots=True)
 class PeerChange:
-    """What to tell the kernel of one peer; None leaves a value as it is."""
+    """A change to one peer of the kernel's WireGuard device; None leaves a value as it is."""
 
     key: bytes
     is_removed: bool = False

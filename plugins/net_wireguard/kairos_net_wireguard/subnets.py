@@ -20,8 +20,9 @@ microseconds, and one more for each peer, whenever the ledger changes."""
 
 @dataclass(frozen=True, slots=True)
 class RouteFilter:
-    """What this node accepts: prefixes within `accepted` that overlap none of `barred` and hold no `underlay` address.
+    """The rules by which this node accepts routes.
 
+    A prefix must lie within `accepted`, overlap none of `barred`, and hold no `underlay` address.
     `router` is the node that the operator named in `env.ROUTER`, the only one from which a default route is taken.
     """
 

@@ -59,7 +59,7 @@ class Lane(asyncio.StreamReaderProtocol):
 
 
 Connection: TypeAlias = socket.socket | asyncio.Transport
-"""What TLS is put on: the connected socket of TCP, or a pipe."""
+"""The byte stream that carries TLS: the connected socket of TCP, or a pipe."""
 
 
 class _Hold(asyncio.Protocol):

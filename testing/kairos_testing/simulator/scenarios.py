@@ -71,7 +71,7 @@ def rolling_start(world: World) -> None:
 
 @scenario
 def leader_crash(world: World) -> None:
-    """Whoever leads a round of the election crashes in the middle of it, and comes back later."""
+    """The leader of an election round crashes in the middle of that round, and comes back later."""
     nodes = boot(world, draw_rules(world, draw_count(world), needs_all=False))
     leader = first_leader(world)
     world.run(until=world.now + world.random.uniform(0.0, 0.1))
@@ -263,7 +263,7 @@ def unmourned(world: World) -> Iterator[str]:
 
 
 def thousand_machines(world: World) -> None:
-    """The same with a thousand machines. Takes twenty minutes; runs only when it is named."""
+    """A thousand machines play `big_network`. Takes twenty minutes; runs only when it is named."""
     big_network(world, 1000)
 
 

@@ -15,7 +15,7 @@ MAX_CACHED = 4096
 
 
 class Credentials:
-    """What a member of a network shows to a relay. Neither room nor numbers say anything to who has no token."""
+    """Derives the room and the member numbers that a member shows to a relay. They reveal nothing without the token."""
 
     def __init__(self, secret: Callable[[str], bytes], me: PeerId) -> None:
         self._key = Ed25519PrivateKey.from_private_bytes(secret("relay room"))

@@ -1,4 +1,4 @@
-"""What the connections to a relay have in common: flow control, the memory that they take, and their rate."""
+"""The base of all connections to a relay: controls their flow, and limits their memory and their rate."""
 
 from __future__ import annotations
 

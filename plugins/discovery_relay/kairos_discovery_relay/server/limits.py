@@ -9,7 +9,10 @@ MIB = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What a relay gives to whom. Anybody can make a key and so a room: only these limits protect it from strangers."""
+    """The limits that a relay sets for its clients.
+
+    Anybody can make a key and so a room: only these limits protect the relay from strangers.
+    """
 
     rooms: int = 10_000
     """Rooms at a time. Stops who makes rooms without end; raising it costs 1 KB of memory for each."""

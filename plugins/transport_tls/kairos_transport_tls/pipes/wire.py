@@ -37,7 +37,7 @@ SEGMENT_SIZE = MAX_DATAGRAM - _HEAD.size - _SEGMENT.size
 
 
 class Type(IntEnum):
-    """What a datagram is for."""
+    """The type of a pipe's datagram."""
 
     OPEN, PROOF, DATA, ACK, PING, END = range(6)
 
@@ -62,7 +62,7 @@ class Segment:
     serial: int
     """Counts the datagrams of one side: a segment that is sent again has a new one (RFC 9002, 4.2)."""
     number: int
-    """Its place in the stream; the first is 0."""
+    """The segment's place in the stream; the first is 0."""
     data: bytes
 
     def encode(self) -> bytes:
@@ -71,7 +71,7 @@ class Segment:
 
 @dataclass(frozen=True, slots=True)
 class Acknowledgement:
-    """What one side has received."""
+    """Tells the sender which segments the receiver has got."""
 
     latest: int
     """The highest serial number that came."""
