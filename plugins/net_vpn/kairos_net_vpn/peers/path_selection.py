@@ -1,4 +1,4 @@
-"""Path selection: chooses the endpoint of a peer that answers fastest, or a relay where none answers. Sans IO.
+"""Path selection: chooses a peer's fastest endpoint or a relay, and sets its datagram size by the path MTU. Sans IO.
 
 A PING within the session proves that a path works in both directions. PINGs are sent when data gets no answer, when a
 session is new, and every two seconds while a relay is in use. A direct endpoint that answers replaces a relay at once.
@@ -9,6 +9,8 @@ relay does so only if our own path has not been proven for PROOF_LIFETIME: late 
 
 There are two kinds of relays: another peer (Via), and one outside the network, which a detour leads to. A detour is an
 endpoint of this machine, so its round trip says nothing to compare. It is used when no direct endpoint answers.
+
+`path_mtu.py` searches the path MTU; `kairos_core.VpnSettings.inner_mtu` chooses the MTU of the interface.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
 """Records: how two Kairos nodes carry packets under the keys of one handshake. Pure.
 
-A sender seals one record for each send. The plaintext of a record is divided into *groups*. The cipher seals a group in
-one call, and its ciphertext is fragmented into `members` datagrams, all of one size but the last. Every datagram starts
+    super-packet  plaintext from the kernel: one TCP or UDP header, and the payload of several packets (vnet.py)
+    record        all that a sender seals for one send: a super-packet, some whole packets, a report or a control frame
+    group         the part of a record that the cipher seals in one call, with one tag; a record has one or more
+
+The ciphertext of a group is fragmented into `members` datagrams, all of one size but the last. Every datagram starts
 with a header of 16 bytes:
 
     offset  size  field
