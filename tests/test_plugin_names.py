@@ -30,13 +30,12 @@ SAME_WORD = {
     "cli/bridge.py": {"dht", "vpn"},  # EdgeVPN's flags, written as a Kairos file
     "cli/demo.py": {"names", "vpn"},  # the demo's checks
     "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
-    "cli/install.py": {"relay"},  # the command that `kairos install --relay` installs
     "cli/version.py": {"sqlite"},  # the library
     "cluster/approvals.py": {"vpn"},  # a topic of the ledger
     "cluster/reach.py": {"relay"},  # a kind of path
     "protocol/otp.py": {"dht"},  # keys of EdgeVPN's token
     "protocol/token.py": {"dht", "mdns"},
-    "service/agent/init.py": {"relay"},  # as cli/install.py
+    "service/agent/init.py": {"relay"},  # the command that `kairos install --relay` installs
     "service/agent/parts.py": {"relay"},
 }
 """The words of other formats that are spelled like a plugin."""

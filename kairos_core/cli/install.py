@@ -87,13 +87,16 @@ def _program(root: Path) -> tuple[str, ...]:
 def _check_relay(options: tuple[str, ...]) -> None:
     """Refuse options that `kairos relay` would refuse at every boot. Raises ConfigError, click.UsageError."""
     from kairos_core.cli.plugin_commands import find_plugin_command
+    from kairos_core.runtime.reserved_names import RELAY_COMMAND, RELAY_DISTRIBUTION
 
-    offer = find_plugin_command("relay")
+    offer = find_plugin_command(RELAY_COMMAND)
     if offer is None:
-        raise ConfigError("no plugin offers the command `relay`. Install kairos-discovery-relay beside Kairos.")
+        raise ConfigError(
+            f"no plugin offers the command `{RELAY_COMMAND}`. Install {RELAY_DISTRIBUTION} beside Kairos."
+        )
     command = offer.create()
     assert isinstance(command, click.Command)
-    command.make_context("kairos relay", list(options))
+    command.make_context(f"kairos {RELAY_COMMAND}", list(options))
 
 
 def _absolute(path: Path, root: Path, option: str) -> Path:

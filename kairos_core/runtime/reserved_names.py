@@ -39,6 +39,9 @@ IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker")
 STATE_FILES = ("names-used", "vpn-exit*", "vpn-*.sock")
 """The files of built-in plugins in a state directory. A purge removes them also after the plugin is uninstalled."""
 
+RELAY_COMMAND, RELAY_DISTRIBUTION = "relay", "kairos-discovery-relay"
+"""The command that `kairos install --relay` makes a service of, and the distribution to name where it is missing."""
+
 
 def feature_of(offer: PluginOffer) -> Feature | None:
     """Return the feature that an offer declares, else that of its reserved name."""
