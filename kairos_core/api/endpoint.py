@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Mapping
 from dataclasses import dataclass
 from http.client import HTTPConnection
+from pathlib import Path
 from urllib.parse import urlsplit
 
 from kairos_core.errors import ConfigError
@@ -58,10 +60,26 @@ class Endpoint:
 def find_endpoints(explicit: str | None, environment: Mapping[str, str]) -> tuple[Endpoint, ...]:
     """Return the endpoints to try, in order: from --api, else from the environment, else the defaults.
 
-    An endpoint from --api or the environment is the only one tried. Raises ConfigError.
+    An endpoint from --api or the environment is the only one tried. The socket of the user's own bridge, if it
+    exists, comes before the port, where writes need a token. Raises ConfigError.
     """
     named = explicit or next(filter(None, (environment.get(name) for name in VARIABLES)), None)
-    return (Endpoint.parse(named),) if named else tuple(map(Endpoint.parse, DEFAULT_ENDPOINTS))
+    if named:
+        return (Endpoint.parse(named),)
+    agent, port = map(Endpoint.parse, DEFAULT_ENDPOINTS)
+    directory = user_run_directory(environment)
+    if directory is None or not os.path.exists(directory / "api.sock"):
+        return agent, port
+    return agent, Endpoint(str(directory / "api.sock"), None), port
+
+
+def user_run_directory(environment: Mapping[str, str]) -> Path | None:
+    """Return the directory for the socket of a bridge without root; None where the user has no runtime directory.
+
+    Source: XDG Base Directory Specification, which calls a relative path invalid.
+    """
+    runtime = Path(environment.get("XDG_RUNTIME_DIR", ""))
+    return runtime / "kairos" if runtime.is_absolute() else None
 
 
 def _address(text: str) -> Address:

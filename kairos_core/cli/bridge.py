@@ -13,7 +13,8 @@ import click
 
 from kairos_core.cli.ignored_flags import pass_over
 from kairos_core.cli.options import config_option
-from kairos_core.cli.start import Documents, Listening, read_config, run_dir_option, run_node
+from kairos_core.cli.rootless import make_run_directory, needs_root, unprivileged
+from kairos_core.cli.start import DEFAULT_RUN, Documents, Listening, read_config, run_node
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -21,6 +22,11 @@ if TYPE_CHECKING:
 
 LEAST_MTU = 1280
 """The smallest MTU of a link with IPv6 (RFC 8200, section 5). People's scripts have EdgeVPN's default, 1200."""
+
+_WITHOUT_ROOT = (
+    "Without root this bridge has no tunnel. Page, status and orders work; "
+    "to reach a node's port, run: kairos forward NODE:PORT"
+)
 
 _switch: dict[str, Any] = {"type": click.BOOL, "is_flag": False, "flag_value": "true", "default": None}
 """A switch, given alone or with a value, as programs in Go take it: `--dht=false`."""
@@ -66,10 +72,14 @@ def joining_options(command: Callable[..., None]) -> Callable[..., None]:
 @click.option("--interface", default=None, help="Name of the tunnel interface.  [default: kairos0]")
 @click.option("--mtu", type=int, default=None, help="Bytes in a packet of the VPN.  [default: what the LAN allows]")
 @click.option("--api", default="127.0.0.1:8080", show_default=True, help="Where to serve the API.")
-@run_dir_option
+@click.option(
+    "--run-dir",
+    type=click.Path(path_type=Path),
+    help=f"Directory of the API socket.  [default: {DEFAULT_RUN}; without root: $XDG_RUNTIME_DIR/kairos]",
+)
 @click.option("--log-level", default="info", show_default=True)
 @click.argument("others", nargs=-1, type=click.UNPROCESSED, metavar="")
-def bridge(run_dir: Path, api: str, lease_dir: Path | None, **given: Any) -> None:
+def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any) -> None:
     """Join the network as an operator: reach every node, and get the kubeconfig."""
     from kairos_core.runtime.plugins import load_plugins
 
@@ -80,8 +90,11 @@ def bridge(run_dir: Path, api: str, lease_dir: Path | None, **given: Any) -> Non
         )
     plugins = load_plugins()
     config = read_operator_config("bridge", given, {"p2p": dict(_p2p(given))}, plugins)
+    run_dir = make_run_directory(run_dir)
+    if needs_root(config):
+        click.echo(_WITHOUT_ROOT, err=True)
+        config = unprivileged(config)
     with ExitStack() as stack:
-        run_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         # An operator leaves nothing behind: a new identity each time, so that no two laptops ever share one. It
         # lies in memory (/run), so that not even a power cut leaves a key on the disk.
         state = (

@@ -7,13 +7,13 @@ import signal
 import socket
 import tempfile
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from kairos_core.cli.bridge import joining_options, joining_settings, read_operator_config
+from kairos_core.cli.rootless import unprivileged
 from kairos_core.cli.start import first_error, operator_keys, set_up_logging
 from kairos_core.errors import ConfigError, TransportError
 from kairos_core.model import Address
@@ -86,8 +86,7 @@ def forward(remote: Address, listen: Address | None, **given: Any) -> None:
     from kairos_core.runtime.node import Node
 
     set_up_logging(p2p.loglevel)
-    # Networks and jobs change the machine, which takes root.
-    config = replace(config, p2p=replace(p2p, dns=False, plugins=replace(p2p.plugins, networks=(), jobs=())))
+    config = unprivileged(config)
     with _listen(listen) as listener, _state_directory(given["state"]) as directory:
         state = Path(directory, "forward")
         node = Node(config, load_plugins(p2p.plugins.disabled), state, "operator", operator_keys(config))

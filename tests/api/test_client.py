@@ -50,6 +50,14 @@ def test_the_flag_comes_before_the_environment_and_that_before_the_defaults() ->
     assert [str(each) for each in find_endpoints(None, {})] == ["unix:///run/kairos/api.sock", "http://127.0.0.1:8080"]
 
 
+def test_the_socket_of_a_bridge_without_root_is_tried_before_the_port_once_it_exists(tmp_path: Path) -> None:
+    environment, socket = {"XDG_RUNTIME_DIR": str(tmp_path)}, tmp_path / "kairos/api.sock"
+    agent, port = find_endpoints(None, environment)
+    socket.parent.mkdir()
+    socket.touch()
+    assert find_endpoints(None, environment) == (agent, Endpoint(str(socket), None), port)
+
+
 @pytest.fixture
 def defaults(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
     """The defaults, moved to the test's agent."""

@@ -1,0 +1,61 @@
+"""Members that run without root: the directory of their socket, and their configuration."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kairos_core.cli.start import DEFAULT_RUN
+from kairos_core.errors import ConfigError
+
+if TYPE_CHECKING:
+    from kairos_core.config import Config
+
+_CAP_NET_ADMIN = 12  # linux/capability.h
+
+
+def needs_root(config: Config) -> bool:
+    """Say whether the configuration asks for a tunnel that this process, as an ordinary user's, may not make."""
+    from kairos_core.runtime.assembly import network_block
+    from kairos_core.runtime.reserved_names import switches
+
+    return os.geteuid() != 0 and not _may_configure_networks() and switches(config, network_block(config))["overlay"]
+
+
+def unprivileged(config: Config) -> Config:
+    """Return the configuration without networks and jobs: they change the machine, which takes root."""
+    from kairos_core.runtime.assembly import network_block
+
+    p2p = network_block(config)
+    return replace(config, p2p=replace(p2p, dns=False, plugins=replace(p2p.plugins, networks=(), jobs=())))
+
+
+def make_run_directory(named: Path | None) -> Path:
+    """Make and return the directory for a bridge's socket: the named one, else the machine's, else the user's own.
+
+    Raises ConfigError.
+    """
+    from kairos_core.api.endpoint import user_run_directory
+
+    directory = named or DEFAULT_RUN
+    if named is None and not os.access(DEFAULT_RUN if DEFAULT_RUN.exists() else DEFAULT_RUN.parent, os.W_OK):
+        directory = user_run_directory(os.environ) or directory
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        why = "" if os.access(directory, os.W_OK) else "Permission denied"
+    except OSError as error:
+        why = error.strerror or str(error)
+    if why:
+        raise ConfigError(f"cannot put the API's socket into {directory}: {why}. Name your own directory by --run-dir")
+    return directory
+
+
+def _may_configure_networks() -> bool:
+    """Say whether this process has CAP_NET_ADMIN. Source: proc_pid_status(5)."""
+    try:
+        fields = dict(line.partition(":")[::2] for line in Path("/proc/self/status").read_text().splitlines())
+        return bool(int(fields["CapEff"], 16) >> _CAP_NET_ADMIN & 1)
+    except (OSError, KeyError, ValueError):
+        return False

@@ -1,0 +1,57 @@
+"""`kairos bridge` as `nobody` on a machine without a TUN device."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from kairos_core.api.client import ApiClient
+from kairos_core.errors import ControlError
+from kairos_testing.agents import Network, Status, install_engine, launch, until
+from kairos_testing.lab import Lab, Machine
+
+pytestmark = [pytest.mark.system, pytest.mark.thorough]
+
+AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "rm /dev/net/tun")
+KAIROS = (*AS_NOBODY, sys.base_prefix, "kairos")
+
+
+class UsersBridge:
+    name = "bridge"
+
+    def __init__(self, machine: Machine) -> None:
+        self._client = ApiClient(f"unix://{machine.path('/run/user/kairos/api.sock')}", {})
+
+    async def status(self) -> Status | None:
+        try:
+            return await asyncio.to_thread(self._client.get, "status")
+        except ControlError:
+            return None
+
+
+def is_well(seen: list[Status]) -> bool:
+    return all(status["verdict"]["verdict"] == "ok" and status["cluster_id"] for status in seen)
+
+
+async def test_an_ordinary_user_sees_the_network_and_gets_the_kubeconfig(lab: Lab) -> None:
+    install_engine(lab)
+    node, laptop, network = await lab.add("node"), await lab.add("laptop"), Network.new(1)
+    agents = await launch([node], network)
+    homeless = await laptop.run(*KAIROS, "bridge", "--dht=false", env={"KAIROS_TOKEN": network.token}, check=False)
+    assert (homeless.code, len(homeless.stderr.splitlines())) == (1, 1)
+    assert "Name your own directory by --run-dir" in homeless.stderr
+
+    await laptop.run("install", "-d", "-m700", "-o65534", "/run/user")
+    session = {"XDG_RUNTIME_DIR": "/run/user"}
+    bridge = await laptop.start(*KAIROS, "bridge", "--dht=false", env=session | {"KAIROS_TOKEN": network.token})
+    await until([*agents, UsersBridge(laptop)], is_well, 90, "all is well, also as the bridge sees it")
+    assert "this bridge has no tunnel" in bridge.last_lines(50)
+
+    findings = json.loads((await laptop.run(*KAIROS, "doctor", "--json", env=session)).stdout)
+    assert {finding["verdict"] for finding in findings} == {"ok"}
+    assert "client-key-data" in (await laptop.run(*KAIROS, "get-kubeconfig", env=session)).stdout
+    await laptop.run(*KAIROS, "ledger", "set", "values", "site", "north", env=session)
