@@ -56,12 +56,14 @@ async def _remove_pods(root: Path, data: Path) -> None:
 
 
 def _kill_containers(data: Path) -> None:
-    """Kill the containers' shims that run from our data directory, and all their descendants."""
-    shims = [pid for pid in _processes() if _is_shim(pid, data)]
+    """Kill the containers' shims that run from our data directory, and all their descendants.
+
+    Parents die first, so that none answers the death of its child with a new one.
+    """
+    doomed = [pid for pid in _processes() if _is_shim(pid, data)]
     families = {pid: _parent(pid) for pid in _processes()}
-    doomed = set(shims)
-    while grown := {pid for pid, parent in families.items() if parent in doomed} - doomed:
-        doomed |= grown
+    while children := {pid for pid, parent in families.items() if parent in doomed}.difference(doomed):
+        doomed += children
     for pid in doomed:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
