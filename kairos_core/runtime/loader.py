@@ -9,6 +9,7 @@ import inspect
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
+from email.parser import HeaderParser
 from functools import lru_cache
 from importlib.metadata import Distribution, EntryPoint
 
@@ -145,8 +146,9 @@ def origin(point: EntryPoint) -> tuple[str, str, str]:
 
 @lru_cache(maxsize=64)
 def _name_and_version(distribution: Distribution) -> tuple[str, str]:
-    """Read a distribution's metadata once: each access to it parses the whole README again."""
-    fields = distribution.metadata.json
+    """Read the head of a distribution's metadata once: `Distribution.metadata` parses the README below it too."""
+    text = distribution.read_text("METADATA")
+    fields = HeaderParser().parsestr(text.partition("\n\n")[0]) if text else distribution.metadata.json
     return str(fields.get("name") or "?"), str(fields.get("version") or "?")
 
 

@@ -61,7 +61,7 @@ class NodeControl(Control):
     def status(self) -> NodeStatus:
         view, actions = self._reconciler.look(), self._reconciler.actions
         decision, examination = actions.decision, self._examination()
-        states = {name: self._state(name) for name in self._networks}
+        states, of_machines = {name: self._state(name) for name in self._networks}, self._of_machines()
         table = MachineTable(self._node, examination.situation, find_paths(self._node, states.values()))
         return NodeStatus(
             me=table.row(view.me),
@@ -73,12 +73,12 @@ class NodeControl(Control):
             entries=len(self._driver.ledger),
             drops=dict(sorted(self._driver.gossip.drops.items())),
             plugins=tuple(self._plugin_rows()),
-            warnings=tuple(self._warnings()),
+            warnings=tuple(self._warnings(of_machines)),
             milestones=dict(self._reconciler.milestones),
             generation=view.generation,
             digest=self._driver.ledger.digest.hex(),
             networks={name: figures(state) for name, state in states.items()},
-            verdict=self._at_the_door or judge(examination.situation, self._findings(examination)),
+            verdict=self._at_the_door or judge(examination.situation, self._findings(examination, of_machines)),
             quorum=self._reconciler.spec.rules.quorum,
             expected=self._reconciler.spec.rules.expected or 0,
             nat=next((finding.message for finding in self._of_discoveries() if finding.check == _NAT), ""),
@@ -138,9 +138,9 @@ class NodeControl(Control):
             for record in self._node.plugins.records
         ]
 
-    def _warnings(self) -> list[str]:
+    def _warnings(self, of_machines: Sequence[Finding]) -> list[str]:
         clock = self._driver.clock.warning
-        found = (f"{each.message}. To mend it: {each.remedy}" for each in self._of_machines())
+        found = (f"{each.message}. To mend it: {each.remedy}" for each in of_machines)
         return [*self._node.parts.warnings, *([clock] if clock else []), *found, *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
@@ -179,7 +179,7 @@ class NodeControl(Control):
         if waiting := self._at_the_door:
             return (waiting, *self._of_discoveries())
         examination = self._examination()
-        findings = self._findings(examination)
+        findings = self._findings(examination, self._of_machines())
         verdict = judge(examination.situation, findings)
         # A network that is not attached examines the machine instead, which takes longer.
         rest = () if self._is_attached else (each for name in self._networks for each in self._examined(name))
@@ -188,11 +188,11 @@ class NodeControl(Control):
         ways = (*self._of_discoveries(), *examine_paths(named))
         return (verdict, *findings, *rest, *ways)
 
-    def _findings(self, examination: Examination) -> tuple[Finding, ...]:
+    def _findings(self, examination: Examination, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
         """Return the findings on the network. Cheap."""
         names = self._networks if self._is_attached else ()
         of_jobs = (each for name, job in self._node.parts.jobs.items() for each in _examined(name, job))
-        found = (*examine(examination), *self._of_machines(), *of_jobs)
+        found = (*examine(examination), *of_machines, *of_jobs)
         of_others = examine_reach(examination.situation, read_reaches(self._driver, examination.view))
         return (*found, *(finding for name in names for finding in self._examined(name)), *of_others)
 
