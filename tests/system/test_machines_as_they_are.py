@@ -74,8 +74,9 @@ async def copied(lab: Lab, network: Network) -> list[Machine]:
     [agent] = await launch([first], network, role="none")
     await until([agent], lambda seen: bool(seen[0]["me"]["address"]), STEP, "it runs")
     await agent.stop()
+    state, sockets = "/var/lib/kairos", shutil.ignore_patterns("*.sock")  # the data plane outlives its agent
     for machine in others:
-        shutil.copytree(first.path("/var/lib/kairos"), machine.path("/var/lib/kairos"), dirs_exist_ok=True)
+        shutil.copytree(first.path(state), machine.path(state), ignore=sockets, dirs_exist_ok=True)
     return [first, *others]
 
 

@@ -134,6 +134,8 @@ async def _pair(first: Any, second: Any) -> tuple[Engine, Engine]:
 async def test_a_server_that_was_taken_out_is_no_member_and_is_removed_with_its_data(machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, joining = await _pair(first, second)
+    # Its supervisor starts it again, and k3s would join anew at a moment that this test does not choose.
+    (second.root / "usr/local/bin/k3s").write_text("#!/bin/sh\nexit 1\n")
     await engine.expel("second")
     assert await _members(first) == ["first"]
     await joining.remove()

@@ -227,6 +227,8 @@ def talk(start: Any) -> Callable[..., subprocess.Popen[bytes]]:
         start(other, LISTEN)
         wait(lambda: ":5000" in other.run("ss", "-tln"), 5, "listening")
         talker: subprocess.Popen[bytes] = start(one, TALK, one.address, other.address, str(seconds))
+        established = ("ss", "-tn", "state", "established")
+        wait(lambda: ":5000" in other.run(*established) or talker.poll() is not None, 20, "connected")
         return talker
 
     return talk
