@@ -31,6 +31,10 @@ POLL = 0.1
 """Seconds between two requests to an agent. Lowering it measures finer, and takes more processor time from the
 agents."""
 
+BACKOFF, LONGEST_POLL = 0.2, 0.5
+"""The pause grows to this share of the time waited, up to these seconds: five agents that are asked every POLL take a
+quarter of a processor. Raising them notices the end of a long wait later."""
+
 REST = 3.0
 """The pause after a round of requests to all agents, as a multiple of its duration. Lowering it notices a change sooner
 on a busy machine, and makes the machine busier: agents under constant requests do no other work."""
@@ -166,7 +170,8 @@ async def until(
 
     Raises LabError with the awaited condition and the state of each node.
     """
-    deadline = time.monotonic() + timeout
+    began = time.monotonic()
+    deadline = began + timeout
     while True:
         asked = time.monotonic()
         seen = await statuses(agents)
@@ -175,7 +180,7 @@ async def until(
             return answers
         if (now := time.monotonic()) > deadline:
             raise LabError(f"{what}: not within {timeout:g} s. {describe(agents, seen)}")
-        await asyncio.sleep(max(POLL, REST * (now - asked)))
+        await asyncio.sleep(max(POLL, REST * (now - asked), min(BACKOFF * (now - began), LONGEST_POLL, deadline - now)))
 
 
 def agree(seen: Sequence[Status]) -> bool:
