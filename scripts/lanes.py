@@ -10,8 +10,10 @@ failed test alone.
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -24,7 +26,7 @@ if TYPE_CHECKING:
 
 SYSTEM = "system"
 
-PATIENCE = 600.0
+HANG_TIMEOUT = 600.0
 """Seconds after which a test of the processor lane counts as hanging, unless it says otherwise. It gives way to the
 other lane, so that a time which is ample for a test alone may pass while it waits."""
 
@@ -47,6 +49,17 @@ def lane_of(config: pytest.Config) -> str | None:
     return lane
 
 
+def _take_own_share() -> None:
+    """Give this worker a session of its own, with the priority that `nice` gave it.
+
+    Linux shares the processors among sessions first, and `nice` counts only within one (sched(7), autogroup). Agents
+    have a session each: in a common one, all workers together would get as much time as one agent.
+    """
+    os.setsid()
+    with suppress(OSError):  # a kernel without autogroups
+        Path("/proc/self/autogroup").write_text(str(os.nice(0)))
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Spare a worker of the system lane the import of modules that have no test for it."""
     if lane_of(config) != SYSTEM or not collection_path.name.startswith("test_"):
@@ -63,7 +76,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = sorted(mine, key=_length, reverse=True)
     for item in mine:
         if lane != SYSTEM and item.get_closest_marker("timeout") is None:
-            item.add_marker(pytest.mark.timeout(PATIENCE))
+            item.add_marker(pytest.mark.timeout(HANG_TIMEOUT))
 
 
 def _length(item: pytest.Item) -> float:
@@ -180,6 +193,8 @@ class Controller:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the hooks that only the first process needs."""
+    """Register the hooks that only the first process needs; set the workers of lanes apart."""
+    if lane_of(config) is not None:
+        _take_own_share()
     if not hasattr(config, "workerinput"):
         config.pluginmanager.register(Controller(), "lanes-controller")

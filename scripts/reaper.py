@@ -56,7 +56,7 @@ def _run(command: list[str]) -> int:
     """Run the command until it ends, and bury every orphan meanwhile: tests look whether a process is gone."""
     program = subprocess.Popen(command)
     # A terminal sends Ctrl-C to the program too. An ignored signal would be ignored by the program as well.
-    signal.signal(signal.SIGINT, lambda *_: None)
+    signal.signal(signal.SIGINT, lambda *_: _interrupt_workers(program.pid))
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: program.send_signal(number))
     while True:
@@ -64,6 +64,14 @@ def _run(command: list[str]) -> int:
         if pid == program.pid:
             program.returncode = os.waitstatus_to_exitcode(status)
             return program.returncode if program.returncode >= 0 else 128 - program.returncode
+
+
+def _interrupt_workers(program: int) -> None:
+    """Pass Ctrl-C on to the program's children that have a session of their own, which no terminal reaches."""
+    for pid in _descendants():
+        with suppress(ProcessLookupError):
+            if _parent(Path(f"/proc/{pid}")) == program and os.getsid(pid) == pid:
+                os.killpg(pid, signal.SIGINT)
 
 
 def _processes_left() -> Iterator[str]:

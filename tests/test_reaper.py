@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -41,3 +42,14 @@ def test_a_daemon_is_ended_and_told_with_the_test_that_started_it() -> None:
     pid = int(done.stdout)
     assert done.stderr == f"left behind: process {pid}, sleep 600, of tests/test_a.py::test_b (call)\n"
     assert not Path(f"/proc/{pid}").exists()
+
+
+def test_ctrl_c_reaches_a_worker_that_has_a_session_of_its_own() -> None:
+    worker = "import os, time; os.setsid(); print('ready', flush=True); time.sleep(60)"
+    program = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {worker!r}])"
+    command = [sys.executable, str(REAPER), sys.executable, "-c", program]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as reaper:
+        assert reaper.stdout is not None
+        assert reaper.stdout.readline() == "ready\n"
+        reaper.send_signal(signal.SIGINT)
+        assert "KeyboardInterrupt" in reaper.communicate(timeout=30)[1]
