@@ -17,6 +17,7 @@ from kairos_core.model import Address, PeerId
 from kairos_core.node.clock import NetworkTime
 from kairos_core.node.dialler import Dialler, Errand
 from kairos_core.node.ready import Level, Place, Ready
+from kairos_core.protocol.bucket_index import BucketIndex
 from kairos_core.protocol.buckets import CARRIED, LEASES, ORDERS, VPN_PEERS, Policy, policy_of
 from kairos_core.protocol.entry import Entry, decode_entry, pack
 from kairos_core.protocol.gossip import Event, Gossip, PeerAlive, SyncWanted
@@ -38,6 +39,7 @@ class Replica:
         self.gossip, self.ledger, self.me = gossip, gossip.ledger, gossip.identity.peer_id
         self.clock, self.now, self.unix_now = clock, 0.0, 0.0
         self.screen, self.dialler = Screen(self.me), Dialler(gossip)
+        self._index = BucketIndex(self.ledger)
         self.carrier = Carrier(self.ledger, self.me) if carries else None
         self.is_introduced = False  # whether the ledger was compared with a peer's
         self.is_admitted = True  # False while this machine waits at the door
@@ -86,9 +88,10 @@ class Replica:
 
     # -- reading and writing ------------------------------------------------------------------------------------
 
-    def entries(self) -> Iterable[Entry]:
-        """Yield the entries that readers see now."""
-        return self.screen.entries(self.ledger.read(self.unix_now))
+    def entries(self, bucket: str | None = None) -> Iterable[Entry]:
+        """Yield the entries that readers see now: all, or those of one bucket."""
+        found = self.ledger.read(self.unix_now) if bucket is None else self._index.read(bucket, self.unix_now)
+        return self.screen.entries(found)
 
     def get(self, bucket: str, key: str) -> Entry | None:
         """Return the entry that readers see under a key."""

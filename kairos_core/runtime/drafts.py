@@ -68,8 +68,8 @@ class Drafts:
     def _latest_claim(self, peer: PeerId) -> Decision | None:
         """Return a node's cluster of any generation: one that began before the network had a key is in no view."""
         claims = []
-        for entry in self._driver.entries():
-            if (entry.bucket, entry.author, entry.key.partition("/")[0]) == (DECISIONS, peer, self._network_id):
+        for entry in self._driver.entries(DECISIONS):
+            if (entry.author, entry.key.partition("/")[0]) == (peer, self._network_id):
                 with suppress(ValueError, KeyError, TypeError):
                     claims.append(Decision.decode(entry.content))
         return max(claims, key=lambda claim: claim.generation, default=None)

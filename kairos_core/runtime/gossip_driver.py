@@ -75,10 +75,10 @@ class GossipDriver:
 
     # -- reading and writing ------------------------------------------------------------------------------------
 
-    def entries(self) -> Iterable[Entry]:
-        """Yield the entries that readers see now."""
+    def entries(self, bucket: str | None = None) -> Iterable[Entry]:
+        """Yield the entries that readers see now: all, or those of one bucket."""
         self.tick()
-        return self.replica.entries()
+        return self.replica.entries(bucket)
 
     def get(self, bucket: str, key: str) -> Entry | None:
         """Return the entry that readers see under a key."""

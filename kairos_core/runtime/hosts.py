@@ -172,8 +172,7 @@ def publish_topic(driver: GossipDriver, topic: str, value: Mapping[str, Any] | N
 
 def read_topic(driver: GossipDriver, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
     """Return each node's entry of a topic."""
-    entries = (entry for entry in driver.entries() if entry.bucket == topic)
-    return {entry.author: entry.content for entry in entries if isinstance(entry.content, dict)}
+    return {entry.author: entry.content for entry in driver.entries(topic) if isinstance(entry.content, dict)}
 
 
 class NodeTransportHost(TransportHost):
@@ -272,7 +271,7 @@ class NodeNetworkHost(NetworkHost):
         return tuple(PeerLink(member.peer, member.address, member.alive) for member in members)
 
     def leases(self, pool: IPv4Network) -> Mapping[IPv4Address, PeerId]:
-        return addresses.holders(addresses.read_claims(self._driver.entries()), pool)
+        return addresses.holders(addresses.read_claims(self._driver.entries(LEASES)), pool)
 
     async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None, *, guest: str = "") -> IPv4Address:
         await self._introduction()
@@ -347,7 +346,7 @@ class NodeNetworkHost(NetworkHost):
 
     def _claimed(self, pool: IPv4Network, guest: str) -> list[IPv4Address]:
         """Return what this node claims for a guest; for the empty name, what it claims for itself."""
-        claims = addresses.read_claims(list(self._driver.entries()))
+        claims = addresses.read_claims(self._driver.entries(LEASES))
         mine = (claim for claim in claims if claim.peer == self._driver.me and claim.guest == guest)
         return [claim.address for claim in mine if claim.address in pool]
 

@@ -58,11 +58,10 @@ class NodeJobHost(JobHost):
         return self._goes_on()
 
     def members(self) -> Sequence[Member]:
-        entries = [entry for entry in self._driver.entries() if entry.bucket in (PEERS, LEASES)]
-        claims = addresses.read_claims(entries)
+        claims = addresses.read_claims(self._driver.entries(LEASES))
         held = addresses.without_guests(addresses.holders(claims, IPv4Network("0.0.0.0/0")), claims)
         leases = {peer: str(address) for address, peer in sorted(held.items(), reverse=True)}
-        peers = sorted({entry.author for entry in entries if entry.bucket == PEERS})
+        peers = sorted({entry.author for entry in self._driver.entries(PEERS)})
         return [self.me if peer == self._driver.me else self._member(peer, leases.get(peer)) for peer in peers]
 
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
@@ -72,7 +71,7 @@ class NodeJobHost(JobHost):
         return read_topic(self._driver, topic)
 
     def values(self, prefix: str) -> Mapping[str, Any]:
-        found = (entry for entry in self._driver.entries() if entry.bucket == VALUES and entry.key.startswith(prefix))
+        found = (entry for entry in self._driver.entries(VALUES) if entry.key.startswith(prefix))
         return {entry.key.removeprefix(prefix): entry.content for entry in found}
 
     async def changes(self) -> AsyncIterator[None]:

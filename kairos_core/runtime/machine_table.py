@@ -11,6 +11,7 @@ from kairos_core.cluster.reach import Reach
 from kairos_core.cluster.verdict import MachineState, Situation, machine_states
 from kairos_core.cluster.view import NodeEntry, Report
 from kairos_core.model import PeerId, Role
+from kairos_core.protocol.buckets import LEASES
 from kairos_core.runtime.control import MachineStatus
 from kairos_core.runtime.node import Node
 from kairos_core.runtime.reach import read_reaches
@@ -25,7 +26,7 @@ class MachineTable:
         driver, self._paths = node.driver, paths
         self._reconciler, self._view, self._decision = node.reconciler, situation.view, situation.decision
         self._members = driver.gossip.membership.members
-        claims = addresses.read_claims(driver.entries())
+        claims = addresses.read_claims(driver.entries(LEASES))
         self._leases = addresses.without_guests(addresses.holders(claims, _EVERYWHERE), claims)
         self._states, self._reaches = machine_states(situation), read_reaches(driver, situation.view)
 

@@ -242,8 +242,8 @@ class NodeControl(Control):
 
     def entries(self, bucket: str | None = None) -> Iterator[tuple[str, str, Any]]:
         found: dict[str, list[Entry]] = {}
-        for entry in self._driver.entries():
-            if bucket == entry.bucket or (bucket is None and entry.bucket != CARRIED):  # its originals are there too
+        for entry in self._driver.entries(bucket):
+            if bucket is not None or entry.bucket != CARRIED:  # its originals are there too
                 found.setdefault(entry.bucket, []).append(entry)
         for name, entries in found.items():
             for entry in entries:

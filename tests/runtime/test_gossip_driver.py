@@ -11,6 +11,7 @@ from kairos_core.errors import StoreError
 from kairos_core.interfaces import StoreBatch
 from kairos_core.runtime import gossip_driver as driver_module
 from kairos_core.runtime.clock import SystemClock
+from kairos_core.runtime.hosts import read_topic
 from kairos_testing.stores import MemoryStore
 
 
@@ -289,3 +290,13 @@ async def test_a_node_that_is_stopped_the_moment_a_timer_changes_stops(world, tu
     peer.task.cancel()
     done, _ = await asyncio.wait({peer.task}, timeout=2)
     assert done
+
+
+async def test_a_topic_is_read_without_a_look_at_the_values(world, monkeypatch):
+    """Networks read theirs at each change of the ledger: setting n values would take n * n steps."""
+    one = await world.peer("one")
+    one.write("reports", {"role": "master"})
+    one.driver.publish("values", "site", "north")
+    with monkeypatch.context() as patched:
+        patched.setattr(one.driver.ledger, "standing", lambda: pytest.fail("the whole ledger is read"))
+        assert read_topic(one.driver, "reports") == {one.id: {"role": "master"}}
