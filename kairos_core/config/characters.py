@@ -16,6 +16,9 @@ DASHES = "‐‑‒–—―−"
 
 HYPHENS = dict.fromkeys(map(ord, DASHES), "-")
 
+PLAIN_SPACES = {**dict.fromkeys(map(ord, SPACES), " "), **dict.fromkeys(map(ord, ZERO_WIDTH))}
+"""For `str.translate`: unusual spaces become plain ones, and invisible characters go."""
+
 _QUOTED = re.compile(rf"[{OPENING}\"'][^{OPENING}]*[{CLOSING}\"']")
 _DASHES_OF_FLAG = re.compile(rf"(?<!\S)-*[{DASHES}][-{DASHES}]*(?=([A-Za-z])([\w-]?))")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from kairos_core.config.characters import plain_flags
+from kairos_core.config.characters import PLAIN_SPACES, plain_flags
 from kairos_core.config.document import YamlNode, with_node
 from kairos_core.config.problem import dotted
 from kairos_core.config.reading import MEND
@@ -58,24 +58,27 @@ def sort_strays(tree: Rewriting, sections: Mapping[str, Model]) -> None:
 
 
 def mend_arguments(tree: Rewriting, blocks: Sequence[str]) -> None:
-    """Replace typographic dashes before the flags in `args` by hyphens."""
+    """Replace unusual spaces in `args` by plain ones, and typographic dashes before their flags by hyphens."""
     for block in blocks:
         path = (block, "args")
         arguments = tree.root.at(path)
         if arguments is None or not isinstance(arguments.value, list):
             continue
-        items = [_with_hyphens(item) for item in arguments.value]
-        for number, (old, new) in enumerate(zip(arguments.value, items, strict=True)):
-            if old is not new:
-                where = f"{old.mark}: {dotted((*path, number))} begins with typographic dashes, which no program knows"
-                tree.warnings.append(f"{where}; hyphens are meant, and taken. Write -- instead.")
+        items = [_mended(tree, item, dotted((*path, number))) for number, item in enumerate(arguments.value)]
         tree.root = with_node(tree.root, path, replace(arguments, value=items))
 
 
-def _with_hyphens(item: YamlNode) -> YamlNode:
+def _mended(tree: Rewriting, item: YamlNode, name: str) -> YamlNode:
     if not isinstance(item.value, str) or item.value.isascii():
         return item
-    text = plain_flags(item.value)
+    spaced = item.value.translate(PLAIN_SPACES)
+    if spaced != item.value:
+        where = f"{item.mark}: {name} has no-break spaces or invisible characters, at which no program splits words"
+        tree.warnings.append(f"{where}; plain spaces are meant, and taken. Type it anew.")
+    text = plain_flags(spaced)
+    if text != spaced:
+        where = f"{item.mark}: {name} begins with typographic dashes, which no program knows"
+        tree.warnings.append(f"{where}; hyphens are meant, and taken. Write -- instead.")
     return item if text == item.value else replace(item, value=text, text=text)
 
 

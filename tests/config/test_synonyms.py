@@ -109,3 +109,9 @@ def test_a_plugins_inner_keys_are_taken_beside_the_key_that_holds_them() -> None
     assert config.warnings[0] == (
         "a.yaml, line 3: kubevip.enableBGP is taken for kubevip.config.enableBGP. Write it there."
     )
+
+
+def test_no_break_spaces_and_invisible_characters_in_arguments_are_plain() -> None:
+    config = read("k3s:\n  enabled: true\n  args:\n  - --disable\u00a0trae\u00adfik\u00a0\u2014debug\n  - --label=ü")
+    assert config.k3s.args == ("--disable traefik --debug", "--label=ü")
+    assert "a.yaml, line 4: k3s.args[0] has no-break spaces" in config.warnings[0]
