@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from kairos_core.config.blocks import P2P, CloudConfig
@@ -13,6 +14,10 @@ REFERENCE_TUNNEL = "edgevpn0"
 
 _KUBERNETES = ("k3s", "k3s-agent", "k0s", "k0s-worker")
 """Blocks that without a network start Kubernetes on this machine alone, where they are enabled."""
+
+_NODE_NAME = re.compile(r"""--node-name[= ]++["']?([^\s"']++)""")
+_NO_NAME = re.compile(r"[^A-Za-z0-9.-]|^[.-]|[.-]$|\.[.-]|-\.|^.{254}")
+"""What Kubernetes refuses in the name of a node (RFC 1123); k3s turns capitals into small letters."""
 
 
 def advice(config: CloudConfig, root: YamlNode) -> Iterator[str]:
@@ -27,6 +32,7 @@ def advice(config: CloudConfig, root: YamlNode) -> Iterator[str]:
         yield "kubevip.enable is true, but there is no elastic IP: kube-vip stays off. Set kubevip.eip."
     yield from shared_ranges(config)
     yield from _tunnel(config, root)
+    yield from _node_names(config)
     if config.k3s_agent.embedded_registry:
         yield "k3s-agent.embedded_registry has no effect: servers share images. Set k3s.embedded_registry."
 
@@ -76,6 +82,15 @@ def _tunnel(config: CloudConfig, root: YamlNode) -> Iterator[str]:
             f"{name}: {REFERENCE_TUNNEL} is what EdgeVPN calls its interface; here it is {ours}. Leave it out, "
             "since Kairos names it itself, or write that."
         )
+
+
+def _node_names(config: CloudConfig) -> Iterator[str]:
+    for block, arguments in (("k3s.args", config.k3s.args), ("k3s-agent.args", config.k3s_agent.args)):
+        for name in filter(_NO_NAME.search, _NODE_NAME.findall(" ".join(arguments))):
+            yield (
+                f"{block}: Kubernetes takes no node called {name[:64]!r}: letters, digits, - and . only, a letter or "
+                "digit at both ends. Change --node-name, or leave it out."
+            )
 
 
 def _not_yet(p2p: P2P) -> Iterator[str]:

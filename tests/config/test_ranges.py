@@ -81,3 +81,16 @@ def test_the_interface_of_edgevpn_is_called_otherwise_here(token: str, more: str
     said = f"{place}: edgevpn0 is what EdgeVPN calls its interface; here it is kairos0"
     assert said in warnings(token, more=more)
     assert "edgevpn0" not in warnings(token, "{interface: edgevpn0}", more)
+
+
+@pytest.mark.parametrize(
+    ("more", "is_warned"),
+    [
+        ("k3s: {args: [--node-name=rpi_1]}", True),
+        ("k3s-agent: {args: [--node-name, pi-]}", True),
+        (f"k3s: {{args: ['--node-name {'a' * 254}']}}", True),
+        ("k3s: {args: ['--node-name \"Pi-1.example\" --node-label=a_b=c']}", False),
+    ],
+)
+def test_a_node_name_that_kubernetes_refuses_is_told(token: str, more: str, is_warned: bool) -> None:
+    assert (".args: Kubernetes takes no node called" in warnings(token, more=more)) is is_warned
