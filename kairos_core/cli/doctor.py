@@ -42,7 +42,7 @@ def doctor(paths: tuple[Path, ...], bundle: Path | None, api: str | None, as_jso
     if as_json:
         print_json(findings)
     else:
-        click.echo("\n".join(line for finding in findings for line in _lines(finding)))
+        click.echo("\n".join(line for finding in _each_once(findings) for line in _lines(finding)))
     if any(finding["verdict"] == "wrong" for finding in findings):
         raise SystemExit(1)
 
@@ -141,6 +141,16 @@ def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
 def _document(finding: Finding) -> dict[str, Any]:
     verdict = finding.verdict.value
     return {"check": finding.check, "verdict": verdict, "message": finding.message, "remedy": finding.remedy}
+
+
+def _each_once(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Leave out the network's verdict where it only repeats a finding, which names its check."""
+
+    def said(finding: dict[str, Any]) -> tuple[str, str, str]:
+        return finding["verdict"], finding["message"], finding["remedy"]
+
+    others = {said(finding) for finding in findings if finding["check"] != "network"}
+    return [finding for finding in findings if finding["check"] != "network" or said(finding) not in others]
 
 
 def _lines(finding: dict[str, Any]) -> list[str]:

@@ -269,6 +269,13 @@ def test_the_doctor_prints_what_mends_and_fails_if_something_is_wrong(agent: Ser
     assert (as_json.exit_code, json.loads(as_json.stdout)[0]["verdict"]) == (1, "wrong")
 
 
+def test_the_doctor_prints_a_fault_once_though_it_is_the_verdict_too(agent: ServedNode) -> None:
+    agent.control.findings = tuple(Finding(check, Verdict.WRONG, "full", "delete") for check in ("network", "ledger"))
+    said = CliRunner().invoke(control.doctor, ["--api", agent.unix])
+    assert said.stdout.splitlines() == ["WRONG  ledger: full", "       -> delete"]
+    assert len(json.loads(CliRunner().invoke(control.doctor, ["--json", "--api", agent.unix]).stdout)) == 2
+
+
 def test_a_new_generation_says_what_it_does_and_asks_first(agent: ServedNode) -> None:
     arguments = ["new-generation", "--api", agent.unix]
     no = CliRunner().invoke(control.cluster, arguments, input="n\n")
