@@ -41,6 +41,7 @@ class Guard:
     token_file: Path
     hosts: frozenset[str] = LOCAL_NAMES
     open_reads: bool = True  # False when listening beyond loopback
+    any_address: bool = False  # True when listening on all addresses
 
     def check_origin(self, headers: Headers, *, is_visit: bool = False) -> None:
         """Refuse requests from web pages of other sites. Raises Refusal (403).
@@ -48,7 +49,7 @@ class Guard:
         A visit, to which a link on another site may lead, only opens our own page.
         """
         names = [host_name(value) for value in headers.getlist("host")]
-        if not names or not self.hosts.issuperset(names):
+        if not names or not all(map(self._is_ours, names)):
             allowed = ", ".join(sorted(self.hosts))
             raise Refusal(403, "bad_host", f"the Host header {', '.join(names)!r} is not one of {allowed}")
         origin = headers.get("origin")
@@ -56,6 +57,14 @@ class Guard:
             raise Refusal(403, "cross_site", "requests from a page of another site are refused")
         if headers.get("sec-fetch-site", "none") not in ("none", "same-origin") and not is_visit:
             raise Refusal(403, "cross_site", "requests from a page of another site are refused")
+
+    def _is_ours(self, name: str) -> bool:
+        """Say whether a name in a Host header means this machine. Only a name can be rebound, not an address."""
+        if self.any_address:
+            with suppress(ValueError):
+                ip_address(name.removeprefix("[").removesuffix("]"))
+                return True
+        return name in self.hosts
 
     def check_token(self, operation: Operation, headers: Headers) -> None:
         """Demand the bearer token where the operation needs it. Raises Refusal (401)."""
@@ -129,8 +138,10 @@ def make_guard(token_file: Path, bound_to: str | None, names: tuple[str, ...]) -
     """Make a guard with a fresh token, for a TCP listener bound to an address (None: there is none)."""
     hosts = LOCAL_NAMES | {name.lower() for name in names}
     loopback = bound_to is None or bound_to == "localhost"
+    everywhere = False
     if bound_to is not None:
         hosts |= {f"[{bound_to}]" if ":" in bound_to else bound_to}
         with suppress(ValueError):
-            loopback = ip_address(bound_to).is_loopback
-    return Guard(secrets.token_urlsafe(32), token_file, frozenset(hosts), open_reads=loopback)
+            address = ip_address(bound_to)
+            loopback, everywhere = address.is_loopback, address.is_unspecified
+    return Guard(secrets.token_urlsafe(32), token_file, frozenset(hosts), open_reads=loopback, any_address=everywhere)

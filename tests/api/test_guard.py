@@ -110,6 +110,16 @@ def test_configured_names_and_the_bound_address_are_taken_for_hosts() -> None:
     assert "[fd00::1]" in make_guard(Path("t"), "fd00::1", ()).hosts
 
 
+@pytest.mark.parametrize("bound_to", ["0.0.0.0", "::"])
+def test_who_listens_on_all_addresses_is_asked_by_any_of_them_and_by_no_other_name(bound_to: str) -> None:
+    guard = make_guard(Path("t"), bound_to, ())
+    for host in ("192.0.2.1:8080", "[fd00::1]:8080", "localhost"):
+        guard.check_origin(Headers({"host": host}))
+    for headers in ({"host": "192.0.2.1.evil.example"}, {"host": "192.0.2.1", "origin": "http://192.0.2.66"}):
+        with pytest.raises(Refusal):
+            guard.check_origin(Headers(headers))
+
+
 @pytest.mark.parametrize(
     ("header", "name"),
     [("a:80", "a"), ("A", "a"), ("[::1]:80", "[::1]"), ("[::1]", "[::1]"), ("a:", "a"), ("a:b", "a:b"), ("", "")],
