@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from kairos_core.cli.ignored_flags import pass_over
+from kairos_core.cli.ignored_flags import GoFlags, pass_over
 from kairos_core.cli.options import config_option
 from kairos_core.cli.rootless import make_run_directory, needs_root, unprivileged
 from kairos_core.cli.start import DEFAULT_RUN, Documents, Listening, read_config, run_node
@@ -59,7 +59,7 @@ def joining_options(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-@click.command(context_settings={"ignore_unknown_options": True})
+@click.command(cls=GoFlags, context_settings={"ignore_unknown_options": True})
 @joining_options
 @click.option("--network-id", default=None, help="Which cluster, where several share the token.  [default: kairos]")
 @click.option("--address", default=None, help="A fixed VPN address such as 10.1.0.254/24.  [default: a free one]")

@@ -30,6 +30,15 @@ WITH_VALUE = frozenset((
 ))  # fmt: skip
 
 
+class GoFlags(click.Command):
+    """A command that takes long flags with one dash too, as programs in Go do: `-config` is not `-c onfig`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Give known flags their second dash, and parse as usual."""
+        known = {name for param in self.params for name in param.opts} | {f"--{name}" for name in SWITCHES | WITH_VALUE}
+        return super().parse_args(ctx, [f"-{word}" if f"-{word.partition('=')[0]}" in known else word for word in args])
+
+
 def pass_over(words: Sequence[str]) -> list[str]:
     """Return the ignored flags among the words that no option took. Raises click.UsageError for other words."""
     found, rest = [], list(words)

@@ -85,11 +85,13 @@ class Listening:
     """The addresses on which the API of this process listens."""
 
     def __init__(self, run_dir: Path, tcp: str | None) -> None:
-        """Raises ConfigError."""
+        """`:PORT` stands for all IPv4 addresses, as scripts for the reference have it. Raises ConfigError."""
         from kairos_core.errors import ConfigError
         from kairos_core.model import Address
 
         self.run_dir = run_dir
+        if tcp and tcp.startswith(":") and tcp[1:].isdecimal():
+            tcp = f"0.0.0.0{tcp}"  # noqa: S104 - asked for; beyond loopback each request needs the token
         try:
             self.tcp = Address.parse(tcp) if tcp else None
         except ValueError as error:

@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_core.cli import bridge as module
+from kairos_core.cli.start import Listening
 from kairos_core.config import Config
 from kairos_core.errors import ConfigError
 from kairos_core.protocol.token import format_token, new_token, parse_token
@@ -22,10 +23,11 @@ class Run:
 
     config: Config
     state: Path
+    listening: Listening
 
-    def __call__(self, config: Config, _plugins: object, state: Path, kind: str, _listening: object) -> None:
+    def __call__(self, config: Config, _plugins: object, state: Path, kind: str, listening: Listening) -> None:
         assert kind == "operator"
-        self.config, self.state = config, state
+        self.config, self.state, self.listening = config, state, listening
 
 
 @pytest.fixture
@@ -123,6 +125,13 @@ def test_flags_without_a_meaning_are_named_and_passed_over(tmp_path: Path, run: 
     )
     assert result.output == expected
     assert run.config.settings["p2p.vpn"].mtu == 1300
+
+
+def test_flags_and_addresses_are_taken_as_programs_in_go_take_them(tmp_path: Path, run: Run) -> None:
+    (tmp_path / "token").write_text(TOKEN)
+    result = bridge(tmp_path, "-config", str(tmp_path / "token"), "-mtu=1300", "-concurrency", "4", "-api", ":8080")
+    assert result.output == "Warning: flags of EdgeVPN that have no meaning here: --concurrency\n"
+    assert (run.config.settings["p2p.vpn"].mtu, str(run.listening.tcp)) == (1300, "0.0.0.0:8080")
 
 
 @pytest.mark.parametrize("words", [["--tokne", "x"], ["x"], ["-x"]])
