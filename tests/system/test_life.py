@@ -227,6 +227,12 @@ async def test_workers_join_a_master_whose_api_server_listens_elsewhere(lab: Lab
     await until(agents, all_ready, FORMED, "a cluster at another port")
 
 
+@pytest.mark.thorough
+async def test_workers_join_a_master_that_has_a_token_for_agents(lab: Lab) -> None:
+    agents = await started(lab, 2, Network.new(2), "k3s:\n  args: [--agent-token=agents-only-secret]\n")
+    await until(agents, all_ready, FORMED, "a cluster with a token for agents")
+
+
 async def test_changed_arguments_restart_k3s_where_they_changed_and_nowhere_else(lab: Lab) -> None:
     network = Network.new(3)
     agents = await started(lab, 3, network)
