@@ -42,6 +42,9 @@ class Connection(H11Protocol):
         self.app_state = {"local": sock is not None and sock.family == socket.AF_UNIX}
         super().connection_made(transport)
         transport.set_write_buffer_limits(high=0)  # writing pauses as soon as the kernel takes no more
+        if sock is not None and not self.is_local:
+            # The kernel takes megabytes for a client that reads nothing: a stream of events would pause after days.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(SLOW_READER * 1000))  # tcp(7)
         self._watch_request()
         if not self.is_local and sum(not each.is_local for each in self._others()) >= MAX_CONNECTIONS:
             transport.abort()

@@ -118,8 +118,9 @@ def test_a_refused_reader_keeps_no_connection(agent: ServedNode, monkeypatch: py
     assert b"connection: close" in answer.lower()
 
 
+@pytest.mark.parametrize("changes", [1, 100], ids=["less than the kernel buffers", "more"])
 def test_event_readers_that_take_nothing_free_their_connections(
-    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch, changes: int
 ) -> None:
     monkeypatch.setattr(connection, "SLOW_READER", 0.2)
     with ExitStack() as stack:
@@ -127,7 +128,7 @@ def test_event_readers_that_take_nothing_free_their_connections(
         until = time.monotonic() + 30
         while agent.control.watchers < 8:
             assert time.monotonic() < until
-        for number in range(100):
+        for number in range(changes):
             assert agent.ask("PUT", f"/api/v1/ledger/b/{number}", json.dumps("x" * 60_000).encode()).status == 200
         while agent.control.watchers:
             assert time.monotonic() < until, "they still hold their connections"
