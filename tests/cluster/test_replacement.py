@@ -17,7 +17,7 @@ A, B, C, D, E = PEERS = tuple(PeerId(bytes([n]) * 32) for n in range(1, 6))
 ID = "kairos-1"
 DECISION = Decision(ID, A, "1", (B, C), 2)
 READY = EngineStatus(EngineState.READY)
-PATIENCE = 300.0
+REPLACE_AFTER = 300.0
 
 
 def view(me: PeerId, *silent: PeerId, **changes: object) -> View:
@@ -49,7 +49,7 @@ def after_patience(state: View, **spec: object) -> Actions:
     """Return what a master does that has seen this state for as long as it waits."""
     first = look(state, local(state.me), **spec)
     assert first.expel == ()
-    return look(state, first.local, PATIENCE, **spec)
+    return look(state, first.local, REPLACE_AFTER, **spec)
 
 
 def assigned(actions: Actions) -> dict[str, object]:
@@ -63,7 +63,7 @@ def test_a_lost_master_is_taken_out_first_and_then_a_worker_takes_its_place(lost
     assert expels.expel == (Expulsion(ID, lost, name),)
     assert assigned(expels) == {}, "nobody is made a master who could not join"
     out = replace(state, farewells={(ID, lost, state.me): Farewell(is_done=True, stopped=True)})
-    value = assigned(look(out, expels.local, PATIENCE + 1))
+    value = assigned(look(out, expels.local, REPLACE_AFTER + 1))
     assert value["expelled"] == [lost.public_key]
     masters = {state.me.public_key, *value["ha"]}
     assert len(masters) == 3
@@ -87,7 +87,7 @@ def test_a_master_that_is_not_ready_itself_takes_out_nobody() -> None:
     state = view(A, C)
     first = look(state, local(A))
     later = replace(first.local, engine=EngineStatus(EngineState.STARTING))
-    assert look(state, later, PATIENCE).expel == ()
+    assert look(state, later, REPLACE_AFTER).expel == ()
 
 
 def test_nobody_is_taken_out_where_no_other_node_is_free() -> None:
@@ -141,7 +141,7 @@ def test_a_replaced_master_that_returns_stops_its_server_asks_to_be_taken_out_an
 
 def test_a_master_that_returns_before_it_was_taken_out_is_what_it_was() -> None:
     expels = after_patience(view(A, C))
-    again = look(view(A), expels.local, PATIENCE + 1)
+    again = look(view(A), expels.local, REPLACE_AFTER + 1)
     assert (again.expel, assigned(again)) == ((), {})
     assert look(view(C), local(C)).role is Role.HA
 
@@ -187,7 +187,7 @@ def test_who_was_replaced_becomes_a_master_again_where_there_is_no_other(again: 
     assert expels.expel == (Expulsion(ID, D, "d"),)
 
     out = replace(state, farewells={(ID, D, state.me): Farewell(is_done=True, stopped=True)})
-    value = assigned(look(out, expels.local, PATIENCE + 1))
+    value = assigned(look(out, expels.local, REPLACE_AFTER + 1))
     assert again.public_key in value["ha"]
     ha, expelled = (tuple(map(PeerId, value[name])) for name in ("ha", "expelled"))
     place = (ID, state.me)

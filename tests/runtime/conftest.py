@@ -23,7 +23,7 @@ from kairos_core.runtime.sessions import Sessions
 from kairos_testing.memory import MemoryNetwork, MemoryTransport
 from kairos_testing.transports import token_for_test
 
-PATIENCE = 5.0
+STEP = 5.0
 """Seconds until something that should happen is given up; what happens takes milliseconds."""
 
 
@@ -60,7 +60,7 @@ class Peer:
 
     async def until(self, holds: Callable[[], bool]) -> None:
         """Wait until a condition holds that changes of the ledger or of a peer's liveness bring about."""
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(STEP):
             async for _ in self.driver.changes():
                 if holds():
                     return
@@ -102,13 +102,13 @@ class World:
         finally:
             await sessions.close()
             task.cancel()
-            await asyncio.wait({task}, timeout=PATIENCE)
+            await asyncio.wait({task}, timeout=STEP)
             await transport.close()
             assert task.done(), "the gossip driver did not stop"
 
     async def until(self, holds: Callable[[], object]) -> None:
         """Wait until a condition holds that nothing wakes us for. Other tasks run meanwhile."""
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(STEP):
             while not holds():  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
 

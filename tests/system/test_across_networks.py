@@ -12,7 +12,7 @@ from kairos_testing.lab.site import add_site
 
 pytestmark = pytest.mark.system
 
-PATIENCE = 60.0
+STEP = 60.0
 """Seconds until they must have met, and the VPN carries packets. Measured: 3 to 6, and 7 to 10; the rest is for a busy
 machine."""
 
@@ -39,10 +39,10 @@ async def test_two_sites_behind_routers_meet_by_a_dht_alone(lab: Lab) -> None:
     machines = [await add_site(lab, name, delay=ROUND_TRIP) for name in ("shop", "ship")]
     began = time.monotonic()
     agents = await launch(machines, Network.new(2), bootstrap=[bootstrap])
-    await until(agents, lambda seen: sees(2, seen), PATIENCE, "the sites see each other")
+    await until(agents, lambda seen: sees(2, seen), STEP, "the sites see each other")
     print(f"gossip {time.monotonic() - began:.2f} s after the start of the agents")
-    seen = await until(agents, lambda seen: all(status["me"]["address"] for status in seen), PATIENCE, "a VPN")
-    await machines[0].run("ping", "-c", "1", "-w", f"{PATIENCE:.0f}", seen[1]["me"]["address"], timeout=2 * PATIENCE)
+    seen = await until(agents, lambda seen: all(status["me"]["address"] for status in seen), STEP, "a VPN")
+    await machines[0].run("ping", "-c", "1", "-w", f"{STEP:.0f}", seen[1]["me"]["address"], timeout=2 * STEP)
     print(f"first ping {time.monotonic() - began:.2f} s after the start of the agents")
 
 
@@ -62,12 +62,12 @@ async def test_two_sites_behind_routers_come_to_one_ledger(lab: Lab, entries: in
     machines = [await add_site(lab, name, delay=ROUND_TRIP) for name in ("shop", "ship")]
     network = Network.new(2)
     [full] = await launch(machines[:1], network, bootstrap=[bootstrap])
-    await until([full], lambda _: True, PATIENCE, "an answer")
+    await until([full], lambda _: True, STEP, "an answer")
     await asyncio.to_thread(fill, full, entries)
     [empty] = await launch(machines[1:], network, bootstrap=[bootstrap])
-    await until([full, empty], lambda seen: sees(2, seen), PATIENCE, "the sites see each other")
+    await until([full, empty], lambda seen: sees(2, seen), STEP, "the sites see each other")
     began = time.monotonic()
-    await until([full, empty], agree, PATIENCE, "one ledger")
+    await until([full, empty], agree, STEP, "one ledger")
     print(f"{entries} entries {time.monotonic() - began:.2f} s after the sites have met")
 
 
@@ -75,4 +75,4 @@ async def test_a_public_machine_and_two_sites_that_know_its_address_need_no_othe
     install_engine(lab)
     public, *sites = [await lab.add("public"), await add_site(lab, "shop"), await add_site(lab, "ship")]
     agents = await launch([public, *sites], Network.new(3), bootstrap=[f"{public.ipv4}:7373"])
-    await until(agents, lambda seen: sees(3, seen), PATIENCE, "all see each other")
+    await until(agents, lambda seen: sees(3, seen), STEP, "all see each other")

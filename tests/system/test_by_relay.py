@@ -12,7 +12,7 @@ from kairos_testing.lab.site import Router, add_neighbour, add_site, configure_r
 
 pytestmark = pytest.mark.system
 
-PATIENCE = 60.0
+STEP = 60.0
 """Seconds for each step. Measured: a few; the rest is for a busy machine."""
 
 PORT = 7443
@@ -27,7 +27,7 @@ async def relay(machine: Machine) -> Process:
 
 
 async def ping(machine: Machine, address: str) -> None:
-    await machine.run("ping", "-c", "1", "-w", f"{PATIENCE:.0f}", address, timeout=2 * PATIENCE)
+    await machine.run("ping", "-c", "1", "-w", f"{STEP:.0f}", address, timeout=2 * STEP)
 
 
 @pytest.mark.timeout(240)
@@ -39,9 +39,9 @@ async def test_two_sites_without_a_direct_path_are_one_network(lab: Lab, router:
     machines = [await add_site(lab, name, router=router) for name in ("shop", "ship")]
     began = time.monotonic()
     agents = await launch(machines, Network.new(2), relays=[f"{public.ipv4}:{PORT}"])
-    await until(agents, lambda seen: sees(2, seen), PATIENCE, "the sites see each other")
+    await until(agents, lambda seen: sees(2, seen), STEP, "the sites see each other")
     print(f"gossip {time.monotonic() - began:.2f} s after the start of the agents")
-    seen = await until(agents, lambda seen: all(status["me"]["address"] for status in seen), PATIENCE, "a VPN")
+    seen = await until(agents, lambda seen: all(status["me"]["address"] for status in seen), STEP, "a VPN")
     shop, ship = (status["me"]["address"] for status in seen)
     await asyncio.gather(ping(machines[0], ship), ping(machines[1], shop))
     print(f"first ping {time.monotonic() - began:.2f} s after the start of the agents")
@@ -57,15 +57,15 @@ async def test_a_machine_takes_up_the_relay_that_its_neighbour_names(lab: Lab) -
     untold, network = await add_neighbour(lab, "shop", "untold", 3), Network.new(3)
     told = await launch([shop, ship], network, relays=[f"{public.ipv4}:{PORT}"])
     agents = [*told, *await launch([untold], network)]
-    seen = await until(agents, lambda seen: sees(3, seen) and all(s["me"]["address"] for s in seen), PATIENCE, "a VPN")
+    seen = await until(agents, lambda seen: sees(3, seen) and all(s["me"]["address"] for s in seen), STEP, "a VPN")
     await ping(untold, seen[1]["me"]["address"])
-    said, wanted, deadline = "", f"{public.ipv4}:{PORT} answers", time.monotonic() + PATIENCE
+    said, wanted, deadline = "", f"{public.ipv4}:{PORT} answers", time.monotonic() + STEP
     while wanted not in said and time.monotonic() < deadline:  # until its next look, its neighbour relays for it
         await asyncio.sleep(2)
         said = " ".join((await untold.run("kairos", "doctor", check=False)).stdout.split())
     assert wanted in said
     await told[0].stop()
-    await until(agents[1:], lambda seen: sees(2, seen), PATIENCE, "the sites see each other without the neighbour")
+    await until(agents[1:], lambda seen: sees(2, seen), STEP, "the sites see each other without the neighbour")
 
 
 async def paths(machines: list[Machine]) -> list[str]:
@@ -77,7 +77,7 @@ async def paths(machines: list[Machine]) -> list[str]:
 async def until_paths(machines: list[Machine], wanted: str) -> float:
     """Wait until the VPN reaches the machines so; return how long that took."""
     began = time.monotonic()
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(STEP):
         while any(not (path or "").startswith(wanted) for path in await paths(machines)):  # noqa: ASYNC110 - nothing wakes us
             await asyncio.sleep(0.2)
     return time.monotonic() - began
@@ -93,10 +93,10 @@ async def test_the_relay_is_left_for_a_direct_path_and_taken_again_without_one(l
     names = ("shop", "ship")
     machines = [await add_site(lab, name, router=Router.NO_UDP) for name in names]
     agents = await launch(machines, Network.new(2), relays=[f"{public.ipv4}:{PORT}"], bootstrap=[f"{public.ipv4}:7373"])
-    seen = await until(agents, lambda seen: sees(2, seen) and all(s["me"]["address"] for s in seen), PATIENCE, "a VPN")
+    seen = await until(agents, lambda seen: sees(2, seen) and all(s["me"]["address"] for s in seen), STEP, "a VPN")
     address = seen[1]["me"]["address"]
     await ping(machines[0], address)
-    assert await until_paths(machines, "relay") < PATIENCE
+    assert await until_paths(machines, "relay") < STEP
     for router, wanted in ((Router.USUAL, "direct"), (Router.NO_UDP, "relay")):
         for name in names:
             await configure_router(lab, name, router)
@@ -111,7 +111,7 @@ async def test_the_relay_is_left_for_a_direct_path_and_taken_again_without_one(l
     began = time.monotonic()
     await ping(machines[0], address)
     print(f"ping {time.monotonic() - began:.1f} s after the relay has started again")
-    await until(agents, lambda seen: sees(2, seen), PATIENCE, "the sites see each other again")
+    await until(agents, lambda seen: sees(2, seen), STEP, "the sites see each other again")
     print(f"gossip {time.monotonic() - began:.1f} s after the relay has started again")
 
 
@@ -123,7 +123,7 @@ async def test_an_operator_reaches_the_cluster_from_where_no_udp_gets_out(lab: L
     shop, hotel = [await add_site(lab, name, router=Router.NO_UDP) for name in ("shop", "hotel")]
     network, where = Network.new(1), f"{public.ipv4}:{PORT}"
     agents = await launch([shop], network, relays=[where])
-    [seen] = await until(agents, lambda seen: seen[0]["me"]["engine"] == "ready", PATIENCE, "a cluster")
+    [seen] = await until(agents, lambda seen: seen[0]["me"]["engine"] == "ready", STEP, "a cluster")
     await hotel.start("kairos", "bridge", "--relay", where, env={"KAIROS_TOKEN": network.token})
     await ping(hotel, seen["me"]["address"])
     shown = await hotel.run("kairos", "get-kubeconfig")

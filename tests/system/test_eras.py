@@ -24,7 +24,7 @@ from kairos_testing.lab.site import Router, add_site
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
-PATIENCE = 120.0
+STEP = 120.0
 """Seconds for each step. Measured: a few; the rest is for a busy machine."""
 
 REKEY = 100.0
@@ -51,7 +51,7 @@ def give_key(machine: Machine) -> None:
 async def operate(agent: Agent, *arguments: str, code: int | None = 0) -> str:
     """Run a command with the operator's key beside an agent; return its output, or its error."""
     give_key(agent.machine)
-    done = await agent.machine.run("kairos", *arguments, env=KEY, check=False, timeout=PATIENCE)
+    done = await agent.machine.run("kairos", *arguments, env=KEY, check=False, timeout=STEP)
     assert code in (None, done.code), done.stdout + done.stderr
     return done.stderr if done.code else done.stdout
 
@@ -68,15 +68,15 @@ async def together(agents: Sequence[Agent], what: str) -> list[Status]:
         living = [{each["peer"] for each in status["machines"] if each["alive"]} for status in seen]
         return living == [peers] * len(seen) and len({status["digest"] for status in seen}) == 1
 
-    return await until(agents, holds, PATIENCE, what)
+    return await until(agents, holds, STEP, what)
 
 
 async def at_the_door(*agents: Agent) -> list[Status]:
-    return await until(agents, lambda seen: all(s["verdict"]["check"] == "door" for s in seen), PATIENCE, "kept out")
+    return await until(agents, lambda seen: all(s["verdict"]["check"] == "door" for s in seen), STEP, "kept out")
 
 
 async def knocking(member: Agent, name: str) -> None:
-    await until([member], lambda seen: f"door: {name}" in str(seen[0]["warnings"]), PATIENCE, f"{name} knocks")
+    await until([member], lambda seen: f"door: {name}" in str(seen[0]["warnings"]), STEP, f"{name} knocks")
 
 
 async def era_of(agents: Sequence[Agent]) -> str:
@@ -109,7 +109,7 @@ async def test_after_a_rotation_newcomers_need_the_new_file_an_admission_or_the_
     network, machines = new_network(1), await add_machines(lab, 4)
     install_engine(lab)
     [first] = await launch(machines[:1], network)
-    await until([first], all_ready, PATIENCE, "a cluster")
+    await until([first], all_ready, STEP, "a cluster")
     assert "no rotation" in await operate(first, "admit", "node-2", code=1)
 
     [deaf] = await launch(machines[1:2], network, operator=str(Identity(bytes(32)).peer_id), **GOSSIP_ONLY)
@@ -138,7 +138,7 @@ async def test_after_a_rotation_newcomers_need_the_new_file_an_admission_or_the_
     assert "New since the last rotation: node-3" in await operate(bridge, "rotate", "--yes")
     seen = await together(agents, "all have followed")
     assert await era_of(agents) != before
-    await bridge.machine.run("ping", "-c1", "-w60", seen[0]["me"]["address"], timeout=PATIENCE)
+    await bridge.machine.run("ping", "-c1", "-w60", seen[0]["me"]["address"], timeout=STEP)
 
 
 @pytest.mark.thorough
@@ -151,12 +151,12 @@ async def test_machines_of_a_file_that_asks_for_approval_found_no_cluster_until_
         await agent.start()
     await at_the_door(*agents)
     await operate(one, "admit", "node-1", "--yes")
-    await until([one], all_ready, PATIENCE, "a cluster of the admitted machine")
+    await until([one], all_ready, STEP, "a cluster of the admitted machine")
     [status] = await at_the_door(other)
     assert (status["cluster_id"], status["me"]["address"]) == (None, None)
     await knocking(one, "node-2")
     await operate(one, "admit", status["me"]["peer"])
-    seen = await until(agents, all_ready, PATIENCE, "both are ready")
+    seen = await until(agents, all_ready, STEP, "both are ready")
     assert [status["me"]["role"] for status in seen] == ["master", "worker"]
 
 
@@ -237,7 +237,7 @@ async def test_one_of_five_is_revoked_under_load_and_stays_out_while_the_others_
     install_engine(lab)
     network, (*machines, spare) = new_network(5), await add_machines(lab, 6)
     agents = await launch(machines, network)
-    before = places(await until(agents, all_ready, PATIENCE, "a cluster of five"))
+    before = places(await until(agents, all_ready, STEP, "a cluster of five"))
     stolen = next(agent for agent in agents if before[agent.name][1] == "worker")
     others = [agent for agent in agents if agent is not stolen]
     await others[1].machine.start("iperf3", "-s")
@@ -245,7 +245,7 @@ async def test_one_of_five_is_revoked_under_load_and_stays_out_while_the_others_
         (one, to): await one.machine.start("ping", "-Dn", "-i0.1", before[to.name][0], log=f"ping-{to.name}")
         for one, to in permutations(agents, 2)
     }
-    await until(agents, lambda _: all(len(replies(each)) > 60 for each in pings.values()), PATIENCE, "pings")
+    await until(agents, lambda _: all(len(replies(each)) > 60 for each in pings.values()), STEP, "pings")
     load = await others[0].machine.start("iperf3", "-c", before[others[1].name][0], "-b", "100M", "-t", "600")
     sessions = await handshakes(others)
 
@@ -273,7 +273,7 @@ async def test_one_of_five_is_revoked_under_load_and_stays_out_while_the_others_
 
     await stolen.stop()
     await stolen.start()
-    await until(others, lambda _: stolen.machine.path("/var/lib/kairos/left").exists(), PATIENCE, "it erases itself")
+    await until(others, lambda _: stolen.machine.path("/var/lib/kairos/left").exists(), STEP, "it erases itself")
     await is_out(stolen)
     await stolen.machine.run("kairos", "join")
     await at_the_door(stolen)

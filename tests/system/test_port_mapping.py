@@ -16,7 +16,7 @@ from kairos_testing.lab.site import Router, add_site, serve_port_control
 
 pytestmark = pytest.mark.system
 
-PATIENCE = 60.0
+STEP = 60.0
 """Seconds until they must have met, and the VPN carries packets. Measured: 2, and 3; the rest is for a busy machine."""
 
 MAY_ASK = {"KAIROS_PORTMAP": "on"}
@@ -56,7 +56,7 @@ def sees(count: int, seen: list[Status]) -> bool:
 
 async def eventually(machine: Machine, holds: Callable[[str], bool], *command: str) -> str:
     """Run a command until its output is as wanted, and return that."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + STEP
     while not holds(shown := (await machine.run(*command, check=False)).stdout):
         assert time.monotonic() < deadline, shown
         await asyncio.sleep(0.2)
@@ -79,10 +79,10 @@ async def test_two_sites_behind_symmetric_routers_meet_and_their_vpn_is_direct(l
         await serve_port_control(lab, name, only_nat_pmp=only_nat_pmp)
     began = time.monotonic()
     agents = await start(machines, Network.new(2), bootstrap=[bootstrap])
-    await until(agents, lambda seen: sees(2, seen), PATIENCE, "the sites see each other")
+    await until(agents, lambda seen: sees(2, seen), STEP, "the sites see each other")
     print(f"gossip {time.monotonic() - began:.2f} s after the start of the agents")
-    seen = await until(agents, lambda seen: all(status["me"]["address"] for status in seen), PATIENCE, "a VPN")
-    await machines[0].run("ping", "-c1", "-i0.2", f"-w{PATIENCE:.0f}", seen[1]["me"]["address"], timeout=2 * PATIENCE)
+    seen = await until(agents, lambda seen: all(status["me"]["address"] for status in seen), STEP, "a VPN")
+    await machines[0].run("ping", "-c1", "-i0.2", f"-w{STEP:.0f}", seen[1]["me"]["address"], timeout=2 * STEP)
     print(f"first ping {time.monotonic() - began:.2f} s after the start of the agents")
 
     def is_direct(shown: str) -> bool:
@@ -117,7 +117,7 @@ async def test_miniupnpd_refuses_where_its_own_address_is_private_and_the_doctor
     [router] = lab.machines
     router.path("/run/miniupnpd.conf").write_text(REAL_ROUTER)
     server = await router.start("miniupnpd", "-d", "-f", "/run/miniupnpd.conf", "-P", "/run/miniupnpd.pid")
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(STEP):
         while "Listening for NAT-PMP/PCP" not in server.last_lines():  # noqa: ASYNC110 - nothing wakes us
             await asyncio.sleep(0.1)
     await start([site], Network.new(2))

@@ -28,7 +28,7 @@ ENTRIES = {"dht.libtorrent.org": 1, "dht.transmissionbt.com": 2, "router.bittorr
 ROUND_TRIP = 0.1
 """Seconds from a site to the DHT and back; twice as much from site to site."""
 
-PATIENCE = 60.0
+STEP = 60.0
 """Seconds until they must have met, and the VPN carries packets. Measured: 5, and 8; the rest is for a busy machine."""
 
 
@@ -39,7 +39,7 @@ async def add_public_dht(lab: Lab) -> Machine:
         await machine.run("ip", "address", "add", f"198.18.{number}.1/32", "dev", "eth0")
     script = Path(__file__).with_name("mainline.py")
     process = await machine.start(sys.executable, str(script), str(NODES), log="mainline")
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(STEP):
         while "ready" not in process.last_lines():
             assert process.is_running, process.last_lines()
             await asyncio.sleep(0.3)
@@ -73,10 +73,10 @@ async def meet(machines: list[Machine]) -> tuple[float, float]:
     """Start agents, and return the seconds until they see each other, and until the first ping through the VPN."""
     began = time.monotonic()
     agents = await start(machines, Network.new(len(machines)))
-    await until(agents, lambda seen: sees(len(machines), seen), PATIENCE, "the sites see each other")
+    await until(agents, lambda seen: sees(len(machines), seen), STEP, "the sites see each other")
     gossip = time.monotonic() - began
-    seen = await until(agents, lambda seen: all(status["me"]["address"] for status in seen), PATIENCE, "a VPN")
-    await machines[0].run("ping", "-c1", "-i0.2", f"-w{PATIENCE:.0f}", seen[1]["me"]["address"], timeout=2 * PATIENCE)
+    seen = await until(agents, lambda seen: all(status["me"]["address"] for status in seen), STEP, "a VPN")
+    await machines[0].run("ping", "-c1", "-i0.2", f"-w{STEP:.0f}", seen[1]["me"]["address"], timeout=2 * STEP)
     return gossip, time.monotonic() - began
 
 
@@ -121,7 +121,7 @@ async def published(site: Machine) -> str:
 async def until_true(holds: Callable[[], Awaitable[bool]]) -> float:
     """Wait until something holds, and return the seconds. Raises TimeoutError."""
     began = time.monotonic()
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(STEP):
         while not await holds():  # noqa: ASYNC110 - nothing wakes us
             await asyncio.sleep(0.5)
     return time.monotonic() - began
@@ -160,7 +160,7 @@ async def test_routers_that_give_each_socket_another_port_are_crossed_too(lab: L
 async def test_members_are_told_the_address_of_the_router_and_its_next_one(lab: Lab) -> None:
     dht, [site], [router] = await make_sites(lab, "shop")
     [agent] = await start([site], Network.new(2))
-    await until([agent], lambda _: True, PATIENCE, "the agent runs")
+    await until([agent], lambda _: True, STEP, "the agent runs")
 
     async def names(address: str) -> bool:
         return f"{address}:7373" in await published(site)

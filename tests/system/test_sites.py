@@ -11,7 +11,7 @@ from kairos_testing.lab import Lab
 from kairos_testing.lab.site import add_neighbour, add_site
 from kairos_testing.mesh import reach
 
-PATIENCE = 60.0
+STEP = 60.0
 CUT = 60.0
 
 
@@ -37,18 +37,18 @@ async def test_sites_that_were_cut_off_for_a_minute_are_one_network_again_within
     install_engine(lab)
     machines, public = await make_sites(lab, 3)
     agents = await launch(machines, Network.new(6), **rendezvous(public))
-    seen = await until(agents, is_whole, PATIENCE, "one network")
+    seen = await until(agents, is_whole, STEP, "one network")
     addresses = {agent.machine: status["me"]["address"] for agent, status in zip(agents, seen, strict=True)}
-    await reach(addresses, PATIENCE)
+    await reach(addresses, STEP)
     routers = [machine for machine in lab.machines if machine.name in ("home-1", "carrier-1", "office-1")]
     await asyncio.gather(*(router.link.down() for router in routers))
     await asyncio.sleep(CUT)
     assert not is_whole([status for status in await statuses(agents) if status])
     await asyncio.gather(*(router.link.up() for router in routers))
     began = time.monotonic()
-    await reach(addresses, PATIENCE)
+    await reach(addresses, STEP)
     print(f"all pings {time.monotonic() - began:.1f} s after the cut")
-    await until(agents, is_whole, PATIENCE, "one network again")
+    await until(agents, is_whole, STEP, "one network again")
     seconds = time.monotonic() - began
     print(f"as before {seconds:.1f} s after the cut")
     assert seconds < 10
@@ -67,7 +67,7 @@ async def test_two_groups_that_formed_apart_meet_and_there_is_one_cluster_or_a_f
     await asyncio.gather(*(router.link.down() for router in routers))
     network = Network.new(minimum)
     agents = [agent for group in groups for agent in await launch(group, network, bootstrap=bootstrap)]
-    await until(agents, lambda seen: sees(2, seen), PATIENCE, "two groups")
+    await until(agents, lambda seen: sees(2, seen), STEP, "two groups")
     await asyncio.sleep(CUT)
     apart = {status["cluster_id"] for status in await statuses(agents) if status}
     assert len(apart) == (2 if minimum == 2 else 1)
@@ -76,7 +76,7 @@ async def test_two_groups_that_formed_apart_meet_and_there_is_one_cluster_or_a_f
     await until(agents, lambda seen: sees(4, seen), MEET, "the groups have met")
     print(f"met {time.monotonic() - began:.1f} s after the cut")
     if minimum == 2:  # each group was enough to decide
-        await until(agents, lambda seen: phases(seen) == ["fenced", "fenced", "ready", "ready"], PATIENCE, "a fence")
+        await until(agents, lambda seen: phases(seen) == ["fenced", "fenced", "ready", "ready"], STEP, "a fence")
     else:
-        await until(agents, lambda seen: phases(seen) == ["ready"] * 4, PATIENCE, "one cluster")
+        await until(agents, lambda seen: phases(seen) == ["ready"] * 4, STEP, "one cluster")
         assert len({status["cluster_id"] for status in await statuses(agents) if status}) == 1
