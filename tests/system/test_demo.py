@@ -86,7 +86,7 @@ def test_five_machines_with_two_further_masters_are_pinging_within_eight_seconds
     assert fastest <= 8
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.thorough)])
 def test_a_demo_that_is_interrupted_cleans_up(tmp_path: Path, number: signal.Signals) -> None:
     process = demo("--nodes", "1", "--keep", env={"TMPDIR": str(tmp_path), "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"})
     assert process.stderr is not None

@@ -34,6 +34,7 @@ def plugin_states(status: Status) -> dict[str, str]:
     return {row["distribution"]: row["chosen"] for row in status["plugins"]}
 
 
+@pytest.mark.thorough
 async def test_nodes_that_a_third_partys_discovery_brings_together_form_a_cluster(
     lab: Lab, outside_venv: Path, install_outside_plugin: Callable[[Path], None]
 ) -> None:

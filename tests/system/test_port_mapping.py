@@ -69,7 +69,9 @@ async def forwarded(router: Machine, count: int) -> None:
 
 
 @pytest.mark.timeout(240)
-@pytest.mark.parametrize("only_nat_pmp", [False, True], ids=["pcp", "nat-pmp"])
+@pytest.mark.parametrize(
+    "only_nat_pmp", [False, pytest.param(True, marks=pytest.mark.thorough)], ids=["pcp", "nat-pmp"]
+)
 async def test_two_sites_behind_symmetric_routers_meet_and_their_vpn_is_direct(lab: Lab, only_nat_pmp: bool) -> None:
     install_engine(lab)
     bootstrap = await dht(lab)

@@ -76,6 +76,7 @@ async def start_kubernetes_again(agent: Agent) -> None:
     await until([agent], all_ready, FORMED, f"{agent.name} starts again")
 
 
+@pytest.mark.thorough
 async def test_masters_follow_a_rotated_token_and_workers_join_with_their_own_all_the_while(lab: Lab) -> None:
     network = Network.new(4, 2)
     agents = await started(lab, 4, network)
@@ -134,7 +135,7 @@ async def test_a_worker_finds_its_only_master_at_another_address(lab: Lab) -> No
     await until_nodes(master, address, *[agent.name for agent in agents])
 
 
-@pytest.mark.parametrize("role", ["master/ha", "master/clusterinit"])
+@pytest.mark.parametrize("role", [pytest.param("master/ha", marks=pytest.mark.thorough), "master/clusterinit"])
 async def test_one_of_three_masters_with_another_address_is_told_how_to_come_back(lab: Lab, role: str) -> None:
     agents = await started(lab, 3, Network.new(3, 2), vpn=NO_VPN)
     by_role = roles(agents, await until(agents, all_ready, FORMED, "three masters"))

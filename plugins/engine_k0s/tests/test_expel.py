@@ -152,6 +152,7 @@ async def test_of_three_controllers_one_takes_out_another_which_comes_back_clean
 
 
 @pytest.mark.system
+@pytest.mark.thorough
 async def test_who_is_not_there_is_taken_out_without_a_word(machine: Make) -> None:
     await check_expulsion_of_strangers(machine("first"))
 
@@ -163,6 +164,7 @@ async def _members(machine: Any) -> list[str]:
 
 @pytest.mark.system
 @pytest.mark.parametrize("arguments", [(), ("--enable-worker=false",)], ids=["with a kubelet", "without one"])
+@pytest.mark.thorough
 async def test_a_controller_that_was_taken_out_is_no_member(arguments: tuple[str, ...], machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, join = await begun(first)
@@ -183,6 +185,7 @@ async def test_a_drain_that_a_budget_holds_up_deletes_nothing(machine: Make) -> 
 
 
 @pytest.mark.system
+@pytest.mark.thorough
 async def test_a_dead_worker_is_taken_out_as_soon_as_the_cluster_knows_it(machine: Make) -> None:
     await check_expulsion_of_the_dead(machine, _kubectl)
 

@@ -66,8 +66,12 @@ for size, count in ((64, 60), (1000, 40), (1372, 40)):
     exchange(sent)
 print("passed")
 """
-MISSING = [{}, {"aes": False}, {"gso": False}, {"gro": False}, {"uso": False}, {"tso": False}, {"vnet": False},
-           {"vnet": False, "gso": False, "gro": False, "aes": False}]  # fmt: skip
+MISSING = [
+    {},
+    {"tso": False},
+    {"vnet": False, "gso": False, "gro": False, "aes": False},
+    *(pytest.param({name: False}, marks=pytest.mark.thorough) for name in ("aes", "gso", "gro", "uso", "vnet")),
+]
 
 
 def talk(one: Any, other: Any, *, ipv6: bool = False) -> None:
