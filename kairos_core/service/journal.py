@@ -45,7 +45,8 @@ class Journal:
 
     Lines are read in logrus' format; `lines` has further ones: by their level (`fatal` or `error`), a pattern for the
     whole line whose first group is the message. The first group of `last_words` in a message is why the program
-    ends, where it does not say so in a fatal line; `noise` matches harmless lines of level error.
+    ends, where it does not say so in a fatal line; `noise` matches harmless lines of level error. `foreign`
+    matches messages about the cluster's workloads, which count at no level and not by hopeless words either.
 
     `hopeless` maps words in messages of any level, about faults that waiting does not mend, to advice for the operator.
     `join_token` matches join tokens, which are redacted even if they are unknown here.
@@ -59,6 +60,7 @@ class Journal:
     is_up: re.Pattern[str] | None = None
     last_words: re.Pattern[str] | None = None
     noise: re.Pattern[str] | None = None
+    foreign: re.Pattern[str] | None = None
 
     def last_complaint(self, log: str, secrets: Iterable[str] = ()) -> Complaint | None:
         """Return the error that the log shows since the last start; None when there is none.
@@ -115,6 +117,8 @@ class Journal:
     def _parsed(self, line: str) -> tuple[str, str]:
         """Return level and message of a line; the level is "" for noise and for unknown formats."""
         level, message = self._split(line)
+        if self.foreign is not None and self.foreign.search(message):
+            return "", ""
         if self.noise is not None and self.noise.search(message):
             return "", message
         ending = self.last_words.search(message) if self.last_words is not None else None

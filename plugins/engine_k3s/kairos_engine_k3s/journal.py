@@ -10,7 +10,7 @@ from kairos_core import Journal
 _FOREIGN = "the join token is wrong: it is that of another cluster, or an old one"
 _MALFORMED = "the join token is damaged: it must be the whole text of server/token, or the password alone"
 
-# Errors that k3s and Kubernetes log at each healthy start, or about pods: they try again, or do without.
+# Errors that k3s and Kubernetes log at each healthy start, or about single requests: they try again, or do without.
 _NOISE = re.compile(
     "|".join(
         (
@@ -21,7 +21,22 @@ _NOISE = re.compile(
             r"will retry|^Skipping pod synchronization|^Image garbage collection failed once|^[Ee]viction manager: ",
             r"^Error getting the current node from lister|^Unable to update node status",
             r"^Kube-proxy configuration may be incomplete",
+            r"^Partial failure issuing cadvisor|^Failed to get the info of the filesystem",
+            r"^Unable to (remove old endpoints|perform initial Kubernetes service)|, requeuing$",
+            r"^apiserver was unable to write a |^timeout or abort while handling|^Error proxying data",
+            r"^Unable to authenticate the request",
+        )
+    )
+)
+
+# Errors of pods say nothing of the node. A registry's "401 Unauthorized" must not pass for a wrong join token, and the
+# dump of an object, such as &Container{…}, holds a pod's arguments and environment, and all members see a status.
+_WORKLOADS = re.compile(
+    "|".join(
+        (
             r"^RunPodSandbox |^Failed to create sandbox |^CreatePodSandbox |^Error syncing pod",
+            r'^Failed to pull image|^PullImage |^Operation for "\{volumeName:|^Unable to attach or mount volumes',
+            r"&(Container|v1\.\w+)\{",
         )
     )
 )
@@ -36,6 +51,7 @@ JOURNAL = Journal(
     lines=MappingProxyType({"error": re.compile(_KLOG.format("E")), "fatal": re.compile(_KLOG.format("F"))}),
     last_words=re.compile(r'^Shutdown request received: "?(.*?)"?$'),
     noise=_NOISE,
+    foreign=_WORKLOADS,
     # Wording of k3s v1.19 to v1.35 (pkg/clientaccess, pkg/agent/config, pkg/cluster, pkg/etcd) and of its kubelet.
     hopeless=MappingProxyType(
         {

@@ -104,10 +104,32 @@ def test_an_error_in_a_field_of_its_own_is_part_of_the_message() -> None:
         'E1120 15:33:52.123456    1234 controller.go:1] "Failed to ensure lease exists, will retry" err="not ready"',
         'E1120 15:33:52.123456    1234 eviction_manager.go:1] "Eviction manager: failed to get summary stats" err="x"',
         'E1120 15:33:52.123456    1234 pod_workers.go:1] "Error syncing pod, skipping" err="no image" pod="default/a"',
+        'E1225 18:47:03.307202      68 provider.go:415] "Partial failure issuing cadvisor.ContainerInfoV2"',
+        "E1225 18:41:18.454812      67 controller.go:156] Unable to remove old endpoints from kubernetes service: x",
+        "E1225 18:42:38.821376      67 node_controller.go:212] error syncing 'a': no node modifiers, requeuing",
+        "E1225 18:47:23.109658      68 writers.go:130] apiserver was unable to write a fallback JSON response: timeout",
+        'E1225 18:47:27.075340      68 wrap.go:54] timeout or abort while handling: GET "/apis/coordination.k8s.io"',
     ],
 )
 def test_what_k3s_calls_an_error_and_does_without_is_not_told(line: str) -> None:
     assert JOURNAL.last_complaint(f"{START}\n{line}") is None
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "container &Container{Name:db,Image:db:1,Env:[]EnvVar{EnvVar{Name:PASSWORD,Value:x,},},} start failed",
+        "default/db failed with : error storing status for daemon set &v1.DaemonSet{TypeMeta:v1.TypeMeta{}}",
+        'Operation for "{volumeName:kubernetes.io/projected/24b058c0-config podName:24b058c0 nodeName:}" failed.',
+        '"PullImage from image service failed" err="failed to authorize: unexpected status: 401 Unauthorized"',
+        '"Failed to pull image" err="failed to authorize: unexpected status: 401 Unauthorized"',
+        '"Error syncing pod, skipping" err="ErrImagePull: unexpected status: 401 Unauthorized" pod="default/db"',
+    ],
+)
+def test_the_trouble_of_a_pod_is_neither_quoted_nor_taken_for_a_wrong_join_token(message: str) -> None:
+    assert (
+        JOURNAL.last_complaint(f"{START}\nE1225 18:48:30.945675      68 kuberuntime_manager.go:864] {message}") is None
+    )
 
 
 def test_join_tokens_are_blotted_out_though_nobody_named_them() -> None:
