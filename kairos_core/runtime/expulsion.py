@@ -32,6 +32,7 @@ class Expeller:
         self.kubeconfig: SecretStr | None = None
         self._wanted: tuple[Expulsion, ...] = ()
         self._named = asyncio.Event()
+        self._listed: set[Expulsion] = set()
 
     def want(self, wanted: tuple[Expulsion, ...]) -> None:
         """Set the nodes to expel from now on; a node with a farewell is no longer among them."""
@@ -69,6 +70,9 @@ class Expeller:
             return None
         if secrets:
             logger.warning("the revoked node %s could read the Secrets %s", each.node_name, ", ".join(secrets))
+        # That there are none is news too, but only once: a later look must not take back that the node is gone.
+        if secrets or each not in self._listed:
+            self._listed.add(each)
             self._tell(each, Farewell(is_done=False, secrets=secrets))
         return secrets
 

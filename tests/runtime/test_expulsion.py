@@ -11,9 +11,11 @@ import pytest
 from kairos_core.cluster.departure import Expulsion
 from kairos_core.cluster.view import MAX_SENTENCE, Farewell
 from kairos_core.errors import EngineError
+from kairos_core.kubernetes import secrets
 from kairos_core.model import PeerId
 from kairos_core.runtime import expulsion
 from kairos_core.runtime.expulsion import Expeller
+from kairos_core.settings import SecretStr
 from kairos_testing.engines import FakeEngine
 
 FIRST, SECOND = (Expulsion("kairos-1", PeerId(bytes([n]) * 32), f"node-{n}") for n in (1, 2))
@@ -83,3 +85,17 @@ async def test_a_revoked_node_is_expelled_again_and_again(
     revoked = replace(FIRST, is_revoked=True)
     expeller.want((revoked,))
     assert [await told.get() for _ in range(3)] == [(revoked, Farewell(is_done=True))] * 3
+
+
+async def test_that_a_revoked_node_had_no_secrets_is_told_before_its_drain_and_once(
+    expeller: Expeller, told: asyncio.Queue[tuple[Expulsion, Farewell]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def none(kubeconfig: str, node: str) -> set[str]:
+        return set()
+
+    monkeypatch.setattr(expulsion, "LOOK_FOR_REVOKED", 0.002)
+    monkeypatch.setattr(secrets, "secrets_of_node", none)
+    expeller.kubeconfig = SecretStr("of the administrator")
+    expeller.want((replace(FIRST, is_revoked=True),))
+    listed, done = Farewell(is_done=False, secrets=()), Farewell(is_done=True, secrets=())
+    assert [(await told.get())[1] for _ in range(3)] == [listed, done, done]
