@@ -6,9 +6,11 @@ pkg/cmd/drain/drain.go.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Any
 
 from kairos_core.errors import EngineError
@@ -17,6 +19,9 @@ from kairos_core.service.supervisor import complete_program
 DRAIN_TIMEOUT = 120
 """Seconds for pods to leave a node; then the obstacle is reported, and the drain starts again. Raising it reports
 later."""
+
+LOOK_FOR_SILENCE = 5.0
+"""Seconds between two looks, during a drain, whether the node has fallen silent. Each runs kubectl."""
 
 DELETE_TIMEOUT = 60
 """Seconds until a deleted node is gone: its finalizers take a moment each."""
@@ -70,8 +75,27 @@ class Kubectl:
         """Cordon a node, and wait until its pods are gone. Raises EngineError when some stay.
 
         Evictions respect disruption budgets, also on a silent node; pods there are not ready, and so need no budget
-        (kubernetes#94381). But no pod there ever ends, since its kubelet must confirm that: so we do not wait for them.
+        (kubernetes#94381). But no pod there ever ends, since its kubelet must confirm that: so we do not wait for them,
+        nor any longer for those of a node that falls silent meanwhile, as each revoked one does.
         """
+        draining = asyncio.create_task(self._drain(node))
+        try:
+            while not (await asyncio.wait([draining], timeout=LOOK_FOR_SILENCE))[0]:
+                if not node.is_silent and await self._is_silent(node.name):
+                    break
+            else:
+                return draining.result()
+        finally:
+            draining.cancel()
+            await asyncio.gather(draining, return_exceptions=True)
+        return await self._drain(replace(node, is_silent=True))
+
+    async def _is_silent(self, name: str) -> bool:
+        with suppress(EngineError):  # the drain says what is wrong with the cluster
+            return (node := await self.node(name)) is not None and node.is_silent
+        return False
+
+    async def _drain(self, node: ClusterNode) -> None:
         flags = ["--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT}s"]
         if node.is_silent:
             # Both are needed: the time to skip counts from the end of the grace period. Source: cluster-api#10706.

@@ -111,6 +111,19 @@ async def test_the_pods_of_a_silent_node_are_not_waited_for(program: Program) ->
     assert program.runs[0].endswith(" --timeout=120s --grace-period=1 --skip-wait-for-delete-timeout=1")
 
 
+async def test_the_pods_of_a_node_that_falls_silent_are_waited_for_no_longer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kairos_core.kubernetes.kubectl.LOOK_FOR_SILENCE", 0.01)
+    script = f"""case "$*" in
+        get*) echo '{node_text("Unknown")}';;
+        *--skip-wait-for-delete-timeout*) touch {tmp_path}/drained;;
+        *) exec sleep 600;;
+    esac"""
+    await Kubectl(("sh", "-c", script, "kubectl")).drain(ClusterNode("a"))
+    assert (tmp_path / "drained").exists()
+
+
 async def test_a_drain_that_is_held_up_says_by_what_and_what_to_do(program: Program) -> None:
     with pytest.raises(EngineError) as caught:
         await program.answers(errors=BUDGET, code=1).drain(ClusterNode("a"))
