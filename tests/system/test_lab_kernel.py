@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import secrets
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,8 @@ pytestmark = pytest.mark.system
 
 KUBELET = ("vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops")
 """What a kubelet sets at its start, and ends where it cannot. Source: k8s.io/kubelet, setupKernelTunables."""
+
+PIDS = Path("/sys/fs/cgroup/pids")
 
 
 def host(setting: str) -> str:
@@ -36,3 +40,23 @@ async def test_other_settings_of_the_kernel_cannot_be_written_and_those_of_the_n
     assert (await machine.run("sh", "-c", f"echo {before} > /proc/sys/vm/swappiness", check=False)).code != 0
     await machine.run("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
     assert (await machine.run("cat", "/proc/sys/net/ipv4/ip_forward")).stdout == "1\n"
+
+
+@pytest.mark.skipif(not os.access(PIDS / "tasks", os.W_OK), reason="needs root and cgroup v1")
+async def test_beside_a_real_k3s_each_machine_has_its_own_cgroups_and_leaves_none(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "k3s").touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    pods = f"kubepods-{secrets.token_hex(4)}"
+    async with Lab(2) as lab:
+        one, other = lab.machines
+        await one.run("mkdir", f"{PIDS}/{pods}")
+        await one.run("sh", "-c", f"sleep 600 >/dev/null 2>&1 & echo $! > {PIDS}/{pods}/cgroup.procs")
+        assert pods not in (await other.run("ls", str(PIDS))).stdout
+        mounts = [line.split() for line in (await one.run("cat", "/proc/self/mountinfo")).stdout.splitlines()]
+        assert {each[3] for each in mounts if each[4] == str(PIDS)} == {f"/{lab.directory.name}/{one.name}"}
+        await one.power_off()
+        await one.power_on()
+    assert not (PIDS / pods).exists()
+    assert not list(PIDS.parent.glob(f"*/{lab.directory.name}"))

@@ -17,4 +17,11 @@ ip link set br0 up
 echo "ready $pid"
 cat >/dev/null 2>&1 || true
 kill -KILL -1 2>/dev/null || true
+# The machines' control groups, if they have any. One with a dying process cannot go yet.
+for branch in /sys/fs/cgroup/*/"${directory##*/}"; do
+    tries=50
+    while [ -d "$branch" ] && ! find "$branch" -depth -type d -delete 2>/dev/null && [ $((tries -= 1)) -gt 0 ]; do
+        sleep 0.1
+    done
+done
 rm -rf -- "$directory"

@@ -30,7 +30,27 @@ echo "$name" >/etc/hostname
 echo "$machine_id" >/etc/machine-id
 printf '127.0.0.1 localhost\n::1 localhost\n127.0.1.1 %s\n' "$name" >/etc/hosts
 
-# /sys shows the network devices of whoever mounted it; the control groups below it stay the host's.
+# Real kubelets that share /kubepods end each other's pods as orphans, and leave it behind. So each machine sees a branch
+# of each hierarchy of cgroup v1 as its root; the hub removes the branches. The stand-in makes no control groups.
+if command -v k3s >/dev/null; then
+    lab=$(basename "$(dirname "$directory")")
+    mkdir "$scratch/branch"
+    for hierarchy in /sys/fs/cgroup/*; do
+        if [ -L "$hierarchy" ] || [ ! -w "$hierarchy/cgroup.procs" ] || [ -e /sys/fs/cgroup/cgroup.procs ]; then continue; fi
+        for branch in "$hierarchy/$lab" "$hierarchy/$lab/$name"; do
+            mkdir -p "$branch"
+            for inherited in cpuset.cpus cpuset.mems; do # a new cpuset is empty, and takes no process
+                if [ -e "$branch/$inherited" ]; then cat "$hierarchy/$inherited" >"$branch/$inherited"; fi
+            done
+        done
+        # In its place and not on top: runc goes by the first mount of a hierarchy, hidden or not.
+        mount --bind "$hierarchy/$lab/$name" "$scratch/branch"
+        umount "$hierarchy"
+        mount --move "$scratch/branch" "$hierarchy"
+    done
+fi
+
+# /sys shows the network devices of whoever mounted it; the control groups below it stay as they are.
 mkdir "$scratch/cgroup"
 mount --rbind /sys/fs/cgroup "$scratch/cgroup"
 mount -t sysfs sysfs /sys
