@@ -45,7 +45,8 @@ def test_a_daemon_is_ended_and_told_with_the_test_that_started_it() -> None:
 
 
 def test_ctrl_c_reaches_a_worker_that_has_a_session_of_its_own() -> None:
-    worker = "import os, time; os.setsid(); print('ready', flush=True); time.sleep(60)"
+    heeded = "import signal; signal.signal(2, signal.default_int_handler)"  # background jobs inherit it as ignored
+    worker = f"{heeded}; import os, time; os.setsid(); print('ready', flush=True); time.sleep(60)"
     program = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {worker!r}])"
     command = [sys.executable, str(REAPER), sys.executable, "-c", program]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as reaper:

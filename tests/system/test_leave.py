@@ -57,9 +57,9 @@ async def leaves_no_trace(agent: Agent) -> None:
 
 
 async def mark_of(agent: Agent) -> None:
-    """Wait until a machine has forgotten who it was: the last thing that it does."""
-    deadline = time.monotonic() + FORMED
-    while not agent.machine.path("/var/lib/kairos/left").exists():
+    """Wait until a machine has forgotten who it was. It marks that first, and deletes its identity last."""
+    deadline, state = time.monotonic() + FORMED, agent.machine.path("/var/lib/kairos")
+    while not (state / "left").exists() or (state / "identity").exists() or (state / "machine").exists():
         assert time.monotonic() < deadline, f"{agent.name} has not left"
         await asyncio.sleep(0.1)
 
