@@ -149,6 +149,7 @@ class Child(Supervisor):
             output = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
             try:
                 os.write(output, f"{START_MARK}{service} ---\n".encode())
+                os.truncate(pid_file, 0)  # another supervisor must not take the old pid for a service that is down
                 self._children[service] = os.posix_spawn(
                     "/bin/sh",
                     ["sh", "-c", _ENTRANCE, str(pid_file), *argv],
