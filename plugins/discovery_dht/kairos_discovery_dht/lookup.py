@@ -1,16 +1,17 @@
 """The iterative node lookup of Kademlia, without IO: which nodes to query next, and when the lookup is over.
 
-It has no rounds, so a slow node delays nothing: after SLOW seconds the next node is queried in its place, and a late
-reply still counts. The lookup is over when the CLOSEST nodes that reply have replied. Source:
+It has no rounds, so a slow node delays nothing: once it is later than the others, the next node is queried in its
+place, and a late reply still counts. The lookup is over when the CLOSEST nodes that reply have replied. Source:
 Maymounkov, Mazieres 2002, "Kademlia", section 2.3; BEP 5.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
+from itertools import islice
 
 from kairos_core import Address
 from kairos_discovery_dht.krpc import Contact
@@ -23,9 +24,13 @@ PARALLEL = 4
 """Queries in flight at once (Kademlia's alpha). Raising it is faster where many nodes are dead, and wastes more
 queries."""
 
+LATE = 0.15
+"""Least seconds until the next node is queried in place of a silent one; else it is 1.5 times the slowest reply time.
+Lowering it sends more queries where the first nodes to reply are near, and the others far."""
+
 SLOW = 0.5
-"""Seconds until the next node is queried in place of a silent one, at first. Where replies take longer, it is 1.5 times
-the slowest reply time. Lowering it sends more queries on slow links."""
+"""Least seconds for which the end of a lookup waits for a silent node; else as with LATE. Lowering it loses close nodes
+that are far away, and two sites may then write to different nodes."""
 
 LOST = 3.0
 """Seconds after which a query is given up. A lookup waits for so long only if no node has replied; until then it
@@ -49,32 +54,44 @@ class _Candidate:
     token: bytes | None = None
     has_answered: bool = False
 
+    @property
+    def is_awaited(self) -> bool:
+        return self.asked is not None and not self.has_answered
+
+    def is_silent(self, now: float, seconds: float) -> bool:
+        return self.asked is not None and not self.has_answered and now >= self.asked + seconds
+
 
 class Lookup:
     """The lookup of the nodes closest to a target."""
 
-    def __init__(self, target: bytes, first: Iterable[Contact], entries: Collection[Address] = ()) -> None:
+    def __init__(
+        self,
+        target: bytes,
+        first: Iterable[Contact],
+        entries: Collection[Address] = (),
+        doubted: Collection[Address] = (),
+    ) -> None:
         """`first` are the nodes to begin with. PER_NETWORK does not limit them: we know them, and no stranger named
-        them. `entries` are those of them that only name other nodes: they are never among the closest."""
+        them. `entries` are those of them that only name other nodes: they are never among the closest. `doubted` nodes
+        were silent before: they are queried, but hold up no other query, and the end only until they are late."""
         self.target, self.asked, self.entries = target, 0, entries
         self._goal = int.from_bytes(target)
         self._known = {contact.address: _Candidate(contact) for contact in first}
         self._networks: Counter[str] = Counter()
-        self._slow, self._end = SLOW, float("inf")  # `_end` is when to give up if nobody replies
+        self._doubted = doubted
+        self._late: float | None = None  # known from the first reply on
+        self._end = float("inf")  # when to give up if nobody replies
 
     def next(self, now: float) -> list[Address]:
         """Return the addresses of the nodes to query now, and count these nodes as queried."""
-        candidates = self._candidates(now)
-        waiting = sum(each.asked is not None and not each.has_answered for each in candidates)
-        room = min(PARALLEL - waiting, MAX_ASKED - self.asked)
-        chosen = [each for each in candidates if each.asked is None][: max(0, room)]
         self._end = min(self._end, now + LOST)
-        if now < self._end and all(self._is_silent(each, now) for each in self._known.values()):
-            chosen = [*self._known.values()][:PARALLEL]  # their datagrams may be lost
-        for each in chosen:
-            each.asked = now
-        self.asked += len(chosen)
-        return [each.contact.address for each in chosen]
+        if now < self._end and all(each.is_silent(now, SLOW) for each in self._known.values()):
+            return [self._ask(each, now) for each in islice(self._known.values(), PARALLEL)]  # datagrams may be lost
+        chosen = []
+        while (candidate := self._unasked(now)) is not None:
+            chosen.append(self._ask(candidate, now))
+        return chosen
 
     def answered(self, node: Contact, found: Iterable[Contact], token: bytes | None, now: float) -> None:
         """Take a node's reply. It is ignored if the node was not queried, or has replied already."""
@@ -82,7 +99,7 @@ class Lookup:
         if candidate is None or candidate.asked is None or candidate.has_answered:
             return
         candidate.contact, candidate.has_answered, candidate.token = node, True, token
-        self._slow = min(max(self._slow, 1.5 * (now - candidate.asked)), LOST)
+        self._late = min(max(self._late or LATE, 1.5 * (now - candidate.asked)), LOST)
         for contact in found:
             self._learn(contact)
         for each in self._by_distance()[MAX_KNOWN:]:
@@ -91,7 +108,7 @@ class Lookup:
 
     def is_done(self, now: float) -> bool:
         """Say whether all close nodes that reply have replied."""
-        candidates = self._candidates(now)
+        candidates = self._candidates(now, self._time_to_wait)
         if self.asked >= MAX_ASKED:
             candidates = [each for each in candidates if each.asked is not None]
         return all(each.has_answered for each in candidates) and (
@@ -110,15 +127,33 @@ class Lookup:
             self._known.setdefault(contact.address, _Candidate(contact))
 
     def next_timer(self, now: float) -> float:
-        """Return when a silent node counts as slow or lost: then the results of `next` and `is_done` may change."""
-        silent = (each.asked for each in self._known.values() if each.asked is not None and not each.has_answered)
-        moments = [self._end, *(asked + self._slow for asked in silent)]
+        """Return when a silent node counts as late or lost: then the results of `next` and `is_done` may change."""
+        moments = [self._end]
+        for address, each in self._known.items():
+            if each.asked is not None and not each.has_answered:
+                moments += [each.asked + self._time_to_replace(address), each.asked + self._time_to_wait(address)]
         return min((moment for moment in moments if moment > now), default=float("inf"))
 
     def closest(self) -> Sequence[tuple[Contact, bytes | None]]:
         """Return the closest nodes that have replied, each with its write token."""
         found = [(each.contact, each.token) for each in self._by_distance() if each.has_answered]
         return [(node, token) for node, token in found if node.address not in self.entries][:CLOSEST]
+
+    def silent(self) -> set[Address]:
+        """Return the nodes that were queried and have not replied."""
+        return {address for address, each in self._known.items() if each.is_awaited}
+
+    def _unasked(self, now: float) -> _Candidate | None:
+        """Return the closest node that has not been queried, if there is room for a query."""
+        candidates = self._candidates(now, self._time_to_replace)
+        if self.asked >= MAX_ASKED or sum(each.is_awaited for each in candidates) >= PARALLEL:
+            return None
+        return next((each for each in candidates if each.asked is None), None)
+
+    def _ask(self, candidate: _Candidate, now: float) -> Address:
+        candidate.asked = now
+        self.asked += 1
+        return candidate.contact.address
 
     def _learn(self, contact: Contact) -> None:
         if contact.address in self._known:
@@ -131,16 +166,20 @@ class Lookup:
     def _by_distance(self) -> list[_Candidate]:
         return sorted(self._known.values(), key=lambda each: int.from_bytes(each.contact.id) ^ self._goal)
 
-    def _candidates(self, now: float) -> list[_Candidate]:
-        """Return the closest nodes that have replied or still may; slow nodes do not count."""
-        hopeful = [each for each in self._by_distance() if self._is_hopeful(each, now)]
+    def _candidates(self, now: float, patience: Callable[[Address], float]) -> list[_Candidate]:
+        """Return the closest nodes that have replied or still may: `patience` says for how many seconds."""
+        hopeful = [each for each in self._by_distance() if not each.is_silent(now, patience(each.contact.address))]
         return [each for each in hopeful if not (each.has_answered and each.contact.address in self.entries)][:CLOSEST]
 
-    def _is_silent(self, candidate: _Candidate, now: float) -> bool:
-        return candidate.asked is not None and not candidate.has_answered and now >= candidate.asked + self._slow
+    def _time_to_replace(self, address: Address) -> float:
+        if self._late is None:
+            return SLOW
+        return 0.0 if address in self._doubted else self._late
 
-    def _is_hopeful(self, candidate: _Candidate, now: float) -> bool:
-        return candidate.has_answered or candidate.asked is None or now < candidate.asked + self._slow
+    def _time_to_wait(self, address: Address) -> float:
+        if self._late is None:
+            return SLOW
+        return self._late if address in self._doubted else max(self._late, SLOW)
 
 
 def network_of(address: Address) -> str:

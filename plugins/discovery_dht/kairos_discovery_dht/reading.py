@@ -29,6 +29,7 @@ class Reading:
         self._questions, self._found = questions, found
         self._lookup: Lookup | None = None
         self._closest: list[tuple[Contact, bytes | None]] = []  # of the last lookup: the next begins there
+        self._silent: set[Address] = set()  # in the last lookup: the next hardly waits for them
         self._announced = float("-inf")
         self._versions: dict[Address, int] = {}  # the sequence number that each node holds
         self._takes_no_page = False  # whether nodes replied, and none gave us a write token
@@ -40,7 +41,7 @@ class Reading:
     def begin(self, known: Iterable[Contact], now: float, entries: Collection[Address] = ()) -> None:
         """Begin a lookup at these nodes and those that the last one found. `entries` as in `Lookup`."""
         target = self.page.announcement if self._takes_no_page else self.page.target
-        self._lookup = Lookup(target, [*known, *(contact for contact, _ in self._closest)], entries)
+        self._lookup = Lookup(target, [*known, *(contact for contact, _ in self._closest)], entries, self._silent)
         self._versions.clear()
         self.proceed(now)
 
@@ -67,7 +68,7 @@ class Reading:
     def end(self, now: float, random: Random) -> None:
         """Write the page to nodes with an older version or none; if no node stores it, announce this node (BEP 5)."""
         assert self._lookup is not None
-        closest, self._lookup = self._lookup.closest(), None
+        closest, self._silent, self._lookup = self._lookup.closest(), self._lookup.silent(), None
         self.rounds, self.is_answered = self.rounds + 1, bool(closest)
         self._closest = [*closest] or self._closest
         if self._takes_no_page:
@@ -107,6 +108,7 @@ class Reading:
 
     def _take(self, lookup: Lookup, address: Address, reply: Reply, now: float) -> None:
         lookup.answered(Contact(reply.id, address), reply.nodes, reply.token, now)
+        self._silent.discard(address)  # its reply may come after the end
         for value in reply.values:
             self._found(value, False)
         version = reply.item.get(b"seq")

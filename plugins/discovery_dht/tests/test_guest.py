@@ -57,7 +57,7 @@ def test_with_loss_and_a_third_of_the_dht_dead_they_meet_too(public, seed):
     for host in list(net.hosts.values())[: STRANGERS // 3]:
         host.is_dead = host.address not in entries[:1]
     one, two = (net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2))
-    assert net.run(20, lambda: know(one, two)) < 8
+    assert net.run(20, lambda: know(one, two)) < 4
 
 
 def test_nobody_is_asked_so_often_that_he_would_block_us(public):

@@ -2,7 +2,17 @@ import random
 
 import pytest
 from kairos_discovery_dht.krpc import Contact
-from kairos_discovery_dht.lookup import CLOSEST, LOST, MAX_ASKED, MAX_KNOWN, PARALLEL, SLOW, Lookup, network_of
+from kairos_discovery_dht.lookup import (
+    CLOSEST,
+    LATE,
+    LOST,
+    MAX_ASKED,
+    MAX_KNOWN,
+    PARALLEL,
+    SLOW,
+    Lookup,
+    network_of,
+)
 
 from kairos_core import Address
 
@@ -73,6 +83,37 @@ def test_on_a_slow_link_the_others_are_waited_for() -> None:
     assert not lookup.is_done(0.9)
     lookup.answered(node(2), (), None, 0.95)
     assert lookup.is_done(0.95)
+
+
+def after_a_quick_reply(**options) -> Lookup:
+    """Return a lookup whose first node has named six closer ones, after 0.05 s."""
+    lookup = Lookup(TARGET, [node(9)], **options)
+    lookup.next(0.0)
+    lookup.answered(node(9), [node(n) for n in range(1, 7)], None, 0.05)
+    return lookup
+
+
+def test_nodes_that_are_later_than_the_others_are_replaced_and_still_waited_for() -> None:
+    lookup = after_a_quick_reply()
+    assert len(lookup.next(0.05)) == PARALLEL
+    assert lookup.next(0.1) == []
+    assert lookup.next_timer(0.1) == 0.05 + LATE
+    assert lookup.next(0.05 + LATE) == [node(5).address, node(6).address]
+    for number in (5, 6):
+        lookup.answered(node(number), (), None, 0.25)
+    assert not lookup.is_done(0.5), "they may be on another continent"
+    assert lookup.is_done(0.05 + SLOW)
+    assert lookup.silent() == {node(n).address for n in range(1, 5)}
+
+
+def test_nodes_that_were_silent_before_are_asked_and_hardly_waited_for() -> None:
+    lookup = after_a_quick_reply(doubted={node(n).address for n in range(1, 5)})
+    assert lookup.next(0.05) == [node(n).address for n in range(1, 7)]
+    for number in (1, 5, 6):
+        lookup.answered(node(number), (), None, 0.1)
+    assert not lookup.is_done(0.1)
+    assert lookup.is_done(0.05 + LATE)
+    assert [contact for contact, _ in lookup.closest()] == [node(1), node(5), node(6), node(9)]
 
 
 def test_liars_who_always_know_somebody_closer_are_asked_so_often_and_no_more() -> None:
