@@ -17,7 +17,7 @@ _KUBERNETES = ("k3s", "k3s-agent", "k0s", "k0s-worker")
 
 _NODE_NAME = re.compile(r"""--node-name[= ]++["']?([^\s"']++)""")
 _NO_NAME = re.compile(r"[^A-Za-z0-9.-]|^[.-]|[.-]$|\.[.-]|-\.|^.{254}")
-"""What Kubernetes refuses in the name of a node (RFC 1123); k3s turns capitals into small letters."""
+"""Matches a node name that Kubernetes refuses (RFC 1123). Capitals pass: k3s turns them into small letters."""
 
 
 def advice(config: CloudConfig, root: YamlNode) -> Iterator[str]:
