@@ -111,9 +111,9 @@ class Child(Supervisor):
             failures = 0 if clock() - started >= STEADY else failures
             await asyncio.sleep(self._back_off[min(failures, len(self._back_off) - 1)])
             failures += 1
+            await self._begun_elsewhere(service)
             if not self._pid_file(service).exists():
                 return  # stopped on purpose, through another supervisor of this machine
-            await self._begun_elsewhere(service)
             try:
                 pid = self._pid(service) or self._spawn(service)
             except EngineError as error:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from kairos_core import Disk, Home, SecretStr, Service
+from kairos_core.service import child as child_module
 from kairos_core.service.child import Child
 
 pytestmark = pytest.mark.system
@@ -156,6 +157,44 @@ async def test_what_another_supervisor_is_just_starting_is_adopted_and_not_start
     await _until(tmp_path, "begins", 2)
     await asyncio.sleep(0.3)
     assert _log(tmp_path).count("begins") == 2
+
+
+async def test_two_supervisors_that_wake_together_after_a_crash_start_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    both, gate = [Child(HOME, tmp_path, back_off=(0,)) for _ in range(2)], tmp_path / "gate"
+    _install(tmp_path, both[0], "echo up; exec sleep 60")
+    try:
+        for each in both:
+            await each.start("example")
+            await _until(tmp_path, "up")
+        await asyncio.sleep(0)  # both watch the process now, and so wake in one turn of the event loop
+        held = f"until [ -e {gate} ]; do sleep 0.01; done; {child_module._ENTRANCE}"
+        monkeypatch.setattr(child_module, "_ENTRANCE", held)  # the new process writes its pid only after that turn
+        os.kill(_pid(tmp_path), signal.SIGKILL)
+        await _until(tmp_path, "--- Kairos starts", times=2)
+        gate.touch()
+        assert (await _until(tmp_path, "up", times=2)).count("--- Kairos starts") == 2
+    finally:
+        await asyncio.gather(*(each.stop("example") for each in both))
+
+
+async def test_a_stop_holds_that_comes_while_another_supervisors_start_is_waited_for(tmp_path: Path) -> None:
+    one, other = Child(HOME, tmp_path, back_off=(0,)), Child(HOME, tmp_path)
+    _install(tmp_path, one, "echo up; exec sleep 60")
+    try:
+        await one.start("example")
+        await _until(tmp_path, "up")
+        await other.stop("example")
+        (tmp_path / "run/kairos/example.pid").touch()  # as a start does, before the process writes its number
+        for _ in range(10):  # turns of the event loop in which the watcher begins to wait for the number
+            await asyncio.sleep(0)
+        await other.stop("example")
+        await asyncio.wait([one._watchers["example"]], timeout=10)
+        assert await one.is_stopped("example")
+        assert _log(tmp_path).count("--- Kairos starts") == 1
+    finally:
+        await one.stop("example")
 
 
 async def test_a_process_that_got_the_number_later_is_not_taken_for_it(tmp_path: Path, child: Child) -> None:
