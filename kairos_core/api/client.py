@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Generator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Any, NoReturn
@@ -51,6 +51,18 @@ class LeftError(AgentError):
 
 class NotFoundError(ControlError):
     """The agent has nothing at a path."""
+
+
+def left_error(mark: Path) -> LeftError:
+    """Say from its mark why a machine has left its network, and how it comes back."""
+    with suppress(OSError):
+        if b"revoked" in mark.read_bytes():
+            return LeftError(
+                "the operator has revoked this machine, and it has left its network. To use it again, remove Kairos "
+                "(kairos uninstall --purge), install it afresh, and have the operator admit it (kairos admit).",
+                "kairos uninstall --purge",
+            )
+    return LeftError("this machine has left its network. To let it take part again: kairos join.", "kairos join")
 
 
 class ApiClient:
@@ -126,7 +138,7 @@ class ApiClient:
             else:
                 return connection, endpoint
         if len(self._endpoints) > 1 and os.path.exists(LEFT_MARK):  # no endpoint of another machine was named
-            raise LeftError("this machine has left its network. To let it take part again: kairos join.", "kairos join")
+            raise left_error(Path(LEFT_MARK))
         advice = "Is `kairos start` or `kairos bridge` running here? Say where it listens with --api or $KAIROS_API."
         raise AgentError(f"no agent answers at {' or '.join(failures)}. {advice}", "kairos start")
 

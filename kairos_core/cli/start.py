@@ -155,12 +155,15 @@ def _show_page(endpoint: str, token_file: Path) -> None:
 
 def _stay_away(state: Path, notifier: Notifier) -> None:
     """Wait while the machine has left for good: if this process ended, the init system would start it again."""
-    from kairos_core.runtime.state import has_left
+    from kairos_core.runtime.state import has_left, left_mark
 
     if not has_left(state):
         return
-    logging.getLogger("kairos").warning("this machine has left its network. To let it take part again: kairos join")
-    notifier.ready("has left its network; to let it take part again: kairos join")
+    from kairos_core.api.client import left_error
+
+    why = str(left_error(left_mark(state))).removesuffix(".")
+    logging.getLogger("kairos").warning("%s", why)
+    notifier.ready(why)
     while has_left(state):
         time.sleep(LOOK_FOR_RETURN)
     # As a new process: the configuration may be another one by now, perhaps of another network.

@@ -167,7 +167,7 @@ class Node:
             await sessions.close()
             await self.parts.transport.close()
             if self.has_left:
-                self._state.forget()
+                self._state.forget(is_revoked=self.trust is not None and self.driver.me in self.trust.book.revoked)
             elif self.is_copy:
                 self._state.renew()
                 self._state.release()

@@ -9,7 +9,7 @@ orders-<network>     the operator's signed orders; see `trust`. They hold the cu
 roll-<network>       the machines that this node remembers; see `cluster.roll`
 machine              the fingerprint of the machine with this identity; see `fingerprint`
 lan-address          the LAN address that Kubernetes uses; see `node_address`
-left                 unix seconds: this machine has left for good; then there is nothing else
+left                 unix seconds, and `revoked` if it was: this machine has left for good; then there is nothing else
 """
 
 from __future__ import annotations
@@ -81,14 +81,15 @@ class StateDirectory:
             raise StoreError(f"cannot make {directory}: {error.strerror}. {_advice(error)}") from error
         return directory
 
-    def forget(self) -> None:
+    def forget(self, *, is_revoked: bool = False) -> None:
         """Delete the identity and the state, and mark that this machine has left; it returns only without the mark.
 
         A crash in between does no harm: the next start deletes the rest. Raises StoreError.
         """
         try:
             if not has_left(self.path):
-                write_whole(self.path / _LEFT, f"{time.time():.0f}\n".encode())
+                why = " revoked" if is_revoked else ""
+                write_whole(left_mark(self.path), f"{time.time():.0f}{why}\n".encode())
             self._clear()
         except OSError as error:
             raise StoreError(
@@ -119,6 +120,11 @@ class StateDirectory:
     def release(self) -> None:
         """Unlock the directory for another agent. This one must not use it any more; its exit unlocks it too."""
         os.close(self._lock)
+
+
+def left_mark(path: Path) -> Path:
+    """Return the file in a state directory that marks a machine that has left."""
+    return path / _LEFT
 
 
 def has_left(path: Path) -> bool:

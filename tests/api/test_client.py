@@ -13,7 +13,7 @@ from kairos_core.api import endpoint
 from kairos_core.api.client import ApiClient, HungAgentError, LeftError
 from kairos_core.api.endpoint import Endpoint, find_endpoints
 from kairos_core.errors import ConfigError, ControlError
-from kairos_core.runtime.state import StateDirectory
+from kairos_core.runtime.state import StateDirectory, left_mark
 from kairos_testing.served import ServedNode
 
 
@@ -111,6 +111,17 @@ def test_where_the_machine_has_left_that_is_the_reason(monkeypatch: pytest.Monke
         ApiClient(None, {}).get("status")
     with pytest.raises(ControlError, match="no agent answers"):  # which may be another machine's
         ApiClient(nobody, {}).get("status")
+
+
+def test_a_revoked_machine_is_not_told_to_join(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    state = StateDirectory(tmp_path / "state")
+    state.forget(is_revoked=True)
+    monkeypatch.setattr(client_module, "LEFT_MARK", str(left_mark(state.path)))
+    monkeypatch.setattr(endpoint, "DEFAULT_ENDPOINTS", (f"unix://{tmp_path}/no.sock",) * 2)
+    with pytest.raises(LeftError, match=r"^the operator has revoked this machine.* afresh.*kairos admit") as caught:
+        ApiClient(None, {}).get("status")
+    assert "kairos join" not in str(caught.value)
+    assert caught.value.remedy == "kairos uninstall --purge"
 
 
 def test_an_agent_that_hangs_is_told_from_one_that_does_not_run(
