@@ -141,9 +141,18 @@ need_venv() {
     PATH=$VENV/bin:$PATH:/usr/sbin:/sbin
 }
 
+# Give pip to an environment that uv made, once uv is gone.
+need_installer() {
+    if can_install; then return; fi
+    "$VENV/bin/python" -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
+    narrate "$VENV/bin/python" -m ensurepip --default-pip ||
+        fail "could not install pip into $VENV. Put uv on the PATH, or remove $VENV and try again."
+}
+
 need_browser() {
     local tools
     need_programs chromium:chromium zbarimg:zbar-tools
     mapfile -t tools < <(dependency_group browser)
+    need_installer
     install "${tools[@]}"
 }
