@@ -2,6 +2,7 @@ import http.server
 import json
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -181,12 +182,18 @@ def test_the_token_of_this_machine_is_sent_to_no_other(monkeypatch: pytest.Monke
 
 
 def test_a_stream_that_ends_is_an_error(agent: ServedNode) -> None:
+    def stop_once_watched() -> None:
+        until = time.monotonic() + 30
+        while not agent.control.watchers and time.monotonic() < until:
+            time.sleep(0.01)
+        agent.stop.set()
+
     changes = ApiClient(agent.unix, {}).changes()
-    timer = threading.Timer(0.1, agent.stop.set)
-    timer.start()
+    stopper = threading.Thread(target=stop_once_watched)
+    stopper.start()
     with pytest.raises(ControlError, match="ended the stream"):
         next(changes)
-    timer.join()
+    stopper.join()
 
 
 def test_what_the_agent_refuses_is_said_as_it_said_it(agent: ServedNode) -> None:

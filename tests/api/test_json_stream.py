@@ -2,6 +2,7 @@
 
 import json
 import socket
+import threading
 import time
 import tracemalloc
 from contextlib import ExitStack, suppress
@@ -91,10 +92,16 @@ def test_who_waits_too_long_for_a_turn_is_told(agent: ServedNode, monkeypatch: p
 def test_readers_that_take_nothing_are_cut_off_and_give_their_turn_back(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "SLOW_READER", 0.2)
+    ends, connection_lost = threading.Semaphore(0), connection.Connection.connection_lost
     fill(agent, 8)
     with ExitStack() as stack:
-        clients = readers(agent, stack, 2 * concurrency.LARGE_ANSWERS, LEDGER)
+        with monkeypatch.context() as patched:  # not for the reader that reads: it may stand still for as long
+            patched.setattr(connection, "SLOW_READER", 0.2)
+            patched.setattr(
+                connection.Connection, "connection_lost", lambda *of: (connection_lost(*of), ends.release())
+            )
+            clients = readers(agent, stack, 2 * concurrency.LARGE_ANSWERS, LEDGER)
+            assert all(ends.acquire(timeout=10) for _ in clients)
         assert agent.ask("GET", "/api/v1/ledger", tcp=True).status == 200
         assert max(map(received, clients)) < 8 << 20, "half of the answer"
 

@@ -110,7 +110,10 @@ async def test_the_agent_keeps_its_signal_handlers(tmp_path: Path) -> None:
         loop.remove_signal_handler(signal.SIGTERM)
 
 
-async def test_a_stop_ends_streams_and_idle_connections_and_leaves_no_task(tmp_path: Path) -> None:
+async def test_a_stop_ends_streams_and_idle_connections_and_leaves_no_task(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kairos_core.api.server.GOODBYE", 60)
     control, path = FakeControl(), tmp_path / "run" / "api.sock"
     before = asyncio.all_tasks()
     async with serving(control, _listen(tmp_path)):
@@ -120,7 +123,7 @@ async def test_a_stop_ends_streams_and_idle_connections_and_leaves_no_task(tmp_p
         await stream.readuntil(b": changes from now on")
         assert control.watchers == 1
         began = asyncio.get_running_loop().time()
-    assert asyncio.get_running_loop().time() - began < 1.5
+    assert asyncio.get_running_loop().time() - began < 10, "it waited for GOODBYE, or for SLOW_REQUEST"
     assert (await stream.read()).endswith(b"0\r\n\r\n")  # ended in order, not cut off
     assert await idle.read() == b""
     assert control.watchers == 0

@@ -6,7 +6,9 @@ import asyncio
 import json
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import click
@@ -334,6 +336,8 @@ def test_leaving_tells_what_it_waits_for_and_gives_up_only_the_waiting(
         agent.control.change(phase="leaving", me=me)
 
     monkeypatch.setattr(agent.control, "leave", begin)
+    clock = SimpleNamespace(monotonic=count(step=0.2).__next__, sleep=lambda _: None)  # the third look is too late
+    monkeypatch.setattr("kairos_core.cli.leave.time", clock)
     result = CliRunner().invoke(leave, ["--timeout", "0.5", "--api", agent.unix])
     assert isinstance(result.exception, ControlError)
     assert "not out yet: leaving: the drain is blocked" in str(result.exception)
