@@ -93,6 +93,12 @@ async def expect_reset(*connections: socket.socket) -> None:
             await read_to_end(connection)
 
 
+async def expect_refusal(rig: Rig, reason: str) -> None:
+    assert await rig.caller._try_dial() is None  # the timeout below may pass before a dial is answered
+    with pytest.raises(TransportError, match=reason):
+        await rig.caller.reach(0.1)
+
+
 @pytest.mark.parametrize("size", [0, 1, 2 * MAX_WINDOW + 1])
 @pytest.mark.parametrize("order", [1, -1])
 async def test_either_end_may_close_its_half_and_still_gets_the_whole_answer(rig, size, order):
@@ -148,14 +154,12 @@ async def test_a_connection_over_a_limit_is_refused_until_a_place_is_free(rig, m
 async def test_forwards_have_a_limit_of_their_own_and_take_no_place_of_a_session(rig, monkeypatch):
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 1)
     monkeypatch.setattr(target, "MAX_CALLERS", 1)
-    with pytest.raises(TransportError, match="too many forwarded"):
-        await rig.caller.reach(1)
+    await expect_refusal(rig, "too many forwarded")
 
 
 async def test_a_version_that_does_not_know_dial_is_named_as_the_cause(rig, monkeypatch):
     monkeypatch.setattr(sessions, "DIAL", None)
-    with pytest.raises(TransportError, match=r"older versions of Kairos do\. Upgrade it"):
-        await rig.caller.reach(1)
+    await expect_refusal(rig, r"older versions of Kairos do\. Upgrade it")
     assert rig.node.drops["unknown_kind"]
 
 
@@ -170,8 +174,7 @@ async def test_a_hidden_peer_reaches_nothing_until_it_is_admitted(rig, world, ca
     pair = await rig.pair()
     rig.node.driver.screen.hide("test", [rig.laptop.id])
     await expect_reset(rig.connect(), *pair)
-    with pytest.raises(TransportError, match="does not count this one as a member"):
-        await rig.caller.reach(1)
+    await expect_refusal(rig, "does not count this one as a member")
     rig.node.driver.screen.hide("test", [])
     await world.until(lambda: "is reached again" in caplog.text)
     await exchange(*await rig.pair())

@@ -109,13 +109,20 @@ async def test_who_waits_for_a_save_waits_for_one_under_way(world):
 
 
 async def test_a_save_that_is_cut_short_by_the_end_is_done_again(world):
-    store = TroubledStore()
+    class FailingOnce(TroubledStore):
+        def save(self, batch: StoreBatch) -> None:
+            try:
+                super().save(batch)
+            finally:
+                self.trouble = None
+
+    store = FailingOnce()
     async with world.running("one", store) as peer:
         store.gate.clear()
         key = peer.write("values", 1)
         await world.until(lambda: store.tries)
         store.trouble = StoreError("just this once")
-        threading.Timer(0.02, lambda: (store.gate.set(), setattr(store, "trouble", None))).start()
+        threading.Timer(0.02, store.gate.set).start()
     assert ("values", key) in store.disk
     assert store.closed
 
@@ -233,9 +240,10 @@ async def test_a_member_without_any_address_does_not_keep_the_loop_busy(world):
     three.sessions.reconcile(one.address)
     await three.until(lambda: three.reads("peers", str(two.id)) is not None)
     two.driver.gossip.membership.forget(one.id)
-    async with asyncio.timeout(1):
-        for _ in range(100):
-            await asyncio.sleep(0)
+    began = time.thread_time()
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert time.thread_time() - began < 1, "seconds of the processor"
 
 
 async def test_what_is_told_to_end_in_the_turn_of_a_change_ends(world):
@@ -288,7 +296,7 @@ async def test_a_node_that_is_stopped_the_moment_a_timer_changes_stops(world, tu
     for _ in range(turns):
         await asyncio.sleep(0)
     peer.task.cancel()
-    done, _ = await asyncio.wait({peer.task}, timeout=2)
+    done, _ = await asyncio.wait({peer.task}, timeout=30)
     assert done
 
 

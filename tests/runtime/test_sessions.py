@@ -300,14 +300,15 @@ async def test_a_stranger_gets_no_session(world):
 async def test_a_node_whose_clock_is_a_day_off_goes_by_its_peers_and_signs_again_what_it_wrote(world):
     peers = [await world.peer("one"), await world.peer("two")]
     await world.meet(*peers)
-    wrong = SystemClock(lambda: time.time() + 86_400)
+    wrong, began = SystemClock(lambda: time.time() + 86_400), time.monotonic()
     late = await world.peer("late", clock=wrong)
     key = late.write("reports", {"role": "worker"})
     for peer in peers:
         late.sessions.reconcile(peer.address)
     for peer in peers:
         await peer.until(lambda peer=peer: peer.reads("reports", key) == {"role": "worker"})
-    assert abs(wrong.now() - time.time()) < 1
+    error = wrong.now() - time.time()
+    assert -1 - (time.monotonic() - began) < error < 1, "it lags by the time that a hello was under way, at most"
     assert "ahead of the network's" in wrong.warning
     assert peers[0].driver.clock.warning is None
 

@@ -84,8 +84,10 @@ async def test_what_a_twin_has_changed_is_put_right_when_it_is_silent(
     other.write(PEERS, {"name": "node-2", "addresses": [str(other.address)], "machine": OTHER.digest})
     await world.meet(other, witness)
     await other.sessions.close()
+    told: list[dict[str, Any]] = []  # at each entry, since a poll may miss all of the twin's lifetime
+    one.driver.ledger.follow(lambda _, **__: told.append(original.marks))
     await world.meet(one, witness)
-    await world.until(lambda: "twin" in original.marks)
+    await world.until(lambda: any("twin" in marks for marks in told))
     await world.until(lambda: "twin" not in original.marks and one.reads("vpn", str(one.id)) == {"port": 1})
 
 
