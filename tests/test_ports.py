@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from kairos_core import Finding, Port, Verdict, examine_ports
+from kairos_testing.ports import free_port
 
 API = Port("tcp", 6443, "the Kubernetes API", "set --https-listen-port in k3s.args")
 HEAD = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n"
@@ -128,7 +129,7 @@ def test_a_machine_without_tables_is_no_trouble(tmp_path: Path) -> None:
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
 def test_a_real_socket_is_found_with_its_process(kind: socket.SocketKind) -> None:
     with socket.socket(socket.AF_INET, kind) as held:
-        held.bind(("127.0.0.1", 0))
+        held.bind(("127.0.0.1", free_port(kind)))  # not one that the kernel may give to another test after this one
         if kind is socket.SOCK_STREAM:
             held.listen()
         port = Port("tcp" if kind is socket.SOCK_STREAM else "udp", held.getsockname()[1], "a test")

@@ -82,7 +82,7 @@ class Littering(Board):
     litter: ClassVar[list[asyncio.Task[None]]] = []
 
     async def run(self, beacon: Beacon) -> None:
-        self.litter.append(asyncio.create_task(asyncio.sleep(2)))
+        self.litter.append(asyncio.create_task(asyncio.sleep(600)))
         await super().run(beacon)
 
 
