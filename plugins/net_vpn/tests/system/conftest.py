@@ -30,11 +30,11 @@ def run(*command: str, check: bool = True) -> str:
     return done.stdout
 
 
-def wait(condition: Callable[[], Any], seconds: float, what: str) -> Any:
-    """Return the condition's value as soon as it is true; fail when it is not in time."""
+def wait(condition: Callable[[], Any], seconds: float, what: str | Callable[[], str]) -> Any:
+    """Return the condition's value as soon as it is true; else fail with `what`, or with what it returns by then."""
     end = time.monotonic() + seconds
     while not (value := condition()):
-        assert time.monotonic() < end, f"{what}: not within {seconds} s"
+        assert time.monotonic() < end, f"{what() if callable(what) else what}: not within {seconds} s"
         time.sleep(0.05)
     return value
 
@@ -104,6 +104,11 @@ class Machine:
     def status(self) -> dict[str, Any]:
         status: dict[str, Any] = json.loads(self.status_file.read_text())
         return status
+
+    def catch_up(self) -> None:
+        """Wait until the status has all that the data plane has counted so far."""
+        now = time.monotonic()
+        wait(lambda: self.status["asked_at"] > now, 10, "new statistics")
 
     @property
     def entry(self) -> dict[str, Any]:

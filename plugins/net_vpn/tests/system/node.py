@@ -15,6 +15,7 @@ import logging
 import os
 import signal
 import sys
+import time
 from contextlib import suppress
 from dataclasses import asdict
 from ipaddress import IPv4Address
@@ -42,13 +43,15 @@ class Watched(DataPlaneSupervisor):
 
     process: Watched | None = None
     last: Stats | None = None
+    asked_at = 0.0
 
     async def start(self, running: Any = None) -> None:
         Watched.process = self
         await super().start(running)
 
     async def stats(self) -> Stats | None:
-        Watched.last = await super().stats()
+        now = time.monotonic()
+        Watched.last, Watched.asked_at = await super().stats(), now
         return Watched.last
 
 
@@ -117,6 +120,7 @@ async def report(host: FileHost, attachment: Any) -> None:
             "address": attachment.node_ip,
             "pid": dataplane.pid if dataplane else None,
             "drops": host.drops,
+            "asked_at": Watched.asked_at,
             "offloads": asdict(stats.offloads) if stats else {},
             "peers": {
                 base64.b64encode(peer.key).decode(): {

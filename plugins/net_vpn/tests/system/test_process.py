@@ -76,7 +76,7 @@ def test_packets_go_on_while_the_agent_is_killed_and_started_again(three: Any, w
         bob.kill()
         assert runs(pid)
         bob.start()
-        wait(lambda: bob.status["pid"] == pid, 5, f"taken over ({bob.status['pid']} instead of {pid})")
+        wait(lambda: bob.status["pid"] == pid, 5, lambda: f"taken over ({bob.status['pid']} instead of {pid})")
     said = ping.communicate(timeout=60)[0]
     lost = 140 - int(said.split(" packets transmitted, ")[1].split()[0])
     assert lost <= 1, said

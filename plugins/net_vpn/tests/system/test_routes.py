@@ -124,7 +124,7 @@ def test_a_forged_ipv6_source_is_dropped_and_counted(three: Any, wait: Any) -> N
     prefix = ipv6_of(bob).rpartition(":a01:")[0]
     eve.run("ip", "addr", "add", f"{prefix}:a01:4d/128", "dev", "lo")
     pings(eve, ipv6_of(bob), "-c3", "-i0.2", "-I", f"{prefix}:a01:4d")
-    wait(lambda: bob.drops("vpn_source_mismatch") == 3, 5, f"three packets dropped ({bob.status})")
+    wait(lambda: bob.drops("vpn_source_mismatch") == 3, 5, lambda: f"three packets dropped ({bob.status})")
 
 
 @pytest.mark.parametrize("how", ["by the operator", "by the kernel"])
@@ -175,7 +175,7 @@ def test_nothing_is_accepted_unless_the_policy_says_so(lab: Any, site: Any, wait
     assert not pings(alice, HOST)
     wait(lambda: "accept_routes does not allow it" in alice.log.read_text(), 5, "it says why")
     assert not pings(site, alice.address, "-c2", "-i0.2")
-    wait(lambda: alice.drops("vpn_source_mismatch") == 2, 5, f"what comes from there is dropped ({alice.status})")
+    wait(lambda: alice.drops("vpn_source_mismatch") == 2, 5, lambda: f"its pings are dropped ({alice.status})")
 
 
 def test_a_node_that_is_in_the_network_itself_does_not_route_it_into_the_tunnel(lab: Any, site: Any, wait: Any) -> None:

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -28,11 +29,11 @@ CATCH = """
 import socket, sys
 tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.ntohs(3))
 tap.bind((sys.argv[1], 0))
-tap.settimeout(10)
+tap.settimeout(30)
 print("ready", flush=True)
 while True:
     frame = tap.recv(2048)
-    if frame[23] == 17 and int.from_bytes(frame[36:38]) == int(sys.argv[2]) and frame[42] == 4:
+    if frame[23] == 17 and frame[30:34] == socket.inet_aton(sys.argv[2]) and frame[42] == 4:
         print(frame[42:14 + int.from_bytes(frame[16:18])].hex())
         break
 """
@@ -67,18 +68,21 @@ def test_a_forged_source_address_is_dropped_and_counted(three: Any, wait: Any) -
     assert eve.pings(bob)
 
 
-def test_hostile_datagrams_are_dropped_by_name_and_crash_nothing(three: Any, wait: Any) -> None:
-    alice, bob, eve = three
-    port, before = str(bob.entry["port"]), bob.status["pid"]
-    catcher = subprocess.Popen(
-        ["ip", "netns", "exec", eve.lab.switch, sys.executable, "-c", CATCH, f"p{bob.number}", port],
-        stdout=subprocess.PIPE,
-        text=True,
-    )
-    assert catcher.stdout is not None
-    assert catcher.stdout.readline() == "ready\n"
-    assert alice.pings(bob)
-    caught = catcher.communicate(timeout=20)[0].strip()
+def test_hostile_datagrams_are_dropped_by_name_and_crash_nothing(lab: Any, wait: Any) -> None:
+    alice, bob, eve = (lab.add() for _ in range(3))
+    alice.start()
+    bob.start(records=False)  # so alice's pings are of WireGuard's type 4
+    alice.reaches(bob)
+    bob.reaches(alice)
+    port, pid = str(bob.entry["port"]), bob.status["pid"]
+    command = ["ip", "netns", "exec", lab.switch, sys.executable, "-c", CATCH, f"p{bob.number}", bob.underlay]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as catcher:
+        assert catcher.stdout is not None
+        assert catcher.stdout.readline() == "ready\n"
+        assert alice.pings(bob)
+        caught = catcher.stdout.readline().strip()
+    bob.catch_up()
+    before = Counter(bob.status["drops"])  # handshakes that crossed have left some
     flipped = caught[:-2] + f"{int(caught[-2:], 16) ^ 1:02x}"
     fresh_counter = caught[:16] + "ff" + caught[18:]
     hostile = ["", "01", "04000000", "09000000" + "00" * 60, "03000000" + "00" * 60, "01000000" + "00" * 144]
@@ -91,11 +95,15 @@ def test_hostile_datagrams_are_dropped_by_name_and_crash_nothing(three: Any, wai
         "vpn_replayed": 2,
         "vpn_unseal": 1,
     }
-    wait(lambda: {name: bob.drops(name) for name in expected} == expected, 5, f"counted ({bob.status})")
+    wait(
+        lambda: {name: bob.drops(name) - before[name] for name in expected} == expected,
+        5,
+        lambda: f"counted ({bob.status['drops']} after {before})",
+    )
     random = [os.urandom(size).hex() for size in range(0, 600, 7)]
     eve.python(SEND, bob.underlay, port, *random)
     assert alice.pings(bob)
-    assert bob.status["pid"] == before
+    assert bob.status["pid"] == pid
 
 
 def test_a_killed_data_plane_is_back_within_five_seconds_on_the_same_device_and_port(three: Any, wait: Any) -> None:
