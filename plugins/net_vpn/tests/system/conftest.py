@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -11,7 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
@@ -21,6 +22,8 @@ import pytest
 from kairos_testing.lab.forks import Fork, ForkServer
 
 HERE = Path(__file__).parent
+ANSWER_TIMEOUT = 5.0
+"""Seconds after which a ping without an answer counts as lost. Raising it costs time only where a test fails."""
 
 
 def run(*command: str, check: bool = True) -> str:
@@ -37,6 +40,35 @@ def wait(condition: Callable[[], Any], seconds: float, what: str | Callable[[], 
         assert time.monotonic() < end, f"{what() if callable(what) else what}: not within {seconds} s"
         time.sleep(0.05)
     return value
+
+
+class Pings:
+    """A series of pings from a namespace, under way until `lost` returns.
+
+    ping(8) waits for its last answer for only one interval or two round trips, whatever -W says, and calls a later one
+    lost. So spare pings follow the series, and keep it listening.
+    """
+
+    def __init__(self, namespace: str, arguments: Sequence[str], count: int, interval: float) -> None:
+        self._count = count
+        ping = ["ping", "-n", "-W1", f"-c{count + round(ANSWER_TIMEOUT / interval)}", f"-i{interval}", *arguments]
+        self._process = subprocess.Popen(["ip", "netns", "exec", namespace, *ping], stdout=subprocess.PIPE, text=True)
+
+    def lost(self) -> int:
+        """Wait for the end of the series, and return how many of its pings got no answer."""
+        assert self._process.stdout is not None
+        missing = set(range(1, self._count + 1))
+        for line in self._process.stdout:
+            if answer := re.search(r"bytes from .* icmp_seq=(\d+)", line):
+                missing.discard(int(answer[1]))
+                if int(answer[1]) >= self._count:
+                    break
+        self.close()
+        return len(missing)
+
+    def close(self) -> None:
+        with self._process:
+            self._process.kill()
 
 
 class Machine:
@@ -127,12 +159,16 @@ class Machine:
     def has_interface(self, name: str = "kairos0") -> bool:
         return name in self.run("ip", "-br", "link")
 
-    def pings(self, other: Any, *options: str) -> bool:
-        """Say whether one ping is answered within a second; with options, whether none is lost."""
-        return " 0% packet loss" in self.run("ping", "-n", "-W1", *(options or ("-c1",)), other.address, check=False)
+    def pings(self, other: Any, *options: str, count: int = 1, interval: float = 1.0) -> bool:
+        """Say whether no ping of a series is lost."""
+        return not self.lab.ping(self.namespace, *options, other.address, count=count, interval=interval).lost()
+
+    def probes(self, other: Any) -> bool:
+        """Say whether one ping is answered within a second: for where it may well be lost."""
+        return " 0% packet loss" in self.run("ping", "-n", "-W1", "-c1", other.address, check=False)
 
     def reaches(self, other: Any, seconds: float = 5.0) -> None:
-        wait(lambda: self.pings(other), seconds, f"{self.namespace} pings {other.namespace}")
+        wait(lambda: self.probes(other), seconds, f"{self.namespace} pings {other.namespace}")
 
 
 class Lab:
@@ -144,6 +180,7 @@ class Lab:
         self.switch = f"{self.prefix}-sw"
         self.directory = Path(tempfile.mkdtemp(prefix=self.prefix))
         self.machines: list[Machine] = []
+        self._pings: list[Pings] = []
         run("ip", "netns", "add", self.switch)
         run("ip", "-n", self.switch, "link", "add", "lan", "type", "bridge")
         run("ip", "-n", self.switch, "link", "set", "lan", "up")
@@ -161,7 +198,14 @@ class Lab:
         run("ip", "-n", namespace, "link", "set", "eth0", "up")
         return machine
 
+    def ping(self, namespace: str, *arguments: str, count: int = 1, interval: float = 1.0) -> Pings:
+        """Begin a series of pings; `arguments` are options of ping(8), and the address."""
+        self._pings.append(Pings(namespace, arguments, count, interval))
+        return self._pings[-1]
+
     def close(self) -> None:
+        for pings in self._pings:
+            pings.close()
         for machine in self.machines:
             if machine.process is not None:
                 machine.kill()

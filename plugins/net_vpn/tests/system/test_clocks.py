@@ -48,7 +48,7 @@ def test_machines_that_have_slept_for_an_hour_talk_within_two_seconds(lab: Any, 
     alice.reaches(bob, 2)
     bob.reaches(alice, 1)
     wait(lambda: 0 < age(alice, bob) < 4, 1, "a new session, since the old one is an hour old")
-    assert alice.pings(bob, "-c10", "-i0.1")
+    assert alice.pings(bob, count=10, interval=0.1)
     assert [machine.status["pid"] for machine in (alice, bob)] == pids
 
 
@@ -61,7 +61,7 @@ def test_a_wall_clock_that_is_set_by_a_year_costs_no_packet(lab: Any, wait: Any,
     alice.reaches(bob)
     for wall in (jump, 0.0):
         clocks.set(wall=wall)
-        assert alice.pings(bob, "-c40", "-i0.1")  # through three handshakes
+        assert alice.pings(bob, count=40, interval=0.1)  # through three handshakes
     wait(lambda: 0 < age(alice, bob) < 2.5, 5, "sessions are renewed")
 
 

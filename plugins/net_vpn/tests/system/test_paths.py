@@ -68,8 +68,8 @@ def test_two_nodes_talk_through_a_third_and_directly_once_the_firewall_opens(lab
     alice.reaches(bob, 10)
     for one, other in ((alice, bob), (bob, alice)):
         wait(lambda one=one, other=other: one.way_to(other).get("path") == f"relay {carol.entry['key']}", 5, "relayed")
-    assert alice.pings(bob, "-c5", "-i0.2")
-    assert bob.pings(alice, "-c1", "-s1392", "-Mdo")
+    assert alice.pings(bob, count=5, interval=0.2)
+    assert bob.pings(alice, "-s1392", "-Mdo")
     assert transfers(alice, bob)
     assert transfers(bob, alice)
     for one in (alice, bob):
@@ -78,7 +78,7 @@ def test_two_nodes_talk_through_a_third_and_directly_once_the_firewall_opens(lab
     for one, other in ((alice, bob), (bob, alice)):
         wait(lambda one=one, other=other: one.way_to(other).get("path") == "direct", 5, "direct")
     assert time.monotonic() - opened < 5
-    assert alice.pings(bob, "-c5", "-i0.2")
+    assert alice.pings(bob, count=5, interval=0.2)
     assert transfers(alice, bob)
 
 
@@ -108,7 +108,7 @@ def test_when_the_relay_is_killed_another_is_taken(lab: Any, run: Any, wait: Any
     first.cut_power()
     alice.reaches(bob, 8)
     wait(lambda: alice.way_to(bob)["path"] == second == bob.way_to(alice)["path"], 3, "the other relay")
-    assert alice.pings(bob, "-c5", "-i0.2")
+    assert alice.pings(bob, count=5, interval=0.2)
 
 
 @pytest.mark.parametrize(("here", "there"), [(1280, 1280), (1400, 1400), (9000, 9000), (9000, 1400), (1500, 1280)])
@@ -124,8 +124,8 @@ def test_an_underlay_of_any_mtu_works_without_configuration(lab: Any, wait: Any,
         wait(
             lambda one=one, other=other: narrowest - 8 <= (one.way_to(other).get("mtu") or 0) <= narrowest, 8, "its MTU"
         )
-        assert one.pings(other, "-c1", "-s1252", "-Mdo" if narrowest > 1280 else "-Mdont")
-        assert one.pings(other, "-c1", "-s8000")
+        assert one.pings(other, "-s1252", "-Mdo" if narrowest > 1280 else "-Mdont")
+        assert one.pings(other, "-s8000")
         assert transfers(one, other)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -83,18 +82,9 @@ def pod_of(machine: Any) -> str:
     return flannel.Node(machine.address).pod()
 
 
-def watched(machine: Any, other: Any, seconds: float) -> subprocess.Popen[str]:
-    """Ask a pod on another machine five times a second, from one on this machine."""
-    words = ("ping", "-n", "-i0.2", "-W1", "-q", "-c", str(int(seconds * 5)), pod_of(other))
-    return subprocess.Popen(
-        ["ip", "netns", "exec", f"{machine.namespace}-pod", *words], stdout=subprocess.PIPE, text=True
-    )
-
-
-def lost(ping: subprocess.Popen[str]) -> int:
-    said = ping.communicate(timeout=60)[0]
-    sent, received = (int(part.split()[0]) for part in said.split("---")[2].split(",")[:2])
-    return sent - received
+def watched(machine: Any, other: Any, seconds: float = 0.2) -> Any:
+    """Ask a pod on another machine five times a second, from one on this machine; by default once."""
+    return machine.lab.ping(f"{machine.namespace}-pod", pod_of(other), count=round(seconds * 5), interval=0.2)
 
 
 def test_pods_talk_on_while_an_agent_is_restarted_in_order(pods: Any, wait: Any) -> None:
@@ -103,7 +93,7 @@ def test_pods_talk_on_while_an_agent_is_restarted_in_order(pods: Any, wait: Any)
     for _ in range(2):
         two.stop()
         two.start(needed=True)
-    assert lost(ping) <= 1
+    assert ping.lost() <= 1
     wait(lambda: two.status["pid"] == pid, 5, "taken over")
 
 
@@ -151,8 +141,8 @@ def test_pods_talk_through_the_vpn_without_flannel(routed: Any, wait: Any) -> No
     assert "dev kairos0" in one.run("ip", "route", "get", pod_of(two))
     for machine in routed:
         machine.run("ip", "link", "delete", "flannel.1")
-    assert pod_answers(one, two)
-    assert pod_answers(two, one)
+    assert not watched(one, two).lost()
+    assert not watched(two, one).lost()
 
 
 def test_packets_between_pods_are_not_lost_while_agents_come_and_go(routed: Any) -> None:
@@ -165,7 +155,7 @@ def test_packets_between_pods_are_not_lost_while_agents_come_and_go(routed: Any)
         machine.start(needed=True)  # Kubernetes says nothing yet: what this node said before holds
         machine.kill()
         machine.start(**needed(machine))
-    assert lost(ping) <= 1
+    assert ping.lost() <= 1
     assert routes_of(one) == ["10.42.2.0/25", "10.42.2.128/25"]
 
 
@@ -188,7 +178,7 @@ def test_pods_are_never_cut_off_by_a_strict_filter(lab: Any, run: Any, wait: Any
             machine.start(**needed(machine, knows=is_told))
             time.sleep(1)  # one way through the VPN, the other through flannel
         wait(lambda: bool(routes_of(one)) == all(knows), 8, "the routes are as they should be")
-        assert max([lost(ping) for ping in pings]) <= 1
+        assert max([ping.lost() for ping in pings]) <= 1
 
 
 def test_nobody_takes_the_pods_of_a_node_that_says_nothing_of_them(lab: Any, run: Any, wait: Any) -> None:
@@ -203,4 +193,4 @@ def test_nobody_takes_the_pods_of_a_node_that_says_nothing_of_them(lab: Any, run
         time.sleep(1)
         assert routes_of(eve) == ["10.42.1.0/25", "10.42.1.128/25"]
         assert routes_of(one) == []
-        assert pod_answers(one, two)
+        assert not watched(one, two).lost()

@@ -62,24 +62,17 @@ def test_the_data_plane_holds_only_what_it_was_lent(three: Any) -> None:
 # -- the agent dies, the packets do not
 
 
-PINGS = ("ping", "-n", "-i0.05", "-W1", "-q")
-
-
 def test_packets_go_on_while_the_agent_is_killed_and_started_again(three: Any, wait: Any, talk: Any) -> None:
     alice, bob, _ = three
     pid, index = bob.status["pid"], bob.run("ip", "-o", "link", "show", "kairos0")
     talker = talk(alice, bob, 7)
-    ping = subprocess.Popen(
-        ["ip", "netns", "exec", alice.namespace, *PINGS, "-c140", bob.address], stdout=subprocess.PIPE, text=True
-    )
+    pings = alice.lab.ping(alice.namespace, bob.address, count=140, interval=0.05)
     for _ in range(2):
         bob.kill()
         assert runs(pid)
         bob.start()
         wait(lambda: bob.status["pid"] == pid, 5, lambda: f"taken over ({bob.status['pid']} instead of {pid})")
-    said = ping.communicate(timeout=60)[0]
-    lost = 140 - int(said.split(" packets transmitted, ")[1].split()[0])
-    assert lost <= 1, said
+    assert pings.lost() <= 1
     assert talker.wait(30) == 0
     assert bob.run("ip", "-o", "link", "show", "kairos0") == index
     assert bob.drops("vpn_dataplane_died") == 0

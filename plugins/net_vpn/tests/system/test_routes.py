@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -87,7 +86,7 @@ def site(lab: Any, run: Any) -> Iterator[Site]:
         site.close()
 
 
-def pings(machine: Any, address: str, *options: str) -> bool:
+def probes(machine: Any, address: str, *options: str) -> bool:
     return " 0% packet loss" in machine.run("ping", "-n", "-W1", "-c1", *options, address, check=False)
 
 
@@ -111,8 +110,8 @@ def test_ipv6_between_nodes_carries_pings_of_all_sizes_and_tcp(three: Any, start
     assert len({address.rpartition(":a01:")[0] for address in addresses}) == 1
     for machine in three:
         for address in addresses:
-            assert pings(machine, address)
-            assert pings(machine, address, "-s1372", "-Mdo")  # 1372 + 48 = 1420, the whole MTU
+            assert not alice.lab.ping(machine.namespace, address).lost()
+            assert not alice.lab.ping(machine.namespace, "-s1372", "-Mdo", address).lost()  # + 48 = 1420, the whole MTU
     server = start(bob, SERVE, addresses[1])
     assert alice.python(SEND, addresses[1]) == f"{1 << 20} from {addresses[0]}\n"
     assert server.wait(10) == 0
@@ -123,7 +122,7 @@ def test_a_forged_ipv6_source_is_dropped_and_counted(three: Any, wait: Any) -> N
     eve, bob, _ = three
     prefix = ipv6_of(bob).rpartition(":a01:")[0]
     eve.run("ip", "addr", "add", f"{prefix}:a01:4d/128", "dev", "lo")
-    pings(eve, ipv6_of(bob), "-c3", "-i0.2", "-I", f"{prefix}:a01:4d")
+    probes(eve, ipv6_of(bob), "-c3", "-i0.2", "-I", f"{prefix}:a01:4d")
     wait(lambda: bob.drops("vpn_source_mismatch") == 3, 5, lambda: f"three packets dropped ({bob.status})")
 
 
@@ -137,7 +136,7 @@ def test_a_node_without_ipv6_is_reached_by_ipv4_and_says_so(lab: Any, how: str) 
     bob.reaches(alice)
     assert "inet6" not in alice.run("ip", "addr", "show", "dev", "kairos0")
     assert alice.entry["ipv6"] is False
-    assert not pings(bob, ipv6_of(bob).replace(":a01:2", ":a01:1"))
+    assert not probes(bob, ipv6_of(bob).replace(":a01:2", ":a01:1"))
     assert ("goes without IPv6" in alice.log.read_text()) == (how == "by the kernel")
 
 
@@ -151,12 +150,12 @@ def test_a_host_behind_a_node_is_reached_and_reaches_back(lab: Any, site: Any, w
     bob.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
     bob.start(routes=[SITE], forward=True)
     alice.start(accept_routes=["192.168.0.0/16"])
-    wait(lambda: pings(alice, HOST), 5, "the host answers")
+    wait(lambda: probes(alice, HOST), 5, "the host answers")
     assert routes_of(alice) == [SITE]
     server = start(site, SERVE, HOST)
     assert alice.python(SEND, HOST) == f"{1 << 20} from {alice.address}\n"
     assert server.wait(10) == 0
-    assert pings(site, alice.address)
+    assert not lab.ping(site.namespace, alice.address).lost()
     server = start(alice, SERVE, alice.address)
     assert site.run(sys.executable, "-c", SEND, alice.address) == f"{1 << 20} from {HOST}\n"  # its MTU is 1500
     assert server.wait(10) == 0
@@ -172,9 +171,9 @@ def test_nothing_is_accepted_unless_the_policy_says_so(lab: Any, site: Any, wait
     alice.start()
     alice.reaches(bob)
     assert routes_of(alice) == []
-    assert not pings(alice, HOST)
+    assert not probes(alice, HOST)
     wait(lambda: "accept_routes does not allow it" in alice.log.read_text(), 5, "it says why")
-    assert not pings(site, alice.address, "-c2", "-i0.2")
+    assert not probes(site, alice.address, "-c2", "-i0.2")
     wait(lambda: alice.drops("vpn_source_mismatch") == 2, 5, lambda: f"its pings are dropped ({alice.status})")
 
 
@@ -205,11 +204,11 @@ def test_another_node_takes_over_when_the_first_dies_and_answers_come_by_either(
         machine.start(routes=[SITE], forward=True)
     site.leave_through(second)  # so answers never come from the one that the question went to
     alice.start(accept_routes="all")
-    wait(lambda: pings(alice, HOST), 5, "the host answers")
+    wait(lambda: probes(alice, HOST), 5, "the host answers")
     wait(lambda: f"through peer {Identity(bytes([first.number]) * 32).peer_id}" in alice.log.read_text(), 5, "lowest")
     first.cut_power()
     (lab.directory / f"{first.number}.dead").touch()
-    wait(lambda: pings(alice, HOST), 5, "the host answers again")
+    wait(lambda: probes(alice, HOST), 5, "the host answers again")
     assert routes_of(alice) == [SITE]
     second.stop()  # leaves in order: it says that it routes nothing any more. The dead one did not
     wait(
@@ -227,15 +226,15 @@ def test_routes_outlive_the_data_plane_and_come_back_with_a_new_device(lab: Any,
     site.leave_through(bob)
     bob.start(routes=[SITE], forward=True)
     alice.start(accept_routes="all")
-    wait(lambda: pings(alice, HOST), 5, "the host answers")
+    wait(lambda: probes(alice, HOST), 5, "the host answers")
     pid = alice.status["pid"]
     os.kill(pid, signal.SIGKILL)
     assert routes_of(alice) == [SITE]
     wait(lambda: alice.status["pid"] not in (pid, None), 5, "a new process")
-    wait(lambda: pings(alice, HOST), 5, "the host answers again")
+    wait(lambda: probes(alice, HOST), 5, "the host answers again")
     alice.run("ip", "link", "del", "kairos0")
     wait(lambda: routes_of(alice) == [SITE], 5, "the route is back")
-    wait(lambda: pings(alice, HOST), 5, "and the host answers")
+    wait(lambda: probes(alice, HOST), 5, "and the host answers")
     alice.run("ip", "route", "del", SITE)
     wait(lambda: routes_of(alice) == [SITE], 5, "and again")
 
@@ -246,17 +245,15 @@ def test_routes_outlive_the_agent_and_packets_to_them_go_on(lab: Any, site: Any,
     site.leave_through(bob)
     bob.start(routes=[SITE], forward=True)
     alice.start(accept_routes="all")
-    wait(lambda: pings(alice, HOST), 5, "the way to the host")
-    ping = ["ip", "netns", "exec", alice.namespace, "ping", "-n", "-q", "-i0.05", "-W1", "-c80", HOST]
-    under_way = subprocess.Popen(ping, stdout=subprocess.PIPE, text=True)
+    wait(lambda: probes(alice, HOST), 5, "the way to the host")
+    pings = lab.ping(alice.namespace, HOST, count=80, interval=0.05)
     for machine, settings in ((alice, {"accept_routes": "all"}), (bob, {"routes": [SITE], "forward": True})):
         pid = machine.status["pid"]
         machine.kill()
         assert routes_of(alice) == [SITE]
         machine.start(**settings)
         assert machine.status["pid"] == pid
-    said = under_way.communicate(timeout=30)[0]
-    assert 80 - int(said.split(" packets transmitted, ")[1].split()[0]) <= 1, said
+    assert pings.lost() <= 1
     assert routes_of(alice) == [SITE]
     assert "another route there" not in alice.log.read_text()
 
@@ -279,7 +276,7 @@ def test_a_host_behind_a_node_is_reached_by_ipv6_too(lab: Any, site: Any, wait: 
     site.leave_through(bob)
     bob.start(routes=[SITE6], forward=True)
     alice.start(accept_routes=["2001:db8::/32"])
-    wait(lambda: pings(alice, HOST6), 5, "the host answers")
+    wait(lambda: probes(alice, HOST6), 5, "the host answers")
     assert routes_of(alice) == [SITE6]
     for server, client, address in ((site, alice, HOST6), (alice, site, ipv6_of(alice))):
         serving = start(server, SERVE, address)
@@ -303,9 +300,9 @@ def test_packets_without_another_way_go_to_the_router(lab: Any, site: Any, wait:
     alice.reaches(bob)
     alice.run("ip", "route", "add", "192.168.0.0/16", "dev", "kairos0")
     carol.run("ip", "route", "add", "192.168.0.0/16", "dev", "kairos0")
-    wait(lambda: pings(alice, HOST), 5, "the host answers")
+    wait(lambda: probes(alice, HOST), 5, "the host answers")
     assert alice.pings(carol)
-    assert not pings(carol, HOST)  # she named no router, and a default route is taken from nobody
+    assert not probes(carol, HOST)  # she named no router, and a default route is taken from nobody
     assert carol.drops("vpn_no_route") >= 1
 
 
@@ -316,7 +313,7 @@ def test_a_node_that_does_not_offer_to_is_nobodys_router(lab: Any, wait: Any) ->
     alice.reaches(bob)
     wait(lambda: "does not offer 0.0.0.0/0" in alice.log.read_text(), 5, "it says why")
     alice.run("ip", "route", "add", "192.168.0.0/16", "dev", "kairos0")
-    assert not pings(alice, HOST)
+    assert not probes(alice, HOST)
 
 
 def test_a_tunnel_routed_into_itself_does_not_feed_itself(lab: Any, wait: Any) -> None:
@@ -326,7 +323,7 @@ def test_a_tunnel_routed_into_itself_does_not_feed_itself(lab: Any, wait: Any) -
     alice.reaches(bob)
     alice.run("ip", "route", "add", f"{bob.underlay}/32", "dev", "kairos0")  # a slip of the operator
     before = alice.drops("vpn_no_route")
-    assert not alice.pings(bob)
+    assert not alice.probes(bob)
     wait(lambda: alice.drops("vpn_no_route") > before, 5, "counted")
     assert alice.drops("vpn_no_route") - before < 50
     alice.run("ip", "route", "del", f"{bob.underlay}/32")

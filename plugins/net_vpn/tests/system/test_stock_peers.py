@@ -160,9 +160,9 @@ def test_a_stock_peer_that_knocks_is_answered(alice: Any, stock: Stock, wait: An
     stock.say_in_ledger(has_port=False)
     alice.start()
     stock.start(alice)
-    wait(lambda: alice.pings(stock) or stock.machine.pings(alice), 10, "a session")
-    assert stock.machine.pings(alice, "-c5", "-i0.1")
-    assert alice.pings(stock, "-c5", "-i0.1", "-s1392")
+    wait(lambda: alice.probes(stock) or stock.machine.probes(alice), 10, "a session")
+    assert stock.machine.pings(alice, count=5, interval=0.1)
+    assert alice.pings(stock, "-s1392", count=5, interval=0.1)
     assert not {name for name in alice.status["drops"] if "unseal" in name or "bad_mac" in name}
 
 
@@ -171,7 +171,7 @@ def test_a_stock_peer_answers_when_we_knock(alice: Any, stock: Stock, wait: Any)
     alice.start()
     stock.start(alice, knows_endpoint=False)
     alice.reaches(stock, 10)
-    assert stock.machine.pings(alice, "-c5", "-i0.1", "-s1392")
+    assert stock.machine.pings(alice, "-s1392", count=5, interval=0.1)
 
 
 def test_tcp_goes_both_ways(alice: Any, stock: Stock) -> None:
@@ -196,7 +196,7 @@ def test_sessions_that_we_renew_lose_nothing_of_a_transfer(alice: Any, stock: St
     end = stock.iperf(stock, alice, seconds=5)
     assert end["sum_received"]["bytes"] > 1_000_000
     assert stock.handshake(alice) >= before + 3
-    assert alice.pings(stock, "-c30", "-i0.1")
+    assert alice.pings(stock, count=30, interval=0.1)
     assert not {name for name in alice.status["drops"] if "unseal" in name or "expired" in name}
 
 
@@ -208,13 +208,13 @@ def test_sessions_that_the_stock_peer_renews_lose_nothing(alice: Any, stock: Sto
     alice.start()
     stock.start(alice)
     wait_until = time.monotonic() + 10
-    while not stock.machine.pings(alice) and time.monotonic() < wait_until:
+    while not stock.machine.probes(alice) and time.monotonic() < wait_until:
         pass
     first = stock.handshake(alice)
     for _ in range(5):
-        assert stock.machine.pings(alice, "-c130", "-i0.2")
+        assert stock.machine.pings(alice, count=130, interval=0.2)
     assert first + 119 <= stock.handshake(alice) <= first + 128
-    assert alice.pings(stock, "-c3", "-i0.1")
+    assert alice.pings(stock, count=3, interval=0.1)
 
 
 def test_a_stock_peer_that_moves_is_followed(alice: Any, stock: Stock, wait: Any) -> None:
@@ -226,10 +226,10 @@ def test_a_stock_peer_that_moves_is_followed(alice: Any, stock: Stock, wait: Any
     stock.machine.run("ip", "addr", "del", f"{stock.underlay}/24", "dev", "eth0")
     stock.machine.run("ip", "addr", "add", "192.0.2.222/24", "dev", "eth0", check=False)
     stock.machine.run("wg", "set", stock.interface, "listen-port", "51999")
-    assert stock.machine.pings(alice, "-c3", "-i0.2")
+    assert stock.machine.pings(alice, count=3, interval=0.2)
     key = base64.b64encode(stock.public).decode()
     wait(lambda: alice.status["peers"][key]["endpoint"] == "192.0.2.222:51999", 5, "followed")
-    assert alice.pings(stock, "-c3", "-i0.2")
+    assert alice.pings(stock, count=3, interval=0.2)
 
 
 def test_we_are_followed_when_we_move(alice: Any, stock: Stock, wait: Any) -> None:
@@ -242,7 +242,7 @@ def test_we_are_followed_when_we_move(alice: Any, stock: Stock, wait: Any) -> No
     alice.run("ip", "addr", "add", "192.0.2.111/24", "dev", "eth0", check=False)
     alice.reaches(stock, 5)
     assert f"192.0.2.111:{alice.entry['port']}" in stock.show("endpoints")
-    assert stock.machine.pings(alice, "-c3", "-i0.2")
+    assert stock.machine.pings(alice, count=3, interval=0.2)
 
 
 def test_either_side_restarts(alice: Any, stock: Stock) -> None:
@@ -253,11 +253,11 @@ def test_either_side_restarts(alice: Any, stock: Stock) -> None:
     stock.stop()
     stock.start(alice)
     stock.machine.reaches(alice, 5)
-    assert alice.pings(stock, "-c3", "-i0.2")
+    assert alice.pings(stock, count=3, interval=0.2)
     alice.kill()
     alice.start()
     alice.reaches(stock, 10)
-    assert stock.machine.pings(alice, "-c3", "-i0.2")
+    assert stock.machine.pings(alice, count=3, interval=0.2)
 
 
 @contextmanager

@@ -43,8 +43,8 @@ def test_every_pair_pings_and_large_packets_pass(three: Any) -> None:
     for one in three:
         for other in three:
             if one is not other:
-                assert one.pings(other, "-c3", "-i0.2")
-                assert one.pings(other, "-c1", "-s1392", "-Mdo")  # 1392 + 28 = 1420, the whole MTU
+                assert one.pings(other, count=3, interval=0.2)
+                assert one.pings(other, "-s1392", "-Mdo")  # 1392 + 28 = 1420, the whole MTU
         assert {name for name in one.status["drops"] if "unseal" in name or "bad_mac" in name} == set()
 
 
@@ -163,7 +163,7 @@ def test_sessions_are_renewed_under_way_without_losing_a_packet(lab: Any, wait: 
     for machine in (alice, bob):
         machine.start(timing=quick)
     alice.reaches(bob)
-    assert alice.pings(bob, "-c60", "-i0.1")
+    assert alice.pings(bob, count=60, interval=0.1)
     wait(lambda: alice.status["peers"], 2, "statistics")
     (peer,) = alice.status["peers"].values()
     assert peer["handshake"] < 2.5
@@ -175,8 +175,8 @@ def test_a_stranger_with_another_token_gets_nothing(lab: Any, wait: Any) -> None
     bob.start()
     eve.start(token="another token")
     alice.reaches(bob)
-    assert not eve.pings(alice)
-    assert not alice.pings(eve)
+    assert not eve.probes(alice)
+    assert not alice.probes(eve)
     wait(lambda: alice.drops("vpn_unseal") + eve.drops("vpn_unseal") > 0, 5, "counted")
 
 
@@ -221,7 +221,7 @@ def test_a_narrow_lan_gets_a_narrow_tunnel(lab: Any) -> None:
         machine.start()
         assert "mtu 1370" in machine.run("ip", "link", "show", "kairos0")
     alice.reaches(bob)
-    assert alice.pings(bob, "-c1", "-s1342", "-Mdo")
+    assert alice.pings(bob, "-s1342", "-Mdo")
 
 
 def test_a_taken_interface_name_is_said_with_advice(lab: Any) -> None:
