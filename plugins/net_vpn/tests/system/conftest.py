@@ -6,6 +6,7 @@ import json
 import os
 import re
 import secrets
+import select
 import shutil
 import signal
 import subprocess
@@ -120,9 +121,10 @@ class Machine:
 
     def cut_power(self) -> None:
         """End the agent, and the data plane that would outlive it."""
-        dataplane = self.status["pid"]
-        self.kill()
-        os.kill(dataplane, signal.SIGKILL)
+        with open(os.pidfd_open(self.status["pid"]), "rb", buffering=0) as dataplane:
+            self.kill()
+            signal.pidfd_send_signal(dataplane.fileno(), signal.SIGKILL)
+            assert select.select([dataplane], [], [], 20)[0], "until it has ended, it holds the device and the port"
 
     @property
     def log(self) -> Path:

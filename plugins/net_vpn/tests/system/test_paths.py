@@ -102,7 +102,7 @@ def test_when_the_relay_is_killed_another_is_taken(lab: Any, run: Any, wait: Any
         machine.start()
     alice.reaches(bob, 10)
     relays = {f"relay {machine.entry['key']}": machine for machine in (carol, dave)}
-    wait(lambda: alice.way_to(bob)["path"] in relays, 5, "relayed")
+    wait(lambda: alice.way_to(bob).get("path") in relays, 5, "relayed")
     first = relays.pop(alice.way_to(bob)["path"])
     (second,) = relays
     first.cut_power()

@@ -30,7 +30,7 @@ def pods(lab: Any, run: Any) -> Iterator[tuple[Any, Any]]:
 def routed(lab: Any, run: Any, wait: Any) -> Iterator[tuple[Any, Any]]:
     """The same with a VPN that routes pods, on both."""
     with machines_with_pods(lab, run, knows=(True, True)) as machines:
-        wait(lambda: all(map(routes_of, machines)), 10, "routes to pods")
+        wait(lambda: all(len(routes_of(machine)) == 2 for machine in machines), 10, "routes to pods")
         yield machines
 
 
@@ -191,6 +191,6 @@ def test_nobody_takes_the_pods_of_a_node_that_says_nothing_of_them(lab: Any, run
             machine.stop()
             machine.start(needed=True)  # an agent that starts anew routes at once
         time.sleep(1)
-        assert routes_of(eve) == ["10.42.1.0/25", "10.42.1.128/25"]
+        wait(lambda: routes_of(eve) == ["10.42.1.0/25", "10.42.1.128/25"], 10, "routes to pods")
         assert routes_of(one) == []
         assert not watched(one, two).lost()

@@ -26,7 +26,10 @@ def fields(pid: int) -> dict[str, str]:
 
 def runs(pid: int) -> bool:
     """Say whether a process runs; one that ended may wait for a new parent to take note of it."""
-    return Path(f"/proc/{pid}").exists() and not fields(pid)["State"].startswith("Z")
+    try:
+        return fields(pid)["State"][0] not in "ZX"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def test_the_data_plane_has_no_privilege_left(three: Any) -> None:
@@ -102,7 +105,7 @@ def test_an_agent_without_the_data_plane_s_configuration_starts_afresh(three: An
         pid = bob.status["pid"]
         bob.kill()
         bob.start(**settings)
-        assert not runs(pid)
+        wait(lambda pid=pid: not runs(pid), 10, "the data plane ends")  # the agent waits only for its device
         assert bob.status["pid"] != pid
         alice.reaches(bob)
     assert not bob.has_interface("kairos0")

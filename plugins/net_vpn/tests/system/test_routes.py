@@ -303,7 +303,7 @@ def test_packets_without_another_way_go_to_the_router(lab: Any, site: Any, wait:
     wait(lambda: probes(alice, HOST), 5, "the host answers")
     assert alice.pings(carol)
     assert not probes(carol, HOST)  # she named no router, and a default route is taken from nobody
-    assert carol.drops("vpn_no_route") >= 1
+    wait(lambda: carol.drops("vpn_no_route") >= 1, 5, "counted")
 
 
 def test_a_node_that_does_not_offer_to_is_nobodys_router(lab: Any, wait: Any) -> None:

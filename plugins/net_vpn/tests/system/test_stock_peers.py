@@ -227,8 +227,7 @@ def test_a_stock_peer_that_moves_is_followed(alice: Any, stock: Stock, wait: Any
     stock.machine.run("ip", "addr", "add", "192.0.2.222/24", "dev", "eth0", check=False)
     stock.machine.run("wg", "set", stock.interface, "listen-port", "51999")
     assert stock.machine.pings(alice, count=3, interval=0.2)
-    key = base64.b64encode(stock.public).decode()
-    wait(lambda: alice.status["peers"][key]["endpoint"] == "192.0.2.222:51999", 5, "followed")
+    wait(lambda: alice.way_to(stock.machine).get("endpoint") == "192.0.2.222:51999", 5, "followed")
     assert alice.pings(stock, count=3, interval=0.2)
 
 
