@@ -249,6 +249,7 @@ TALK = """
 import hashlib, socket, sys, time
 mine, other, seconds = sys.argv[1], sys.argv[2], float(sys.argv[3])
 tcp = socket.create_connection((other, 5000), 10)
+tcp.settimeout(None)  # the test has the limit: after an outage of 6.2 s, TCP's next try is at 12.6 s
 sent, end = hashlib.blake2s(), time.monotonic() + seconds
 while time.monotonic() < end:
     block = sent.digest() * 500

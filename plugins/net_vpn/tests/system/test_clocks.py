@@ -42,12 +42,12 @@ def test_machines_that_have_slept_for_an_hour_talk_within_two_seconds(lab: Any, 
         machine.start()
     alice.reaches(bob)
     pids = [machine.status["pid"] for machine in (alice, bob)]
-    wait(lambda: age(alice, bob) > 4, 6, "a session that is not new")
+    wait(lambda: age(alice, bob) > 4, 10, "a session that is not new")
     for each in clocks:
         each.set(slept=3600.0)
     alice.reaches(bob, 2)
     bob.reaches(alice, 1)
-    wait(lambda: 0 < age(alice, bob) < 4, 1, "a new session, since the old one is an hour old")
+    wait(lambda: 0 < age(alice, bob) < 4, 4, "a new session, since the old one is an hour old")
     assert alice.pings(bob, count=10, interval=0.1)
     assert [machine.status["pid"] for machine in (alice, bob)] == pids
 

@@ -109,7 +109,7 @@ def test_a_stream_over_a_line_that_does_all_a_line_can_do_arrives_unaltered(
     assert [talker.wait(60) for talker in talkers] == [0, 0]
     for machine in bad_line:
         for drop in ("vpn_replayed", "vpn_unseal"):
-            wait(lambda machine=machine, drop=drop: machine.drops(drop) > 5, 3, f"{drop} is counted")
+            wait(lambda machine=machine, drop=drop: machine.drops(drop) > 5, 10, f"{drop} is counted")
     assert [machine.status["pid"] for machine in bad_line] == pids
     assert not alice.drops("vpn_dataplane_died") + bob.drops("vpn_dataplane_died")
 

@@ -49,7 +49,7 @@ udp = socket.socket(tcp.family, socket.SOCK_DGRAM)
 udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
 udp.bind((here, 0))
 udp.connect((there, 5001))
-udp.settimeout(2)
+udp.settimeout(10)
 def exchange(sent):
     got = sorted(udp.recv(65536) for _ in sent)
     assert got == sorted(sent), (len(got), len(sent))

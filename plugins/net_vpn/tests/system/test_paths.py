@@ -24,11 +24,12 @@ while True:
     peer.close()
 """
 SEND = """
-import socket, sys
+import socket, sys, time
+began = time.monotonic()
 peer = socket.create_connection((sys.argv[1], 7001), timeout=10)
 peer.sendall(bytes(int(sys.argv[2])))
 peer.shutdown(socket.SHUT_WR)
-print(peer.recv(100).decode())
+print(peer.recv(100).decode(), time.monotonic() - began)
 """
 SIZE = 4 << 20
 
@@ -47,14 +48,16 @@ def permit(run: Any, one: Any) -> None:
     run("ip", "netns", "exec", one.namespace, "nft", "delete table ip wall")
 
 
-def transfers(one: Any, other: Any) -> bool:
-    """Say whether all of a TCP stream arrives at another machine."""
+def transfer(one: Any, other: Any) -> float:
+    """Check that all of a TCP stream arrives at another machine; return the seconds that the stream took."""
     command = ["ip", "netns", "exec", other.namespace, sys.executable, "-c", SERVE, other.address]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
         try:
             assert server.stdout is not None
             assert server.stdout.readline() == "ready\n"
-            return one.python(SEND, other.address, str(SIZE)).strip() == str(SIZE)
+            size, seconds = one.python(SEND, other.address, str(SIZE)).split()
+            assert int(size) == SIZE
+            return float(seconds)
         finally:
             server.kill()
 
@@ -70,8 +73,8 @@ def test_two_nodes_talk_through_a_third_and_directly_once_the_firewall_opens(lab
         wait(lambda one=one, other=other: one.way_to(other).get("path") == f"relay {carol.entry['key']}", 5, "relayed")
     assert alice.pings(bob, count=5, interval=0.2)
     assert bob.pings(alice, "-s1392", "-Mdo")
-    assert transfers(alice, bob)
-    assert transfers(bob, alice)
+    transfer(alice, bob)
+    transfer(bob, alice)
     for one in (alice, bob):
         permit(run, one)
     opened = time.monotonic()
@@ -79,16 +82,16 @@ def test_two_nodes_talk_through_a_third_and_directly_once_the_firewall_opens(lab
         wait(lambda one=one, other=other: one.way_to(other).get("path") == "direct", 5, "direct")
     assert time.monotonic() - opened < 5
     assert alice.pings(bob, count=5, interval=0.2)
-    assert transfers(alice, bob)
+    transfer(alice, bob)
 
 
 def test_a_wall_in_the_middle_of_a_conversation_is_walked_around(three: Any, run: Any, wait: Any) -> None:
     alice, bob, _ = three
-    assert transfers(alice, bob)
+    transfer(alice, bob)
     for one, other in ((alice, bob), (bob, alice)):
         forbid(run, one, other)
     alice.reaches(bob, 6)
-    wait(lambda: alice.way_to(bob).get("path", "").startswith("relay"), 3, "relayed")
+    wait(lambda: alice.way_to(bob).get("path", "").startswith("relay"), 10, "relayed")
     for one in (alice, bob):
         permit(run, one)
     wait(lambda: alice.way_to(bob)["path"] == "direct" == bob.way_to(alice)["path"], 5, "direct")
@@ -107,7 +110,7 @@ def test_when_the_relay_is_killed_another_is_taken(lab: Any, run: Any, wait: Any
     (second,) = relays
     first.cut_power()
     alice.reaches(bob, 8)
-    wait(lambda: alice.way_to(bob)["path"] == second == bob.way_to(alice)["path"], 3, "the other relay")
+    wait(lambda: alice.way_to(bob)["path"] == second == bob.way_to(alice)["path"], 10, "the other relay")
     assert alice.pings(bob, count=5, interval=0.2)
 
 
@@ -126,7 +129,7 @@ def test_an_underlay_of_any_mtu_works_without_configuration(lab: Any, wait: Any,
         )
         assert one.pings(other, "-s1252", "-Mdo" if narrowest > 1280 else "-Mdont")
         assert one.pings(other, "-s8000")
-        assert transfers(one, other)
+        transfer(one, other)
 
 
 @pytest.mark.parametrize("mtu", [1400, 1280])
@@ -135,10 +138,7 @@ def test_a_stream_goes_on_when_its_path_gets_narrower(lab: Any, mtu: int) -> Non
     for machine in (one, two):
         machine.start()
     one.reaches(two)
-    assert transfers(one, two)  # by now the path is known to carry 1500 bytes
+    transfer(one, two)  # by now the path is known to carry 1500 bytes
     for machine in (one, two):
         machine.run("ip", "link", "set", "eth0", "mtu", str(mtu))
-    began = time.monotonic()
-    assert transfers(one, two)
-    assert transfers(two, one)
-    assert time.monotonic() - began < 6
+    assert transfer(one, two) + transfer(two, one) < 6

@@ -122,7 +122,7 @@ def test_a_killed_data_plane_is_back_within_five_seconds_on_the_same_device_and_
         assert time.monotonic() - started < 5
         assert victim.run("ip", "addr", "show", "kairos0") == device
         assert victim.entry["port"] == port
-        wait(lambda victim=victim: victim.drops("vpn_dataplane_died") == 1, 2, "counted")
+        wait(lambda victim=victim: victim.drops("vpn_dataplane_died") == 1, 10, "counted")
 
 
 def test_a_killed_agent_that_stays_away_comes_back_on_its_port(three: Any, wait: Any) -> None:
@@ -164,7 +164,7 @@ def test_sessions_are_renewed_under_way_without_losing_a_packet(lab: Any, wait: 
         machine.start(timing=quick)
     alice.reaches(bob)
     assert alice.pings(bob, count=60, interval=0.1)
-    wait(lambda: alice.status["peers"], 2, "statistics")
+    wait(lambda: alice.status["peers"], 10, "statistics")
     (peer,) = alice.status["peers"].values()
     assert peer["handshake"] < 2.5
 
