@@ -14,14 +14,11 @@ from urllib.request import urlopen
 
 import pytest
 
+from kairos_testing.ports import free_port
+
 pytestmark = pytest.mark.system
 
 KAIROS = (sys.executable, "-m", "kairos_core.cli")
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
 
 
 @contextmanager

@@ -9,13 +9,14 @@ from kairos_discovery_relay.server.limits import Limits
 from kairos_discovery_relay.server.listening import Listen, relaying
 
 from kairos_core import Address, ProtocolError
+from kairos_testing.ports import free_port
 
 PING = b"d1:ad2:id20:" + bytes(20) + b"e1:q4:ping1:t2:xy1:y1:qe"
 
 
 @pytest.mark.parametrize("host", ["", "0.0.0.0", "127.0.0.9"])
 async def test_a_client_is_told_its_address_from_the_address_that_it_asked_and_rubbish_is_counted(host):
-    async with relaying(Listen(0, (Address(host, 0),), dht=load_dht_node()), Limits()) as relay:
+    async with relaying(Listen(0, (Address(host, free_port()),), dht=load_dht_node()), Limits()) as relay:
         with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as client:
             client.bind(("127.0.0.1", 0))
             for datagram in (b"", b"d" * 3000, b"d1:eli201ee1:t2:xy1:y1:ee", PING):
@@ -28,7 +29,7 @@ async def test_a_client_is_told_its_address_from_the_address_that_it_asked_and_r
 
 async def test_a_relay_whose_udp_port_is_taken_warns_and_relays(caplog):
     with socket.socket(type=socket.SOCK_DGRAM) as taken:
-        taken.bind(("127.0.0.9", 0))
+        taken.bind(("127.0.0.9", free_port()))
         address = Address(*taken.getsockname())
         async with relaying(Listen(0, (address,), dht=load_dht_node()), Limits()):
             reader, writer = await asyncio.open_connection(address.host, address.port)

@@ -25,6 +25,7 @@ from kairos_discovery_relay.settings import RelaySettings
 
 from kairos_core import Address, NetworkError, Verdict
 from kairos_testing.discoveries import FakeBeacon
+from kairos_testing.ports import free_port
 
 
 async def until(is_so: Callable[[], Any]) -> None:
@@ -37,8 +38,8 @@ class Node(FakeBeacon):
     """A node with a transport that can be looked into: a UDP and a TCP socket on one port."""
 
     def __init__(self, network: str) -> None:
-        self.tcp = socket.create_server(("127.0.0.1", 0))
-        port = self.tcp.getsockname()[1]
+        port = free_port()  # one that the kernel chooses for TCP may be taken for UDP
+        self.tcp = socket.create_server(("127.0.0.1", port))
         self.udp = socket.socket(type=socket.SOCK_DGRAM)
         self.udp.bind(("127.0.0.1", port))
         for each in (self.udp, self.tcp):

@@ -11,6 +11,7 @@ from kairos_transport_tls.pipes.proof import VALID_FOR, Proofs
 from kairos_transport_tls.pipes.wire import ID, Head, Segment, Type, decode_head
 
 from kairos_core import Address
+from kairos_testing.ports import free_port
 from kairos_testing.transports import CHECK_TIMEOUT, RecordingHost, refused, running, token_for_test, within
 
 NONCE = b"a nonce."
@@ -168,7 +169,7 @@ async def test_a_box_that_connects_in_the_peers_place_does_not_keep_us_from_it(m
 
 async def test_who_is_not_there_costs_little_time_and_few_datagrams(member):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as deaf:
-        deaf.bind(("127.0.0.1", 0))
+        deaf.bind(("127.0.0.1", free_port()))  # nobody has it for TCP either
         deaf.setblocking(False)
         began = asyncio.get_running_loop().time()
         error = await refused(member.transport.connect(Address("127.0.0.1", deaf.getsockname()[1])))
