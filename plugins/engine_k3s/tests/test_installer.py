@@ -223,9 +223,8 @@ async def test_a_node_that_ends_does_not_wait_for_a_silent_server(disk: Disk, re
     task = asyncio.create_task(made(disk, releases, version=NEW).provide_program())
     await asyncio.to_thread(releases.reached.wait, 10)
     task.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        async with asyncio.timeout(0.2):
-            await task
+    await asyncio.wait([task], timeout=0.2)
+    assert task.cancelled()
 
 
 async def test_the_status_says_how_far_the_download_is_and_the_log_does_not(

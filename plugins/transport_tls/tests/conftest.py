@@ -1,6 +1,6 @@
 import asyncio
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 from kairos_transport_tls import TlsSettings, TlsTransport, race
@@ -56,6 +56,21 @@ def dial(member):
             await asyncio.gather(writer.wait_closed(), return_exceptions=True)
 
     return opened
+
+
+@pytest.fixture
+def instantly():
+    """Stop the event loop's clock in a context: no timer ends because this process had to wait for a processor."""
+
+    @contextmanager
+    def stopped():
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(loop, "time", lambda: now)
+            yield
+
+    return stopped
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@ import random
 import socket
 import ssl
 import struct
+from contextlib import AsyncExitStack
 
 import pytest
 from kairos_transport_tls import admission, dialling
@@ -171,11 +172,14 @@ async def test_a_peer_that_leaves_inside_a_message_is_named(member, dial, hand_m
             await within(stream.receive())
 
 
-async def test_who_says_nothing_is_let_go(member, dial, hand_made, key, monkeypatch):
+async def test_who_says_nothing_is_let_go(member, dial, hand_made, monkeypatch, instantly):
+    key = member.host.network_keys()[0]
     monkeypatch.setattr(admission, "HANDSHAKE_TIME", 0.2)
     async with dial() as (reader, _):
         assert await is_cut_off(reader)
-    async with dial(hand_made(key, STRANGER), key) as (reader, _):
+    async with AsyncExitStack() as stack:
+        with instantly():
+            reader, _ = await stack.enter_async_context(dial(hand_made(key, STRANGER), key))
         assert await is_cut_off(reader)
     assert dict(member.host.drops) == {"slow_peer": 2}
 

@@ -134,9 +134,10 @@ async def test_streams_over_datagrams_say_that_their_address_takes_datagrams(mem
                 await asyncio.sleep(0.01)
 
 
-async def test_where_tcp_works_no_pipe_is_opened(member, make_tls):
+async def test_where_tcp_works_no_pipe_is_opened(member, make_tls, instantly):
     async with running(make_tls(), RecordingHost("friend")) as (friend,):
-        near, _ = await friend.open_stream(member)
+        with instantly():
+            near, _ = await friend.open_stream(member)
         assert not near.takes_datagrams
         assert friend.transport._exchange is member.transport._exchange is None
 
