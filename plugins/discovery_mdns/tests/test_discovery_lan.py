@@ -50,11 +50,14 @@ def node(port: int, within: float, *, wanted: int = 1000, network: str = "ours",
     """A node that runs until it found so many addresses, at most `within` seconds; gives who was found when.
 
     `together` is a barrier at which nodes that are done wait for the others; `interfaces` a setting; `beacon` the kind.
+    `since` is the moment from which seconds count, by default the node's start.
     """
     together, kind = more.pop("together", Barrier(1)), more.pop("beacon", Timed)
+    since = more.pop("since", None)
 
     async def main() -> dict[Address, float]:
         beacon = kind(network, port, wanted)
+        beacon.started = since or beacon.started
         task = asyncio.create_task(MdnsDiscovery(MdnsSettings(**more)).run(beacon))
         with suppress(TimeoutError):
             await asyncio.wait_for(beacon.enough.wait(), within)
@@ -109,7 +112,7 @@ def test_an_old_name_is_withdrawn_after_the_overlap(lan) -> None:
         for epoch, is_announced in ((1, False), (5, True)):
             late = FakeBeacon("ours", 7002, epoch=9, accept=(epoch,))
             looking = asyncio.create_task(MdnsDiscovery().run(late))
-            await asyncio.sleep(1.5)
+            await (late.until_found(beacon) if is_announced else asyncio.sleep(1.5))
             assert (7001 in late.ports) is is_announced
             await finish(looking)
         await finish(task)
@@ -118,15 +121,16 @@ def test_an_old_name_is_withdrawn_after_the_overlap(lan) -> None:
 
 
 def test_an_interface_that_gets_its_address_later_is_followed(machines) -> None:
-    together = Barrier(2)
-    results = [m.start(node(7001 + n, 10, wanted=2, together=together)) for n, m in enumerate(machines)]
+    together, began = Barrier(2), time.monotonic()
+    results = [m.start(node(7001 + n, 10, wanted=2, together=together, since=began)) for n, m in enumerate(machines)]
     time.sleep(1)
     for n, machine in enumerate(machines, 1):
         machine.ip("link", "set", "eth0", "up")
         machine.ip("addr", "add", f"10.77.0.{n}/24", "dev", "eth0")
+    configured = time.monotonic() - began
     first, second = (result.result(20) for result in results)
-    assert first[Address("10.77.0.2", 7002)] < 4
-    assert second[Address("10.77.0.1", 7001)] < 4
+    assert first[Address("10.77.0.2", 7002)] < configured + 3
+    assert second[Address("10.77.0.1", 7001)] < configured + 3
     assert any(address.is_ipv6 for address in first), "IPv6 was not followed when its address became usable"
 
 
@@ -223,13 +227,17 @@ class Waiting(Timed):
 def test_halves_that_were_apart_find_each_other_within_seconds_while_one_of_them_waits(lan, waiting: int) -> None:
     for machine in lan:
         machine.cut()
-    together = Barrier(2)
+    together, began = Barrier(2), time.monotonic()
     kinds = [Waiting if number == waiting else Timed for number in range(2)]
-    found = [m.start(node(7001 + n, 20, wanted=1, together=together, beacon=kinds[n])) for n, m in enumerate(lan)]
+    found = [
+        m.start(node(7001 + n, 20, wanted=1, together=together, beacon=kinds[n], since=began))
+        for n, m in enumerate(lan)
+    ]
     apart = 4.5  # after the announcements of the start, and 3 s before the next regular one
     time.sleep(apart)
     for machine in lan:
         machine.mend()
+    mended = time.monotonic() - began
     for result in found:
         after = result.result(30).values()  # of each of the other's addresses
-        assert apart - 0.5 < min(after) <= max(after) < apart + 2.5
+        assert apart < min(after) <= max(after) < mended + 2.5
