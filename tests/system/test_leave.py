@@ -166,6 +166,9 @@ async def test_a_first_master_that_is_lost_is_replaced_and_comes_back_as_a_worke
     ha = {"enable": True, "master_nodes": 2, "replace_after": 10}
     agents, by_role = await formed(lab, 4, Network.new(4, 2), auto={"ha": ha})
     first = by_role["master/clusterinit"]
+    # Unlike etcd, a stand-in acknowledges what no other has copied yet.
+    masters = others_of(agents, by_role["worker"])
+    await asyncio.gather(*[eventually(master, [agent.name for agent in agents]) for master in masters])
     await first.machine.power_off()
     rest = others_of(agents, first)
 

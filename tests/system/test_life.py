@@ -47,9 +47,13 @@ async def started(lab: Lab, nodes: int, network: Network, extra: str = "", **p2p
 
 
 async def k3s_arguments(agent: Agent) -> str:
-    """Return the command line of the k3s of a machine."""
-    listed = await agent.machine.run("ps", "-ww", "-eo", "args")
-    return next(line for line in listed.stdout.splitlines() if " server " in f"{line} " or " agent " in f"{line} ")
+    """Return the command line of the k3s of a machine; wait for one that is between two starts."""
+    async with asyncio.timeout(FORMED):
+        while True:
+            for line in (await agent.machine.run("ps", "-ww", "-eo", "args")).stdout.splitlines():
+                if " server " in f"{line} " or " agent " in f"{line} ":
+                    return line
+            await asyncio.sleep(0.2)
 
 
 async def until_listed(master: Agent, nodes: Sequence[Agent]) -> None:
@@ -85,9 +89,10 @@ async def until_master_lacks_its_address(agents: Sequence[Agent]) -> Agent:
 
 
 async def k3s_pid(agent: Agent) -> str:
+    """Return the process id of the k3s of a machine; "" while it is being started, and its pid file is empty."""
     [file] = [agent.machine.path(f"/run/kairos/{name}.pid") for name in ("k3s", "k3s-agent")
               if agent.machine.path(f"/run/kairos/{name}.pid").exists()]  # fmt: skip
-    return file.read_text().split()[0]
+    return file.read_text().partition(" ")[0]
 
 
 async def test_three_masters_and_two_workers_survive_the_loss_of_a_master(lab: Lab) -> None:
@@ -97,10 +102,11 @@ async def test_three_masters_and_two_workers_survive_the_loss_of_a_master(lab: L
     by_role = {status["me"]["role"]: agent for agent, status in zip(agents, seen, strict=True)}
     begun = [agent for agent in agents if "--cluster-init" in await k3s_arguments(agent)]
     assert begun == [by_role["master/clusterinit"]]
+    other = by_role["master/ha"]
+    await until_listed(other, agents)  # unlike etcd, a stand-in acknowledges what no other has copied yet
     await by_role["master/clusterinit"].machine.power_off()
     left = [agent for agent in agents if agent is not begun[0]]
     # Any other master still gives out the kubeconfig, of a server that answers.
-    other = by_role["master/ha"]
     await until_listed(other, agents)
     kubeconfig = (await other.machine.run("kairos", "get-kubeconfig")).stdout
     assert begun[0].name not in kubeconfig
@@ -132,7 +138,7 @@ async def test_a_first_master_whose_node_is_deleted_by_hand_joins_again_and_begi
     pid = await k3s_pid(first)
     await other.machine.run("k3s", "kubectl", "delete", "node", first.name)
     deadline = asyncio.get_running_loop().time() + FORMED
-    while await k3s_pid(first) == pid:  # its supervisor starts it again
+    while await k3s_pid(first) in (pid, ""):  # its supervisor starts it again
         assert asyncio.get_running_loop().time() < deadline, "k3s went on without its node"
         await asyncio.sleep(0.2)
     await until(agents, all_ready, FORMED, "it is back")

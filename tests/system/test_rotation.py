@@ -142,6 +142,8 @@ async def test_one_of_three_masters_with_another_address_is_told_how_to_come_bac
     moved = by_role[role][0]
     others = [agent for agent in agents if agent is not moved]
     pids = [pid(agent) for agent in others]
+    # Unlike etcd, a stand-in acknowledges what no other has copied yet.
+    await asyncio.gather(*[until_nodes(master, *[agent.name for agent in agents]) for master in others])
     address = await comes_back_elsewhere(moved, 150)
     [lost] = await until([moved], lambda seen: seen[0]["me"]["engine"] == "failed", FORMED, "it says what is wrong")
     assert f"now it has {address}" in lost["me"]["message"]
