@@ -18,6 +18,9 @@ from kairos_core import Identity, NetworkKey
 
 Target = tuple[str, int]
 
+MIN_ROUNDS = 100
+"""Rounds that are exceeded even where they take longer than SECONDS, as on a busy machine."""
+
 
 def datagrams(captured: list[bytes]) -> list[bytes]:
     """One round of datagrams; what a stranger on the wire can make."""
@@ -66,7 +69,7 @@ def main() -> None:
     sender, pem = socket.socket(socket.AF_INET, socket.SOCK_DGRAM), foreign_leaf()
     rounds = 0
     held = []  # connections that say nothing
-    while time.monotonic() < until:
+    while time.monotonic() < until or rounds <= MIN_ROUNDS:
         for target in targets:
             for datagram in datagrams(captured):
                 sender.sendto(datagram, target)

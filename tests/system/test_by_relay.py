@@ -126,5 +126,8 @@ async def test_an_operator_reaches_the_cluster_from_where_no_udp_gets_out(lab: L
     [seen] = await until(agents, lambda seen: seen[0]["me"]["engine"] == "ready", STEP, "a cluster")
     await hotel.start("kairos", "bridge", "--relay", where, env={"KAIROS_TOKEN": network.token})
     await ping(hotel, seen["me"]["address"])
-    shown = await hotel.run("kairos", "get-kubeconfig")
+    deadline = time.monotonic() + STEP  # the kubeconfig comes by gossip, which may be behind the VPN
+    while (shown := await hotel.run("kairos", "get-kubeconfig", check=False)).code:
+        assert time.monotonic() < deadline, shown.stderr
+        await asyncio.sleep(0.2)
     assert "clusters:" in shown.stdout

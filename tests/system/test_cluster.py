@@ -117,7 +117,7 @@ async def test_the_vpn_that_pods_use_stays_while_an_agent_is_restarted(lab: Lab)
     own, address = [status["me"]["address"] for status in await statuses(agents) if status]
     interface = (await two.machine.run("ip", "-o", "link", "show", "kairos0")).stdout
     await two.stop(signal.SIGTERM)
-    assert await ping(one.machine, address) is not None
+    assert await ping(one.machine, address, wait=RECOVERED) is not None
     await two.start()
     await until([two], all_ready, RECOVERED, "it is back")
     assert (await two.machine.run("ip", "-o", "link", "show", "kairos0")).stdout == interface
@@ -230,7 +230,7 @@ async def test_a_stranger_with_another_token_stays_outside(lab: Lab) -> None:
     await asyncio.sleep(3)  # what is awaited is that nothing happens
     [alone] = await until([stranger], lambda seen: True, 10, "the stranger answers")
     assert [machine["name"] for machine in alone["machines"]] == ["stranger"]
-    assert all_see(2, [status for status in await statuses(agents) if status])
+    await until(agents, lambda seen: all_see(2, seen), 10, "the two see each other and nobody else")
 
 
 async def test_the_status_command_prints_what_the_agent_says(lab: Lab) -> None:

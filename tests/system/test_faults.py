@@ -1,8 +1,11 @@
 """Bad input and faults, on real agents: each is dropped or reported under its name, and nobody crashes."""
 
 import asyncio
+import re
 import sys
 from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -93,7 +96,7 @@ async def test_noise_and_replays_from_a_fourth_machine_are_counted_by_name_and_c
 
     attacker = await lab.add("attacker")
     targets = [f"{agent.machine.ipv4}:{PORT}" for agent in agents]
-    sent = await attacker.run(sys.executable, str(HERE / "noise.py"), "5", str(everything), *targets, timeout=20)
+    sent = await attacker.run(sys.executable, str(HERE / "noise.py"), "5", str(everything), *targets, timeout=60)
     assert int(sent.stdout) > 100
 
     names = ("truncated", "oversized", "version", "unknown_key", "unseal", "replayed", "looped", "not_tls", "stranger")
@@ -166,10 +169,11 @@ async def test_a_wrong_join_token_shows_as_failed_with_the_reason_of_k3s(lab: La
     assert failed["phase"] == "failed"
     assert "401" in failed["me"]["message"] or "token" in failed["me"]["message"]
     assert network.token[:40] not in failed["me"]["message"]
-    healthy = await until(agents[:2], is_whole, FORMED, "the others are ready")
-    # The others see it too.
-    told = [m for m in healthy[0]["machines"] if m["name"] == "node-3"]
-    assert [machine["engine"] for machine in told] == ["failed"]
+
+    def is_told(seen: list[Status]) -> bool:
+        return [machine["engine"] for machine in seen[0]["machines"] if machine["name"] == "node-3"] == ["failed"]
+
+    await until(agents[:2], lambda seen: is_whole(seen) and is_told(seen), FORMED, "the others are ready, and see it")
 
 
 async def test_a_full_disk_is_reported_and_nothing_is_lost_when_there_is_room_again(lab: Lab) -> None:
@@ -225,15 +229,17 @@ async def test_a_killed_agent_takes_no_packet_of_the_vpn_with_it(lab: Lab) -> No
     find = ("pgrep", "-f", "kairos_net_vpn.dataplane")
     before = (await agents[0].machine.run(*find)).stdout.split()
     address = seen[0]["me"]["address"]
-    under_way = await agents[1].machine.start("ping", "-n", "-q", "-i0.05", "-W1", "-c300", address, log="ping")
+    # -w: until 300 are answered, so that a late answer at the end is no loss.
+    under_way = await agents[1].machine.start("ping", "-n", "-i0.05", "-w60", "-c300", address, log="ping")
     for _ in range(2):
         await agents[0].stop()
         await agents[0].start()
         await until(agents, is_whole, 10, "the agent is back")
     assert (await agents[0].machine.run(*find)).stdout.split() == before
     await under_way.wait()
-    [told] = [line for line in under_way.last_lines().splitlines() if "packets transmitted" in line]
-    assert 300 - int(told.split(" packets transmitted, ")[1].split()[0]) <= 1, told
+    answered = set(map(int, re.findall(r"icmp_seq=(\d+) ttl", under_way.log.read_text())))
+    lost = set(range(1, 301)) - answered
+    assert len(lost) <= 1, sorted(lost)
     assert characters(await until(agents, is_whole, 10, "all go on")) == characters(seen)
 
 
@@ -253,6 +259,5 @@ async def test_machines_whose_clocks_are_a_day_off_join_by_the_networks_time_and
     for status, side in zip(seen[2:], ("1 days 0 min behind", "1 days 0 min ahead of"), strict=True):
         assert any(side in warning and "Set the clock" in warning for warning in status["warnings"])
     assert not any("clock" in warning for status in seen[:2] for warning in status["warnings"])
-    for target in seen[:2]:
-        assert await pings(agents[2], target)
-        assert await pings(agents[3], target)
+    for source, target in product(agents[2:], seen[:2]):
+        await eventually(partial(pings, source, target), 10)  # a worker is ready before it has met the other worker

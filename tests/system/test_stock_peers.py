@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kairos_testing.agents import Agent, Network, Status, install_engine, launch, until
+from kairos_testing.agents import Agent, Network, Status, agree, install_engine, launch, until
 from kairos_testing.lab import Lab, LabError, Machine
 
 pytestmark = pytest.mark.system
@@ -21,7 +21,7 @@ FILE = "/etc/kairos/phone.conf"
 
 
 def is_formed(seen: list[Status]) -> bool:
-    return all(len(status["machines"]) == 3 and status["me"]["engine"] == "ready" for status in seen)
+    return agree(seen) and all(len(status["machines"]) == 3 and status["me"]["engine"] == "ready" for status in seen)
 
 
 async def eventually(holds: Callable[[], Awaitable[bool]], seconds: float, what: str) -> None:
@@ -87,13 +87,14 @@ async def test_an_admitted_peer_talks_with_every_node_until_it_is_removed(lab: L
             await eventually(lambda ipv6=ipv6: pings(phone, ipv6), 5, f"the phone pings {ipv6}")
 
     async def is_up() -> bool:
-        return all([(await members(agent)).get("phone", {}).get("state") == "up" for agent in agents])
+        # Statistics are up to five seconds old: they may have the handshake, and not yet the pings.
+        shown = [(await members(agent)).get("phone", {}) for agent in agents]
+        return all(each.get("state") == "up" and each["received"] > 0 for each in shown)
 
     await eventually(is_up, 10, "every node shows the phone")
     shown = (await members(agents[0]))["phone"]
     assert (shown["kind"], shown["admitted_by"]) == ("guest", seen[1]["me"]["peer"])
     assert shown["endpoint"].startswith(f"{phone.ipv4}:")
-    assert shown["received"] > 0
     state = json.loads((await machines[0].run("kairos", "vpn", "status", "--json")).stdout)
     assert (state["interface"], state["address"], state["peers"]) == ("kairos0", addresses[0], 3)
     assert "phone (guest)" in (await machines[0].run("kairos", "vpn", "peers")).stdout
@@ -107,7 +108,11 @@ async def test_an_admitted_peer_talks_with_every_node_until_it_is_removed(lab: L
     await machines[1].run("kairos", "vpn", "peer", "remove", "phone")
     for address in addresses:
         await eventually(lambda address=address: _silent(phone, address), 10, f"{address} is silent")
-    assert "phone" not in await members(agents[2])
+
+    async def is_forgotten() -> bool:
+        return "phone" not in await members(agents[2])
+
+    await eventually(is_forgotten, 10, "the phone is listed no more")
 
 
 async def _silent(phone: Machine, address: str) -> bool:

@@ -13,7 +13,7 @@ from kairos_core.protocol.otp import Keyring
 from kairos_core.protocol.seal import open_sealed
 from kairos_core.protocol.token import parse_token
 from kairos_core.protocol.wire import tag_of
-from kairos_testing.agents import Agent, Network, Status, install_engine, launch, until
+from kairos_testing.agents import Agent, Network, Status, agree, install_engine, launch, until
 from kairos_testing.lab import Lab
 
 pytestmark = pytest.mark.system
@@ -71,6 +71,7 @@ async def is_refused(agent: Agent, *command: str) -> bool:
 async def test_a_worker_has_neither_the_token_of_masters_nor_the_kubeconfig(lab: Lab) -> None:
     network = Network.new(3, 1)
     worker, *masters = await cluster(lab, network)
+    await until([worker, *masters], agree, FORMED, "each has all that was sealed")
 
     # The password is what follows the last colon: K10<hash>::server:<password>.
     tokens = [agent.machine.path("/var/lib/rancher/k3s/server/token").read_text().strip() for agent in masters]

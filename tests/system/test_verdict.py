@@ -50,7 +50,7 @@ async def test_all_name_a_machine_without_power_and_one_without_its_cable_names_
     seen = await until(agents, lambda all: {each["me"]["engine"] for each in all} == {"ready"}, FORMED, "a cluster")
     laptop = await lab.add("laptop")
     await laptop.start("kairos", "bridge", env={"EDGEVPNTOKEN": network.token}, log="bridge")
-    await until([agents[0]], lambda all: len(all[0]["machines"]) == 5, TOLD, "a bridge")
+    await until([agents[0], Agent(laptop)], lambda all: len(all[0]["machines"]) == 5, TOLD, "a bridge")
     await all_say([*nodes, laptop], lambda said: said.get("verdict") == "ok")
 
     unplugged, dark, *_ = (node for node, each in zip(nodes, seen, strict=True) if each["me"]["role"] == "worker")
