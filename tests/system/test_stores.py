@@ -114,9 +114,12 @@ async def test_what_was_acknowledged_to_a_writer_survives_kills_of_the_agent(lab
     await until([agent], bool, FORMED, "the agent answers")
     writers = writers_on(agent.machine)
     seed = random.SystemRandom().getrandbits(32)
+    print(f"seed {seed}")
     moments = random.Random(seed)
     tasks = [asyncio.create_task(writer.run()) for writer in writers]
     try:
+        # On a busy machine a command may take longer than any pause between two kills.
+        await until([agent], lambda _: all(writer.acknowledged for writer in writers), FORMED, "all have written")
         for _ in range(KILLS):
             await asyncio.sleep(moments.uniform(0, 0.8))
             await check_a_kill(agent, writers)
@@ -124,7 +127,6 @@ async def test_what_was_acknowledged_to_a_writer_survives_kills_of_the_agent(lab
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    assert all(writer.acknowledged for writer in writers), f"nothing was written (seed {seed})"
 
 
 async def check_a_kill(agent: Agent, writers: list[Writer]) -> None:
