@@ -34,7 +34,8 @@ socket.socket(socket.AF_INET, socket.SOCK_DGRAM).sendto(b"x", ("224.0.0.251", 53
 
 
 async def answers(source: Machine, address: str) -> bool:
-    """Waits 2 s: after a fault the kernel asks for the hardware address only once a second."""
+    """Forget hardware addresses first: a lookup that began during a fault may fail after it, and drop the ping."""
+    await source.run("ip", "neighbour", "flush", "all")
     return (await source.run("ping", "-n", "-c1", "-W2", address, check=False)).code == 0
 
 
@@ -225,13 +226,17 @@ async def test_nothing_outlives_a_lab_that_was_signalled(number: signal.Signals)
     await eventually(lambda: not Path(made["directory"]).exists())
 
 
-async def test_a_sweep_removes_what_a_murdered_hub_left_and_spares_the_living(lab: Lab) -> None:
-    dead = lab.directory.with_name(f"{lab.directory.name}-dead")
-    dead.mkdir()
-    (dead / "lock").touch()
-    assert Lab.sweep() >= 1
-    assert not dead.exists()
-    assert lab.directory.exists()
+async def test_a_sweep_removes_what_a_murdered_hub_left_and_spares_the_living(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))  # the labs of other tests sweep the common one
+    async with Lab() as lab:
+        dead = lab.directory.with_name(f"{lab.directory.name}-dead")
+        dead.mkdir()
+        (dead / "lock").touch()
+        assert Lab.sweep() == 1
+        assert not dead.exists()
+        assert lab.directory.exists()
 
 
 def test_an_unprivileged_user_gets_a_lab_with_tunnels(tmp_path: Path) -> None:
