@@ -168,7 +168,8 @@ async def until(
 ) -> list[Status]:
     """Wait until all agents answer and a condition over their statuses holds; return the statuses.
 
-    Raises LabError with the awaited condition and the state of each node.
+    The last requests go out when the time is up: older answers say nothing of that moment. Raises LabError with the
+    awaited condition and the state of each node.
     """
     began = time.monotonic()
     deadline = began + timeout
@@ -178,9 +179,11 @@ async def until(
         answers = [status for status in seen if status is not None]
         if len(answers) == len(agents) and holds(answers):
             return answers
-        if (now := time.monotonic()) > deadline:
+        if asked >= deadline:
             raise LabError(f"{what}: not within {timeout:g} s. {describe(agents, seen)}")
-        await asyncio.sleep(max(POLL, REST * (now - asked), min(BACKOFF * (now - began), LONGEST_POLL, deadline - now)))
+        now = time.monotonic()
+        pause = max(POLL, REST * (now - asked), min(BACKOFF * (now - began), LONGEST_POLL))
+        await asyncio.sleep(min(pause, deadline - now))
 
 
 def agree(seen: Sequence[Status]) -> bool:

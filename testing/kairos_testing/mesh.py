@@ -19,6 +19,9 @@ RETRY_PAUSE = 0.1
 """Seconds until a failed pair is tried again: the error of the times in `Mesh.reached`."""
 AGAIN = RETRY_PAUSE  # tests of outside plugins import this name
 
+LOST_AFTER = 5.0
+"""Seconds after which the only ping of a pair counts as lost. Lowering it takes a busy machine for a broken VPN."""
+
 Pair = tuple[Machine, Machine]
 
 
@@ -75,7 +78,7 @@ async def matrix(addresses: Mapping[Machine, str]) -> dict[Pair, float | None]:
 
     async def one(pair: Pair) -> tuple[Pair, float | None]:
         async with turns:
-            return pair, await ping(pair[0], addresses[pair[1]])
+            return pair, await ping(pair[0], addresses[pair[1]], wait=LOST_AFTER)
 
     return dict(await asyncio.gather(*map(one, permutations(addresses, 2))))
 
