@@ -74,13 +74,14 @@ def test_a_third_partys_plugin_is_found_configured_and_used(
 ) -> None:
     assert "acme-file-discovery" not in listed(outside_venv)
     peers = outside_venv / "peers"
-    refused = run(outside_venv, "kairos", "validate", config(outside_venv, peers))
+    file = config(outside_venv, peers)
+    refused = run(outside_venv, "kairos", "validate", file)
     assert refused.returncode == 1
     assert "file_discovery" in refused.stderr
 
     install_outside_plugin(outside_venv)
-    assert run(outside_venv, "kairos", "validate", config(outside_venv, peers)).returncode == 0
-    row = listed(outside_venv, "--config", config(outside_venv, peers))["acme-file-discovery"]
+    assert run(outside_venv, "kairos", "validate", file).returncode == 0
+    row = listed(outside_venv, "--config", file)["acme-file-discovery"]
     assert row == {
         "kind": "discovery",
         "name": "file",
@@ -91,7 +92,7 @@ def test_a_third_partys_plugin_is_found_configured_and_used(
         "chosen": True,
         "reason": "",
     }
-    used = run(outside_venv, "python", "-c", USE, config(outside_venv, peers), str(peers))
+    used = run(outside_venv, "python", "-c", USE, file, str(peers))
     assert used.stdout == "10.0.0.1:7373 [fe80::1]:7374\n", used.stderr
 
 
