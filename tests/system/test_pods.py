@@ -185,13 +185,13 @@ async def sent(machine: Machine) -> tuple[int, int]:
 @pytest.mark.thorough
 async def test_pods_answer_each_other_while_machines_are_upgraded_and_changed_in_turn(lab: Lab) -> None:
     network = Network.new(3)
-    await cluster(lab, network)
+    olds = await cluster(lab, network)
     program = next_version(lab)
     agents = [Agent(machine, program) for machine in lab.machines]
     async with Talk(*lab.machines) as talk:
-        for agent in agents:
+        for old, agent in zip(olds, agents, strict=True):
             before = await running(agent.machine, "kairos_net_vpn.dataplane")
-            await agent.machine.run("pkill", "-TERM", "-f", "kairos start")
+            await old.stop(signal.SIGTERM)
             await agent.start()
             await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", FORMED, f"{agent.name} is upgraded")
             assert await running(agent.machine, "kairos_net_vpn.dataplane") not in ("", before)
