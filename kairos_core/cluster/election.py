@@ -104,9 +104,21 @@ def _take_part(view: View, rules: Rules, ballots: Ballots) -> Ballots:
         # Stops a member from having the votes that prove the decision replaced by votes for a cluster of its own.
         settled = ballots.decided if view.mandate is not None else None
         proposals = (each for each in view.proposals.values() if settled in (None, each[1]))
-        return paxos.vote(ballots, view.prepares.values(), proposals)
+        return paxos.vote(_with_late_vote(view, rules, ballots), view.prepares.values(), proposals)
     seen = [*view.prepares.values(), *(ballot for ballot, _ in view.proposals.values())]
     return recover(view.me, ballots, view.registers, seen, _enough(view, rules))
+
+
+def _with_late_vote(view: View, rules: Rules, ballots: Ballots) -> Ballots:
+    """Let a node that has never voted vote for the proposal that has decided, also if only the votes still tell of it.
+
+    A proposal expires a day after its proposer has gone. Without these votes, the proof of the decision would go with
+    the first machines of a cluster, and those that came after them could decide again.
+    """
+    if ballots.register is not None and ballots.register.ballot is not None:
+        return ballots
+    proven = paxos.proven({**view.hidden_votes, **view.registers}, rules.quorum)
+    return paxos.vote(ballots, [], [each for each in proven if ballots.decided in (None, each[1])][:1])
 
 
 def is_stranded(view: View, rules: Rules) -> bool:

@@ -190,12 +190,17 @@ def propose(round: Round, registers: Mapping[PeerId, VoterRegister], quorum: int
 
 
 def decided(registers: Mapping[PeerId, VoterRegister], quorum: int) -> Decision | None:
-    """Return the decision that the votes prove: `quorum` signed votes for one value under one ballot.
+    """Return the decision that the votes prove; see `proven`."""
+    return next((value for _, value in proven(registers, quorum)), None)
+
+
+def proven(registers: Mapping[PeerId, VoterRegister], quorum: int) -> list[tuple[Ballot, Decision]]:
+    """Return the proposals that have decided: those with `quorum` signed votes for one value under one ballot.
 
     An honest ballot has one value; who votes for another under it (a lie) is not counted with the others.
     """
     votes = Counter((each.ballot, each.value) for each in registers.values() if each.ballot and each.value)
-    return next((value for (_, value), count in votes.items() if count >= quorum), None)
+    return [proposal for proposal, count in votes.items() if count >= quorum]
 
 
 def read_quorum(quorum: int, voters: int) -> int:

@@ -11,6 +11,9 @@ import sys
 
 import pytest
 
+from kairos_core.cluster.election import Rules
+from kairos_testing.simulator.absent import DAY, let_pass
+from kairos_testing.simulator.scenario import AGREE
 from kairos_testing.simulator.scenarios import SCENARIOS, big_network
 from kairos_testing.simulator.trial import TrialReport, play, run_trial
 from kairos_testing.simulator.world import World
@@ -51,11 +54,30 @@ def test_many_machines_join_through_a_few_that_they_know(machines: int) -> None:
         ("departures", 268420142),  # the first master crashes before it has saved whom it assigned
         ("departures", 42429435),  # one restarts that has removed its Kubernetes, and has not left yet
         ("new_generations", 203313621),  # one that was cut off hears its former master ask for the next but one
+        ("long_absences", 303),  # two that came after the proposal had expired make a quorum
     ],
 )
 def test_what_broke_once_holds(name: str, seed: int) -> None:
     run = play(SCENARIOS[name], seed)
     assert run.failure is None, f"{run.failure.reason}\nreplay: {run.failure.replay}"
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_decision_outlives_all_machines_that_made_it(seed: int) -> None:
+    world, rules = World(seed=seed), Rules("kairos", quorum=2)
+    founders = [world.add(rules) for _ in range(3)]
+    world.meet_all(within=1.0)
+    world.settle(AGREE)
+    decision = founders[0].actions.decision
+    assert decision is not None
+    for gone in [*sorted(founders, key=lambda node: node.peer != decision.init), None]:
+        if gone is not None:
+            gone.crash()
+        let_pass(world, 1.1 * DAY)
+        newcomer = world.add(rules)
+        world.meet(newcomer, world.up()[:-1], within=1.0)
+        world.run(until=world.now + 5.0)
+        assert newcomer.actions.decision == decision
 
 
 @pytest.mark.parametrize(
