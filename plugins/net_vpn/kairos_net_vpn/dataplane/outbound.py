@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import mmap
 import os
 from collections.abc import Callable, Sequence
 
@@ -14,7 +13,7 @@ from kairos_net_vpn.peers.path_mtu import MAX_PATH_MTU
 from kairos_net_vpn.peers.session import Session
 from kairos_net_vpn.records.bundle import FlowRun, bundle, bundle_tcp, find_runs, merge, split_bulk
 from kairos_net_vpn.records.control_frames import RetransmitRequest, encode_retransmit
-from kairos_net_vpn.records.datagrams import HEADER_SIZE, MAX_DATAGRAMS, TAG, Buffer
+from kairos_net_vpn.records.datagrams import HEADER_SIZE, MAX_DATAGRAMS, TAG, Buffer, allocate
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.headers import CONTROL, SINGLE_OVERHEAD
 from kairos_net_vpn.records.layout import RecordLayout
@@ -60,7 +59,7 @@ class OutboundPipeline:
         they are sealed, where a drop costs least, and a receiver on this machine gets time to read. There, half as much
         again arrives."""
         self._frame_buffers = _frame_buffers()
-        self._merge_buffer = memoryview(bytearray(_FRAME_BUFFER_SIZE))
+        self._merge_buffer = allocate(_FRAME_BUFFER_SIZE)
         self._send_buffer, self._slices_buffer = SendBuffer(), Buffer(_SLICES_BUFFER_SIZE)
         self._bundle_buffer = Buffer(MAX_DATAGRAMS * MAX_PATH_MTU)
         self._expected_frames = 1
@@ -309,9 +308,6 @@ class OutboundPipeline:
 
 
 def _frame_buffers() -> list[memoryview]:
-    """Return the frame buffers in one anonymous mapping, whose pages take memory only once they are written.
-
-    Most buffers only ever hold small frames. A bytearray is filled with zeros, so all 8 MB would be resident.
-    """
-    mapping = memoryview(mmap.mmap(-1, MAX_FRAMES * _FRAME_BUFFER_STRIDE, flags=mmap.MAP_PRIVATE))
+    """Return the frame buffers in one mapping of 8 MB. Most of them only ever hold small frames."""
+    mapping = allocate(MAX_FRAMES * _FRAME_BUFFER_STRIDE)
     return [mapping[at : at + _FRAME_BUFFER_SIZE] for at in range(0, len(mapping), _FRAME_BUFFER_STRIDE)]

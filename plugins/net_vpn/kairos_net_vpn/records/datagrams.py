@@ -15,6 +15,7 @@ off. This needs datagram sizes that are multiples of 8, and a saved area that en
 
 from __future__ import annotations
 
+import mmap
 import socket
 from functools import lru_cache
 from typing import NamedTuple
@@ -34,6 +35,17 @@ MAX_SEGMENTS = 64
 UDP_SEGMENT = 103
 SOL_UDP = socket.IPPROTO_UDP
 
+_MIN_MAPPED = 1 << 17
+"""Bytes from which a buffer is mapped (glibc's M_MMAP_THRESHOLD). Lowering it costs the packet path system calls."""
+
+
+def allocate(size: int) -> memoryview:
+    """Return `size` bytes, all zero. A large buffer is an anonymous mapping, whose pages take memory once written.
+
+    Large buffers are sized for the worst burst, and mostly hold far less. A bytearray would be resident as a whole.
+    """
+    return memoryview(mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE) if size >= _MIN_MAPPED else bytearray(size))
+
 
 class Buffer:
     """A piece of memory with two views: as bytes, and as words of 8 bytes."""
@@ -42,7 +54,7 @@ class Buffer:
 
     def __init__(self, size: int) -> None:
         """Allocate at least `size` bytes, all zero."""
-        self.octets = memoryview(bytearray(-(-size // WORD) * WORD))
+        self.octets = allocate(-(-size // WORD) * WORD)
         self.words = self.octets.cast("Q")
 
 

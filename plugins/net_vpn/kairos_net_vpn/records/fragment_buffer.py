@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from kairos_net_vpn.records.datagrams import HEADER_SIZE, Buffer, ReceiveBuffer, can_overlay
+from kairos_net_vpn.records.datagrams import HEADER_SIZE, Buffer, ReceiveBuffer, allocate, can_overlay
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 
 MAX_GROUP = 1 << 16
@@ -32,7 +32,7 @@ class BufferPool:
 
     def __init__(self) -> None:
         self._spare: list[Buffer] = []
-        self.opened = memoryview(bytearray(OPENED_SIZE))
+        self.opened = allocate(OPENED_SIZE)
 
     def take(self) -> Buffer:
         return self._spare.pop() if self._spare else Buffer(GROUP_BUFFER_SIZE)
