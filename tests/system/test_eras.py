@@ -274,6 +274,7 @@ async def test_one_of_five_is_revoked_under_load_and_stays_out_while_the_others_
     await stolen.stop()
     await stolen.start()
     await until(others, lambda _: stolen.machine.path("/var/lib/kairos/left").exists(), STEP, "it erases itself")
+    assert "revoked" in stolen.machine.path("/var/lib/kairos/left").read_text(), "so that its status says why"
     await is_out(stolen)
     await stolen.machine.run("kairos", "join")
     await at_the_door(stolen)
