@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
+from heapq import nlargest
 from ipaddress import ip_address, ip_network
 from itertools import islice
 
@@ -25,8 +26,9 @@ PARALLEL = 4
 queries."""
 
 LATE = 0.15
-"""Least seconds until the next node is queried in place of a silent one; else it is 1.5 times the slowest reply time.
-Lowering it sends more queries where the first nodes to reply are near, and the others far."""
+"""Least seconds until the next node is queried in place of a silent one. Else it is 1.5 times the second slowest reply
+time: the slowest may have waited a second for ARP. Lowering it sends more queries where the first nodes to reply are
+near, and the others far."""
 
 SLOW = 0.5
 """Least seconds for which the end of a lookup waits for a silent node; else as with LATE. Lowering it loses close nodes
@@ -76,11 +78,14 @@ class Lookup:
         them. `entries` are those of them that only name other nodes: they are never among the closest. `doubted` nodes
         were silent before: they are queried, but hold up no other query, and the end only until they are late."""
         self.target, self.asked, self.entries = target, 0, entries
+        self.has_item = False
+        """Whether a node has the item that is looked for. Then the end waits for no node that is late: those that reply
+        are the ones that its writer has found."""
         self._goal = int.from_bytes(target)
         self._known = {contact.address: _Candidate(contact) for contact in first}
         self._networks: Counter[str] = Counter()
         self._doubted = doubted
-        self._late: float | None = None  # known from the first reply on
+        self._slowest: list[float] = []  # the two longest reply times, the longest first
         self._end = float("inf")  # when to give up if nobody replies
 
     def next(self, now: float) -> list[Address]:
@@ -99,7 +104,7 @@ class Lookup:
         if candidate is None or candidate.asked is None or candidate.has_answered:
             return
         candidate.contact, candidate.has_answered, candidate.token = node, True, token
-        self._late = min(max(self._late or LATE, 1.5 * (now - candidate.asked)), LOST)
+        self._slowest = nlargest(2, [*self._slowest, now - candidate.asked])
         for contact in found:
             self._learn(contact)
         for each in self._by_distance()[MAX_KNOWN:]:
@@ -171,15 +176,15 @@ class Lookup:
         hopeful = [each for each in self._by_distance() if not each.is_silent(now, patience(each.contact.address))]
         return [each for each in hopeful if not (each.has_answered and each.contact.address in self.entries)][:CLOSEST]
 
+    @property
+    def _late(self) -> float:
+        return min(max(LATE, 1.5 * self._slowest[-1]), LOST) if self._slowest else SLOW
+
     def _time_to_replace(self, address: Address) -> float:
-        if self._late is None:
-            return SLOW
-        return 0.0 if address in self._doubted else self._late
+        return 0.0 if self._slowest and address in self._doubted else self._late
 
     def _time_to_wait(self, address: Address) -> float:
-        if self._late is None:
-            return SLOW
-        return self._late if address in self._doubted else max(self._late, SLOW)
+        return self._late if self.has_item or address in self._doubted else max(self._late, SLOW)
 
 
 def network_of(address: Address) -> str:

@@ -115,4 +115,5 @@ class Reading:
         is_ours = b"v" not in reply.item or self.page.read(reply.item)
         self._versions[address] = version if isinstance(version, int) and is_ours else -1
         if b"v" in reply.item and is_ours:
+            lookup.has_item = True
             self.tell()

@@ -116,6 +116,26 @@ def test_nodes_that_were_silent_before_are_asked_and_hardly_waited_for() -> None
     assert [contact for contact, _ in lookup.closest()] == [node(1), node(5), node(6), node(9)]
 
 
+def test_once_the_item_is_found_no_late_node_is_waited_for() -> None:
+    lookup = after_a_quick_reply()
+    lookup.next(0.05)
+    lookup.next(0.05 + LATE)
+    for number in (5, 6):
+        lookup.answered(node(number), (), None, 0.25)
+    lookup.has_item = True
+    assert lookup.is_done(0.25)
+
+
+def test_one_reply_that_was_held_up_does_not_slow_the_rest() -> None:
+    lookup = Lookup(TARGET, [node(9)])
+    lookup.next(0.0)
+    lookup.answered(node(9), [node(1), node(2)], None, 1.1)
+    lookup.next(1.1)
+    assert not lookup.is_done(1.1 + SLOW), "the link may be so slow"
+    lookup.answered(node(1), (), None, 1.2)
+    assert lookup.is_done(1.1 + SLOW)
+
+
 def test_liars_who_always_know_somebody_closer_are_asked_so_often_and_no_more() -> None:
     lookup, now, distance = Lookup(TARGET, [node(1, 1 << 150)]), 0.0, 1 << 149
     number = 2
