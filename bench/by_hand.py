@@ -21,6 +21,8 @@ CLUSTER_TIMEOUT = 180.0
 """Seconds for a cluster to form."""
 
 TOKEN = "by-hand"
+KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
+"""Only a server has it. kubectl runs nowhere else, and not before: it would take processors from what is timed."""
 
 
 async def start_by_hand(machines: Sequence[Machine]) -> None:
@@ -43,6 +45,8 @@ async def start_by_kairos(machines: Sequence[Machine]) -> None:
 
 async def are_ready(machine: Machine, count: int) -> bool:
     """Ask the server on a machine, if there is one, whether so many nodes are ready."""
+    if not machine.path(KUBECONFIG).exists():
+        return False
     listed = await machine.run("k3s", "kubectl", "get", "nodes", check=False)
     return sum("Ready" in line.split()[1:2] for line in listed.stdout.splitlines()) == count
 
@@ -61,10 +65,12 @@ async def timed(nodes: int, start: Callable[[Sequence[Machine]], Awaitable[None]
 
 
 async def measure(nodes: int, rounds: int) -> float:
-    """Grow clusters in turns; return the median of the ratios."""
+    """Grow clusters in turns, in changing order; return the median of the ratios."""
     ratios = []
     for number in range(rounds):
-        hand, kairos = await timed(nodes, start_by_hand), await timed(nodes, start_by_kairos)
+        starts = (start_by_kairos, start_by_hand) if number % 2 else (start_by_hand, start_by_kairos)
+        took = {start: await timed(nodes, start) for start in starts}
+        hand, kairos = took[start_by_hand], took[start_by_kairos]
         ratios.append(kairos / hand)
         click.echo(f"round {number + 1}: by hand {hand:.1f} s, by Kairos {kairos:.1f} s, {ratios[-1]:.2f} x", err=True)
     return median(ratios)
