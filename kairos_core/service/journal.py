@@ -46,7 +46,7 @@ class Journal:
     Lines are read in logrus' format; `lines` has further ones: by their level (`fatal` or `error`), a pattern for the
     whole line whose first group is the message. The first group of `last_words` in a message is why the program
     ends, where it does not say so in a fatal line; `noise` matches harmless lines of level error. `foreign`
-    matches messages about the cluster's workloads, which count at no level and not by hopeless words either.
+    matches messages about workloads and clients, which count at no level and not by hopeless words either.
 
     `hopeless` maps words in messages of any level, about faults that waiting does not mend, to advice for the operator.
     `join_token` matches join tokens, which are redacted even if they are unknown here.

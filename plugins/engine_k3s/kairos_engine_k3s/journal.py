@@ -14,7 +14,6 @@ _MALFORMED = "the join token is damaged: it must be the whole text of server/tok
 _NOISE = re.compile(
     "|".join(
         (
-            r"^Sending HTTP/[\d.]+ 5\d\d response to ",  # to our requests whether k3s is ready
             r"^Failed to (set sysctl|check local etcd status|set rlimit|read data from checkpoint)",
             r"^Failed to (watch|update lease|prepare lease|ensure lease|ensure process|get node when)",
             r"^Remotedialer proxy error",
@@ -29,11 +28,13 @@ _NOISE = re.compile(
     )
 )
 
-# Errors of pods say nothing of the node. A registry's "401 Unauthorized" must not pass for a wrong join token, and the
-# dump of an object, such as &Container{…}, holds a pod's arguments and environment, and all members see a status.
-_WORKLOADS = re.compile(
+# Errors of pods and clients say nothing of the node. A registry's "401 Unauthorized", or a server's own refusal of a
+# client, must not pass for a wrong join token. The dump of an object, such as &Container{…}, holds a pod's arguments
+# and environment, and all members see a status.
+_OF_OTHERS = re.compile(
     "|".join(
         (
+            r"^Sending HTTP/[\d.]+ \d{3} response to |^Failed to authenticate request from ",
             r"^RunPodSandbox |^Failed to create sandbox |^CreatePodSandbox |^Error syncing pod",
             r'^Failed to pull image|^PullImage |^Operation for "\{volumeName:|^Unable to attach or mount volumes',
             r"&(Container|v1\.\w+)\{",
@@ -47,11 +48,12 @@ _KLOG = r"^{}\d{{4}} [\d:.]+ +\d+ [^]]+\] (.*)$"
 JOURNAL = Journal(
     program="k3s",
     start=re.compile(r'msg="Starting k3s '),
+    # An agent says so only where systemd waits for it (pkg/agent/run.go), and ours does not: see Examiner.
     is_up=re.compile(r"k3s (agent )?is up and running"),
     lines=MappingProxyType({"error": re.compile(_KLOG.format("E")), "fatal": re.compile(_KLOG.format("F"))}),
     last_words=re.compile(r'^Shutdown request received: "?(.*?)"?$'),
     noise=_NOISE,
-    foreign=_WORKLOADS,
+    foreign=_OF_OTHERS,
     # Wording of k3s v1.19 to v1.35 (pkg/clientaccess, pkg/agent/config, pkg/cluster, pkg/etcd) and of its kubelet.
     hopeless=MappingProxyType(
         {
@@ -66,7 +68,7 @@ JOURNAL = Journal(
             ),
             "different token": (
                 "the cluster's data was written with another token than the one given now: was it rotated? The new one "
-                "comes from a running master, or by K3S_FOREIGN in k3s.env"
+                "comes from a running master, or by K3S_TOKEN in k3s.env"
             ),
             "not a member of the etcd cluster": "etcd knows this master by another address",
             "etcd disabled": "the first master was not started with --cluster-init, so no second one can join it",

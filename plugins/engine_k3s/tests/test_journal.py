@@ -132,6 +132,24 @@ def test_the_trouble_of_a_pod_is_neither_quoted_nor_taken_for_a_wrong_join_token
     )
 
 
+@pytest.mark.parametrize(
+    "message",
+    [
+        "Sending HTTP/1.1 401 response to 10.1.0.9:41000: not authorized",
+        "Failed to authenticate request from 10.1.0.9:41000: invalid bearer token",
+    ],
+)
+def test_a_server_that_refuses_a_client_does_not_blame_its_own_token(message: str) -> None:
+    assert JOURNAL.last_complaint(f"{START}\n{_line('error', message)}") is None
+
+
+def test_the_advice_for_a_rotated_token_names_the_variable_that_k3s_reads() -> None:
+    line = _line("fatal", "bootstrap data already found and encrypted with different token")
+    complaint = JOURNAL.last_complaint(f"{START}\n{line}")
+    assert complaint
+    assert " K3S_TOKEN in k3s.env" in complaint.message
+
+
 def test_join_tokens_are_blotted_out_though_nobody_named_them() -> None:
     text = f"K10{'a' * 64}::server:pw and https://10.1.0.2:6443"
     assert JOURNAL.blotted(text, []) == "K10… and https://10.1.0.2:6443"
