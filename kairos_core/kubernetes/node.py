@@ -27,6 +27,11 @@ POLL_INTERVAL = 1.0
 GRACE = 50.0
 """Seconds for which a ready node counts as ready while all API servers are silent, as in Kubernetes itself."""
 
+REGISTRATION_TIMEOUT = 60.0
+"""Seconds for which an API server may know no such node before it counts as deleted, though it was never seen: an agent
+may have started since. A kubelet tries to register every 7 s at least, and once it has, never again (kubelet's
+registerWithAPIServer). Lowering it calls the node of a slow machine deleted."""
+
 _NODE = b"system:node:"
 _END = "-----END CERTIFICATE-----"
 
@@ -51,6 +56,7 @@ class OwnNode:
         self._health, self._until = NodeHealth(), float("-inf")
         self._ready_at = float("-inf")
         self._is_known = False
+        self._missing_since: float | None = None
 
     async def health(self, kubeconfig: Path) -> NodeHealth:
         """Return the health of the node; `kubeconfig` is the file of its kubelet."""
@@ -60,6 +66,7 @@ class OwnNode:
         return self._health
 
     async def _ask(self, kubeconfig: Path) -> NodeHealth:
+        missing_since, self._missing_since = self._missing_since, None
         try:
             credentials = await asyncio.to_thread(read_kubeconfig, kubeconfig)
             name = node_name(credentials)
@@ -69,12 +76,20 @@ class OwnNode:
         except (OSError, ValueError) as error:
             is_spared = self._clock() < self._ready_at + GRACE
             return NodeHealth("" if is_spared else silence(error))
-        if status == 404 and self._is_known:
-            return NodeHealth(f"the node {name} was deleted from Kubernetes", is_deleted=True)
-        trouble = f"Kubernetes has no node {name}" if status == 404 else _trouble(name, status, text)
+        if status == 404:
+            self._missing_since = self._clock() if missing_since is None else missing_since
+            return self._missing(name, self._clock() - self._missing_since)
+        trouble = _trouble(name, status, text)
         self._is_known = self._is_known or status == 200
         self._ready_at = self._ready_at if trouble else self._clock()
         return NodeHealth(trouble)
+
+    def _missing(self, name: str, seconds: float) -> NodeHealth:
+        if self._is_known:
+            return NodeHealth(f"the node {name} was deleted from Kubernetes", is_deleted=True)
+        if seconds >= REGISTRATION_TIMEOUT:
+            return NodeHealth(f"the node {name} was deleted from Kubernetes, or never got in", is_deleted=True)
+        return NodeHealth(f"Kubernetes has no node {name}")
 
 
 def node_name(credentials: Credentials) -> str:

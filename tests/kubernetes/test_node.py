@@ -10,7 +10,15 @@ import pytest
 
 from kairos_core.kubernetes import node
 from kairos_core.kubernetes.credentials import read_kubeconfig
-from kairos_core.kubernetes.node import GRACE, POLL_INTERVAL, TRUSTED, NodeHealth, OwnNode, node_name
+from kairos_core.kubernetes.node import (
+    GRACE,
+    POLL_INTERVAL,
+    REGISTRATION_TIMEOUT,
+    TRUSTED,
+    NodeHealth,
+    OwnNode,
+    node_name,
+)
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
 
@@ -95,6 +103,17 @@ async def test_a_node_that_was_there_and_is_not_was_deleted(watched: Watched) ->
     assert await watched.after(TRUSTED) == NodeHealth(f"the node {NAME} was deleted from Kubernetes", is_deleted=True)
     watched.forget()  # its kubelet is another one, which registers it anew
     assert not (await watched.after(0)).is_deleted
+
+
+async def test_a_node_that_was_never_seen_and_stays_away_counts_as_deleted(watched: Watched) -> None:
+    watched.answer = (404, "")
+    await watched.after(0)
+    watched.answer = TimeoutError()  # nor can its kubelet register it meanwhile
+    await watched.after(POLL_INTERVAL)
+    watched.answer = (404, "")
+    assert not (await watched.after(REGISTRATION_TIMEOUT)).is_deleted
+    assert not (await watched.after(REGISTRATION_TIMEOUT - POLL_INTERVAL)).is_deleted
+    assert (await watched.after(POLL_INTERVAL)).is_deleted
 
 
 async def test_silence_of_the_api_servers_is_spared_for_as_long_as_kubernetes_spares_the_node(watched: Watched) -> None:
