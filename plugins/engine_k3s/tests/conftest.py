@@ -22,13 +22,13 @@ class Machine(EngineMachine):
     SERVICE = "k3s"
     TOKEN: ClassVar[str] = "the-cluster-token"
 
-    def engine(self, *arguments: str) -> K3sEngine:
+    def engine(self, *arguments: str, back_off: float = 0.2) -> K3sEngine:
         own = (f"--kubelet-arg=healthz-port={self.health}", *arguments)
         return K3sEngine(
             ServerSettings(args=(f"--https-listen-port={self.port}", *own)),
             AgentSettings(args=own),
             root=self.root,
-            supervisor=Child(HOME, self.root, back_off=(0.2,)),
+            supervisor=Child(HOME, self.root, back_off=(back_off,)),
         )
 
     def plan(self, role: Role, join: Join | None = None) -> NodePlan:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import socket
 from collections.abc import Callable
 from dataclasses import replace
@@ -31,6 +33,8 @@ from kairos_testing.machines import (
 
 pytestmark = pytest.mark.system
 Make = Callable[[str], Any]  # a Machine of conftest.py
+SEEN = 2.0
+"""Seconds until a killed k3s is started again, where its end must not go unseen."""
 
 
 async def test_it_keeps_the_contract_of_engines(machine: Make) -> None:
@@ -131,6 +135,32 @@ async def test_a_k3s_that_ends_soon_after_each_start_is_a_failure_all_the_time(m
         await asyncio.sleep(0.05)
     assert seen[-1] == (EngineState.FAILED, True)
     assert set(seen[seen.index(seen[-1]) :]) == {seen[-1]}
+
+
+async def test_a_k3s_that_is_killed_whenever_it_is_ready_is_not_ready_between(machine: Make) -> None:
+    a = machine("a")
+    engine = a.engine(back_off=SEEN)
+    await engine.apply(a.plan(Role.MASTER))
+    for _ in range(2):
+        await reached(engine, EngineState.READY)
+        os.kill(a.pid(), signal.SIGKILL)
+        await reached(engine, EngineState.FAILED)
+    await reached(a.engine(), EngineState.READY)  # so it looks to an engine that has not seen it end
+    status = await engine.status()
+    assert status.state is EngineState.FAILED
+    assert status.message.startswith("k3s ends soon after each start")
+
+
+async def test_a_refusal_that_was_mended_is_not_blamed_for_the_next_trouble(machine: Make) -> None:
+    master, other = machine("master"), machine("other")
+    _, join = await begun(master)
+    engine = other.engine(back_off=SEEN)
+    await engine.apply(other.plan(Role.WORKER, replace(join, token=SecretStr("agents-only-secret"))))
+    assert "join token is wrong" in (await reached(engine, EngineState.FAILED)).message
+    await begun(master, "--agent-token=agents-only-secret")
+    await reached(engine, EngineState.READY)
+    os.kill(other.pid("k3s-agent"), signal.SIGKILL)
+    assert "join token" not in (await reached(engine, EngineState.FAILED)).message
 
 
 async def test_a_restarted_agent_adopts_the_k3s_that_runs(machine: Make) -> None:

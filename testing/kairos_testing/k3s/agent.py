@@ -39,7 +39,9 @@ def run_agent(options: Options, environment: Mapping[str, str], stop: threading.
     identity = KubeletIdentity(places.data)
     identity.save(access.url, access.authority, access.client)
     serve_kubelet_health(options)
-    log("info", "k3s agent is up and running")
+    log("info", f"Annotations and labels have been set successfully on node: {heartbeat.name}")
+    if environment.get("NOTIFY_SOCKET"):
+        log("info", "k3s agent is up and running")
     flannel = Flannel.asked_for(options, environment, places.root, heartbeat.ip)
     if flannel is not None:
         flannel.start()

@@ -28,6 +28,9 @@ from kairos_testing.ports import free_port
 
 pytestmark = pytest.mark.system
 
+JOINED = "Annotations and labels have been set successfully"
+"""An agent says that it is up only to systemd."""
+
 
 @dataclass
 class Node:
@@ -171,7 +174,7 @@ def test_an_agent_joins_and_is_not_ready_when_it_dies(make: Callable[[str], Node
     first.start("server", grace, K3S_TOKEN="secret-token")
     first.wait("k3s is up and running")
     agent.start("agent", K3S_URL=first.url, K3S_TOKEN=first.token)
-    agent.wait("k3s agent is up and running")
+    agent.wait(JOINED)
     with socket.create_connection(("127.0.0.1", agent.health), 5) as kubelet:
         kubelet.sendall(b"GET /healthz HTTP/1.0\r\n\r\n")
         assert b"200 OK" in kubelet.recv(1000)
@@ -188,7 +191,7 @@ def test_three_servers_share_the_cluster_and_go_on_without_one_but_not_without_t
         joining.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
         joining.wait("k3s is up and running")
     agent.start("agent", K3S_URL=server.url, K3S_TOKEN=server.token)
-    agent.wait("k3s agent is up and running")
+    agent.wait(JOINED)
     everybody = {"agent", "first", "second", "third"}
     third.until(lambda: set(third.nodes()) == everybody)
     assert second.token == third.token == server.token
@@ -278,7 +281,7 @@ def test_agents_need_the_token_of_agents_where_there_is_one(make: Callable[[str]
     token = (first.root / "var/lib/rancher/k3s/server/agent-token").read_text().strip()
     assert token.endswith("::node:agents-only")
     agent.start("agent", K3S_URL=first.url, K3S_TOKEN=token)
-    agent.wait("k3s agent is up and running")
+    agent.wait(JOINED)
     refused = second.run("server", "--node-ip=127.0.0.1", K3S_URL=first.url, K3S_TOKEN=token)
     assert "failed to bootstrap cluster data: not authorized" in refused.stderr
 
@@ -286,7 +289,7 @@ def test_agents_need_the_token_of_agents_where_there_is_one(make: Callable[[str]
 def test_a_kubelet_may_read_its_own_node_and_no_other(server: Node, make: Callable[[str], Node]) -> None:
     agent = make("agent")
     agent.start("agent", K3S_URL=server.url, K3S_TOKEN=server.token)
-    agent.wait("k3s agent is up and running")
+    agent.wait(JOINED)
     for node, other in ((server, "agent"), (agent, "first")):
         files = node.root / "var/lib/rancher/k3s/agent"
         assert f"server: {server.url}" in (files / "kubelet.kubeconfig").read_text()
