@@ -3,6 +3,7 @@
 import json
 import math
 import re
+import secrets
 import signal
 import subprocess
 import sys
@@ -11,6 +12,8 @@ from pathlib import Path
 
 import pytest
 import yaml
+
+from kairos_testing.k3s import install_stand_in
 
 pytestmark = pytest.mark.system
 HERE = Path(__file__).parent
@@ -121,6 +124,35 @@ def test_a_demo_that_fails_says_why_and_keeps_the_logs(tmp_path: Path) -> None:
     assert {file.name for file in Path(kept[1]).iterdir()} >= {"node-1-kairos.log"}
     assert "network_token" not in stdout + stderr
     assert not list(tmp_path.glob("kairos-lab-*"))
+
+
+KUBELET = """#!/bin/sh
+if [ "$1" = server ]; then
+    for setting in vm/overcommit_memory kernel/panic kernel/panic_on_oops; do
+        stat --file-system --format=%T /proc/sys/$setting
+    done >{seen}
+    mkdir -p {pods}
+fi
+exec {stand_in} "$@"
+"""
+"""A k3s that makes a control group as its kubelet does, and notes in which file system it would set the kernel."""
+
+
+@pytest.mark.thorough
+def test_a_demo_with_a_k3s_of_the_path_leaves_the_hosts_kernel_as_it_was(tmp_path: Path) -> None:
+    cgroups = Path("/sys/fs/cgroup")
+    hierarchy = cgroups if (cgroups / "cgroup.procs").exists() else cgroups / "pids"
+    pods, seen, k3s = hierarchy / f"kubepods-{secrets.token_hex(4)}", tmp_path / "seen", tmp_path / "bin/k3s"
+    k3s.parent.mkdir()
+    k3s.write_text(KUBELET.format(seen=seen, pods=pods, stand_in=install_stand_in(tmp_path / "stand-in")))
+    k3s.chmod(0o755)
+    process = demo("--nodes", "1", env={"PATH": f"{k3s.parent}:/usr/sbin:/usr/bin:/sbin:/bin"})
+    _, stderr = process.communicate(timeout=110)
+    left = list(hierarchy.glob(f"**/{pods.name}"))
+    for cgroup in left:
+        cgroup.rmdir()
+    assert process.returncode == 0, stderr
+    assert (seen.read_text().split(), left) == (["tmpfs"] * 3, [])
 
 
 def test_more_masters_than_machines_are_refused() -> None:
