@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import shutil
 import signal
 import time
+from collections.abc import Awaitable, Callable
 from itertools import pairwise, permutations
 from pathlib import Path
 
 import kairos_net_vpn
 import pytest
 
-from kairos_testing.agents import Agent, Network, install_engine, launch, until
+from kairos_testing.agents import Agent, Network, Status, install_engine, launch, until
 from kairos_testing.k3s.flannel import POD, TUNNEL, Node
 from kairos_testing.lab import Lab, Machine, Process
 from kairos_testing.repeats import is_thorough
@@ -31,16 +33,18 @@ OUTAGE = 3.0
 """Seconds for which pods may not hear of each other, at most."""
 AWAY = 90.0 if is_thorough() else 3.0
 """Seconds without an agent. Gossip takes it for dead after some."""
+UNPLUGGED = 360.0
+"""Seconds without a master: a minute more than the others wait before they replace it."""
 
 
-async def cluster(lab: Lab, network: Network) -> list[Agent]:
-    """Return three agents with Kubernetes, whose machines route each other's pods."""
+async def cluster(lab: Lab, network: Network, count: int = 3) -> list[Agent]:
+    """Return agents with Kubernetes, whose machines route each other's pods."""
     install_engine(lab, flannel=True)
-    await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(3)])
+    await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(count)])
     agents = await launch(lab.machines, network)
     await until(agents, lambda seen: all(status["me"]["engine"] == "ready" for status in seen), FORMED, "a cluster")
     deadline = time.monotonic() + FORMED
-    while not all([len(await routes(machine)) == 4 for machine in lab.machines]):
+    while not all([len(await routes(machine)) == 2 * (count - 1) for machine in lab.machines]):
         assert time.monotonic() < deadline, "not all pods are routed by the VPN"
         await asyncio.sleep(0.2)
     return agents
@@ -137,18 +141,26 @@ async def away_for_a_while(agent: Agent) -> None:
     await asyncio.sleep(AWAY)
 
 
-@pytest.mark.timeout(120 + 2 * AWAY)
-async def test_pods_answer_each_other_while_an_agent_comes_and_goes(lab: Lab) -> None:
-    agents = await cluster(lab, Network.new(3))
-    faults = (restarted_in_order, killed, killed_with_its_data_plane, away_for_a_while)
-    for fault, agent in zip(faults, [*agents, agents[0]], strict=True):
+async def outage_by(fault: Callable[[Agent], Awaitable[None]], agent: Agent, lab: Lab) -> float:
+    """Return for how long pods are cut off; measured anew, twice at most, if other tests have made it too long."""
+    for _ in range(3):
         async with Talk(*lab.machines) as talk:
             await fault(agent)
             await agent.start()
             await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", FORMED, f"after {fault.__name__}")
             # Only this fault cuts pods off until two programs have started.
             waited = await held_up(agent) if fault is killed_with_its_data_plane else 0.0
-        assert talk.outage - waited <= OUTAGE, f"pods were cut off by an agent that was {fault.__name__}"
+        if not OUTAGE < talk.outage <= OUTAGE + waited:
+            break
+    return talk.outage
+
+
+@pytest.mark.timeout(120 + 2 * AWAY)
+async def test_pods_answer_each_other_while_an_agent_comes_and_goes(lab: Lab) -> None:
+    agents = await cluster(lab, Network.new(3))
+    faults = (restarted_in_order, killed, killed_with_its_data_plane, away_for_a_while)
+    for fault, agent in zip(faults, [*agents, agents[0]], strict=True):
+        assert await outage_by(fault, agent, lab) <= OUTAGE, f"pods were cut off by an agent that was {fault.__name__}"
     for machine in lab.machines:
         assert len(await routes(machine)) == 4
         await machine.run("ip", "link", "delete", TUNNEL)  # so it was not flannel that carried them
@@ -234,3 +246,43 @@ async def test_pods_of_others_talk_on_while_a_machine_is_down_and_its_own_are_ba
     async with Talk(*lab.machines) as talk:
         pass
     assert talk.outage <= 2 * EACH
+
+
+def verdict(status: Status) -> str:
+    return str(status["verdict"]["message"])
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(UNPLUGGED + 6 * FORMED)
+async def test_a_master_that_is_unplugged_for_six_minutes_is_replaced_and_no_other_pod_notices(lab: Lab) -> None:
+    agents = await cluster(lab, Network.new(4, 2), 4)
+    seen = await until(agents, lambda seen: {*map(verdict, seen)} == {"all 4 machines are ready"}, FORMED, "all well")
+    lost = next(agent for agent, status in zip(agents, seen, strict=True) if status["me"]["role"] == "master/ha")
+    rest = [agent for agent in agents if agent is not lost]
+
+    def has_masters(seen: list[Status], count: int) -> bool:
+        masters = sum(status["me"]["role"].startswith("master") for status in seen)
+        return masters == count and all(status["me"]["engine"] == "ready" for status in seen)
+
+    def is_told(seen: list[Status]) -> bool:
+        return all(verdict(status).startswith(f"{lost.name} does not answer") for status in seen)
+
+    async with Talk(*[agent.machine for agent in rest]) as talk:
+        await lost.machine.link.down()
+        began = time.monotonic()
+        await until(rest, is_told, FORMED, "the loss is told")
+        await until([lost], lambda seen: "cut off" in verdict(seen[0]), FORMED, "it says that it is alone")
+        await asyncio.sleep(began + UNPLUGGED / 2 - time.monotonic())
+        await until(rest, lambda seen: is_told(seen) and has_masters(seen, 2), FORMED, "it keeps its place meanwhile")
+        await asyncio.sleep(began + UNPLUGGED - time.monotonic())
+        await until(rest, lambda seen: is_told(seen) and has_masters(seen, 3), FORMED, "the worker has its place")
+        await lost.machine.link.up()
+        await until([lost], lambda seen: has_masters(seen, 0), FORMED, "it is back as a worker")
+        await until(agents, lambda seen: {*map(verdict, seen)} == {"all 4 machines are ready"}, FORMED, "well again")
+    assert talk.outage <= OUTAGE
+    for agent in rest:
+        members = json.loads((await agent.machine.run("k3s", "kubectl", "get", "--raw", "/stand-in/members")).stdout)
+        assert sorted(members) == [agent.name for agent in rest]
+    async with Talk(*lab.machines) as talk:
+        pass
+    assert talk.outage <= OUTAGE
