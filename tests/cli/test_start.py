@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import os
+import pty
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from kairos_core.protocol.token import format_token, new_token
+from kairos_testing.ports import free_port
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[2]))
 ALONE = f"p2p: {{network_token: {TOKEN}, role: none, vpn: {{create: false}}, plugins: {{discovery: []}}}}\n"
@@ -25,18 +28,22 @@ def manager(tmp_path: Path) -> Iterator[socket.socket]:
         yield receiver
 
 
+def start(directory: Path, *more: str, stderr: int = subprocess.PIPE) -> subprocess.Popen[str]:
+    (directory / "kairos.yaml").write_text(ALONE)
+    options = (f"--config={directory}/kairos.yaml", f"--state={directory}/state", f"--run-dir={directory}/run")
+    return subprocess.Popen(
+        [sys.executable, "-m", "kairos_core.cli", "start", *options, *more],
+        env=os.environ | {"NOTIFY_SOCKET": str(directory / "notify")},
+        stdout=subprocess.PIPE,
+        stderr=stderr,
+        text=True,
+    )
+
+
 def test_it_says_that_it_is_ready_once_its_api_answers_and_that_it_stops(
     tmp_path: Path, manager: socket.socket
 ) -> None:
-    (tmp_path / "kairos.yaml").write_text(ALONE)
-    options = (f"--config={tmp_path}/kairos.yaml", f"--state={tmp_path}/state", f"--run-dir={tmp_path}/run")
-    agent = subprocess.Popen(
-        [sys.executable, "-m", "kairos_core.cli", "start", *options],
-        env=os.environ | {"NOTIFY_SOCKET": str(tmp_path / "notify")},
-        stderr=subprocess.PIPE,
-        text=True,
-    )
-    with agent:
+    with start(tmp_path) as agent:
         try:
             ready = manager.recv(4096).decode()
             assert ready.startswith("READY=1\nSTATUS=node 12D3KooW")
@@ -49,3 +56,32 @@ def test_it_says_that_it_is_ready_once_its_api_answers_and_that_it_stops(
         finally:
             agent.kill()
     assert agent.returncode == 0, said
+
+
+def read_to_end(descriptor: int) -> str:
+    said = b""
+    with open(descriptor, "rb", buffering=0) as file, suppress(OSError):  # a terminal ends with EIO
+        while more := file.read(4096):
+            said += more
+    return said.decode()
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_the_link_with_the_api_token_goes_to_a_terminal_and_into_no_log(
+    tmp_path: Path, manager: socket.socket, is_terminal: bool
+) -> None:
+    api = f"127.0.0.1:{free_port()}"
+    ours, theirs = pty.openpty() if is_terminal else os.pipe()
+    with start(tmp_path, f"--api={api}", stderr=theirs) as agent:
+        os.close(theirs)
+        try:
+            ready, token = manager.recv(4096).decode(), (tmp_path / "run/api.token").read_text().strip()
+            agent.terminate()
+            said = read_to_end(ours)
+            printed, _ = agent.communicate(timeout=60)
+        finally:
+            agent.kill()
+    assert "node is running as" in said
+    link = [f"Open http://{api}/#token={token}"] if is_terminal else []
+    assert [line for line in said.splitlines() if token in line] == link
+    assert token not in ready + printed
