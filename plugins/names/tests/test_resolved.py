@@ -1,0 +1,90 @@
+"""The calls of resolvectl(1), as a stand-in on the PATH receives them."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from kairos_names.resolved import routing_domain
+
+from kairos_core import Address
+
+SERVER = Address("10.1.0.2", 53)
+DOMAIN, DNS, REVERT = "domain kairos0 ~kairos", "dns kairos0 10.1.0.2", "revert kairos0"
+
+
+@dataclass
+class Machine:
+    """A machine with systemd-resolved."""
+
+    root: Path
+
+    def install(self, *refused: str) -> None:
+        """Install a `resolvectl` that notes its arguments, and fails for some verbs."""
+        refusals = "".join(f'[ "$1" = {verb} ] && echo "Access denied" >&2 && exit 1\n' for verb in refused)
+        program = self.root / "resolvectl"
+        program.write_text(f'#!/bin/sh\necho "$@" >>"$0.calls"\n{refusals}exit 0\n')
+        program.chmod(0o700)
+
+    @property
+    def calls(self) -> list[str]:
+        file = self.root / "resolvectl.calls"
+        return file.read_text().splitlines() if file.exists() else []
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+    (tmp_path / "run/systemd/resolve").mkdir(parents=True)
+    monkeypatch.setenv("PATH", str(tmp_path))  # never the real one
+    machine = Machine(tmp_path)
+    machine.install()
+    return machine
+
+
+@pytest.mark.parametrize(("port", "written"), [(53, "10.1.0.2"), (5353, "10.1.0.2:5353")])
+async def test_the_domain_is_set_before_the_server_and_both_go_at_the_end(
+    machine: Machine, port: int, written: str
+) -> None:
+    async with routing_domain(machine.root, "kairos0", Address(SERVER.host, port)):
+        assert machine.calls == [DOMAIN, f"dns kairos0 {written}"]
+    assert machine.calls[2:] == [REVERT]
+
+
+async def test_without_systemd_resolved_nothing_is_called(machine: Machine) -> None:
+    (machine.root / "run/systemd/resolve").rmdir()
+    async with routing_domain(machine.root, "kairos0", SERVER):
+        pass
+    assert machine.calls == []
+
+
+async def test_where_the_domain_is_refused_no_server_is_set_that_would_get_all_names(
+    machine: Machine, caplog: pytest.LogCaptureFixture
+) -> None:
+    machine.install("domain", "revert")
+    async with routing_domain(machine.root, "kairos0", SERVER):
+        assert "Access denied" in caplog.text
+    assert machine.calls == [DOMAIN, REVERT]
+
+
+async def test_a_missing_resolvectl_is_a_warning(machine: Machine, caplog: pytest.LogCaptureFixture) -> None:
+    (machine.root / "resolvectl").unlink()
+    async with routing_domain(machine.root, "kairos0", SERVER):
+        assert "wildcards do not resolve on this machine" in caplog.text
+
+
+async def test_a_job_that_is_cancelled_reverts_the_interface(machine: Machine) -> None:
+    routed = asyncio.Event()
+
+    async def job() -> None:
+        async with routing_domain(machine.root, "kairos0", SERVER):
+            routed.set()
+            await asyncio.Event().wait()
+
+    task = asyncio.create_task(job())
+    await routed.wait()
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert machine.calls == [DOMAIN, DNS, REVERT]
