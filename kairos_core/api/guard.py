@@ -10,7 +10,9 @@ too.
 from __future__ import annotations
 
 import hmac
+import os
 import secrets
+import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -76,7 +78,12 @@ class Guard:
             return
         what = "this is a secret" if operation.is_secret else f"{operation.method} may change the cluster"
         advice = f"send 'Authorization: Bearer TOKEN' with the content of {self.token_file}, or use the unix socket"
-        raise Refusal(401, "token_needed", f"{what}: over TCP it needs the API token", advice)
+        message = f"{what}: over TCP it needs the API token"
+        raise Refusal(401, "token_needed", message, advice, command=self._token_command())
+
+    def _token_command(self) -> str:
+        """Return the command that prints the token. Any client may see it: the file's mode guards it, not its path."""
+        return f"{'sudo ' if os.geteuid() == 0 else ''}cat {shlex.quote(str(self.token_file.absolute()))}"
 
 
 class GuardMiddleware:

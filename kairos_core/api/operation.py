@@ -18,11 +18,16 @@ from kairos_core.runtime.control import Control
 
 
 class Refusal(Exception):
-    """A request that is answered with an error: an HTTP status, a word for programs, a sentence for people."""
+    """A request that is answered with an error: an HTTP status, a word for programs, a sentence for people.
 
-    def __init__(self, status: int, code: str, message: str, advice: str | None = None) -> None:
+    `command` is a line for a shell on this machine, with its arguments quoted.
+    """
+
+    def __init__(
+        self, status: int, code: str, message: str, advice: str | None = None, *, command: str | None = None
+    ) -> None:
         super().__init__(message)
-        self.status, self.code, self.message, self.advice = status, code, message, advice
+        self.status, self.code, self.message, self.advice, self.command = status, code, message, advice, command
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,10 +75,12 @@ def json_response(value: Any, status: int = 200) -> Response:
 
 
 def error_response(refusal: Refusal) -> Response:
-    """Answer with a typed error: `{"error": {"code", "message", "advice"?}}`."""
+    """Answer with a typed error: `{"error": {"code", "message", "advice"?, "command"?}}`."""
     error = {"code": refusal.code, "message": refusal.message}
     if refusal.advice:
         error["advice"] = refusal.advice
+    if refusal.command:
+        error["command"] = refusal.command
     response = json_response({"error": error}, refusal.status)
     if refusal.status == 401:  # RFC 9110, section 15.5.2: must say how to authenticate
         response.headers["WWW-Authenticate"] = 'Bearer realm="kairos"'

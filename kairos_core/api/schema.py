@@ -133,11 +133,12 @@ class ClusterWish:
 
 @shape()
 class ErrorDetail:
-    """The error of a failed request: a code for programs, a message for people, and advice."""
+    """The error of a failed request: a code for programs, a message for people, advice, and a shell command."""
 
     code: str
     message: str
     advice: str | None = None
+    command: str | None = None
 
 
 @shape(title="Error")

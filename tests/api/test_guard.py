@@ -1,7 +1,9 @@
 """Over TCP: web pages, other users of the machine, neighbours, and clients that are too slow or too large."""
 
 import json
+import os
 import socket
+import subprocess
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,7 +14,7 @@ from starlette.datastructures import Headers
 from kairos_core.api import app, connection
 from kairos_core.api.guard import MAX_REQUEST_BODY, Guard, host_name, make_guard
 from kairos_core.api.operation import Operation, Refusal
-from kairos_testing.served import ServedNode
+from kairos_testing.served import ServedNode, served_node
 
 
 @pytest.mark.parametrize(
@@ -78,6 +80,20 @@ def test_with_the_token_a_write_goes_through_over_tcp(agent: ServedNode) -> None
     headers = {"Authorization": f"Bearer {agent.token}"}
     assert agent.ask("PUT", "/api/v1/ledger/b/k", b"1", headers=headers, tcp=True).status == 200
     assert agent.control.buckets["b"] == {"k": 1}
+
+
+@pytest.mark.parametrize(("user", "prefix"), [(0, "sudo "), (1000, "")])
+@pytest.mark.parametrize("directory", ["own", "it's $HOME; *", "-n"])
+def test_the_refusal_has_a_command_that_prints_the_token_from_any_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, directory: str, user: int, prefix: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with served_node(Path(directory)) as agent, monkeypatch.context() as patch:
+        patch.setattr(os, "geteuid", lambda: user)
+        command = agent.ask("GET", "/api/v1/kubeconfig", tcp=True).json["error"]["command"]
+        assert command.startswith(f"{prefix}cat ")
+        printed = subprocess.check_output(["sh", "-c", command.removeprefix(prefix)], cwd="/", text=True)
+        assert printed.strip() == agent.token
 
 
 def test_no_header_makes_a_tcp_client_local(shared_agent: ServedNode) -> None:

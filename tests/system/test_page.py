@@ -302,6 +302,7 @@ async def test_under_an_operators_key_the_page_shows_commands_that_work(lab: Lab
     await operator.sees("^This page needs the API token$")  # beyond loopback, reading needs it too
     await operator.inspect("14-locked")
     await operator.click("Enter the token")
+    assert await page.inner_text("#sheet .command") == f"sudo cat {TOKEN}"
     await operator.enter_token(operator.token)
     await operator.sees("^Its one machine is ready$")
     await operator.sees("Tunnels1/1", "#layers")

@@ -9,7 +9,7 @@ import { askToken } from "./sheet.js";
 import { Sky } from "./sky.js";
 import { showMachines } from "./table.js";
 
-let seen = null, seenAt = 0;
+let seen = null, seenAt = 0, refusal = null;
 const open = (peer) => openMachine(seen, peer);
 const sky = new Sky($("sky"), $("sky-says"), open);
 
@@ -37,6 +37,7 @@ function take(changed, isFirst) {
 
 function lose(error) {
   const isLocked = error.status === 401;
+  if (isLocked) refusal = error;
   const detail = `${seen ? `what you see is from ${clock(seenAt)}. This` : "this"} page comes back by itself`;
   const command = seen?.me.kind === "node" ? "kairos doctor" : "kairos bridge";
   const step = error.status ? { message: error.message } : { advice: "if it stays away, on its machine: ", command };
@@ -53,5 +54,5 @@ function setLink(state, isLocked = false) {
 
 $("do-kubeconfig").addEventListener("click", openKubeconfig);
 $("do-phone").addEventListener("click", () => openPhone(seen));
-$("do-token").addEventListener("click", () => askToken(() => $("sheet").close()));
+$("do-token").addEventListener("click", () => askToken(refusal, () => $("sheet").close()));
 follow(take, lose);

@@ -1,6 +1,6 @@
 // Admits a phone to the VPN by a QR code, and removes it. Its private key is made here and reaches no agent.
 import { send } from "./api.js";
-import { h, say } from "./dom.js";
+import { h } from "./dom.js";
 import { qr } from "./qr.js";
 import { SIGNED, attempt, button, close, command, confirm, form, hint, needsSignature, open, save } from "./sheet.js";
 import { byName, isMaster, list } from "./words.js";
@@ -42,14 +42,14 @@ async function admit(seen, name, via) {
   const [secret, key] = await keyPair();
   const ask = (request) => send("POST", "networks/vpn", { ...request, via: via || undefined });
   if (!await needsSignature()) return showCode(seen, await ask({ peer_add: { name, key, keepalive: 25 } }), secret);
-  const warning = h("p", { class: "warn", role: "alert" });
-  open(`Sign for ${name}`, hint(SIGNED),
+  const sign = (warning) => open(`Sign for ${name}`, hint(SIGNED),
     command(`kairos vpn peer add ${name} --public-key ${key} --keepalive 25${via && ` --via ${via}`} >/dev/null`),
     h("p", { class: "buttons" }, button("Done: show the code", () => attempt(async () => {
       const answer = await ask({ peer_show: { name } }).catch((error) => { if (error.status !== 409) throw error; });
       if (answer?.key === key) showCode(seen, answer, secret);
-      else say(warning, `${name} is not admitted yet. Run the command first.`);
-    }), "main")), warning);
+      else sign(`${name} is not admitted yet. Run the command first.`);
+    }), "main")), warning && h("p", { class: "warn", role: "alert" }, warning));
+  sign();
 }
 
 function showCode(seen, answer, secret) {

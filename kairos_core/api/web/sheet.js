@@ -33,22 +33,21 @@ export function form(fields, label, submit) {
 
 /** Runs an action; asks for the token where it is missing or old, and shows a refusal in the agent's words. */
 export async function attempt(act) {
-  const again = () => attempt(act);
+  const hadToken = hasToken();
   try {
-    if (hasToken()) await act();
-    else askToken(again);
+    await act(); // also without a token: the refusal says where that is
   } catch (error) {
-    if (error.status === 401) askToken(again, "That token is wrong, or old: Kairos makes a new one at each start.");
+    if (error.status === 401) askToken(error, () => attempt(act), hadToken && "That token is wrong, or old: Kairos makes a new one at each start.");
     else open("That did not work", h("p", { role: "alert" }, sentence(error.message)), error.advice && hint(sentence(error.advice)));
   }
 }
 
-export function askToken(then, warning) {
+export function askToken(refusal, then, warning) {
   const input = h("input", { type: "password", required: true, pattern: "\\s*[\\w\\-]+\\s*", autocomplete: "off", "aria-label": "API token" });
   open("This needs the API token",
     warning && h("p", { class: "warn", role: "alert" }, warning),
-    h("p", null, "The token shows that you may change things. It is on the machine that serves this page:"),
-    command("sudo cat /run/kairos/api.token"),
+    h("p", null, "The token shows that you may change things. Run this on the machine that serves this page:"),
+    command(refusal.command),
     form(input, "Go on", () => { setToken(input.value); return then(); }));
 }
 
