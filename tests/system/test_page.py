@@ -28,6 +28,7 @@ DEADLINE = 90.0
 """Seconds for any one step, on a machine under heavy load."""
 
 URL, TOKEN = "http://127.0.0.1:8080/", "/run/kairos/api.token"
+AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "true", sys.base_prefix)
 DESKTOP, PHONE = {"width": 1280, "height": 900}, {"width": 390, "height": 844}
 
 
@@ -323,3 +324,57 @@ async def test_under_an_operators_key_the_page_shows_commands_that_work(lab: Lab
     await operator.sees(f"kairos revoke {me['peer']}", "#sheet")
     await operator.inspect("15-signed-orders", "dark")
     await run_the_command()
+
+
+async def test_a_bridge_without_root_shows_commands_that_work(lab: Lab, operator: Operator) -> None:
+    laptop, page, node, network = operator.laptop, operator.page, await lab.add("node-1"), Network.new(1)
+    await launch([node], network)
+    await laptop.run("install", "-d", "-m700", "-o65534", "/run/user")
+    bridge = ("kairos", "bridge", "--dht=false", "--run-dir", "/run/user/it's <b>mine")
+    await laptop.start(*AS_NOBODY, *bridge, env={"KAIROS_TOKEN": network.token})
+    await laptop.run("sh", "-c", "until [ -e /run/user/*/api.token ]; do sleep 0.2; done", timeout=DEADLINE)
+    await page.goto(URL)
+    await operator.sees("^Its one machine is ready$")
+
+    await operator.click("Add a phone")
+    await operator.sees("Make the code|This bridge has no tunnel", "#sheet")
+    assert await page.locator("#sheet form").count() == 0
+    await operator.inspect("16-no-tunnel", size=PHONE)
+    add = (await page.inner_text("#sheet .command")).removeprefix("sudo ").partition(" | qrencode")[0]
+    assert "PrivateKey = " in (await node.run("sh", "-c", add)).stdout
+
+    await operator.click("Close", "Kubeconfig")
+    token = await laptop.run(*AS_NOBODY, "sh", "-c", await page.inner_text("#sheet .command"))
+    assert await page.locator("#sheet .warn").count() == 0, "no token was wrong"
+    await operator.inspect("17-token", "dark")
+    await operator.enter_token(token.stdout.strip())
+    assert "client-key-data" in await operator.download()
+
+
+ONE_EVENT = """
+const real = fetch, event = new TextEncoder().encode(`data: ${JSON.stringify(OVERVIEW)}\\n\\n`);
+window.fetch = async (url, options) => url.endsWith("/overview")
+  ? new Response(new ReadableStream({ start: (stream) => stream.enqueue(event) })) : real(url, options);
+"""
+"""Replaces the page's stream by one that stays at one overview."""
+
+
+async def test_with_the_kernels_wireguard_phones_are_left_to_another_node(operator: Operator) -> None:
+    page = operator.page
+    await operator.start("kairos", "bridge", "--dht=false", KAIROS_TOKEN=Network.new(1).token)
+    whole = json.loads((await operator.laptop.run(sys.executable, "-c", FIRST_EVENT)).stdout)
+    whole["figures"]["networks"] = {"wireguard": {}}  # not every kernel has it
+    whole["guests"] = [{"name": name, "addresses": ["10.1.0.9"], "admitted_by": None} for name in ("phone", "a; b")]
+    await page.add_init_script(ONE_EVENT.replace("OVERVIEW", json.dumps(whole)))
+    await page.goto(URL)
+    buttons = page.locator("#do-phone"), page.locator("#guests button").first, page.locator("#guests button").last
+    for button, words in zip(buttons, ("add phone-2 ", "remove phone$", "remove NAME$"), strict=True):
+        await button.click()
+        assert "runs the network “wireguard”" in await page.inner_text("#sheet .inside")
+        await operator.sees(f"^sudo kairos vpn peer {words}", "#sheet .command")
+        await operator.click("Close")
+
+    await page.route("**/api/v1/orders", lambda route: route.fulfill(json={"operator": "a key"}))
+    await operator.click("Add a phone")
+    await operator.sees("start a bridge as root", "#sheet")
+    assert await page.locator("#sheet .command").count() == 0

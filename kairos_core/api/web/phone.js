@@ -9,18 +9,35 @@ const IN_CODE = 8; // machines in one code, at 230 bytes each; with more, its do
 const LONG_NAME = 15; // characters: wg-quick takes a file's name for that of an interface
 
 const living = ({ machines }) => [...machines.values()].filter((each) => each.alive).sort((a, b) => isMaster(b) - isMaster(a) || byName(a, b));
+const addCommand = (name, via = "") => `kairos vpn peer add ${name} --generate-key --keepalive 25${via} | qrencode -t ansiutf8`;
+
+/** Says why this agent can neither admit nor remove a guest; null if it can. Only the network "vpn" takes such requests. */
+function obstacle({ me, figures: { networks } }) {
+  if (networks.vpn) return null;
+  if (networks.wireguard) return "This machine runs the network “wireguard”, which neither admits nor removes phones.";
+  return me.kind === "operator" ? "This bridge has no tunnel: that takes root, and the network “vpn”." : "This machine does not run the network “vpn”.";
+}
+
+/** Shows where else to do it. A node has no operator's key, so a signed order needs another bridge. */
+async function openElsewhere(title, why, line) {
+  const instead = await needsSignature()
+    ? [hint("This network obeys only signed orders. Where the operator's key is, start a bridge as root with the network “vpn” (the default), and use its page.")]
+    : [hint("Run this on a node with the network “vpn” (the default):"), command(`sudo ${line}`)];
+  open(title, h("p", null, why), ...instead);
+}
 
 export async function openPhone(seen) {
   const taken = new Set(seen.guests.map((guest) => guest.name));
   let free = "phone";
   for (let number = 2; taken.has(free); number += 1) free = `phone-${number}`;
+  if (obstacle(seen)) return openElsewhere("Add a phone", obstacle(seen), addCommand(free));
   // A bridge takes its guests along when it ends, so it asks a machine that stays.
   const hosts = seen.me.kind === "operator" ? living(seen) : [];
   const about = h("p", null, "It joins the VPN by the WireGuard app, and takes no part in the cluster.");
   if (!crypto.subtle) {
     const via = hosts.length ? ` --via ${hosts[0].peer}` : "";
     return open("Add a phone", about, hint("A browser makes keys only on a page of localhost. Run this on the machine that serves the page:"),
-      command(`kairos vpn peer add ${free} --generate-key --keepalive 25${via} | qrencode -t ansiutf8`));
+      command(addCommand(free, via)));
   }
   const name = h("input", { required: true, value: free, maxlength: LONG_NAME, autocomplete: "off", autocapitalize: "none",
     pattern: "[a-z0-9]([a-z0-9.\\-]*[a-z0-9])?", title: "Small letters, digits, dots and hyphens",
@@ -31,7 +48,10 @@ export async function openPhone(seen) {
   name.select();
 }
 
-export async function openGuest({ me, machines }, { name, admitted_by }) {
+export async function openGuest(seen, { name, admitted_by }) {
+  // The network "wireguard" takes any text for a guest's name, and a shell must not get that.
+  if (obstacle(seen)) return openElsewhere(`Remove ${name}`, `${obstacle(seen)} Ask the node that admitted it.`, `kairos vpn peer remove ${/^[a-z0-9][a-z0-9.-]*$/.test(name) ? name : "NAME"}`);
+  const { me, machines } = seen;
   const host = machines.get(admitted_by), via = me.kind === "operator" && host?.alive ? host.peer : undefined;
   if (await needsSignature()) return open(`Remove ${name}`, hint(SIGNED), command(`kairos vpn peer remove ${name}${via ? ` --via ${via}` : ""}`));
   confirm(`Remove ${name}?`, `It was admitted by ${host?.label ?? "a bridge"}. No machine will answer it any more.`, "Remove it",
