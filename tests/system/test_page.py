@@ -27,6 +27,9 @@ pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)
 DEADLINE = 90.0
 """Seconds for any one step, on a machine under heavy load."""
 
+POWER_CUT_SHOWS = 5.0
+"""The promise: seconds from a power cut until the page shows it with its remedy."""
+
 URL, TOKEN = "http://127.0.0.1:8080/", "/run/kairos/api.token"
 AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "true", sys.base_prefix)
 DESKTOP, PHONE = {"width": 1280, "height": 900}, {"width": 390, "height": 844}
@@ -195,11 +198,40 @@ async def remove_the_phone_with_the_new_token(operator: Operator) -> None:
     await operator.page.locator("#guest-box").wait_for(state="hidden")
 
 
-async def cut_the_power(operator: Operator, machine: Machine) -> None:
-    began = time.monotonic()
+NOTE_WHEN_SHOWN = """([verdict, remedy]) => {
+  const text = (id) => document.getElementById(id).textContent;
+  window.shownAt = null;
+  new MutationObserver((_, observer) => {
+    if (text("verdict") !== verdict || !text("todo").includes(remedy)) return;
+    window.shownAt = Date.now() / 1000;
+    observer.disconnect();
+  }).observe(document.body, { subtree: true, childList: true });
+}"""
+"""Lets the page note the time itself: Playwright looks only twice a second."""
+
+
+async def time_a_power_cut(operator: Operator, machine: Machine) -> float:
+    verdict, remedy = f"{machine.name} does not answer", f"kubectl delete node {machine.name}"
+    await operator.page.evaluate(NOTE_WHEN_SHOWN, [verdict, remedy])
+    began = time.time()
     await machine.power_off()
-    await operator.sees(f"^{machine.name} does not answer$")
-    print(f"the power cut shows after {time.monotonic() - began:.1f} s: {await operator.page.inner_text('#todo')}")
+    await operator.sees(f"^{verdict}$")
+    await operator.sees(remedy, "#todo")
+    took = await operator.page.evaluate("shownAt") - began
+    print(f"the power cut shows after {took:.2f} s: {await operator.page.inner_text('#todo')}")
+    return took
+
+
+async def cut_the_power(operator: Operator, machine: Machine) -> None:
+    times = [await time_a_power_cut(operator, machine)]
+    # Other load slows it down, and so does chance: members probe each other in random order.
+    while min(times) > POWER_CUT_SHOWS and len(times) < 3:
+        await machine.power_on()
+        await Agent(machine).start()
+        await operator.sees("^All 5 machines are ready$")
+        await operator.sees("Tunnels5/5", "#layers")
+        times.append(await time_a_power_cut(operator, machine))
+    assert min(times) <= POWER_CUT_SHOWS, times
     await operator.sees(f"^{machine.name}.*no sign of life since", "#rows tr:first-child")
     assert await operator.page.title() == f"! {machine.name} does not answer · kairos"
     await operator.inspect("08-silent", "dark")
