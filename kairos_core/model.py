@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import lru_cache
 from ipaddress import ip_address
+from typing import ClassVar
 
 from kairos_core.errors import EngineError
 from kairos_core.settings import SecretStr
@@ -132,11 +133,21 @@ class Manifest:
     """A Kubernetes manifest for a network: a file name and its YAML.
 
     A `static_pod` does not go to the API server: the kubelet of each master runs it by itself.
+
+    Only the engine knows the API server's port. So `content` is written for the usual port, and a manifest that names
+    the port has a `template` too: the same text with `PORT` in the place of the number.
     """
+
+    PORT: ClassVar[str] = "%{API_PORT}%"
 
     name: str
     content: str = field(repr=False)  # long, and it may hold a password (of a BGP peer)
     static_pod: bool = False
+    template: str = field(default="", repr=False)
+
+    def content_for(self, port: int) -> str:
+        """Return the YAML for an API server that listens on this port."""
+        return self.template.replace(self.PORT, str(port)) if self.template else self.content
 
 
 @dataclass(frozen=True, slots=True)

@@ -106,10 +106,14 @@ class Launch:
         return self.is_server and joins and not is_shared
 
     @property
+    def api_port(self) -> int:
+        """The port where kubelets and other clients reach the Kubernetes API of this server."""
+        return self.port_of("https-listen-port", API_PORT)
+
+    @property
     def port(self) -> int:
         """The port where other nodes join this server; k3s serves the Kubernetes API on the same port."""
-        port = argument_value(self.effective, "supervisor-port") or argument_value(self.effective, "https-listen-port")
-        return int(port) if port and port.isdecimal() else API_PORT
+        return self.port_of("supervisor-port", self.api_port)
 
     @property
     def runs_node(self) -> bool:
@@ -169,6 +173,11 @@ class Launch:
         given = [text for text in self.effective if text.partition("=")[0] == f"--{switch}"]
         return bool(given) and given[-1] in (f"--{switch}", f"--{switch}=true")
 
+    def port_of(self, flag: str, usual: int) -> int:
+        """Return the port that a flag names; k3s reads 0 as the usual one."""
+        text = argument_value(self.effective, flag) or ""
+        return (int(text) if text.isdecimal() else 0) or usual
+
     def _variable(self, name: str) -> str:
         return self.environment[name].get_secret_value() if name in self.environment else ""
 
@@ -204,7 +213,7 @@ def launch_of(
     )
     _check_name(launch)
     _check_join(plan, launch)
-    return replace(launch, manifests=manifest_files(plan, launch.data_directory))
+    return replace(launch, manifests=manifest_files(plan, launch.data_directory, launch.api_port))
 
 
 def launch_on(disk: Disk) -> Launch | None:

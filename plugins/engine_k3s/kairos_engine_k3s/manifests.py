@@ -21,7 +21,7 @@ _DEPLOYED, _STATIC = "server/manifests", "agent/pod-manifests"
 EMPTY = "# Emptied by Kairos: so k3s deletes what it deployed from here, which it would keep without the file.\n"
 
 
-def manifest_files(plan: NodePlan, data_directory: str) -> tuple[File, ...]:
+def manifest_files(plan: NodePlan, data_directory: str, api_port: int) -> tuple[File, ...]:
     """Return the networks' manifests: k3s deploys those of one directory, its kubelet runs the static pods of another.
 
     Raises EngineError for a name that k3s does not read.
@@ -34,7 +34,7 @@ def manifest_files(plan: NodePlan, data_directory: str) -> tuple[File, ...]:
                 "directory. Rename it in the network that offers it."
             )
         directory = _STATIC if manifest.static_pod else _DEPLOYED
-        files.append(File(f"{data_directory}/{directory}/{manifest.name}", manifest.content))
+        files.append(File(f"{data_directory}/{directory}/{manifest.name}", manifest.content_for(api_port)))
     return tuple(files)
 
 

@@ -10,9 +10,11 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from kairos_engine_k3s import AgentSettings, ServerSettings
+from kairos_engine_k3s.launch import launch_of
 from kairos_engine_k3s.manifests import EMPTY, emptied_files
 
-from kairos_core import File, Join, Manifest, NodePlan, Role
+from kairos_core import Attachment, File, Join, Manifest, NodePlan, Role
 from kairos_core.service.supervisor import run_program
 from kairos_testing.machines import begun, joined
 
@@ -26,6 +28,16 @@ def test_only_what_k3s_deploys_is_emptied_and_only_where_it_runs_now() -> None:
     made = ["/etc/k3s.service", *(f"/{place}/server/manifests/{name}" for place in ("k3s", "old") for name in "ab")]
     wanted = (File(made[1], "kind: Pod"),)
     assert emptied_files([*made, "/k3s/agent/pod-manifests/c"], wanted, "/k3s") == (File(made[2], EMPTY),)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "port"), [((), 6443), (("--https-listen-port=7443",), 7443), (("--supervisor-port=9345",), 6443)]
+)
+def test_a_manifest_that_names_the_api_server_gets_its_port(arguments: tuple[str, ...], port: int) -> None:
+    naming = Manifest("a.yaml", "port: 6443", template=f"port: {Manifest.PORT}")
+    given = NodePlan(Role.MASTER, "a", Attachment(manifests=(naming, VIP)))
+    launch = launch_of(given, ServerSettings(args=arguments), AgentSettings())
+    assert [file.content for file in launch.manifests] == [f"port: {port}", VIP.content]
 
 
 def plan(machine: Any, *manifests: Manifest, role: Role = Role.CLUSTER_INIT, join: Join | None = None) -> NodePlan:

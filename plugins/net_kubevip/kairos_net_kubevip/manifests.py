@@ -11,7 +11,7 @@ from typing import Any
 
 import yaml
 
-from kairos_core import Manifest
+from kairos_core import API_PORT, Manifest
 from kairos_net_kubevip.fields import environment_of, kubeconfig_of
 from kairos_net_kubevip.settings import KubeVipSettings
 
@@ -22,6 +22,7 @@ KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
 """The administrator's kubeconfig on a master, for a static Pod; `config.k8sConfigFile` names another."""
 
 _NAMESPACE = "kube-system"
+_USUAL_PORT = str(API_PORT)
 _READ_WRITE = ["list", "get", "watch", "update"]
 _RULES = (
     ("", ["services/status"], ["update"]),
@@ -47,10 +48,21 @@ def manifests_of(
         return (Manifest(RBAC_FILE, downloaded),)
     rbac = Manifest(RBAC_FILE, downloaded if downloaded is not None else _dump(rbac_documents()))
     if not settings.static_pod:
-        return rbac, Manifest(WORKLOAD_FILE, _dump([daemonset(settings, interface)]))
-    pod = Manifest(WORKLOAD_FILE, _dump([static_pod(settings, interface)]), static_pod=True)
+        return rbac, _workload(settings, interface)
+    pod = _workload(settings, interface)
     # A static Pod speaks with the administrator's kubeconfig and needs no account.
     return (pod,) if downloaded is None else (rbac, pod)
+
+
+def _workload(settings: KubeVipSettings, interface: str | None) -> Manifest:
+    """Return the DaemonSet or the static Pod, for whichever port the API server has.
+
+    kube-vip reaches the API server at `port` from a static Pod (pkg/manager/manager.go), checks its health there before
+    it writes the routing table, and balances load to that port (pkg/cluster/service.go).
+    """
+    document = static_pod if settings.static_pod else daemonset
+    content, template = (_dump([document(settings, interface, port)]) for port in (_USUAL_PORT, Manifest.PORT))
+    return Manifest(WORKLOAD_FILE, content, settings.static_pod, template)
 
 
 def rbac_documents() -> list[dict[str, Any]]:
@@ -75,11 +87,11 @@ def rbac_documents() -> list[dict[str, Any]]:
     ]
 
 
-def environment(settings: KubeVipSettings, interface: str | None) -> dict[str, str]:
+def environment(settings: KubeVipSettings, interface: str | None, port: str = _USUAL_PORT) -> dict[str, str]:
     """Return kube-vip's environment variables: those that Kairos needs; the operator's replace them."""
     kairos = {
         "vip_arp": "true",
-        "port": "6443",
+        "port": port,
         **({"vip_interface": interface} if interface else {}),
         "vip_subnet": ",".join(str(ip.max_prefixlen) for ip in settings.addresses),
         "cp_enable": "true",
@@ -104,7 +116,7 @@ def _by_routing(settings: KubeVipSettings) -> dict[str, str]:
     return {"vip_arp": "false", "vip_leaderelection": "false", "vip_interface": settings.interface or "lo"}
 
 
-def daemonset(settings: KubeVipSettings, interface: str | None) -> dict[str, Any]:
+def daemonset(settings: KubeVipSettings, interface: str | None, port: str = _USUAL_PORT) -> dict[str, Any]:
     """Return the DaemonSet that runs kube-vip on each master."""
     name = "app.kubernetes.io/name"
     labels = {name: "kube-vip-ds", "app.kubernetes.io/version": settings.version}
@@ -112,7 +124,7 @@ def daemonset(settings: KubeVipSettings, interface: str | None) -> dict[str, Any
         {"matchExpressions": [{"key": f"node-role.kubernetes.io/{role}", "operator": "Exists"}]}
         for role in ("master", "control-plane")
     ]
-    spec = _pod_spec(settings, interface) | {
+    spec = _pod_spec(settings, interface, port) | {
         "serviceAccountName": "kube-vip",
         "tolerations": [{"effect": effect, "operator": "Exists"} for effect in ("NoSchedule", "NoExecute")],
         "affinity": {
@@ -130,9 +142,9 @@ def daemonset(settings: KubeVipSettings, interface: str | None) -> dict[str, Any
     }
 
 
-def static_pod(settings: KubeVipSettings, interface: str | None) -> dict[str, Any]:
+def static_pod(settings: KubeVipSettings, interface: str | None, port: str = _USUAL_PORT) -> dict[str, Any]:
     """Return the Pod that the kubelet of each master runs by itself, before there is any cluster network."""
-    spec = _pod_spec(settings, interface)
+    spec = _pod_spec(settings, interface, port)
     # kube-vip looks for its kubeconfig at this path, and for the API server under the name `kubernetes`.
     spec["containers"][0]["volumeMounts"] = [
         {"name": "kubeconfig", "mountPath": "/etc/kubernetes/admin.conf", "readOnly": True}
@@ -148,8 +160,8 @@ def static_pod(settings: KubeVipSettings, interface: str | None) -> dict[str, An
     }
 
 
-def _pod_spec(settings: KubeVipSettings, interface: str | None) -> dict[str, Any]:
-    variables = environment(settings, interface)
+def _pod_spec(settings: KubeVipSettings, interface: str | None, port: str) -> dict[str, Any]:
+    variables = environment(settings, interface, port)
     listed: list[dict[str, Any]] = [{"name": name, "value": value} for name, value in variables.items()]
     own = {"vip_nodename": "spec.nodeName"} if "vip_nodename" not in variables else {}
     if variables.get("bgp_enable") == "true" and not {"bgp_routerid", "bgp_routerinterface"} & variables.keys():

@@ -31,6 +31,19 @@ def test_the_manifests_are_as_agreed(settings: KubeVipSettings, interface: str |
     assert made == {name: (GOLDEN / golden).read_text() for name, golden in files.items()}
 
 
+@pytest.mark.parametrize("settings", [PLAIN, STATIC, CONFIGURED])
+def test_kube_vip_gets_the_port_of_the_api_server_as_a_text(settings: KubeVipSettings) -> None:
+    manifest = manifests_of(settings, "eth0")[-1]
+    assert manifest.content_for(6443) == manifest.content, "else an upgrade would restart kube-vip"
+    assert manifest.content_for(7443) == manifest.content.replace("'6443'", "'7443'") != manifest.content
+
+
+def test_the_operators_port_wins() -> None:
+    manifest = manifests_of(KubeVipSettings(eip="192.168.1.110", config={"port": 8443}), "eth0")[-1]
+    assert "'8443'" in manifest.content
+    assert manifest.content_for(7443) == manifest.content
+
+
 BGP = {"enableBGP": True, "bgpConfig": {"as": 65001}, "bgpPeerConfig": {"address": "192.168.1.1", "as": 65000}}
 
 
