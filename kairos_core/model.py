@@ -11,6 +11,9 @@ from typing import ClassVar
 from kairos_core.errors import EngineError
 from kairos_core.settings import SecretStr
 
+API_PORT = 6443
+"""The port of the Kubernetes API, through which others join, unless an engine names another."""
+
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 # libp2p: identity multihash (0x00, 36 bytes) of the protobuf {type: Ed25519 (1), data: 32 bytes}
 _LIBP2P_PREFIX = bytes.fromhex("002408011220")
@@ -242,10 +245,12 @@ class Inbound:
     """The packets that Kubernetes needs to receive: from other nodes on `ports`, from pods and services in `networks`.
 
     Ports are written as firewalls do ("6443/tcp", "2379-2380/tcp"), networks as prefixes ("10.42.0.0/16").
+    `api` are the ports that clients and joining nodes use at an elastic IP.
     """
 
     ports: tuple[str, ...] = ()
     networks: tuple[str, ...] = ()
+    api: tuple[str, ...] = (f"{API_PORT}/tcp",)
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,10 +282,6 @@ class Finding:
     verdict: Verdict
     message: str
     remedy: str = ""
-
-
-API_PORT = 6443
-"""The port of the Kubernetes API, through which others join, unless an engine names another."""
 
 
 class EngineState(StrEnum):

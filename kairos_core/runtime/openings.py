@@ -46,7 +46,7 @@ def openings_of(peers: Sequence[str], previews: Sequence[tuple[NodePlan, Preview
     if interface is None or is_lan_interface(interface):
         return Openings((*peers, *kubernetes), networks=trusted)
     # An elastic IP is a LAN address, and clients of the API come through the LAN.
-    endpoint = (f"{API_PORT}/tcp",) if any(plan.attachment.endpoint for plan, _ in previews) else ()
+    endpoint = dict.fromkeys(port for plan, each in previews if plan.attachment.endpoint for port in each.inbound.api)
     return Openings((*peers, *endpoint), interface, kubernetes, trusted)
 
 

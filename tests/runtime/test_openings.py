@@ -30,6 +30,13 @@ def test_on_the_lan_kubernetes_needs_its_ports_and_through_the_vpn_its_interface
     assert openings_of(PEERS, ()) == Openings(PEERS)
 
 
+def test_an_elastic_ip_needs_the_ports_that_the_engine_names_on_the_lan() -> None:
+    plan = NodePlan(Role.MASTER, "a", Attachment("kairos0", endpoint="192.168.1.110"))
+    master, worker = Inbound(api=("7443/tcp", "9345/tcp")), Inbound(api=())
+    previews = [(plan, Preview("k3s", "k3s", (), inbound)) for inbound in (master, master, worker)]
+    assert openings_of(PEERS, previews).ports == (*PEERS, "7443/tcp", "9345/tcp")
+
+
 def listed(rules: str) -> str:
     """Return a script that makes a firewall in a namespace."""
     return f"nft 'add table inet t; add chain inet t input {{ type filter hook input priority 0; {rules} }}'"

@@ -37,14 +37,24 @@ def ports_of(launch: Launch) -> Iterator[Port]:
     kubelet = _number(component_value(launch.effective, "kubelet-arg", "port"), 10250)
     yield Port("tcp", kubelet, "the kubelet", f"set --kubelet-arg=port=NUMBER in {block}")
     if launch.is_server:
-        server = _number(argument_value(launch.effective, "https-listen-port"), 6443)
-        yield Port("tcp", server, "the Kubernetes API", "set --https-listen-port in k3s.args of all masters")
-        yield Port("tcp", server + 1, "the API server behind it", "set --https-listen-port in k3s.args of all masters")
+        yield from _server_ports(launch)
     else:
-        balancer = _number(argument_value(launch.effective, "lb-server-port"), 6444)
+        balancer = launch.port_of("lb-server-port", 6444)
         yield Port("tcp", balancer, "the way to the API servers", "set --lb-server-port in k3s-agent.args")
     if launch.has_etcd:
         yield from (Port("tcp", number, "etcd") for number in (2379, 2380))
+
+
+def _server_ports(launch: Launch) -> Iterator[Port]:
+    """Yield the ports of the API and the supervisor. Source: k3s-io/k3s, pkg/daemons/control/server.go (defaults)."""
+    api, remedy = launch.api_port, "set --{} in k3s.args of all masters"
+    yield Port("tcp", api, "the Kubernetes API", remedy.format("https-listen-port"))
+    if launch.port != api:
+        yield Port("tcp", launch.port, "those who join", remedy.format("supervisor-port"))
+    behind = launch.port_of("apiserver-port", api + 1)
+    if behind != api:
+        flag = "https-listen-port" if behind == api + 1 else "apiserver-port"
+        yield Port("tcp", behind, "the API server behind it", remedy.format(flag))
 
 
 def inbound_of(launch: Launch) -> Inbound:
@@ -54,14 +64,15 @@ def inbound_of(launch: Launch) -> Inbound:
     flag. Source: docs.k3s.io, installation/requirements.
     """
     flags = launch.effective
-    ports = [f"{_number(argument_value(flags, 'https-listen-port'), 6443)}/tcp"] if launch.is_server else []
+    api = tuple(f"{number}/tcp" for number in dict.fromkeys((launch.api_port, launch.port)) if launch.is_server)
+    ports = list(api)
     ports += ["2379-2380/tcp"] if launch.has_etcd else []
     ports += [f"{_number(component_value(flags, 'kubelet-arg', 'port'), 10250)}/tcp"]
     ports += _TUNNELS.get(argument_value(flags, "flannel-backend") or "vxlan", [])
     ports += ["5001/tcp"] if launch.is_on("embedded-registry") else []
     networks = (argument_value(flags, "cluster-cidr"), argument_value(flags, "service-cidr"))
     given = (text or usual for text, usual in zip(networks, ("10.42.0.0/16", "10.43.0.0/16"), strict=True))
-    return Inbound(tuple(ports), tuple(each for text in given for each in text.split(",") if is_network(each)))
+    return Inbound(tuple(ports), tuple(each for text in given for each in text.split(",") if is_network(each)), api)
 
 
 def _number(text: str | None, usual: int) -> int:

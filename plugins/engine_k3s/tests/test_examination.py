@@ -49,6 +49,29 @@ def test_a_shared_database_needs_no_etcd_and_arguments_move_ports() -> None:
     assert numbers(Role.WORKER, "--lb-server-port", "7444") == [7444, 10250]
 
 
+def test_a_supervisor_and_an_api_server_with_ports_of_their_own_need_them() -> None:
+    assert numbers(Role.MASTER, "--supervisor-port=9345") == [6443, 6444, 9345, 10250]
+    assert numbers(Role.MASTER, "--supervisor-port=9345", "--apiserver-port=6443") == [6443, 9345, 10250]
+    assert numbers(Role.MASTER, "--supervisor-port=0", "--apiserver-port=7000") == [6443, 7000, 10250]
+
+
+@pytest.mark.parametrize(
+    ("role", "arguments", "expected"),
+    [
+        (Role.MASTER, (), ("6443/tcp",)),
+        (Role.MASTER, ("--https-listen-port=7443",), ("7443/tcp",)),
+        (Role.MASTER, ("--supervisor-port=9345",), ("6443/tcp", "9345/tcp")),
+        (Role.WORKER, (), ()),
+    ],
+)
+def test_masters_are_reached_at_the_ports_of_api_and_supervisor(
+    role: Role, arguments: tuple[str, ...], expected: tuple[str, ...]
+) -> None:
+    inbound = inbound_of(launch_of(PLANS[role], ServerSettings(args=arguments), AgentSettings()))
+    assert inbound.api == expected
+    assert set(expected) <= set(inbound.ports)
+
+
 @pytest.mark.parametrize(
     ("role", "arguments", "expected"),
     [
