@@ -162,6 +162,8 @@ class Attachment:
 
     `made` tells an interface from an earlier one with the same name: routes and devices that Kubernetes had on the
     earlier one are gone, and only a restart makes them again. Empty for an interface that the network did not make.
+
+    `carries_pods`: the network routes pods' packets over `interface` itself, once the engine reports `PodNetworks`.
     """
 
     interface: str | None = None
@@ -169,12 +171,14 @@ class Attachment:
     endpoint: str | None = None
     manifests: tuple[Manifest, ...] = ()
     made: str = ""
+    carries_pods: bool = False
 
     def merged(self, later: Attachment) -> Attachment:
         """Fill unset fields from a network later in the order; manifests of both are kept."""
         return Attachment(
             interface=self.interface or later.interface,
             made=self.made if self.interface else later.made,
+            carries_pods=self.carries_pods if self.interface else later.carries_pods,
             node_ip=self.node_ip or later.node_ip,
             endpoint=self.endpoint or later.endpoint,
             manifests=self.manifests + later.manifests,

@@ -91,6 +91,19 @@ def test_what_the_operator_gives_says_what_it_replaces(tmp_path: Path) -> None:
     assert lines["--tls-san=extra.example"].endswith("k3s.args"), "names add up"
 
 
+@pytest.mark.parametrize(
+    ("more", "said"),
+    [
+        ("", "the VPN carries pods' packets itself"),
+        ("k3s: {args: [--flannel-backend=host-gw]}", "the VPN carries pods' packets itself"),
+        ("k3s: {args: [--flannel-backend=vxlan]}", "the VPN leaves pods' packets to flannel"),
+        ("k3s: {args: [--flannel-iface=eth1]}", "the VPN leaves pods' packets to flannel"),
+    ],
+)
+def test_the_plan_says_what_carries_the_packets_of_pods(more: str, said: str, tmp_path: Path) -> None:
+    assert said in planned(tmp_path, P2P + more, "--role=master").stdout
+
+
 def test_a_forced_role_is_the_only_one_that_is_shown(tmp_path: Path) -> None:
     documents = json.loads(planned(tmp_path, f"{P2P}  role: worker\n", "--json").stdout)
     assert [document["role"] for document in documents] == ["worker"]

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from ipaddress import ip_interface, ip_network
 
-from kairos_core import Disk, EngineError, PodNetworks, argument_value
+from kairos_core import Attachment, Disk, EngineError, PodNetworks, argument_value
 from kairos_engine_k3s.launch import Launch
 
 SUBNETS = "/run/flannel/subnet.env"
@@ -39,6 +39,17 @@ def pod_networks(disk: Disk, launch: Launch) -> PodNetworks | None:
         return PodNetworks()
     said = _read(disk, SUBNETS)
     return parse_subnets(said, interface) if said else None
+
+
+def carrier_of(launch: Launch, attachment: Attachment) -> str:
+    """Say in words what will carry pods' packets to other nodes; nothing where the network cannot, or no pods run."""
+    if not attachment.carries_pods or not launch.runs_node:
+        return ""
+    if _is_chosen(launch) or argument_value(launch.effective, "flannel-iface") != attachment.interface:
+        return "the VPN leaves pods' packets to flannel or your CNI, as your flags say"
+    if launch.is_server:
+        return "the VPN carries pods' packets itself, beside flannel"
+    return "the VPN carries pods' packets itself if the masters' flannel is vxlan (the default) or host-gw"
 
 
 def parse_subnets(text: str, interface: str) -> PodNetworks:

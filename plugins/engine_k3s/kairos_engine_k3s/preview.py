@@ -8,6 +8,7 @@ from types import MappingProxyType
 from kairos_core import Argument, File, NodePlan, Role, Step, StepKind
 from kairos_engine_k3s.arguments import parse_arguments, take_secrets
 from kairos_engine_k3s.flags import ADDING
+from kairos_engine_k3s.flannel import carrier_of
 from kairos_engine_k3s.launch import Launch, block_of, our_arguments
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
@@ -40,7 +41,8 @@ def _arguments(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
     given = {str(argument) for argument in theirs}
     for text in launch.arguments[1:]:
         why = _operators(text, theirs, list(ours.values()), _section(plan)) if text in given else _why(ours[text], plan)
-        yield Step(StepKind.ARGUMENT, text, why)
+        carrier = carrier_of(launch, plan.attachment) if text.startswith("--flannel-iface=") else ""
+        yield Step(StepKind.ARGUMENT, text, f"{why}; {carrier}" if carrier else why)
 
 
 def _operators(text: str, theirs: Sequence[Argument], ours: Sequence[Argument], section: str) -> str:

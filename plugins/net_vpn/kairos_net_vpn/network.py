@@ -75,8 +75,8 @@ class VpnNetwork(Network):
         settings = self._settings
         if not (settings.create and settings.use):
             return Attachment()
-        wanted = settings.wanted
-        return Attachment(settings.interface, str(wanted) if wanted else f"<an address of {settings.pool}>")
+        address = str(settings.wanted or f"<an address of {settings.pool}>")
+        return Attachment(settings.interface, address, carries_pods=True)
 
     def examine(self) -> Sequence[Finding]:
         if self._attached is not None:
@@ -124,7 +124,7 @@ class VpnNetwork(Network):
                 await supervisor.start(running)
                 async with node.exits.running(), node.running():
                     self._attached = node
-                    attachment = Attachment(settings.interface, str(address), made=device.made)
+                    attachment = Attachment(settings.interface, str(address), made=device.made, carries_pods=True)
                     yield attachment if settings.use else Attachment()
             finally:
                 self._attached = None

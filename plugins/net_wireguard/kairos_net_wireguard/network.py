@@ -43,8 +43,8 @@ class WireGuardNetwork(Network):
         settings = self._settings
         if not (settings.create and settings.use):
             return Attachment()
-        wanted = settings.wanted
-        return Attachment(settings.interface, str(wanted) if wanted else f"<an address of {settings.pool}>")
+        address = str(settings.wanted or f"<an address of {settings.pool}>")
+        return Attachment(settings.interface, address, carries_pods=True)
 
     def examine(self) -> Sequence[Finding]:
         if self._node is not None:
@@ -84,7 +84,7 @@ class WireGuardNetwork(Network):
             try:
                 async with node.running():
                     self._node = node
-                    attachment = Attachment(settings.interface, str(address), made=node.made)
+                    attachment = Attachment(settings.interface, str(address), made=node.made, carries_pods=True)
                     yield attachment if settings.use else Attachment()
             finally:
                 self._node = None
