@@ -180,6 +180,17 @@ async def test_with_an_elastic_ip_and_no_vpn_workers_join_through_it(lab: Lab) -
     assert f"https://{EIP}:6443" in (await master.machine.run("kairos", "get-kubeconfig")).stdout
 
 
+async def test_an_elastic_ip_leads_to_an_api_server_on_another_port(lab: Lab) -> None:
+    extra = {"kubevip": {"eip": EIP, "static_pod": True}, "k3s": {"args": ["--https-listen-port=7443"]}}
+    agents = await started(lab, 2, Network.new(2), yaml.safe_dump(extra))
+    master = await until_master_lacks_its_address(agents)
+    pod = yaml.safe_load(master.machine.path("/var/lib/rancher/k3s/agent/pod-manifests/kubevip.yaml").read_text())
+    assert {"name": "port", "value": "7443"} in pod["spec"]["containers"][0]["env"]
+    await master.machine.run("ip", "address", "add", f"{EIP}/32", "dev", "eth0")
+    await until(agents, all_ready, FORMED, "a worker that joined through the elastic IP")
+    assert f"https://{EIP}:7443" in (await master.machine.run("kairos", "get-kubeconfig")).stdout
+
+
 @pytest.mark.thorough
 async def test_another_elastic_ip_is_taken_by_all_at_the_next_start_and_so_is_none(lab: Lab) -> None:
     other, network = "192.168.77.201", Network.new(2)
