@@ -1,0 +1,73 @@
+"""What `kairos doctor` advises before the first start. Black-box tests: they use the command and no product code."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from kairos_testing.agents import Agent, Network, install_engine
+from kairos_testing.lab import Lab, Machine
+
+pytestmark = pytest.mark.system
+
+NO_VPN = {"create": False, "use": False}
+DROP_ALL = "add table inet guard; add chain inet guard input { type filter hook input priority 0; policy drop; }"
+
+
+async def configured(lab: Lab, cloud_config: str) -> Machine:
+    install_engine(lab)
+    machine = await lab.add("node-1")
+    Agent(machine).configure(cloud_config)
+    return machine
+
+
+async def findings(machine: Machine) -> list[dict[str, str]]:
+    found: list[dict[str, str]] = json.loads((await machine.run("kairos", "doctor", "--json", check=False)).stdout)
+    return found
+
+
+async def complaints(machine: Machine) -> list[str]:
+    return [each["message"] for each in await findings(machine) if each["verdict"] != "ok"]
+
+
+async def firewall(machine: Machine) -> dict[str, str]:
+    return next(each for each in await findings(machine) if each["check"] == "firewall")
+
+
+async def test_masters_are_told_to_share_their_critical_flags(lab: Lab) -> None:
+    flags = "k3s:\n  args: [--cluster-cidr=10.52.0.0/16, --embedded-registry]\n"
+    machine = await configured(lab, Network.new(3, ha_masters=2).cloud_config() + flags)
+    said = await complaints(machine)
+    assert any("all masters" in each and "--cluster-cidr=10.52.0.0/16" in each for each in said), said
+
+
+async def test_the_embedded_registry_is_told_to_need_its_file(lab: Lab) -> None:
+    flags = "k3s:\n  args: [--cluster-cidr=10.52.0.0/16, --embedded-registry]\n"
+    machine = await configured(lab, Network.new(3, ha_masters=2).cloud_config() + flags)
+    assert "registries.yaml" in " ".join(await complaints(machine))
+    machine.path("/etc/rancher/k3s").mkdir(exist_ok=True)
+    machine.path("/etc/rancher/k3s/registries.yaml").write_text('mirrors: {"*": {}}\n')
+    assert "registries.yaml" not in " ".join(await complaints(machine))
+
+
+@pytest.mark.parametrize("ha_masters", [0, 2])
+async def test_without_the_vpn_the_firewall_advice_opens_what_kubernetes_needs(lab: Lab, ha_masters: int) -> None:
+    machine = await configured(lab, Network.new(3, ha_masters).cloud_config(vpn=NO_VPN))
+    await machine.run("nft", DROP_ALL)
+    found = await firewall(machine)
+    assert found["verdict"] == "wrong"
+    for needed in ("6443", "8472", "10250", "10.42.0.0/16", "10.43.0.0/16"):
+        assert needed in found["remedy"]
+    assert ("2379-2380" in found["remedy"]) is bool(ha_masters)
+    await machine.run("sh", "-ec", found["remedy"])
+    assert (await firewall(machine))["verdict"] == "ok"
+
+
+async def test_with_an_elastic_ip_the_firewall_advice_opens_the_port_that_masters_have(lab: Lab) -> None:
+    more = "kubevip: {eip: 192.168.77.200}\nk3s: {args: [--https-listen-port=7443]}\n"
+    machine = await configured(lab, Network.new(3).cloud_config() + more)
+    await machine.run("nft", DROP_ALL)
+    remedy = (await firewall(machine))["remedy"]
+    assert "7443" in remedy
+    assert "6443" not in remedy
