@@ -20,6 +20,10 @@ def test_a_value_is_read_in_every_form(argv: list[str]) -> None:
         ("server", ["--foo"], "flag provided but not defined: -foo"),
         ("agent", ["--cluster-init"], "flag provided but not defined: -cluster-init"),
         ("agent", ["--tls-san=a"], "flag provided but not defined: -tls-san"),
+        ("server", ["--no-flannel"], "flag provided but not defined: -no-flannel"),
+        ("agent", ["--no-flannel"], "flag provided but not defined: -no-flannel"),
+        ("server", ["--cluster-secret=x"], "flag provided but not defined: -cluster-secret"),
+        ("agent", ["--cluster-secret=x"], "flag provided but not defined: -cluster-secret"),
         ("server", ["--node-ip"], "flag needs an argument: -node-ip"),
         ("server", ["--cluster-init=maybe"], 'invalid boolean value "maybe" for -cluster-init: parse error'),
         ("server", ["--https-listen-port=x"], 'invalid value "x" for flag -https-listen-port: parse error'),
@@ -29,6 +33,23 @@ def test_what_k3s_refuses_is_refused_in_its_words(command: str, argv: list[str],
     with pytest.raises(UsageError) as caught:
         Options(command, argv, {})
     assert str(caught.value) == message
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("etcd-s3-session-token", "x"),
+        ("etcd-s3-retention", "5"),
+        ("etcd-s3-bucket-lookup-type", "path"),
+        ("etcd-snapshot-reconcile-interval", "10m"),
+        ("kine-tls", "true"),
+        ("supervisor-port", "9345"),
+        ("apiserver-port", "6444"),
+        ("apiserver-bind-address", "127.0.0.1"),
+    ],
+)
+def test_a_server_takes_the_newer_flags_of_k3s(name: str, value: str) -> None:
+    assert Options("server", [f"--{name}={value}"], {}).value(name) == value
 
 
 def test_the_command_line_wins_over_the_environment() -> None:

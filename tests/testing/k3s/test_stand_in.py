@@ -17,6 +17,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -206,6 +207,24 @@ def test_three_servers_share_the_cluster_and_go_on_without_one_but_not_without_t
     third.until(lambda: third.run("kubectl", "get", "--raw", "/readyz").stdout.strip() == "ok")
 
 
+def test_without_a_majority_readyz_names_etcd_after_two_seconds(server: Node, make: Callable[[str], Node]) -> None:
+    second = make("second")
+    second.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
+    second.wait("k3s is up and running")
+    second.kill()
+    server.until(lambda: server.run("kubectl", "get", "--raw", "/readyz").returncode == 1, "the loss of the majority")
+    files = server.root / "var/lib/rancher/k3s/server/tls"
+    context = ssl.create_default_context(cafile=str(files / "server-ca.crt"))
+    context.load_cert_chain(files / "client-admin.crt", files / "client-admin.key")
+    with closing(http.client.HTTPSConnection("127.0.0.1", server.port, timeout=20, context=context)) as connection:
+        asked = time.monotonic()
+        connection.request("GET", "/readyz")
+        response = connection.getresponse()
+        assert time.monotonic() - asked >= 2.0
+        assert response.status == 500
+        assert "[-]etcd failed" in response.read().decode()
+
+
 def test_a_restart_keeps_authority_token_and_nodes(server: Node) -> None:
     before = server.token
     assert server.process
@@ -271,6 +290,15 @@ def test_a_join_with_a_wrong_token_is_not_authorized(server: Node, make: Callabl
     agent.wait("server is not ready: failed to retrieve configuration from server: not authorized", times=2)
 
 
+def test_a_malformed_token_ends_a_server_and_keeps_an_agent_trying(server: Node, make: Callable[[str], Node]) -> None:
+    cut = f"K10{server.token[4:]}"
+    done = make("b").run("server", "--node-ip=127.0.0.1", K3S_URL=server.url, K3S_TOKEN=cut)
+    assert (done.returncode, "invalid token CA hash length" in done.stderr) == (1, True)
+    agent = make("c")
+    agent.start("agent", K3S_URL=server.url, K3S_TOKEN=cut)
+    agent.wait("invalid token CA hash length", times=2)
+
+
 def test_agents_need_the_token_of_agents_where_there_is_one(make: Callable[[str], Node]) -> None:
     first, agent, second = make("first"), make("agent"), make("second")
     first.start("server", "--cluster-init", K3S_TOKEN="secret-token", K3S_AGENT_TOKEN="agents-only")
@@ -309,6 +337,24 @@ def test_a_second_server_with_another_critical_setting_is_refused(server: Node, 
     assert "critical configuration mismatched: cluster-cidr" in done.stderr
     assert "critical configuration mismatched: disable-service-lb" in done.stderr
     assert "flannel-backend" not in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("flag", "name"),
+    [
+        ("--cluster-cidr=10.52.0.0/16", "cluster-cidr"),
+        ("--flannel-backend=host-gw", "flannel-backend"),
+        ("--embedded-registry", "embedded-registry"),
+        ("--disable=servicelb", "disable-service-lb"),
+    ],
+)
+def test_one_critical_flag_is_enough_for_a_refusal(
+    server: Node, make: Callable[[str], Node], flag: str, name: str
+) -> None:
+    done = make("b").run("server", "--node-ip=127.0.0.1", flag, K3S_URL=server.url, K3S_TOKEN="secret-token")
+    assert done.returncode == 1
+    assert f"critical configuration mismatched: {name}" in done.stderr
+    assert "critical configuration value mismatch between servers" in done.stderr
 
 
 def test_keys_of_its_configuration_file_are_flags_and_beat_the_environment(make: Callable[[str], Node]) -> None:
@@ -471,6 +517,20 @@ def test_a_server_whose_node_is_deleted_joins_anew_with_a_server_and_else_begins
         server.until(lambda nodes=everybody: server.nodes() == nodes)
     log = (server.root / "log").read_text()
     assert log.count("please restart k3s to rejoin the cluster") == log.count("tombstone file has been detected") == 2
+
+
+def test_a_removed_server_ends_with_a_shutdown_request_and_no_fatal_line(
+    server: Node, make: Callable[[str], Node]
+) -> None:
+    second = make("second")
+    second.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
+    second.wait("k3s is up and running")
+    second.until(lambda: second.run("kubectl", "delete", "node", "first").returncode == 0, "it has a leader")
+    assert server.process
+    assert server.process.wait(15) == 1
+    log = (server.root / "log").read_text()
+    assert 'level=error msg="Shutdown request received: \\"this node has been removed from the cluster' in log
+    assert "level=fatal" not in log
 
 
 def test_a_name_that_is_taken_is_refused(server: Node, make: Callable[[str], Node]) -> None:
