@@ -1,0 +1,83 @@
+"""A boot in which the init system starts k3s before the agent has made the VPN's interface."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import uuid
+
+import pytest
+
+from kairos_testing.agents import Agent, Network, Status, install_engine, launch, until
+from kairos_testing.k3s.flannel import POD, Node
+from kairos_testing.lab import Lab, Machine
+
+pytestmark = pytest.mark.system
+
+FORMED = 60.0
+
+
+def are_ready(seen: list[Status]) -> bool:
+    return all(status["me"]["engine"] == "ready" for status in seen)
+
+
+async def reboot(machine: Machine) -> None:
+    """Cut the power and bring it back. Machines share the host's kernel, so the new boot ID is laid over its own."""
+    await machine.power_off()
+    await machine.power_on()
+    machine.path("/run/boot_id").write_text(f"{uuid.uuid4()}\n")
+    await machine.run("mount", "--bind", "/run/boot_id", "/proc/sys/kernel/random/boot_id")
+
+
+async def start_k3s(machine: Machine, service: str, words: str) -> None:
+    """Start k3s from the files of the last boot, as an init system does, and wait for words in its log."""
+    log = machine.path(f"/var/log/{service}.log")
+    log.write_text("")
+    await machine.run("kairos", "engine", "start")
+    deadline = time.monotonic() + FORMED
+    while words not in log.read_text():
+        assert time.monotonic() < deadline, log.read_text()
+        await asyncio.sleep(0.1)
+
+
+async def boot_master(machine: Machine) -> None:
+    """Boot as far as the agent's start. A k3s server ends without its interface."""
+    await reboot(machine)
+    await start_k3s(machine, "k3s", "unable to find interface")
+
+
+async def boot_worker(machine: Machine) -> None:
+    """Boot as far as the agent's start. A k3s agent waits for its server without its interface.
+
+    The stand-in looks for the interface before it waits, so one of that name is there until then.
+    """
+    await reboot(machine)
+    await machine.run("ip", "link", "add", "kairos0", "type", "bridge")
+    await start_k3s(machine, "k3s-agent", "Failed to validate connection to cluster")
+    await machine.run("ip", "link", "delete", "kairos0")
+
+
+async def pod_of(agent: Agent) -> str:
+    shown = await agent.machine.run("ip", "-4", "-o", "address", "show", "dev", "kairos0")
+    return Node(shown.stdout.split()[3].partition("/")[0]).pod()
+
+
+async def until_pods_talk(one: Agent, other: Agent) -> None:
+    address, deadline = await pod_of(other), time.monotonic() + FORMED
+    while (await one.machine.inside(POD).run("ping", "-nc1", "-W1", address, check=False)).code:
+        assert time.monotonic() < deadline, f"the pod of {one.name} gets no answer from that of {other.name}"
+        await asyncio.sleep(0.1)
+
+
+async def test_pods_are_back_after_a_boot_in_which_k3s_was_before_its_interface(lab: Lab) -> None:
+    if install_engine(lab, flannel=True) != "stand-in":
+        pytest.skip("the pods are the stand-in's, and a real k3s is on the PATH")
+    await asyncio.gather(lab.add("node-1"), lab.add("node-2"))
+    agents = await launch(lab.machines, Network.new(2))
+    seen = await until(agents, are_ready, FORMED, "a cluster")
+    master, worker = agents if seen[0]["me"]["role"] == "master" else reversed(agents)
+    for boot, agent, other in ((boot_worker, worker, master), (boot_master, master, worker)):
+        await boot(agent.machine)
+        await agent.start()
+        await until(agents, are_ready, FORMED, f"the cluster after {boot.__name__}")
+        await until_pods_talk(agent, other)
