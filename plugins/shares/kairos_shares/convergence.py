@@ -36,7 +36,7 @@ class Convergence:
     async def run(self, labelled: Sequence[Object], shares: Sequence[Share]) -> None:
         """Export the labelled Services and import the shares. Raises EngineError when the cluster cannot be read."""
         for kind in ("EndpointSlice", "Service", "Namespace"):
-            self._owned |= {Key.of(found): found for found in await self._cluster.owned(kind)}
+            self._owned |= {Key.of(each): each for each in await self._cluster.owned(kind) if manifests.is_ours(each)}
         for service in sorted(labelled, key=lambda each: (each["metadata"].get("creationTimestamp", ""), Key.of(each))):
             await self._export(service)
         for share in shares:

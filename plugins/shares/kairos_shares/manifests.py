@@ -16,6 +16,8 @@ Object: TypeAlias = Mapping[str, Any]
 
 OWNER = "kairos-shares"
 
+_SLICE_MANAGER = "endpointslice.kubernetes.io/managed-by"
+
 
 class Key(NamedTuple):
     """The place of an object in a cluster."""
@@ -30,6 +32,14 @@ class Key(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.kind} {self.namespace}/{self.name}" if self.namespace else f"{self.kind} {self.name}"
+
+
+def is_ours(found: Object) -> bool:
+    """Say whether this plugin has made an object that has its owner's label.
+
+    Kubernetes copies the labels of a Service to the EndpointSlices that it makes for the Service's pods.
+    """
+    return bool(found["kind"] != "EndpointSlice" or found["metadata"]["labels"].get(_SLICE_MANAGER) == OWNER)
 
 
 def node_port_service(service: Object) -> Object:
@@ -70,7 +80,7 @@ def imported_service(share: Share) -> Object:
 
 def endpoint_slice(share: Share) -> Object:
     """Return the EndpointSlice that leads an imported Service to the node ports of the other cluster."""
-    labels = {"kubernetes.io/service-name": share.name, "endpointslice.kubernetes.io/managed-by": OWNER}
+    labels = {"kubernetes.io/service-name": share.name, _SLICE_MANAGER: OWNER}
     return {
         "kind": "EndpointSlice",
         "metadata": {"namespace": share.cluster, "name": f"{share.name}-kairos", "labels": labels},

@@ -80,6 +80,24 @@ async def test_a_share_comes_with_the_label_follows_the_service_and_goes_with_th
     assert await shop.user.get("Namespace", "", "home")
 
 
+async def test_the_slice_that_kubernetes_makes_for_our_node_ports_stays(home, monkeypatch):
+    monkeypatch.setattr(rounds, "RESYNC", 0)
+    await home.service()
+    await settle(home)
+    (entrance,) = await home.made()
+    name = entrance["metadata"]["name"]
+    # The stand-in has no controllers. Kubernetes' own copies the labels of a Service to its slices.
+    labels = entrance["metadata"]["labels"] | {
+        "kubernetes.io/service-name": name,
+        "endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io",
+    }
+    metadata = {"namespace": "default", "name": f"{name}-pwldw", "labels": labels}
+    await home.job.apply({"kind": "EndpointSlice", "metadata": metadata, "addressType": "IPv4"})
+    before = await home.made()
+    assert not await settle(home)
+    assert await home.made() == before
+
+
 @pytest.mark.parametrize("obstacle", ["Namespace home", "Service home/db"])
 async def test_an_object_of_somebody_else_is_neither_changed_nor_deleted_nor_given_endpoints(home, shop, obstacle):
     maker = shop.user if obstacle == "Namespace home" else shop.job
