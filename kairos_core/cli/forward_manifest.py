@@ -21,6 +21,13 @@ NOBODY = 65534
 _SERVICE_NAME = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")  # RFC 1035, as Kubernetes demands
 
 
+class _KubectlDumper(yaml.SafeDumper):
+    """Also quotes what is text to PyYAML, but a boolean or number to kubectl: a name `y`, a digest `12e34`."""
+
+
+_KubectlDumper.add_implicit_resolver("!ambiguous", re.compile(r"[yYnN]$|[-+.0-9]*[0-9]"), None)
+
+
 @dataclass(frozen=True, slots=True)
 class ForwardingPod:
     """A pod behind the Service `name`:`port` that forwards to `remote`. Raises ConfigError."""
@@ -56,7 +63,7 @@ class ForwardingPod:
             {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": own, "spec": deployment},
             {"apiVersion": "v1", "kind": "Service", "metadata": public, "spec": service},
         ]
-        return yaml.safe_dump_all(objects, sort_keys=False)
+        return yaml.dump_all(objects, Dumper=_KubectlDumper, sort_keys=False)
 
     @property
     def _own_name(self) -> str:

@@ -68,6 +68,13 @@ def test_the_manifest_runs_the_same_forward_with_the_token_in_its_secret_alone(t
     assert pod["spec"]["volumes"][0]["secret"]["secretName"] == secret["metadata"]["name"]
 
 
+@pytest.mark.parametrize("word", ["y", "n", "on", "1234567890123e45", "0123456789012389", "0o17"])
+def test_the_manifest_quotes_text_that_kubectl_would_read_as_a_boolean_or_number(word: str) -> None:
+    text = run("db:80", "--manifest", "--image", word).stdout
+    assert f"image: '{word}'\n" in text
+    assert "port: 80\n" in text
+
+
 def test_the_configuration_of_the_daemonset_is_valid() -> None:
     config_map, _ = yaml.safe_load_all((Path(__file__).parents[2] / "deploy/vpn-daemonset.yaml").read_text())
     documents = [("secret", f"p2p: {{network_token: {TOKEN}}}"), *config_map["data"].items()]
