@@ -14,7 +14,7 @@ from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
 
 HEALTH_TIMEOUT = 5.0
 """Seconds for one answer. A healthy server on this machine needs milliseconds, a busy one a second. A server whose
-etcd has no majority says so after two; with a lower value it would count as silent."""
+etcd has no majority says so after four (two checks of 2 s each); with a lower value it would count as silent."""
 
 MAX_ANSWER = 8 << 20
 """Bytes of one answer: a list of the names of 5,000 nodes has about 6 MiB."""
