@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from kairos_core.kubernetes.health import ask_kubelet, server_health
     from kairos_core.kubernetes.kernel import examine_kernel
     from kairos_core.kubernetes.kubectl import ClusterNode, Kubectl
+    from kairos_core.kubernetes.manifest_text import format_manifest
     from kairos_core.kubernetes.node import OwnNode
     from kairos_core.kubernetes.objects import ClusterObjects, has_fields
     from kairos_core.lan import is_lan_interface
@@ -177,6 +178,7 @@ __all__ = [
     "examine_kernel",
     "examine_ports",
     "format_columns",
+    "format_manifest",
     "has_fields",
     "hookimpl",
     "is_lan_interface",
@@ -222,6 +224,7 @@ _HOMES = (
     "kubernetes.kernel",
     "kubernetes.kubectl",
     "kubernetes.node",
+    "kubernetes.manifest_text",
     "ports",
     "kubernetes.objects",
     "api.client",

@@ -11,6 +11,7 @@ import yaml
 
 from kairos_core.config import P2P
 from kairos_core.errors import ConfigError
+from kairos_core.kubernetes.manifest_text import format_manifest
 from kairos_core.model import Address
 
 POD_PORT = 7400
@@ -19,13 +20,6 @@ POD_PORT = 7400
 NOBODY = 65534
 
 _SERVICE_NAME = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")  # RFC 1035, as Kubernetes demands
-
-
-class _KubectlDumper(yaml.SafeDumper):
-    """Also quotes what is text to PyYAML, but a boolean or number to kubectl: a name `y`, a digest `12e34`."""
-
-
-_KubectlDumper.add_implicit_resolver("!ambiguous", re.compile(r"[yYnN]$|[-+.0-9]*[0-9]"), None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +57,7 @@ class ForwardingPod:
             {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": own, "spec": deployment},
             {"apiVersion": "v1", "kind": "Service", "metadata": public, "spec": service},
         ]
-        return yaml.dump_all(objects, Dumper=_KubectlDumper, sort_keys=False)
+        return format_manifest(objects)
 
     @property
     def _own_name(self) -> str:

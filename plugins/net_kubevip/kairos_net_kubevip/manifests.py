@@ -6,12 +6,11 @@ the values that the reference forces; the rules are kube-vip's own, of which the
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
 import yaml
 
-from kairos_core import API_PORT, Manifest
+from kairos_core import API_PORT, Manifest, format_manifest
 from kairos_net_kubevip.fields import environment_of, kubeconfig_of
 from kairos_net_kubevip.settings import KubeVipSettings
 
@@ -46,7 +45,7 @@ def manifests_of(
     """
     if downloaded is not None and _runs_a_workload(downloaded):
         return (Manifest(RBAC_FILE, downloaded),)
-    rbac = Manifest(RBAC_FILE, downloaded if downloaded is not None else _dump(rbac_documents()))
+    rbac = Manifest(RBAC_FILE, downloaded if downloaded is not None else format_manifest(rbac_documents()))
     if not settings.static_pod:
         return rbac, _workload(settings, interface)
     pod = _workload(settings, interface)
@@ -61,7 +60,9 @@ def _workload(settings: KubeVipSettings, interface: str | None) -> Manifest:
     it writes the routing table, and balances load to that port (pkg/cluster/service.go).
     """
     document = static_pod if settings.static_pod else daemonset
-    content, template = (_dump([document(settings, interface, port)]) for port in (_USUAL_PORT, Manifest.PORT))
+    content, template = (
+        format_manifest([document(settings, interface, port)]) for port in (_USUAL_PORT, Manifest.PORT)
+    )
     return Manifest(WORKLOAD_FILE, content, settings.static_pod, template)
 
 
@@ -190,14 +191,3 @@ def image_of(image: str, version: str) -> str:
 def _runs_a_workload(text: str) -> bool:
     documents = yaml.load_all(text, yaml.CSafeLoader)
     return any(isinstance(one, dict) and one.get("kind") in _WORKLOADS for one in documents)
-
-
-def _dump(documents: Iterable[dict[str, Any]]) -> str:
-    return yaml.dump_all(documents, Dumper=_Plain, sort_keys=False)
-
-
-class _Plain(yaml.SafeDumper):
-    """Writes repeated lists out instead of naming them once: manifests are read by people too."""
-
-    def ignore_aliases(self, data: Any) -> bool:
-        return True

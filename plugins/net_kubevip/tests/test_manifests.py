@@ -38,6 +38,10 @@ def test_kube_vip_gets_the_port_of_the_api_server_as_a_text(settings: KubeVipSet
     assert manifest.content_for(7443) == manifest.content.replace("'6443'", "'7443'") != manifest.content
 
 
+def test_a_text_that_kubernetes_would_read_as_a_number_is_quoted() -> None:
+    assert "value: '12e34'\n" in manifests_of(PLAIN, "12e34")[-1].content
+
+
 def test_the_operators_port_wins() -> None:
     manifest = manifests_of(KubeVipSettings(eip="192.168.1.110", config={"port": 8443}), "eth0")[-1]
     assert "'8443'" in manifest.content
