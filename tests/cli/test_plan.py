@@ -104,6 +104,11 @@ def test_the_plan_says_what_carries_the_packets_of_pods(more: str, said: str, tm
     assert said in planned(tmp_path, P2P + more, "--role=master").stdout
 
 
+def test_a_worker_leaves_pods_to_the_flannel_that_was_chosen_for_masters(tmp_path: Path) -> None:
+    said = planned(tmp_path, P2P + "k3s: {args: [--flannel-backend=vxlan]}", "--role=worker").stdout
+    assert "the VPN leaves pods' packets to flannel" in said
+
+
 def test_a_forced_role_is_the_only_one_that_is_shown(tmp_path: Path) -> None:
     documents = json.loads(planned(tmp_path, f"{P2P}  role: worker\n", "--json").stdout)
     assert [document["role"] for document in documents] == ["worker"]

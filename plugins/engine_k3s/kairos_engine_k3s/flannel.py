@@ -8,7 +8,8 @@ flannel tells its CNI plugin these networks in a file. k3s writes that file at f
     FLANNEL_IPV6_NETWORK, FLANNEL_IPV6_SUBNET
 
 The backend is a flag of servers; to agents k3s brings it in a file of its own (pkg/agent/flannel/setup.go,
-createFlannelConf).
+createFlannelConf). That file does not tell a chosen vxlan from the default, so a worker also reads `k3s.args` in its
+own configuration.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from ipaddress import ip_interface, ip_network
 
 from kairos_core import Attachment, Disk, EngineError, PodNetworks, argument_value
@@ -67,6 +69,7 @@ def parse_subnets(text: str, interface: str) -> PodNetworks:
 
 def _is_chosen(launch: Launch) -> bool:
     """Say whether the operator has chosen how pods' packets travel, in a way that a network must not change."""
+    launch = replace(launch, configured=(*launch.of_masters, *launch.configured))  # these are flags of servers
     backend = argument_value(launch.effective, "flannel-backend")
     return backend not in (None, "host-gw") or launch.is_on("no-flannel") or launch.is_on("flannel-external-ip")
 

@@ -72,7 +72,8 @@ class Launch:
     `passing` names the arguments and variables that k3s needs only until it has joined: a change of them does not
     restart k3s. Nor does `rejoins` in the place of `--cluster-init` on the first master. `configured` are the flags
     that k3s reads from its own configuration file, secrets among them. `endpoint` is the elastic IP
-    of the control plane, if it has one.
+    of the control plane, if it has one. `of_masters` are the flags that this machine's configuration gives to masters,
+    where it is a worker.
     """
 
     service: str
@@ -83,6 +84,7 @@ class Launch:
     rejoins: str = ""
     configured: tuple[str, ...] = field(default=(), repr=False)
     endpoint: str = ""
+    of_masters: tuple[str, ...] = field(default=(), repr=False)
 
     @property
     def effective(self) -> tuple[str, ...]:
@@ -210,6 +212,7 @@ def launch_of(
         rejoins=f"--server={plan.rejoin}" if plan.rejoin else "",
         configured=tuple(map(str, configured)),
         endpoint=plan.attachment.endpoint or "",
+        of_masters=() if plan.role.is_master else tuple(map(str, parse_arguments(server.in_force.args))),
     )
     _check_name(launch)
     _check_join(plan, launch)
