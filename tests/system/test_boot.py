@@ -47,14 +47,9 @@ async def boot_master(machine: Machine) -> None:
 
 
 async def boot_worker(machine: Machine) -> None:
-    """Boot as far as the agent's start. A k3s agent waits for its server without its interface.
-
-    The stand-in looks for the interface before it waits, so one of that name is there until then.
-    """
+    """Boot as far as the agent's start. A k3s agent waits for its server without its interface."""
     await reboot(machine)
-    await machine.run("ip", "link", "add", "kairos0", "type", "bridge")
     await start_k3s(machine, "k3s-agent", "Failed to validate connection to cluster")
-    await machine.run("ip", "link", "delete", "kairos0")
 
 
 async def pod_of(agent: Agent) -> str:
@@ -70,8 +65,7 @@ async def until_pods_talk(one: Agent, other: Agent) -> None:
 
 
 async def test_pods_are_back_after_a_boot_in_which_k3s_was_before_its_interface(lab: Lab) -> None:
-    if install_engine(lab, flannel=True) != "stand-in":
-        pytest.skip("the pods are the stand-in's, and a real k3s is on the PATH")
+    install_engine(lab, flannel=True)
     await asyncio.gather(lab.add("node-1"), lab.add("node-2"))
     agents = await launch(lab.machines, Network.new(2))
     seen = await until(agents, are_ready, FORMED, "a cluster")

@@ -14,7 +14,7 @@ from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
 from kairos_testing.k3s.identity import KubeletIdentity
 from kairos_testing.k3s.log import Fatal, log
-from kairos_testing.k3s.node import Places, heartbeat_of, serve_kubelet_health
+from kairos_testing.k3s.node import Places, check_interface, heartbeat_of, serve_kubelet_health
 from kairos_testing.k3s.pair import Pair
 from kairos_testing.k3s.store import Heartbeat
 
@@ -33,7 +33,7 @@ def run_agent(options: Options, environment: Mapping[str, str], stop: threading.
     log("info", f"Starting k3s agent {VERSION}")
     places = Places.of(options, environment)
     heartbeat = heartbeat_of(options, places, ())
-    access = join(server, token, heartbeat, stop)
+    access = join(server, token, heartbeat, stop, lambda: check_interface(options))
     if access is None or access.client is None:
         return
     identity = KubeletIdentity(places.data)
@@ -54,14 +54,20 @@ def join_token(options: Options) -> str:
     return Path(file).read_text().strip() if file else options.value("token")
 
 
-def join(server: str, token: str, heartbeat: Heartbeat, stop: threading.Event) -> Access | None:
-    """Try until the server admits this node: with a wrong token an agent logs errors for ever, as in k3s."""
+def join(
+    server: str, token: str, heartbeat: Heartbeat, stop: threading.Event, reached: Callable[[], None] = lambda: None
+) -> Access | None:
+    """Try until the server admits this node: with a wrong token an agent logs errors for ever, as in k3s.
+
+    `reached` is called when the server answers: only then does k3s look at its own settings.
+    """
     while not stop.is_set():
         try:
             access = Access.validated(server, token, "node")
         except (JoinRefusal, Unreachable) as error:
             log("error", f"Failed to validate connection to cluster at {server}: {error}")
         else:
+            reached()
             try:
                 answer = _beat(access, heartbeat, is_first=True)
                 # From here on k3s uses the kubelet's certificate, and not the token, which may be rotated meanwhile.

@@ -39,11 +39,15 @@ class Places:
         return self.root / "etc/rancher/k3s/k3s.yaml"
 
 
-def heartbeat_of(options: Options, places: Places, roles: tuple[str, ...]) -> Heartbeat:
-    """Return the heartbeat of this node. Raises Fatal for an address or interface that k3s would refuse."""
+def check_interface(options: Options) -> None:
+    """Raise Fatal if the interface of flannel is missing."""
     interface = options.value("flannel-iface")
     if interface and not Path("/sys/class/net", interface).exists():
         raise Fatal(f"Error: unable to find interface {interface}: route ip+net: no such network interface")
+
+
+def heartbeat_of(options: Options, places: Places, roles: tuple[str, ...]) -> Heartbeat:
+    """Return the heartbeat of this node. Raises Fatal for an address that k3s would refuse."""
     name = options.value("node-name") or socket.gethostname().lower()
     if options.is_set("with-node-id"):
         name = f"{name}-{_kept_secret(places.root / 'etc/rancher/node/id', 4)}"

@@ -26,7 +26,7 @@ from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
 from kairos_testing.k3s.kubeconfig import format_kubeconfig
 from kairos_testing.k3s.listener import listen
 from kairos_testing.k3s.log import Fatal, Shutdown, log
-from kairos_testing.k3s.node import Places, heartbeat_of, notify_systemd, serve_kubelet_health
+from kairos_testing.k3s.node import Places, check_interface, heartbeat_of, notify_systemd, serve_kubelet_health
 from kairos_testing.k3s.pair import Pair, authority_hash, write_private
 from kairos_testing.k3s.server_options import agent_password, check, grace_of, kind_of, open_store
 
@@ -62,6 +62,7 @@ class Server:
         if self._kind == "sqlite" and options.is_set("cluster-init"):
             self._kind = "etcd"  # k3s migrates a single server to etcd when it is started so
         etcd = ("etcd",) if self._kind == "etcd" else ()
+        check_interface(options)
         self._me = heartbeat_of(options, self._places, ("control-plane", *etcd, "master"))
         self._flannel = Flannel.asked_for(options, environment, self._places.root, self._me.ip)
         self._password = ""
