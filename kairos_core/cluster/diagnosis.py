@@ -72,7 +72,8 @@ def _quorum(it: Examination) -> Finding | None:
     known = it.view.voters()
     here, needed = len(known & it.view.alive), read_quorum(it.spec.rules.quorum, len(known))
     if here == len(known) < needed:
-        message = f"{needed} machines choose the first master, and {here or 'none'} {'is' if here == 1 else 'are'} here"
+        choose = "1 machine chooses" if needed == 1 else f"{needed} machines choose"
+        message = f"{choose} the first master, and {here or 'none'} {'is' if here == 1 else 'are'} here"
         return Finding("quorum", Verdict.NOTE, message, "on the other machines, with this token: kairos start")
     message = f"nothing is decided yet; {here} of the {len(known)} nodes that vote are here, {needed} are needed"
     if here >= needed:
