@@ -410,3 +410,12 @@ async def test_with_the_kernels_wireguard_phones_are_left_to_another_node(operat
     await operator.click("Add a phone")
     await operator.sees("start a bridge as root", "#sheet")
     assert await page.locator("#sheet .command").count() == 0
+
+
+@pytest.mark.parametrize("file", ["table.js", "style.css"])
+async def test_the_page_comes_although_one_of_its_files_was_lost_on_the_way(file: str, operator: Operator) -> None:
+    await operator.start("kairos", "bridge", "--dht=false", KAIROS_TOKEN=Network.new(1).token)
+    await operator.page.route(f"**/{file}", lambda route: route.abort(), times=1)
+    await operator.page.goto(URL)
+    await operator.page.locator("html[data-link=live]").wait_for()
+    assert await operator.page.evaluate("document.styleSheets[0].cssRules.length") > 0
