@@ -8,14 +8,21 @@ from pathlib import Path
 
 import pytest
 
-from kairos_testing.lab import Lab
+from kairos_testing.lab import ForkServer, Lab, Machine
 
 pytestmark = pytest.mark.system
 
 KUBELET = ("vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops")
 """What a kubelet sets at its start, and ends where it cannot. Source: k8s.io/kubelet, setupKernelTunables."""
 
-PIDS = Path("/sys/fs/cgroup/pids")
+CGROUPS = Path("/sys/fs/cgroup")
+IS_V2 = (CGROUPS / "cgroup.controllers").exists()
+PIDS = CGROUPS if IS_V2 else CGROUPS / "pids"
+"""The hierarchy that has the controller `pids`."""
+
+needs_cgroups = pytest.mark.skipif(
+    not os.access(PIDS / "cgroup.procs", os.W_OK), reason="needs root and writable control groups"
+)
 
 
 def host(setting: str) -> str:
@@ -42,21 +49,57 @@ async def test_other_settings_of_the_kernel_cannot_be_written_and_those_of_the_n
     assert (await machine.run("cat", "/proc/sys/net/ipv4/ip_forward")).stdout == "1\n"
 
 
-@pytest.mark.skipif(not os.access(PIDS / "tasks", os.W_OK), reason="needs root and cgroup v1")
-async def test_beside_a_real_k3s_each_machine_has_its_own_cgroups_and_leaves_none(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def k3s(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Put a program called k3s on the PATH, which the lab takes for a real one."""
     (tmp_path / "k3s").touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+
+
+@needs_cgroups
+@pytest.mark.usefixtures("k3s")
+async def test_beside_a_real_k3s_each_machine_has_its_own_cgroups_and_leaves_none() -> None:
     pods = f"kubepods-{secrets.token_hex(4)}"
     async with Lab(2) as lab:
         one, other = lab.machines
         await one.run("mkdir", f"{PIDS}/{pods}")
         await one.run("sh", "-c", f"sleep 600 >/dev/null 2>&1 & echo $! > {PIDS}/{pods}/cgroup.procs")
+        assert (PIDS / lab.directory.name / one.name / pods / "pids.current").read_text() == "1\n"
         assert pods not in (await other.run("ls", str(PIDS))).stdout
-        mounts = [line.split() for line in (await one.run("cat", "/proc/self/mountinfo")).stdout.splitlines()]
+        mounts = [line.split() for line in one.path("/proc/1/mountinfo").read_text().splitlines()]
         assert {each[3] for each in mounts if each[4] == str(PIDS)} == {f"/{lab.directory.name}/{one.name}"}
         await one.power_off()
         await one.power_on()
+        if IS_V2:
+            await check_what_a_kubelet_needs_of_cgroup_v2(one)
     assert not (PIDS / pods).exists()
-    assert not list(PIDS.parent.glob(f"*/{lab.directory.name}"))
+    assert not branches_of(lab)
+
+
+async def check_what_a_kubelet_needs_of_cgroup_v2(machine: Machine) -> None:
+    """Check that the root hands the controllers down, and that each program finds its own group below the root."""
+    controllers = (await machine.run("cat", f"{CGROUPS}/cgroup.subtree_control")).stdout.split()
+    assert {"cpu", "cpuset", "memory", "pids"} <= set(controllers)
+    assert (await machine.run("cat", "/proc/1/cgroup", "/proc/self/cgroup")).stdout == "0::/init\n" * 2
+
+
+@needs_cgroups
+@pytest.mark.usefixtures("k3s")
+async def test_a_forked_program_is_in_the_same_cgroups_as_any_other(tmp_path: Path) -> None:
+    (tmp_path / "own_cgroups.py").write_text("def show(): print(open('/proc/self/cgroup').read(), end='')")
+    with ForkServer({"show": "own_cgroups:show"}, [], [tmp_path]) as forks:
+        async with Lab(1, forks=forks) as lab:
+            [machine] = lab.machines
+            assert (await machine.run("show")).stdout == (await machine.run("cat", "/proc/self/cgroup")).stdout
+
+
+@needs_cgroups
+@pytest.mark.usefixtures("k3s")
+async def test_a_rootless_lab_makes_no_cgroups() -> None:
+    async with Lab(1, rootless=True, tunnel=False) as lab:
+        assert (await lab.machines[0].run("cat", "/proc/self/cgroup")).stdout == Path("/proc/self/cgroup").read_text()
+        assert not branches_of(lab)
+
+
+def branches_of(lab: Lab) -> list[Path]:
+    return [*CGROUPS.glob(lab.directory.name), *CGROUPS.glob(f"*/{lab.directory.name}")]

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from kairos_testing.lab.forks import Order
+from kairos_testing.lab.namespaces import INIT_CGROUP
 
 _PR_SET_PDEATHSIG = 1  # linux/prctl.h
 
@@ -78,6 +79,8 @@ def _enter(namespaces: Sequence[str]) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     descriptors = [os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in namespaces]
     for path, descriptor in zip(namespaces, descriptors, strict=True):
+        if path.endswith("/cgroup"):  # the group before its namespace, see JOIN_CGROUP
+            Path(INIT_CGROUP).write_text("0")
         if libc.setns(descriptor, 0):
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code), path)

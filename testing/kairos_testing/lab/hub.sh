@@ -18,7 +18,7 @@ echo "ready $pid"
 cat >/dev/null 2>&1 || true
 kill -KILL -1 2>/dev/null || true
 # The machines' control groups, if they have any. One with a dying process cannot go yet.
-for branch in /sys/fs/cgroup/*/"${directory##*/}"; do
+for branch in /sys/fs/cgroup/"${directory##*/}" /sys/fs/cgroup/*/"${directory##*/}"; do
     tries=50
     while [ -d "$branch" ] && ! find "$branch" -depth -type d -delete 2>/dev/null && [ $((tries -= 1)) -gt 0 ]; do
         sleep 0.1

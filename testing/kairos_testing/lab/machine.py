@@ -11,7 +11,7 @@ from pathlib import Path
 
 from kairos_testing.lab.forks import Followed, ForkServer
 from kairos_testing.lab.link import Link, ipv4_of, ipv6_of
-from kairos_testing.lab.namespaces import LabError, Namespaces, Output, run
+from kairos_testing.lab.namespaces import JOIN_CGROUP, LabError, Namespaces, Output, run
 from kairos_testing.lab.process import Process
 
 _INIT = Path(__file__).with_name("machine.sh")
@@ -33,6 +33,7 @@ class Machine:
         self.machine_id = secrets.token_hex(16)
         self._environment, self._forks = dict(environment), forks
         self._namespaces: Namespaces | None = None
+        self._has_cgroups = False
         self._within: tuple[str, ...] = ()
         self._processes: list[Process] = []
         for part in ("disk", "scratch", "log"):
@@ -62,10 +63,12 @@ class Machine:
             return
         hub = self.link.hub
         unshare = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
-        init = ["sh", str(_INIT), self.name, self.machine_id, str(self.directory), self.ipv4]
+        user = "rootless" if hub.rootless else "root"
+        init = ["sh", str(_INIT), self.name, self.machine_id, str(self.directory), self.ipv4, user]
         self._namespaces = await Namespaces.make(
             [*hub.enter("pid"), "--", *unshare, "--", *init], rootless=hub.rootless
         )
+        self._has_cgroups = self._namespaces.has_own("cgroup")
         await self.link.wire(self._namespaces)
 
     async def power_off(self) -> None:
@@ -113,10 +116,11 @@ class Machine:
 
     @property
     def _places(self) -> list[str]:
-        return self._on.paths("net", "uts", "ipc", "pid", "mnt")
+        return self._on.paths("net", "uts", "ipc", "pid", "mnt", *(["cgroup"] if self._has_cgroups else []))
 
     def _forks_of(self, command: Sequence[str]) -> ForkServer | None:
         return self._forks if self._forks and command[0] in self._forks.programs else None
 
     def _enter(self) -> list[str]:
-        return [*self._on.enter("net", "mount", "uts", "ipc", "pid"), "--wd=/", "--"]
+        join = JOIN_CGROUP if self._has_cgroups else ()
+        return [*self._on.enter("net", "mount", "uts", "ipc", "pid"), "--wd=/", "--", *join]

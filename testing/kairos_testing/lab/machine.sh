@@ -2,8 +2,39 @@
 # The first process of one machine: gives it private directories under their usual names, then waits.
 # When it dies, the kernel kills every process of the machine: this is its power switch.
 set -eu
-name=$1 machine_id=$2 directory=$3 address=$4
+name=$1 machine_id=$2 directory=$3 address=$4 user=$5 stage=${6-first}
 scratch=$directory/scratch
+lab=${directory%/*}
+lab=${lab##*/}
+
+# Real kubelets that share /kubepods end each other's pods as orphans, and leave it behind. So each machine sees a branch
+# of each hierarchy of control groups as its root; the hub removes the branches. The stand-in makes no control groups.
+needs_branches() { [ "$user" = root ] && command -v k3s >/dev/null; }
+
+# Give the children of a group of cgroup v2 all its controllers. Only the host's root may do so while it has processes.
+# Source: the kernel's admin-guide/cgroup-v2.rst, "Top-down Constraint" and "No Internal Process Constraint".
+delegate() { sed 's/[^ ][^ ]*/+&/g' "$1/cgroup.controllers" >"$1/cgroup.subtree_control"; }
+
+# In its place and not on top: runc goes by the first mount of a hierarchy, hidden or not.
+show_branch() {
+    mkdir -p "$scratch/branch"
+    mount --bind "$1/$lab/$name" "$scratch/branch"
+    umount "$1"
+    mount --move "$scratch/branch" "$1"
+}
+
+# With cgroup v2, the kubelet and containerd look up the path in /proc/PID/cgroup below /sys/fs/cgroup. So the branch is
+# also the root of a cgroup namespace, in which this script starts again. A container may refuse to delegate: no branch.
+if [ "$stage" = first ] && needs_branches && [ -e /sys/fs/cgroup/cgroup.controllers ] &&
+    delegate /sys/fs/cgroup 2>/dev/null; then
+    branch=/sys/fs/cgroup/$lab/$name
+    # The branch from before a power cut has delegated, and would take no process.
+    if [ -d "$branch" ]; then find "$branch" -depth -type d -delete; fi
+    mkdir -p "$branch/init"
+    delegate "/sys/fs/cgroup/$lab"
+    echo 0 >"$branch/cgroup.procs"
+    exec unshare --cgroup -- sh "$0" "$@" second
+fi
 
 # The process id as the lab sees it: /proc is still the one of the outside.
 read -r pid _ </proc/self/stat
@@ -30,23 +61,20 @@ echo "$name" >/etc/hostname
 echo "$machine_id" >/etc/machine-id
 printf '127.0.0.1 localhost\n::1 localhost\n127.0.1.1 %s\n' "$name" >/etc/hosts
 
-# Real kubelets that share /kubepods end each other's pods as orphans, and leave it behind. So each machine sees a branch
-# of each hierarchy of cgroup v1 as its root; the hub removes the branches. The stand-in makes no control groups.
-if command -v k3s >/dev/null; then
-    lab=$(basename "$(dirname "$directory")")
-    mkdir "$scratch/branch"
+if [ "$stage" = second ]; then
+    show_branch /sys/fs/cgroup
+    echo 0 >/sys/fs/cgroup/init/cgroup.procs
+    delegate /sys/fs/cgroup
+elif needs_branches && [ ! -e /sys/fs/cgroup/cgroup.controllers ]; then
     for hierarchy in /sys/fs/cgroup/*; do
-        if [ -L "$hierarchy" ] || [ ! -w "$hierarchy/cgroup.procs" ] || [ -e /sys/fs/cgroup/cgroup.procs ]; then continue; fi
+        if [ -L "$hierarchy" ] || [ ! -w "$hierarchy/cgroup.procs" ]; then continue; fi
         for branch in "$hierarchy/$lab" "$hierarchy/$lab/$name"; do
             mkdir -p "$branch"
             for inherited in cpuset.cpus cpuset.mems; do # a new cpuset is empty, and takes no process
                 if [ -e "$branch/$inherited" ]; then cat "$hierarchy/$inherited" >"$branch/$inherited"; fi
             done
         done
-        # In its place and not on top: runc goes by the first mount of a hierarchy, hidden or not.
-        mount --bind "$hierarchy/$lab/$name" "$scratch/branch"
-        umount "$hierarchy"
-        mount --move "$scratch/branch" "$hierarchy"
+        show_branch "$hierarchy"
     done
 fi
 

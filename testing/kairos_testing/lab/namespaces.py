@@ -29,6 +29,13 @@ _PROGRAMS = {
 }
 _TUN = "/dev/net/tun"
 
+INIT_CGROUP = "/sys/fs/cgroup/init/cgroup.procs"
+"""The file by which a process joins the control group of process 1, on a machine with a cgroup namespace."""
+
+JOIN_CGROUP = ("/bin/sh", "-c", f'echo 0 >{INIT_CGROUP} && exec nsenter --target=1 --cgroup -- "$@"', "nsenter")
+"""The words that run the rest in that group and namespace, once on the machine. The group comes first: from inside a
+namespace, the kernel moves no process that is outside its root. Source: cgroup-v2.rst, "Delegation Containment"."""
+
 
 class LabError(KairosError):
     """The lab cannot be made here, or one of its commands failed."""
@@ -85,6 +92,10 @@ class Namespaces:
             await holder.communicate(b"")
             raise
         return cls(int(pid), rootless, holder)
+
+    def has_own(self, kind: str) -> bool:
+        """Say whether the namespace of this kind (`cgroup` …) differs from the one of the calling process."""
+        return os.readlink(f"/proc/{self.pid}/ns/{kind}") != os.readlink(f"/proc/self/ns/{kind}")
 
     def enter(self, *kinds: str) -> list[str]:
         """Return the start of a command line that runs the rest in these namespaces (`net`, `mount`, `pid` …)."""
@@ -161,5 +172,5 @@ async def must_run(command: Sequence[str], *, stdin: str | None = None) -> str:
 
 def _shown(command: Sequence[str]) -> str:
     # Arguments may hold a secret; the program and the first word after it say enough.
-    programs = [word for word in command if not word.startswith("-") and word != "nsenter"]
+    programs = [word for word in command if not word.startswith("-") and word not in ("nsenter", *JOIN_CGROUP)]
     return " ".join(Path(word).name for word in programs[:2])
