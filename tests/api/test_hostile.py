@@ -35,7 +35,8 @@ def test_any_request_gets_an_answer_that_is_no_defect(
     answer = shared_agent.ask(method, path, body, tcp=tcp)
     assert answer.status < 500
     if answer.status >= 400 and method != "HEAD":
-        assert set(answer.json["error"]) <= {"code", "message", "advice"}
+        fields = {"code", "message", "advice"} | ({"command"} if answer.status == 401 else set())
+        assert set(answer.json["error"]) <= fields
 
 
 @SETTINGS
