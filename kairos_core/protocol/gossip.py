@@ -325,7 +325,7 @@ class Gossip:
     def handle_timer(self, now: float, unix_now: float) -> None:
         """Do all that is due: probes, missed answers, late announcements, lost comparisons."""
         self._use_keys(unix_now)
-        self._prober.handle_timer(now)
+        self._prober.handle_timer(now, unix_now)
         self._disseminator.handle_timer(now)
         self._anti_entropy.handle_timer(now)
 

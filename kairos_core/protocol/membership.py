@@ -166,6 +166,10 @@ class Membership:
         """Return the living peer at a place from 0 to size - 2 in the order of tags, in constant time."""
         return self._by_tag[self._ring[place]]
 
+    def ahead(self, distance: int) -> MemberState:
+        """Return the living peer that follows this node in the ring after `distance` others. There must be one."""
+        return self.living((bisect_left(self._ring, self._ours) + distance) % len(self._ring))
+
     def neighbours(self) -> tuple[MemberState | None, MemberState | None]:
         """Return the predecessor and the successor of this node in the ring of living peers.
 

@@ -1,10 +1,10 @@
 """The failure detector: one probe a second, through others when it fails, and suspicion before anybody is dead.
 
 Source: Das, Gupta, Motivala 2002, "SWIM", sections 3.1 and 4.2. Each second this node pings one living member, in
-shuffled rounds, so each node pings each member once a round. A member that does not answer is pinged again, also by
-HELPERS other members for us. When the second is over it is a suspect, and dead if it has not refuted that in time. Two
-ideas are of Dadgar, Phillips, Currey 2018, "Lifeguard" (arXiv:1707.00788): a suspect is the first to be told; and a
-node that was slow itself suspects nobody for that.
+the order of `probe_order`. A member that does not answer is pinged again, also by HELPERS other members for us. When
+the second is over it is a suspect, and dead if it has not refuted that in time. Two ideas are of Dadgar, Phillips,
+Currey 2018, "Lifeguard" (arXiv:1707.00788): a suspect is the first to be told; and a node that was slow itself suspects
+nobody for that.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from kairos_core.protocol.indirect_probes import HELPERS, MAX_RELAYS, ask_for_he
 from kairos_core.protocol.membership import Membership, MemberState
 from kairos_core.protocol.membership_updates import UpdateQueue
 from kairos_core.protocol.probe_callbacks import ProbeCallbacks
+from kairos_core.protocol.probe_order import distances
 from kairos_core.protocol.rate_limiter import RateLimiter
 from kairos_core.protocol.wire import Ack, Life, MembershipUpdate, Ping, Probe, Reached, Updates
 
@@ -75,7 +76,6 @@ class Prober:
         self._detours = DetourProber(random, self._ping, callbacks.find_detour, callbacks.addresses)
         self._table, self._random, self._ours, self._send = membership, random, ours, callbacks.send
         self._drops, self._queue = drops, UpdateQueue()
-        self._round: list[MemberState] = []
         self._next_round = 0.0
         self._next_dead = 0.0
         self._tried_dead = -1e9
@@ -251,7 +251,7 @@ class Prober:
         dead = self._next_dead if self._table.dead else inf
         return min(agenda, rounds, dead, self._queue.due)
 
-    def handle_timer(self, now: float) -> None:
+    def handle_timer(self, now: float, unix_now: float) -> None:
         """Send the probes, pings and updates that are due, and declare suspects dead whose time is up."""
         while self._agenda and self._agenda[0][0] <= now:
             due, _, member = heapq.heappop(self._agenda)
@@ -260,7 +260,7 @@ class Prober:
         if now >= self._next_round and self._table.size > 1:
             self._next_round = now + PROBE_INTERVAL
             self._relays = {nonce: relay for nonce, relay in self._relays.items() if relay[3] > now}
-            living = self._next_living(now)
+            living = self._next_living(now, unix_now)
             if living is not None:
                 self._start(living, now)
         if now >= self._next_dead and self._table.dead:
@@ -276,14 +276,11 @@ class Prober:
         drawn = self._random.sample(places, min(len(places), wanted + len(without)))
         return [member for member in map(self._table.living, drawn) if member.peer not in without][:wanted]
 
-    def _next_living(self, now: float) -> MemberState | None:
-        """Return the next member of a shuffled round: one probe a round for each, so detection time is bounded."""
-        if not self._round:
-            self._round = self._table.alive()
-            self._random.shuffle(self._round)
-        while self._round:
-            member = self._round.pop()
-            if member.alive and member.probe is None and now - member.heard > PROBE_INTERVAL / 2:
+    def _next_living(self, now: float, unix_now: float) -> MemberState | None:
+        """Return the member of this turn, or a later one if that is being probed or has just answered."""
+        for distance in distances(int(unix_now / PROBE_INTERVAL), self._table.size - 1):
+            member = self._table.ahead(distance)
+            if member.probe is None and now - member.heard > PROBE_INTERVAL / 2:
                 return member
         return None
 

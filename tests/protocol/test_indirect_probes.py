@@ -46,7 +46,7 @@ class Star:
         for _ in range(5 * seconds):
             self.now += 0.2
             for at in self.running:
-                self._probers[at].handle_timer(self.now)
+                self._probers[at].handle_timer(self.now, self.now)
                 sizes.add(self._tables[at].size)
             while self._flying:
                 self._deliver(*self._flying.popleft())

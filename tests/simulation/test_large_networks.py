@@ -64,6 +64,15 @@ def test_a_killed_node_is_known_dead_by_all_and_nobody_else_is(nodes: int) -> No
     assert sorted(took)[len(took) // 2] < 6.0
 
 
+@pytest.mark.parametrize("seed", range(40))
+def test_among_six_a_death_is_known_to_all_within_a_bound_and_not_by_luck(seed: int) -> None:
+    """Two seconds until a probe, one until it has failed, 1.5 to refute, and some for the news."""
+    swarm = settled(seed, 6, loss=0.0)
+    swarm.run(swarm.random.uniform(0, 10))
+    swarm.random.choice(swarm.nodes).is_up = False
+    assert swarm.run(4.7, swarm.know_each_other, step=0.05)
+
+
 @pytest.mark.parametrize(("nodes", "within"), [(3, 8.0), (60, 8.0), (100, 14.0)])
 def test_who_alone_heard_a_refutation_notices_the_death_that_followed_with_the_others(
     nodes: int, within: float
@@ -94,7 +103,8 @@ def test_who_heard_nothing_of_the_deaths_learns_of_them_by_the_census(nodes: int
     prober, table = deaf.gossip._prober, deaf.gossip.membership
     for node in lost:
         table.become(table.members[node.peer], Life.ALIVE)
-    prober._round = [member for member in table.alive() if member.peer not in {node.peer for node in lost}]
+    spared, next_living = {node.peer for node in lost}, prober._next_living  # its own rounds must not find them
+    prober._next_living = lambda *times: member if (member := next_living(*times)).peer not in spared else None
     assert swarm.run(within, swarm.know_each_other)
 
 

@@ -224,8 +224,7 @@ async def time_a_power_cut(operator: Operator, machine: Machine) -> float:
 
 async def cut_the_power(operator: Operator, machine: Machine) -> None:
     times = [await time_a_power_cut(operator, machine)]
-    # Other load slows it down, and so does chance: members probe each other in random order.
-    while min(times) > POWER_CUT_SHOWS and len(times) < 3:
+    while min(times) > POWER_CUT_SHOWS and len(times) < 3:  # whatever else runs here can only slow it down
         await machine.power_on()
         await Agent(machine).start()
         await operator.sees("^All 5 machines are ready$")
