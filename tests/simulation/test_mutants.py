@@ -298,7 +298,7 @@ def nobody_carries(patch: Patch) -> None:
     patch.setattr(Carrier, "plan", lambda *_: {})
 
 
-FIRST_SEEDS = {nobody_carries: 44}
+FIRST_SEEDS = {nobody_carries: 44, signing_again_is_writing: 49}
 """Where the search begins for a mistake that few seeds show."""
 
 
