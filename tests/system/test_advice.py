@@ -1,4 +1,4 @@
-"""What `kairos doctor` advises before the first start. Black-box tests: they use the command and no product code."""
+"""`kairos doctor` names risky flags and closed ports before the first start. The tests import no product code."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The page in Chromium, by real clicks, on a machine of the lab. KAIROS_SHOTS names a folder for the screenshots."""
+"""The page in Chromium, by real clicks, on a machine of the lab. KAIROS_SHOTS names a folder for the screenshots.
+
+Longer than other files: all of it drives the same browser, whose fixture and steps are here.
+"""
 
 from __future__ import annotations
 

@@ -117,6 +117,14 @@ def server(make: Callable[[str], Node]) -> Node:
     return first
 
 
+@pytest.fixture
+def second(server: Node, make: Callable[[str], Node]) -> Node:
+    joining = make("second")
+    joining.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
+    joining.wait("k3s is up and running")
+    return joining
+
+
 def _get(node: Node, path: str, login: str = "") -> tuple[int, str]:
     context: Any = ssl._create_unverified_context()
     connection = http.client.HTTPSConnection("127.0.0.1", node.port, timeout=5, context=context)
@@ -207,10 +215,7 @@ def test_three_servers_share_the_cluster_and_go_on_without_one_but_not_without_t
     third.until(lambda: third.run("kubectl", "get", "--raw", "/readyz").stdout.strip() == "ok")
 
 
-def test_without_a_majority_readyz_names_etcd_after_two_seconds(server: Node, make: Callable[[str], Node]) -> None:
-    second = make("second")
-    second.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
-    second.wait("k3s is up and running")
+def test_without_a_majority_readyz_names_etcd_after_two_seconds(server: Node, second: Node) -> None:
     second.kill()
     server.until(lambda: server.run("kubectl", "get", "--raw", "/readyz").returncode == 1, "the loss of the majority")
     files = server.root / "var/lib/rancher/k3s/server/tls"
@@ -431,12 +436,7 @@ def test_a_rotated_token_is_written_at_once_and_holds_from_the_next_start_on(
     agent.wait("not authorized")
 
 
-def test_a_server_needs_no_token_where_its_own_was_rotated_and_the_others_do(
-    server: Node, make: Callable[[str], Node]
-) -> None:
-    second = make("second")
-    second.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
-    second.wait("k3s is up and running")
+def test_a_server_needs_no_token_where_its_own_was_rotated_and_the_others_do(server: Node, second: Node) -> None:
     server.run("token", "rotate", f"--server={server.url}")
     assert len(server.token.rpartition(":")[2]) == 32
     started_again(server)
@@ -500,11 +500,8 @@ def test_one_of_several_members_with_a_new_address_is_deleted_and_joins_anew(
 
 
 def test_a_server_whose_node_is_deleted_joins_anew_with_a_server_and_else_begins_another_cluster(
-    server: Node, make: Callable[[str], Node]
+    server: Node, second: Node
 ) -> None:
-    second = make("second")
-    second.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
-    second.wait("k3s is up and running")
     for again, everybody in (
         (["server", f"--server={second.url}"], {"first": True, "second": True}),
         (["server", "--cluster-init"], {"first": True}),
@@ -519,12 +516,7 @@ def test_a_server_whose_node_is_deleted_joins_anew_with_a_server_and_else_begins
     assert log.count("please restart k3s to rejoin the cluster") == log.count("tombstone file has been detected") == 2
 
 
-def test_a_removed_server_ends_with_a_shutdown_request_and_no_fatal_line(
-    server: Node, make: Callable[[str], Node]
-) -> None:
-    second = make("second")
-    second.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
-    second.wait("k3s is up and running")
+def test_a_removed_server_ends_with_a_shutdown_request_and_no_fatal_line(server: Node, second: Node) -> None:
     second.until(lambda: second.run("kubectl", "delete", "node", "first").returncode == 0, "it has a leader")
     assert server.process
     assert server.process.wait(15) == 1
