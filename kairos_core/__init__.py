@@ -48,12 +48,13 @@ if TYPE_CHECKING:
     from kairos_core.kubernetes.kernel import examine_kernel
     from kairos_core.kubernetes.kubectl import ClusterNode, Kubectl
     from kairos_core.kubernetes.manifest_text import format_manifest
-    from kairos_core.kubernetes.node import OwnNode
+    from kairos_core.kubernetes.node import NodeHealth, OwnNode
     from kairos_core.kubernetes.objects import ClusterObjects, has_fields
     from kairos_core.lan import is_lan_interface
     from kairos_core.model import (
         API_PORT,
         Address,
+        AddressRange,
         Attachment,
         EngineState,
         EngineStatus,
@@ -97,6 +98,7 @@ __all__ = [
     "MAX_ROUTES",
     "SHORTEST_PREFIX",
     "Address",
+    "AddressRange",
     "After",
     "ApiClient",
     "Argument",
@@ -137,6 +139,7 @@ __all__ = [
     "NetworkError",
     "NetworkHost",
     "NetworkKey",
+    "NodeHealth",
     "NodePlan",
     "OwnNode",
     "PeerId",

@@ -323,6 +323,13 @@ class Engine(ABC):
     async def remove(self) -> None:
         """Undo everything that `apply` made. Raises EngineError."""
 
+    def use_servers(self, servers: Sequence[Address]) -> None:  # noqa: B027 - k3s finds the other masters by itself
+        """Take the API servers of the masters that are alive now, the preferred one first; never an empty list.
+
+        `NodePlan.join` names only one, and does not change when that master is lost. This is called on every node
+        whenever the list changes, possibly before `apply`. It must not block, and must not restart Kubernetes.
+        """
+
     async def expel(self, node_name: str) -> None:
         """On a ready master: take a node out of the cluster for good, and return when it is.
 

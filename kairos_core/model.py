@@ -137,20 +137,25 @@ class Manifest:
 
     A `static_pod` does not go to the API server: the kubelet of each master runs it by itself.
 
-    Only the engine knows the API server's port. So `content` is written for the usual port, and a manifest that names
-    the port has a `template` too: the same text with `PORT` in the place of the number.
+    Only the engine knows the API server's port and the path of the administrator's kubeconfig. So `content` is written
+    for the defaults, and a manifest that names either has a `template` too: the same text with the placeholders `PORT`
+    and `KUBECONFIG`.
     """
 
     PORT: ClassVar[str] = "%{API_PORT}%"
+    KUBECONFIG: ClassVar[str] = "%{KUBECONFIG}%"
+    DEFAULT_KUBECONFIG: ClassVar[str] = "/etc/rancher/k3s/k3s.yaml"
 
     name: str
     content: str = field(repr=False)  # long, and it may hold a password (of a BGP peer)
     static_pod: bool = False
     template: str = field(default="", repr=False)
 
-    def content_for(self, port: int) -> str:
-        """Return the YAML for an API server that listens on this port."""
-        return self.template.replace(self.PORT, str(port)) if self.template else self.content
+    def content_for(self, port: int, *, kubeconfig: str = DEFAULT_KUBECONFIG) -> str:
+        """Return the YAML for an API server on this port; `kubeconfig` is the administrator's file on a master."""
+        if not self.template:
+            return self.content
+        return self.template.replace(self.PORT, str(port)).replace(self.KUBECONFIG, kubeconfig)
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,11 +310,28 @@ class PodNetworks:
     `own` are the networks of this node's pods (`10.42.1.0/24`), `ranges` the networks from which every node of the
     cluster gets its own (`10.42.0.0/16`). `interface` is the one over which Kubernetes sends pods' packets to other
     nodes. Without any, pods are left to Kubernetes.
+
+    `has_fallback` says that Kubernetes has a tunnel of its own, such as flannel's VXLAN, which carries pod traffic
+    whenever the network does not. Without one, the network must route pod traffic at once, and must not give it up.
     """
 
     interface: str = ""
     own: tuple[str, ...] = ()
     ranges: tuple[str, ...] = ()
+    has_fallback: bool = field(default=True, kw_only=True)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AddressRange:
+    """A range from which Kubernetes assigns addresses, so that no VPN, LAN or elastic IP may overlap it.
+
+    `purpose` is "pods" or "services". `networks` is one prefix, or two with a comma. `setting` says where an operator
+    changes it: "spec.network.podCIDR in k0s.config".
+    """
+
+    purpose: str
+    networks: str
+    setting: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,7 +339,8 @@ class EngineStatus:
     """The report of an engine: its state, one sentence for people, and on a ready master the secrets for other nodes.
 
     `worker_token` is the join token of workers where they have one of their own; it grants less than `join_token`.
-    `pods` is None while the engine does not know, or has nothing to say of them.
+    `pods` is None while the engine does not know them: the last reported ones stay in effect. An empty `PodNetworks`
+    withdraws them.
     """
 
     state: EngineState

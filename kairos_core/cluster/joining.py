@@ -7,7 +7,7 @@ from kairos_core.cluster.frozen import replace
 from kairos_core.cluster.local import Local
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import ApiServer, View
-from kairos_core.model import EngineState, Join, Role
+from kairos_core.model import Address, EngineState, Join, Role
 
 
 def find_join(view: View, decision: Decision, local: Local, role: Role) -> tuple[Join | None, str]:
@@ -44,6 +44,14 @@ def find_rejoin(view: View, decision: Decision, local: Local) -> str | None:
     masters = (roles.masters(view, decision) & view.alive) - {view.me}
     up = sorted(_url(s) for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters)
     return local.joined if local.joined in up else next(iter(up), local.joined)
+
+
+def live_servers(view: View, decision: Decision) -> tuple[Address, ...]:
+    """Return the API servers of the masters that are alive, the first master's first. An elastic IP appears once."""
+    masters = roles.masters(view, decision) & (view.alive | {view.me})
+    servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
+    servers.sort(key=lambda s: (s.peer != decision.init, s.peer))
+    return tuple(dict.fromkeys(Address(s.endpoint, s.port) for s in servers))
 
 
 def _url(server: ApiServer) -> str:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from kairos_core.config.blocks import CloudConfig, Config
+from kairos_core.model import AddressRange
 
 Network: TypeAlias = IPv4Network | IPv6Network
 
@@ -31,9 +32,7 @@ class Taken:
 
 
 _K3S = (("pods", "cluster-cidr", "10.42.0.0/16"), ("services", "service-cidr", "10.43.0.0/16"))
-_K0S = (("pods", "podCIDR", "10.244.0.0/16"), ("services", "serviceCIDR", "10.96.0.0/12"))
-"""The users of addresses, the flag or key for their network, and its default. Sources: docs.k3s.io, cli/server;
-docs.k0sproject.io, configuration."""
+"""The users of addresses, the flag for their network, and its default. Source: docs.k3s.io, cli/server."""
 
 
 def shared_ranges(config: CloudConfig) -> Iterator[str]:
@@ -53,27 +52,20 @@ def shared_ranges(config: CloudConfig) -> Iterator[str]:
 def kubernetes_ranges(config: CloudConfig) -> tuple[Taken, ...]:
     """Return the networks of pods and services, as far as the configuration of this machine tells.
 
-    Those of k0s are known of a whole `Config` only, since its block belongs to a plugin.
+    The core reads the block `k3s` itself. Any other engine lists its ranges in `address_ranges`, a property of the
+    settings of the section with the engine's name; these are known of a whole `Config` only.
     """
     engine = config.p2p.plugins.engine if config.p2p is not None else None
-    if engine in (None, "k3s"):
+    if engine is None or engine == "k3s":
         found = ((who, f"--{flag} in k3s.args", _given(config, flag, usual)) for who, flag, usual in _K3S)
         return tuple(Taken("k3s", who, network, way) for who, way, networks in found for network in networks)
-    if engine != "k0s" or not isinstance(config, Config):
-        return ()
-    keys = _within(getattr(config.settings.get("k0s"), "config", {}), "spec", "network")
+    settings = config.settings.get(engine) if isinstance(config, Config) else None
+    ranges: Sequence[AddressRange] = getattr(settings, "address_ranges", ())
     return tuple(
-        Taken("k0s", who, network, f"spec.network.{key} in k0s.config")
-        for who, key, usual in _K0S
-        for network in _networks([str(keys.get(key, usual))])
+        Taken(engine, each.purpose, network, each.setting)
+        for each in ranges
+        for network in _networks(each.networks.split(","))
     )
-
-
-def _within(tree: Any, *path: str) -> Mapping[str, Any]:
-    """Return a mapping inside of others; an empty one where there is none."""
-    for key in path:
-        tree = tree.get(key) if isinstance(tree, Mapping) else None
-    return tree if isinstance(tree, Mapping) else {}
 
 
 def _ours(config: CloudConfig) -> Iterator[tuple[str, Network]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -22,36 +23,32 @@ class Credentials:
 
 
 def parse_kubeconfig(text: str) -> Credentials:
-    """Return the credentials of the first cluster and user. Raises ValueError."""
+    """Return the credentials of the first cluster and user, which must be in the text itself. Raises ValueError."""
+    return _credentials(text, lambda section, key: _decoded(section[f"{key}-data"]))
+
+
+def read_kubeconfig(file: Path) -> Credentials:
+    """Return the credentials of a kubeconfig that may name files for its certificates, as a kubelet's does.
+
+    Raises OSError or ValueError.
+    """
+
+    def read(section: Mapping[str, str], key: str) -> str:
+        data = section.get(f"{key}-data")
+        return _decoded(data) if data else (file.parent / section[key]).read_text()
+
+    return _credentials(file.read_text(), read)
+
+
+def _credentials(text: str, read: Callable[[Mapping[str, str], str], str]) -> Credentials:
     document = _document(text)
     try:
         cluster, user = document["clusters"][0]["cluster"], document["users"][0]["user"]
         address = urlsplit(cluster["server"])
-        client = _decoded(user["client-certificate-data"]) + _decoded(user["client-key-data"])
-        return Credentials(
-            address.hostname or "",
-            address.port or 443,
-            _decoded(cluster["certificate-authority-data"]),
-            client,
-        )
+        client = read(user, "client-certificate") + read(user, "client-key")
+        return Credentials(address.hostname or "", address.port or 443, read(cluster, "certificate-authority"), client)
     except (KeyError, IndexError, TypeError, AttributeError) as error:
         raise ValueError(f"it has no {error}") from None
-
-
-def read_kubeconfig(file: Path) -> Credentials:
-    """Return the credentials of a kubeconfig that names files instead of their content, as a kubelet's does.
-
-    Raises OSError or ValueError.
-    """
-    document = _document(file.read_text())
-    try:
-        cluster, user = document["clusters"][0]["cluster"], document["users"][0]["user"]
-        address = urlsplit(cluster["server"])
-        client = Path(user["client-certificate"]).read_text() + Path(user["client-key"]).read_text()
-        authority = Path(cluster["certificate-authority"]).read_text()
-    except (KeyError, IndexError, TypeError, AttributeError) as error:
-        raise ValueError(f"it has no {error}") from None
-    return Credentials(address.hostname or "", address.port or 443, authority, client)
 
 
 def with_server(text: str, host: str) -> str:

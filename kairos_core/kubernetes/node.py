@@ -11,7 +11,7 @@ import json
 import ssl
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
@@ -38,10 +38,14 @@ _END = "-----END CERTIFICATE-----"
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
-    """The state of a node in Kubernetes: why it is not ready ("" if it is), and whether it has been deleted."""
+    """The state of a node in Kubernetes: why it is not ready ("" if it is), and whether it has been deleted.
+
+    `pod_networks` are the prefixes that Kubernetes has assigned to its pods (`spec.podCIDRs`), as last seen.
+    """
 
     trouble: str = ""
     is_deleted: bool = False
+    pod_networks: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 class OwnNode:
@@ -75,14 +79,14 @@ class OwnNode:
             return NodeHealth("the node has not joined yet")
         except (OSError, ValueError) as error:
             is_spared = self._clock() < self._ready_at + GRACE
-            return NodeHealth("" if is_spared else silence(error))
+            return NodeHealth("" if is_spared else silence(error), pod_networks=self._health.pod_networks)
         if status == 404:
             self._missing_since = self._clock() if missing_since is None else missing_since
             return self._missing(name, self._clock() - self._missing_since)
         trouble = _trouble(name, status, text)
         self._is_known = self._is_known or status == 200
         self._ready_at = self._ready_at if trouble else self._clock()
-        return NodeHealth(trouble)
+        return NodeHealth(trouble, pod_networks=_pod_networks(text) if status == 200 else self._health.pod_networks)
 
     def _missing(self, name: str, seconds: float) -> NodeHealth:
         if self._is_known:
@@ -103,6 +107,13 @@ def node_name(credentials: Credentials) -> str:
     if start < 1:
         raise ValueError("its certificate is not that of a node")
     return certificate[start + len(_NODE) : start + certificate[start - 1]].decode()
+
+
+def _pod_networks(text: str) -> tuple[str, ...]:
+    try:
+        return tuple(map(str, json.loads(text)["spec"]["podCIDRs"]))
+    except (ValueError, KeyError, TypeError):
+        return ()
 
 
 def _trouble(name: str, status: int, text: str) -> str:

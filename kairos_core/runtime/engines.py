@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
-from kairos_core.model import EngineState, EngineStatus, NodePlan, PodNetworks
+from kairos_core.model import Address, EngineState, EngineStatus, NodePlan, PodNetworks
 
 logger = logging.getLogger(__name__)
 
@@ -41,6 +41,7 @@ class EngineRunner:
         """Whether Kubernetes was stopped on this machine, with all that it has, and nothing planned since."""
         self._engine = engine
         self._plan: NodePlan | None = None
+        self._servers: tuple[Address, ...] = ()
         self._is_dismissing = self._is_stopping = self._was_there = False
         self._new_plan = asyncio.Event()
 
@@ -57,6 +58,15 @@ class EngineRunner:
             self._plan, self._is_dismissing, self.is_dismissed = plan, False, False
             self._is_stopping = self.is_stopped = False
             self._new_plan.set()
+
+    def use_servers(self, servers: tuple[Address, ...]) -> None:
+        """Tell the engine about the API servers of live masters, if they changed. An empty list is not passed on."""
+        if servers and servers != self._servers:
+            self._servers = servers
+            try:
+                self._engine.use_servers(servers)
+            except Exception:  # a bug in a plugin must not stop the agent
+                logger.exception("the engine failed")
 
     def dismiss(self) -> None:
         """Remove Kubernetes from this machine, with all that it has made here."""
@@ -176,6 +186,4 @@ class EngineRunner:
             self.status = status
             if status.pods is not None:
                 self.pods = status.pods
-            elif status.state is EngineState.READY:  # an engine that says nothing of them
-                self.pods = PodNetworks()
             self._changed()

@@ -12,6 +12,7 @@ from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.departure import Expulsion
 from kairos_core.cluster.durable import Durable, Leaving
 from kairos_core.cluster.history import History
+from kairos_core.cluster.joining import live_servers
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.verdict import Situation
 from kairos_core.cluster.view import Farewell, Report, View
@@ -165,6 +166,8 @@ class Reconciler:
 
     def _command(self, actions: Actions) -> None:
         """Give the engine and the expeller their orders."""
+        if self.engine is not None and actions.decision is not None:
+            self.engine.use_servers(live_servers(self.view, actions.decision))
         if self.engine is not None and actions.dismiss:
             self.engine.dismiss()
         elif self.engine is not None and actions.stop:

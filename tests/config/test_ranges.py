@@ -1,9 +1,9 @@
 """A file that gives one range of addresses to two says so before anything starts."""
 
 from ipaddress import ip_network
-from types import SimpleNamespace
 
 import pytest
+from kairos_engine_k0s.settings import ControllerSettings
 
 from kairos_core.config import P2P, Config, Plugins, parse_config
 from kairos_core.config.ranges import kubernetes_ranges
@@ -57,7 +57,7 @@ def test_the_networks_of_k0s_are_its_own() -> None:
     def clashes(*networks: str, **said: str) -> list[str]:
         config = Config(
             p2p=P2P(network_token=SecretStr("x"), plugins=Plugins(engine="k0s")),
-            settings={"k0s": SimpleNamespace(config={"spec": {"network": said}})},
+            settings={"k0s": ControllerSettings(config={"spec": {"network": said}})},
         )
         ranges = kubernetes_ranges(config)
         return [clash for text in networks for each in ranges if (clash := each.clash(ip_network(text)))]

@@ -5,7 +5,7 @@ import pytest
 
 from kairos_core import SecretStr
 from kairos_core.errors import EngineError
-from kairos_core.model import EngineState, EngineStatus, Join, NodePlan, PodNetworks, Role
+from kairos_core.model import Address, EngineState, EngineStatus, Join, NodePlan, PodNetworks, Role
 from kairos_core.runtime import engines as engines_module
 from kairos_core.runtime.engines import EngineRunner
 from kairos_testing.engines import PLAN, FakeCluster, FakeEngine
@@ -249,7 +249,18 @@ async def test_the_networks_of_pods_are_those_last_said(run):
     for said, known in (
         (EngineStatus(EngineState.STARTING, pods=pods), pods),
         (EngineStatus(EngineState.STARTING, "again"), pods),
-        (EngineStatus(EngineState.READY, "an engine that knows nothing of pods"), PodNetworks()),
+        (EngineStatus(EngineState.READY, "ready, but the pod networks are not known yet"), pods),
+        (EngineStatus(EngineState.READY, pods=PodNetworks()), PodNetworks()),
     ):
         runner._set(said)
         assert runner.pods == known
+
+
+def test_the_engine_is_told_of_each_change_of_the_api_servers_once():
+    engine, told = FakeEngine(), []
+    engine.use_servers = told.append
+    runner = EngineRunner(engine)
+    first, second = Address("10.1.0.1", 6443), Address("10.1.0.2", 6443)
+    for servers in ((first, second), (first, second), (), (second,)):
+        runner.use_servers(servers)
+    assert told == [(first, second), (second,)]

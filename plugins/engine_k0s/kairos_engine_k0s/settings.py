@@ -6,7 +6,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, ClassVar
 
-from kairos_core import Role, ServiceSettings, Settings, setting
+from kairos_core import AddressRange, Role, ServiceSettings, Settings, setting
+
+_RANGES = (("pods", "podCIDR", "10.244.0.0/16"), ("services", "serviceCIDR", "10.96.0.0/12"))
+"""Purpose, key in `spec.network`, and default. Source: docs.k0sproject.io, configuration."""
 
 
 class Install(Settings):
@@ -26,6 +29,18 @@ class ControllerSettings(ServiceSettings):
         description="parts of k0s.yaml (a ClusterConfig), merged into ours key by key; the same on all masters",
     )
     install: Install = setting(default_factory=Install)
+
+    @property
+    def address_ranges(self) -> tuple[AddressRange, ...]:
+        """The ranges of pods and services, which the core checks for overlaps."""
+        network: Any = self.config
+        for key in ("spec", "network"):
+            network = network.get(key) if isinstance(network, Mapping) else None
+        given = network if isinstance(network, Mapping) else {}
+        return tuple(
+            AddressRange(purpose=who, networks=str(given.get(key, usual)), setting=f"spec.network.{key} in k0s.config")
+            for who, key, usual in _RANGES
+        )
 
 
 class WorkerSettings(ServiceSettings):
