@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from kairos_core.cli.columns import format_columns, print_json
     from kairos_core.cli.options import api_option, json_option
     from kairos_core.cli.signing import Signer
+    from kairos_core.connections import close_connections
     from kairos_core.errors import (
         ConfigError,
         ControlError,
@@ -176,6 +177,7 @@ __all__ = [
     "argument_value",
     "ask_kubelet",
     "card_addresses",
+    "close_connections",
     "converge_service",
     "detect_supervisor",
     "examine_kernel",
@@ -209,6 +211,7 @@ _HOMES = (
     "interfaces",
     "lan",
     "cards",
+    "connections",
     "protocol.drops",
     "protocol.identity",
     "protocol.otp",

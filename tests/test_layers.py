@@ -27,7 +27,7 @@ LAYERS = [
     ["interfaces", "transport", "loan", "jobs", "detour", "config"],
     ["hookspecs", "cluster"],
     ["node"],
-    ["service", "kubernetes", "ports", "cards"],
+    ["service", "kubernetes", "ports", "cards", "connections"],
     ["runtime"],
     ["api"],
     ["cli", "testing"],
