@@ -10,9 +10,9 @@ from kairos_core import server_health, with_server
 TRUSTED = 10.0
 """Seconds after an API server has answered at the elastic IP until the next check."""
 
-GRACE = 30.0
+GRACE = 40.0
 """Seconds that the elastic IP may lead nowhere. When its holder dies, another master takes it once kube-vip's lease of
-5 seconds has ended, and neighbours need some more seconds to notice."""
+15 seconds has ended, and neighbours need some more seconds to notice."""
 
 
 class ElasticIp:

@@ -216,7 +216,7 @@ def launch_of(
     )
     _check_name(launch)
     _check_join(plan, launch)
-    return replace(launch, manifests=manifest_files(plan, launch.data_directory, launch.api_port))
+    return replace(launch, manifests=manifest_files(plan, launch.data_directory, launch.api_port, launch.kubeconfig))
 
 
 def launch_on(disk: Disk) -> Launch | None:

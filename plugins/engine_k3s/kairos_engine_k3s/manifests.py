@@ -14,14 +14,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from kairos_core import EngineError, File, NodePlan
+from kairos_core import EngineError, File, Manifest, NodePlan
 
 _DEPLOYED, _STATIC = "server/manifests", "agent/pod-manifests"
 
 EMPTY = "# Emptied by Kairos: so k3s deletes what it deployed from here, which it would keep without the file.\n"
 
 
-def manifest_files(plan: NodePlan, data_directory: str, api_port: int) -> tuple[File, ...]:
+def manifest_files(
+    plan: NodePlan, data_directory: str, api_port: int, kubeconfig: str = Manifest.DEFAULT_KUBECONFIG
+) -> tuple[File, ...]:
     """Return the networks' manifests: k3s deploys those of one directory, its kubelet runs the static pods of another.
 
     Raises EngineError for a name that k3s does not read.
@@ -34,7 +36,8 @@ def manifest_files(plan: NodePlan, data_directory: str, api_port: int) -> tuple[
                 "directory. Rename it in the network that offers it."
             )
         directory = _STATIC if manifest.static_pod else _DEPLOYED
-        files.append(File(f"{data_directory}/{directory}/{manifest.name}", manifest.content_for(api_port)))
+        content = manifest.content_for(api_port, kubeconfig=kubeconfig)
+        files.append(File(f"{data_directory}/{directory}/{manifest.name}", content))
     return tuple(files)
 
 

@@ -40,6 +40,21 @@ def test_a_manifest_that_names_the_api_server_gets_its_port(arguments: tuple[str
     assert [file.content for file in launch.manifests] == [f"port: {port}", VIP.content]
 
 
+@pytest.mark.parametrize(
+    ("settings", "path"),
+    [
+        ({}, "/etc/rancher/k3s/k3s.yaml"),
+        ({"args": ["--write-kubeconfig=/etc/admin.yaml"]}, "/etc/admin.yaml"),
+        ({"env": {"K3S_KUBECONFIG_OUTPUT": "/etc/admin.yaml"}}, "/etc/admin.yaml"),
+    ],
+)
+def test_a_manifest_that_names_the_kubeconfig_gets_its_path(settings: dict[str, Any], path: str) -> None:
+    pod = Manifest("a.yaml", "", static_pod=True, template=f"path: {Manifest.KUBECONFIG}")
+    given = NodePlan(Role.MASTER, "a", Attachment(manifests=(pod,)))
+    (file,) = launch_of(given, ServerSettings.checked(settings), AgentSettings()).manifests
+    assert file.content == f"path: {path}"
+
+
 def plan(machine: Any, *manifests: Manifest, role: Role = Role.CLUSTER_INIT, join: Join | None = None) -> NodePlan:
     given: NodePlan = machine.plan(role, join)
     return replace(given, attachment=replace(given.attachment, manifests=manifests))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import difflib
 import json
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from kairos_core import ConfigError
@@ -110,6 +111,14 @@ VARIABLES: Mapping[str, str] = {
     "debounceTime": "debounce_time",
 }
 
+FLAGS: Mapping[str, str] = {"debounce_time": "debounceTime"}
+"""Variables that kube-vip declares but never reads, each with the flag that it does read (cmd/kube-vip.go)."""
+
+_LEASE = ("vip_leaseduration", "vip_renewdeadline", "vip_retryperiod")
+_LEASE_DEFAULTS = ((15, 10, 2), (5, 3, 1))
+"""Seconds: kube-vip's defaults, and shorter ones that complete an operator's short lease."""
+
+_MODES = ("vip_arp", "bgp_enable", "vip_routingtable")
 _LEADER_ELECTION = "kubernetesLeaderElection."
 _ELSEWHERE = {"address": "kubevip.eip", "vip": "kubevip.eip", "interface": "kubevip.interface"}
 _ALWAYS_ON = {"vip_arp", "cp_enable", "vip_leaderelection"}
@@ -120,7 +129,8 @@ _ROUTED_BY = ("bgp_enable", "vip_routingtable")
 def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
     """Return the variables that set these fields (the section `kubevip.config`).
 
-    Raises ConfigError for a field that kube-vip does not have, naming the nearest, and one that Kairos sets.
+    Raises ConfigError for a field that kube-vip does not have, naming the nearest; for one that Kairos sets; and for
+    combinations with which kube-vip does not start.
     """
     variables: dict[str, str] = {}
     paths: dict[str, str] = {}
@@ -134,7 +144,38 @@ def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
                 f"kubevip.config.{paths[name]} is {variables[name]}, but the elastic IP of the control plane needs it. "
                 "Leave it out, or set kubevip.enable: false"
             )
+    _check_mode(variables, paths)
+    lease_of(variables)
     return variables
+
+
+def lease_of(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the three timings of the leader election: the operator's, completed with defaults that fit them.
+
+    Raises ConfigError for timings that client-go rejects (tools/leaderelection, NewLeaderElector).
+    """
+    for defaults in _LEASE_DEFAULTS:
+        lease = {name: variables.get(name, str(default)) for name, default in zip(_LEASE, defaults, strict=True)}
+        with suppress(ValueError):
+            duration, deadline, retry = map(int, lease.values())
+            if retry > 0 and duration > deadline and 5 * deadline > 6 * retry:
+                return lease
+    raise ConfigError(
+        "kubevip.config.leaseDuration must be greater than renewDeadline, and renewDeadline greater than 1.2 times "
+        "retryPeriod, in whole seconds. Set all three (the defaults are 15, 10 and 2)"
+    )
+
+
+def _check_mode(variables: Mapping[str, str], paths: Mapping[str, str]) -> None:
+    """Reject a second mode: kube-vip would exit, and no master would hold the elastic IP (cmd/kube-vip.go)."""
+    if variables.get("vip_wireguard") == "true":
+        raise ConfigError(
+            f"kubevip.config.{paths['vip_wireguard']} is not supported: the elastic IP is announced by ARP, BGP or the "
+            "routing table, and kube-vip runs in one mode only. Remove it"
+        )
+    modes = [f"kubevip.config.{paths[name]}" for name in _MODES if variables.get(name) == "true"]
+    if len(modes) > 1:
+        raise ConfigError(f"{' and '.join(modes)} are set, but kube-vip runs in one mode only. Keep one of them")
 
 
 def is_routed(variables: Mapping[str, str]) -> bool:

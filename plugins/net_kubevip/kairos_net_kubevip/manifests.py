@@ -6,19 +6,17 @@ the values that the reference forces; the rules are kube-vip's own, of which the
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import yaml
 
 from kairos_core import API_PORT, Manifest, format_manifest
-from kairos_net_kubevip.fields import environment_of, kubeconfig_of
+from kairos_net_kubevip.fields import FLAGS, environment_of, kubeconfig_of, lease_of
 from kairos_net_kubevip.settings import KubeVipSettings
 
 RBAC_FILE, WORKLOAD_FILE = "kubevipmanifest.yaml", "kubevip.yaml"
 """File names of the reference, so that an upgrade replaces its manifests."""
-
-KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
-"""The administrator's kubeconfig on a master, for a static Pod; `config.k8sConfigFile` names another."""
 
 _NAMESPACE = "kube-system"
 _USUAL_PORT = str(API_PORT)
@@ -54,16 +52,15 @@ def manifests_of(
 
 
 def _workload(settings: KubeVipSettings, interface: str | None) -> Manifest:
-    """Return the DaemonSet or the static Pod, for whichever port the API server has.
+    """Return the DaemonSet or the static Pod, with placeholders for the API port and the kubeconfig.
 
     kube-vip reaches the API server at `port` from a static Pod (pkg/manager/manager.go), checks its health there before
     it writes the routing table, and balances load to that port (pkg/cluster/service.go).
     """
     document = static_pod if settings.static_pod else daemonset
-    content, template = (
-        format_manifest([document(settings, interface, port)]) for port in (_USUAL_PORT, Manifest.PORT)
-    )
-    return Manifest(WORKLOAD_FILE, content, settings.static_pod, template)
+    template = format_manifest([document(settings, interface, Manifest.PORT)])
+    manifest = Manifest(WORKLOAD_FILE, "", settings.static_pod, template)
+    return replace(manifest, content=manifest.content_for(API_PORT))
 
 
 def rbac_documents() -> list[dict[str, Any]]:
@@ -90,6 +87,7 @@ def rbac_documents() -> list[dict[str, Any]]:
 
 def environment(settings: KubeVipSettings, interface: str | None, port: str = _USUAL_PORT) -> dict[str, str]:
     """Return kube-vip's environment variables: those that Kairos needs; the operator's replace them."""
+    given = environment_of(settings.config)
     kairos = {
         "vip_arp": "true",
         "port": port,
@@ -99,13 +97,11 @@ def environment(settings: KubeVipSettings, interface: str | None, port: str = _U
         "cp_namespace": _NAMESPACE,
         "vip_leaderelection": "true",
         "vip_leasename": "plndr-cp-lock",
-        "vip_leaseduration": "5",
-        "vip_renewdeadline": "3",
-        "vip_retryperiod": "1",
+        **lease_of(given),
         "address": ",".join(str(ip) for ip in settings.addresses),
         "prometheus_server": ":2112",
     }
-    return kairos | (_by_routing(settings) if settings.is_routed else {}) | environment_of(settings.config)
+    return kairos | (_by_routing(settings) if settings.is_routed else {}) | given
 
 
 def _by_routing(settings: KubeVipSettings) -> dict[str, str]:
@@ -121,6 +117,7 @@ def daemonset(settings: KubeVipSettings, interface: str | None, port: str = _USU
     """Return the DaemonSet that runs kube-vip on each master."""
     name = "app.kubernetes.io/name"
     labels = {name: "kube-vip-ds", "app.kubernetes.io/version": settings.version}
+    # k3s, k0s and kubeadm set one of these labels, with different values; kubeadm and k0s also taint their masters.
     on_masters = [
         {"matchExpressions": [{"key": f"node-role.kubernetes.io/{role}", "operator": "Exists"}]}
         for role in ("master", "control-plane")
@@ -150,7 +147,7 @@ def static_pod(settings: KubeVipSettings, interface: str | None, port: str = _US
     spec["containers"][0]["volumeMounts"] = [
         {"name": "kubeconfig", "mountPath": "/etc/kubernetes/admin.conf", "readOnly": True}
     ]
-    path = kubeconfig_of(settings.config) or KUBECONFIG
+    path = kubeconfig_of(settings.config) or Manifest.KUBECONFIG
     spec["volumes"] = [{"name": "kubeconfig", "hostPath": {"path": path, "type": "File"}}]
     spec["hostAliases"] = [{"ip": "127.0.0.1", "hostnames": ["kubernetes"]}]
     return {
@@ -163,6 +160,7 @@ def static_pod(settings: KubeVipSettings, interface: str | None, port: str = _US
 
 def _pod_spec(settings: KubeVipSettings, interface: str | None, port: str) -> dict[str, Any]:
     variables = environment(settings, interface, port)
+    flags = [f"--{flag}={variables.pop(name)}" for name, flag in FLAGS.items() if name in variables]
     listed: list[dict[str, Any]] = [{"name": name, "value": value} for name, value in variables.items()]
     own = {"vip_nodename": "spec.nodeName"} if "vip_nodename" not in variables else {}
     if variables.get("bgp_enable") == "true" and not {"bgp_routerid", "bgp_routerinterface"} & variables.keys():
@@ -175,7 +173,7 @@ def _pod_spec(settings: KubeVipSettings, interface: str | None, port: str) -> di
         "name": "kube-vip",
         "image": image_of(settings.image, settings.version),
         "imagePullPolicy": "IfNotPresent",
-        "args": ["manager"],
+        "args": ["manager", *flags],
         "env": listed,
         "securityContext": {"privileged": True} if is_privileged else capabilities,
     }

@@ -77,8 +77,7 @@ class KubeVipSettings(Settings):
     @property
     def is_routed(self) -> bool:
         """Whether kube-vip announces the elastic IP to routers (BGP, routing table) instead of neighbours (ARP)."""
-        given = environment_of(self.config)
-        return is_routed(given) and given.get("vip_arp") != "true"
+        return is_routed(environment_of(self.config))
 
 
 def _parse_ip(text: str) -> Ip:

@@ -97,3 +97,19 @@ def test_bgp_in_kube_vips_own_words_switches_arp_off() -> None:
     assert environment_of(routed) == {"vip_arp": "false", "bgp_enable": "true", "vip_leaderelection": "false"}
     with pytest.raises(ConfigError, match="enableControlPlane is false"):
         environment_of({"enableBGP": True, "enableControlPlane": False})
+
+
+@pytest.mark.parametrize(
+    ("config", "words"),
+    [
+        ({"enableWireguard": True}, "enableWireguard is not supported"),
+        ({"enableBGP": True, "enableARP": True}, r"enableARP and kubevip\.config\.enableBGP are set"),
+        ({"enableBGP": True, "enableRoutingTable": True}, "one mode only"),
+        ({"leaseDuration": 3}, "must be greater than renewDeadline"),
+        ({"leaseDuration": 10, "renewDeadline": 6, "retryPeriod": 5}, "must be greater than renewDeadline"),
+        ({"leaseDuration": "15s"}, "whole seconds"),
+    ],
+)
+def test_settings_with_which_kube_vip_exits_are_rejected(config: dict[str, object], words: str) -> None:
+    with pytest.raises(ConfigError, match=words):
+        environment_of(config)

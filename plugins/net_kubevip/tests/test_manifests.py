@@ -83,8 +83,29 @@ def test_by_bgp_what_the_operator_says_wins() -> None:
         KubeVipSettings(eip="10.9.9.9", interface="dummy0", config={**BGP, "enableLeaderElection": True}), "eth0"
     )
     assert (found["vip_interface"], found["vip_leaderelection"]) == ("dummy0", "true")
-    both = environment(KubeVipSettings(eip="10.9.9.9", config={**BGP, "enableARP": True}), "eth0")
-    assert (both["vip_arp"], both["vip_interface"]) == ("true", "eth0")
+
+
+@pytest.mark.parametrize(
+    ("config", "expected"),
+    [
+        ({}, ["15", "10", "2"]),
+        ({"leaseDuration": 30}, ["30", "10", "2"]),
+        ({"leaseDuration": 5}, ["5", "3", "1"]),
+        ({"renewDeadline": 2}, ["5", "2", "1"]),
+    ],
+)
+def test_a_partly_configured_lease_is_completed_with_timings_that_fit(
+    config: dict[str, int], expected: list[str]
+) -> None:
+    found = variables(**config)
+    assert [found[name] for name in ("vip_leaseduration", "vip_renewdeadline", "vip_retryperiod")] == expected
+
+
+def test_the_debounce_time_is_passed_as_a_flag() -> None:
+    settings = KubeVipSettings(eip="10.9.9.9", config={"debounceTime": "300ms"})
+    (container,) = daemonset(settings, None)["spec"]["template"]["spec"]["containers"]
+    assert container["args"] == ["manager", "--debounceTime=300ms"]
+    assert "debounce_time" not in variables(debounceTime="300ms")
 
 
 def test_only_a_static_pod_is_left_to_the_kubelet() -> None:
@@ -114,10 +135,13 @@ def test_each_address_family_has_its_prefix() -> None:
     assert environment(CONFIGURED, None)["vip_subnet"] == "32,128"
 
 
-def test_a_static_pod_takes_the_kubeconfig_that_is_configured() -> None:
-    settings = KubeVipSettings(eip="192.168.1.110", static_pod=True, config={"k8sConfigFile": "/etc/k0s.yaml"})
-    (pod,) = manifests_of(settings, "eth0")
-    assert yaml.safe_load(pod.content)["spec"]["volumes"][0]["hostPath"]["path"] == "/etc/k0s.yaml"
+@pytest.mark.parametrize(("config", "path"), [({}, "/etc/engine.conf"), ({"k8sConfigFile": "/etc/own"}, "/etc/own")])
+def test_a_static_pod_mounts_the_kubeconfig_of_the_engine_unless_one_is_configured(
+    config: dict[str, str], path: str
+) -> None:
+    (pod,) = manifests_of(KubeVipSettings(eip="192.168.1.110", static_pod=True, config=config), "eth0")
+    document = yaml.safe_load(pod.content_for(6443, kubeconfig="/etc/engine.conf"))
+    assert document["spec"]["volumes"][0]["hostPath"]["path"] == path
 
 
 def test_an_image_with_a_tag_or_digest_of_its_own_is_kept() -> None:

@@ -41,9 +41,9 @@ spec:
         - name: vip_leaseduration
           value: '15'
         - name: vip_renewdeadline
-          value: '3'
+          value: '10'
         - name: vip_retryperiod
-          value: '1'
+          value: '2'
         - name: address
           value: 192.168.1.110,fd00::110
         - name: prometheus_server

@@ -41,11 +41,11 @@ spec:
         - name: vip_leasename
           value: plndr-cp-lock
         - name: vip_leaseduration
-          value: '5'
+          value: '15'
         - name: vip_renewdeadline
-          value: '3'
+          value: '10'
         - name: vip_retryperiod
-          value: '1'
+          value: '2'
         - name: address
           value: 192.168.1.110
         - name: prometheus_server

@@ -29,11 +29,11 @@ spec:
     - name: vip_leasename
       value: plndr-cp-lock
     - name: vip_leaseduration
-      value: '5'
+      value: '15'
     - name: vip_renewdeadline
-      value: '3'
+      value: '10'
     - name: vip_retryperiod
-      value: '1'
+      value: '2'
     - name: address
       value: 192.168.1.110
     - name: prometheus_server
@@ -56,7 +56,7 @@ spec:
   volumes:
   - name: kubeconfig
     hostPath:
-      path: /etc/rancher/k3s/k3s.yaml
+      path: '/etc/rancher/k3s/k3s.yaml'
       type: File
   hostAliases:
   - ip: 127.0.0.1
