@@ -43,11 +43,15 @@ async def cluster(lab: Lab, network: Network, count: int = 3) -> list[Agent]:
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(count)])
     agents = await launch(lab.machines, network)
     await until(agents, lambda seen: all(status["me"]["engine"] == "ready" for status in seen), FORMED, "a cluster")
+    await until_routed(lab)
+    return agents
+
+
+async def until_routed(lab: Lab) -> None:
     deadline = time.monotonic() + FORMED
-    while not all([len(await routes(machine)) == 2 * (count - 1) for machine in lab.machines]):
+    while not all([len(await routes(machine)) == 2 * (len(lab.machines) - 1) for machine in lab.machines]):
         assert time.monotonic() < deadline, "not all pods are routed by the VPN"
         await asyncio.sleep(0.2)
-    return agents
 
 
 async def routes(machine: Machine) -> list[str]:
@@ -164,6 +168,7 @@ async def test_pods_answer_each_other_while_an_agent_comes_and_goes(lab: Lab) ->
     for machine in lab.machines:
         assert len(await routes(machine)) == 4
         await machine.run("ip", "link", "delete", TUNNEL)  # so it was not flannel that carried them
+    await until_routed(lab)  # the kernel has deleted the routes that had flannel's address as their source
     async with Talk(*lab.machines) as talk:
         pass
     assert talk.outage <= 2 * EACH

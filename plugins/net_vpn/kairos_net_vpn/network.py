@@ -304,7 +304,7 @@ class _AttachedNode:
             ula=self._device.ipv6.network if self._device.ipv6 is not None else None,
             policy=self.exits.policy(self._policy),
             networks=self._lan.networks,
-            routed=self._routes.wanted,
+            routed=frozenset(self._routes.wanted),
             pods=self._pods.pods,
             pod_nodes=self._pods.pod_nodes(),
             other_clusters=self._pods.other_clusters(),
@@ -321,7 +321,7 @@ class _AttachedNode:
         self._unusable = unusable
         peers = stock_peers.configure_stock_peers(roster.peers, self._stock_peers, self._node.secret)
         self._supervisor.set_peers(peers)
-        self._routes.update(roster.subnets, self._pods.routes(roster.pods), self._pods.ranges)
+        self._routes.update(roster.subnets, self._pods.routes(roster.pods), self._pods.fallback_ranges)
         self.exits.repair()
         if has_other_pods:  # only now: the data plane already accepts packets from the others' pods
             self._publish()
@@ -338,8 +338,9 @@ class _AttachedNode:
         """Return the report on this node and its peers, in JSON types."""
         supervisor = self._supervisor
         age = asyncio.get_running_loop().time() - supervisor.last_stats_at
-        by_flannel = frozenset(map(str, self._pods.pod_nodes().values()))
-        data_plane = DataPlaneState(supervisor.peers, supervisor.last_stats, age, self._timing, by_flannel)
+        way = "flannel" if self._pods.pods.has_fallback else "unreachable"
+        unrouted = dict.fromkeys(map(str, self._pods.pod_nodes().values()), way)
+        data_plane = DataPlaneState(supervisor.peers, supervisor.last_stats, age, self._timing, unrouted)
         return report(self._host, self._node, self._stock_peers, data_plane) | self.exits.state()
 
     def examine(self) -> Iterator[Finding]:
@@ -354,6 +355,7 @@ class _AttachedNode:
             drops=self._drops.counted(),
             ends=sum(when > now - DROP_WINDOW for when in supervisor.ends),
             pods_trouble=self._pods.trouble,
+            has_fallback=self._pods.pods.has_fallback,
         )
         yield from diagnose(condition)
         yield from self.exits.examine()

@@ -117,5 +117,14 @@ def test_the_way_to_pods_is_told_where_there_are_some() -> None:
     finding = found(condition(direct, slow))["VPN pods"]
     assert (finding.verdict, "node-2" in finding.message) == (Verdict.NOTE, True)
     assert "VPN pods" not in found(condition(member("node-1") | {"pods": None}))
-    finding = found(condition(slow, pods_trouble="their range overlaps 10.42.0.0/16 of eth0"))["VPN pods"]
+    finding = found(condition(slow, pods_trouble="the pod range overlaps 10.42.0.0/16 of eth0"))["VPN pods"]
     assert (finding.verdict, "eth0" in finding.message) == (Verdict.NOTE, True)
+
+
+def test_without_a_fallback_trouble_with_pods_is_an_error_and_flannel_is_not_mentioned() -> None:
+    direct, lost = member("node-1") | {"pods": "vpn"}, member("node-2") | {"pods": "unreachable"}
+    conditions = (condition(direct), condition(direct, lost), condition(direct, pods_trouble="the pod range overlaps"))
+    findings = [found(replace(each, has_fallback=False))["VPN pods"] for each in conditions]
+    assert [finding.verdict for finding in findings] == [Verdict.OK, Verdict.WRONG, Verdict.WRONG]
+    assert "node-2" in findings[1].message
+    assert "flannel" not in repr(findings)

@@ -9,9 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn.machine.prefixes import Prefix
+from kairos_net_vpn.routing.pod_routes import PodRoutes
 from kairos_net_vpn.routing.pods import MAX_SHARES, PodClaim, PodPrefixes, assign_pods, halves, parse_pod_prefixes
 
-from kairos_core import PeerId
+from kairos_core import PeerId, PodNetworks
+from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 A, B, C = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))
 
@@ -82,6 +84,9 @@ def test_both_halves_win_over_a_route_to_the_whole() -> None:
 
 def test_an_entry_says_what_it_was_made_of() -> None:
     assert parse_pod_prefixes(OURS.document) == OURS
+    assert OURS.document.keys() == {"own", "ranges"}
+    alone = PodPrefixes(OURS.own, OURS.ranges, has_fallback=False)
+    assert parse_pod_prefixes(alone.document) == alone
     assert parse_pod_prefixes({"own": ["10.42.1.0/24", "nonsense", "10.42.1.7/24"]}) == PodPrefixes(
         prefixes("10.42.1.0/24")
     )
@@ -97,3 +102,13 @@ _ANYTHING = st.recursive(
 def test_whatever_an_entry_holds_is_read_or_refused(value: Any) -> None:
     found = parse_pod_prefixes(value)
     assert found is None or max(len(found.own), len(found.ranges)) <= MAX_SHARES
+
+
+def test_without_a_fallback_pods_are_routed_at_once_and_kept_while_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    routes = PodRoutes(SharedLedger().host(1), "kairos0", "vpn")
+    for own in (("10.42.0.0/24",), ()):
+        monkeypatch.setattr(FakeNetworkHost, "pods", PodNetworks("kairos0", own, ("10.42.0.0/16",), has_fallback=False))
+        routes.refresh(())
+        assignment = assign_pods(routes.pods, [claim(A, "10.42.1.0/24")])
+        assert routes.routes(assignment) == dict.fromkeys(prefixes("10.42.1.0/25", "10.42.1.128/25"))
+        assert not routes.fallback_ranges

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import base64
 import errno
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from ipaddress import IPv4Interface, IPv6Interface
+from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
 from pathlib import Path
 from typing import Any
 
@@ -18,9 +18,17 @@ from pyroute2.netlink.exceptions import NetlinkError
 
 from kairos_core import NetworkError
 from kairos_net_wireguard.kernel_state import KernelState, PeerChange
-from kairos_net_wireguard.links import change_route, find_link, reason_of, remove_owned, routes_of, set_addresses
+from kairos_net_wireguard.links import (
+    change_route,
+    find_link,
+    gateways_of,
+    reason_of,
+    remove_owned,
+    routes_of,
+    set_addresses,
+)
 from kairos_net_wireguard.messages import peer_attributes, read_state
-from kairos_net_wireguard.prefixes import Prefix
+from kairos_net_wireguard.prefixes import Prefix, Source
 
 KIND = "wireguard"
 _MAX_ALIAS = 255  # IFALIASZ - 1, linux/if.h
@@ -96,7 +104,13 @@ class Interface:
                     key = base64.b64encode(change.key).decode()
                     raise NetworkError(f"the kernel refuses the peer {key}: {reason_of(error)}") from error
 
-    def set_routes(self, wanted: Set[Prefix]) -> dict[Prefix, str]:
+    def gateways(self) -> dict[Prefix, IPv4Address]:
+        """Return the node to which other programs route each network through the interface."""
+        with IPRoute() as links:
+            link = find_link(links, self._settings.name)
+            return dict(gateways_of(links, int(link["index"]))) if link is not None else {}
+
+    def set_routes(self, wanted: Mapping[Prefix, Source]) -> dict[Prefix, str]:
         """Make Kairos' routes through the interface the wanted ones; return why a route cannot be made.
 
         Routes of other programs are never changed.
@@ -106,10 +120,13 @@ class Interface:
             if link is None:
                 return {}
             index = int(link["index"])
-            present = set(routes_of(links, index))
-            for prefix in present - wanted:
+            present = dict(routes_of(links, index))
+            for prefix in present.keys() - wanted.keys():
                 change_route(links, "del", prefix, index)
-            failed = {prefix: change_route(links, "add", prefix, index) for prefix in wanted - present}
+            failed = {
+                prefix: change_route(links, "replace" if prefix in present else "add", prefix, index, source)
+                for prefix, source in wanted.items() - present.items()
+            }
         return {prefix: reason for prefix, reason in failed.items() if reason}
 
     def remove(self) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Collection, Iterator
-from ipaddress import IPv4Interface, IPv6Interface, ip_interface, ip_network
+from ipaddress import IPv4Address, IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
 from typing import Any
 
 from pyroute2.netlink.exceptions import NetlinkError
 
-from kairos_net_wireguard.prefixes import Prefix
+from kairos_net_wireguard.prefixes import Prefix, Source
 
 ROUTE_PROTOCOL = 75
 """The protocol number that marks Kairos' routes (`ip route show proto 75`), as those of the network `vpn`."""
@@ -55,20 +55,31 @@ def set_addresses(links: Any, index: int, wanted: Collection[IPv4Interface | IPv
             links.addr("add", index=index, address=str(address.ip), prefixlen=address.network.prefixlen)
 
 
-def routes_of(links: Any, index: int) -> Iterator[Prefix]:
-    """Yield Kairos' routes through an interface."""
+def routes_of(links: Any, index: int) -> Iterator[tuple[Prefix, Source]]:
+    """Yield Kairos' routes through an interface, each with its source address."""
     for family in _FAMILIES.values():
         for route in links.get_routes(family=family, table=_MAIN_TABLE):
             destination = route.get_attr("RTA_DST")  # the default route, which has none, is the operator's
             if route["proto"] == ROUTE_PROTOCOL and route.get_attr("RTA_OIF") == index and destination:
-                yield ip_network(f"{destination}/{route['dst_len']}")
+                source = route.get_attr("RTA_PREFSRC")
+                yield ip_network(f"{destination}/{route['dst_len']}"), ip_address(source) if source else None
 
 
-def change_route(links: Any, command: str, prefix: Prefix, index: int) -> str:
-    """Add or delete a route; return why that failed, or the empty text."""
-    family = _FAMILIES[prefix.version]
+def gateways_of(links: Any, index: int) -> Iterator[tuple[Prefix, IPv4Address]]:
+    """Yield the IPv4 routes through an interface that have a gateway, each with that gateway."""
+    for route in links.get_routes(family=_FAMILIES[4], table=_MAIN_TABLE, oif=index):
+        destination, gateway = route.get_attr("RTA_DST"), route.get_attr("RTA_GATEWAY")
+        if destination and gateway:
+            yield ip_network(f"{destination}/{route['dst_len']}"), IPv4Address(gateway)
+
+
+def change_route(links: Any, command: str, prefix: Prefix, index: int, source: Source = None) -> str:
+    """Add, replace or delete a route; return why that failed, or the empty text."""
+    fields = {"family": _FAMILIES[prefix.version]} | ({"prefsrc": str(source)} if source else {})
     try:
-        links.route(command, dst=str(prefix), oif=index, proto=ROUTE_PROTOCOL, scope=_SCOPE_LINK, family=family)
+        links.route(command, dst=str(prefix), oif=index, proto=ROUTE_PROTOCOL, scope=_SCOPE_LINK, **fields)
     except NetlinkError as error:
+        if error.code == errno.EINVAL and source is not None:  # the address is gone, or not usable yet
+            return change_route(links, command, prefix, index)
         return "this machine has another route there" if error.code == errno.EEXIST else reason_of(error)
     return ""

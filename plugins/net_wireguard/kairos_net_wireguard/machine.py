@@ -14,7 +14,8 @@ from kairos_net_wireguard.prefixes import Prefix
 
 _ETHERNET_MTU = 1500
 _STRICT, _LOOSE = 1, 2
-_FLANNEL = "flannel"
+FLANNEL = "flannel"
+"""The prefix of the names of flannel's interfaces."""
 _FORWARDING = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"}
 
 _log = logging.getLogger(__name__)
@@ -80,7 +81,7 @@ def loosen_reverse_path(tunnel: str, settings: Path = Path("/proc/sys/net/ipv4/c
     failed, or the empty text. Source: Documentation/networking/ip-sysctl.rst: the larger of `all` and the interface's.
     """
     for _, name in socket.if_nameindex():
-        if name != tunnel and not name.startswith(_FLANNEL):
+        if name != tunnel and not name.startswith(FLANNEL):
             continue
         if max(_filter(settings / "all"), _filter(settings / name)) == _STRICT:
             with suppress(OSError):  # a container sees /proc/sys read-only

@@ -69,6 +69,7 @@ class AttachedNode:
         self._roster = Roster()
         self._stock_peers: Mapping[bytes, StockPeer] = {}
         self._pod_routes: frozenset[Prefix] = frozenset()
+        self._gateways: Mapping[Prefix, IPv4Address] = {}
         self._since: dict[bytes, float] = {}  # living peers, and since when they are known
         self._published: Mapping[str, Any] | None = None
         self._trouble = ""
@@ -132,6 +133,7 @@ class AttachedNode:
             self._host.renew()
         self._state, self._lan = state, read_lan(self._settings.interface)
         self._pods.refresh(self._lan)
+        self._gateways = await self._in_thread(self._interface.gateways) if self._pods.prefixes.own else {}
         peers = self._read_ledger()
         now = asyncio.get_running_loop().time()
         living = (key for key, peer in peers.items() if peer.keepalive and key not in self._stock_peers)
@@ -139,9 +141,10 @@ class AttachedNode:
         wanted = tuple(changes(peers, self._endpoints.choose(peers, state, now), state))
         if wanted:
             await self._in_thread(lambda: self._interface.apply(wanted))
-        pods = self._roster.pods if self._pods.are_routed else frozenset()
-        failed = await self._in_thread(lambda: self._interface.set_routes(self._roster.subnets | pods))
-        self._pod_routes = pods - failed.keys()
+        pods = self._pods.routes(self._roster.pods, self._lan)
+        routes = {**dict.fromkeys(self._roster.subnets), **pods}
+        failed = await self._in_thread(lambda: self._interface.set_routes(routes))
+        self._pod_routes = frozenset(pods.keys() - failed.keys())
         self._publish()  # only now: the kernel already accepts packets from the others' pods
         return next((f"{prefix} cannot be routed into the VPN: {reason}" for prefix, reason in failed.items()), "")
 
@@ -175,6 +178,7 @@ class AttachedNode:
             own_hosts=frozenset(self._lan.hosts),
             pods=self._pods.prefixes,
             other_clusters=frozenset(peer for peer, cluster in clusters.items() if cluster != ours),
+            gateways=self._gateways,
         )
 
     def _publish(self) -> None:
@@ -208,6 +212,7 @@ class AttachedNode:
             since={key: now - since for key, since in self._since.items()},
             pods=self._pod_routes,
             trouble=self._trouble or self._pods.trouble,
+            has_fallback=self._pods.prefixes.has_fallback,
         )
 
     def state(self) -> dict[str, Any]:

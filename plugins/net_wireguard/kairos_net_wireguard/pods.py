@@ -1,14 +1,14 @@
 """Assigns Kubernetes' pod networks to nodes: packets for their pods then go through WireGuard without flannel. Pure.
 
 A claim counts only for what Kubernetes gives out: a prefix of the range from which this node has one itself, of the
-same size, claimed by one living node. In doubt the packets stay in flannel's tunnel, whose route to the whole network
-remains.
+same size, claimed by one living node. Where Kubernetes routes a network through the VPN to a node (host-gw), only that
+node's claim counts. In doubt the packets stay in flannel's tunnel, whose route to the whole network remains.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from kairos_core import PeerId
@@ -17,15 +17,21 @@ from kairos_net_wireguard.prefixes import Prefix, is_within
 
 @dataclass(frozen=True, slots=True)
 class PodPrefixes:
-    """This node's pod networks, and the ranges from which each node of the cluster has one."""
+    """This node's pod networks, and the ranges from which each node of the cluster has one.
+
+    `has_fallback` is `PodNetworks.has_fallback`. It is published so that a restarted agent knows it before the engine
+    has reported again.
+    """
 
     own: tuple[Prefix, ...] = ()
     ranges: tuple[Prefix, ...] = ()
+    has_fallback: bool = field(default=True, kw_only=True)
 
     @property
     def document(self) -> dict[str, Any]:
         """The field `pods` of the node's ledger entry."""
-        return {"own": list(map(str, self.own)), "ranges": list(map(str, self.ranges))}
+        document = {"own": list(map(str, self.own)), "ranges": list(map(str, self.ranges))}
+        return document if self.has_fallback else {**document, "fallback": False}
 
     def may_be_given(self, prefix: Prefix) -> bool:
         """Say whether Kubernetes may have given this network to another node: all nodes get networks of one size."""

@@ -7,6 +7,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import TypeAlias
 
 Prefix: TypeAlias = IPv4Network | IPv6Network
+Source: TypeAlias = IPv4Address | IPv6Address | None
+"""The preferred source address of a route; None lets the kernel choose."""
 
 
 def is_within(prefix: Prefix, whole: Prefix) -> bool:

@@ -35,7 +35,9 @@ class Condition:
     pods: frozenset[Prefix] = frozenset()
     """The routes to pods that the kernel has through the interface."""
     trouble: str = ""
-    """Why pods' packets stay in flannel's tunnel, or the kernel refused a change; empty when all is well."""
+    """What is wrong with routing pods, or why the kernel refused a change; empty when all is well."""
+    has_fallback: bool = True
+    """Whether flannel carries the pod traffic that the VPN does not."""
 
 
 def report(condition: Condition, unix_now: float) -> dict[str, Any]:
@@ -94,4 +96,5 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
     else:
         yield Finding("VPN peers", Verdict.OK, f"{said['sessions']} of {said['peers']} have a session")
     if condition.trouble:
-        yield Finding("VPN", Verdict.NOTE, condition.trouble, "see the agent's log")
+        verdict = Verdict.NOTE if condition.has_fallback else Verdict.WRONG
+        yield Finding("VPN", verdict, condition.trouble, "see the agent's log")

@@ -44,6 +44,7 @@ class RosterView:
     own_hosts: frozenset[str] = frozenset()
     pods: PodPrefixes = NO_PODS
     other_clusters: frozenset[PeerId] = frozenset()  # nodes of other clusters, whose pods may have the same addresses
+    gateways: Mapping[Prefix, IPv4Address] = field(default_factory=dict)  # where Kubernetes routes each pod network
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,9 +80,7 @@ def make_roster(view: RosterView) -> Roster:
     subnets, refused = assign_subnets(
         {peer: entry.routes for peer, entry in entries.items()}, living, _route_filter(view)
     )
-    pods = assign_pods(
-        view.pods, {peer: entry.pods for peer, entry in entries.items() if peer not in view.other_clusters}, living
-    )
+    pods = assign_pods(view.pods, {peer: _pod_claims(peer, entry, view) for peer, entry in entries.items()}, living)
     carried = {peer: (*subnets.get(peer, ()), *pods.get(peer, ())) for peer in entries}
     routed = (prefix for each in carried.values() for prefix in each if prefix.prefixlen)
     inside = PrefixSet((*_own_prefixes(view), *routed))
@@ -100,6 +99,12 @@ def make_roster(view: RosterView) -> Roster:
         refused=refused,
         malformed=frozenset(peer for peer, entry in parsed.items() if entry is None),
     )
+
+
+def _pod_claims(peer: PeerId, entry: VpnEntry, view: RosterView) -> tuple[Prefix, ...]:
+    """Return the pod networks that a node of this cluster claims, except those that Kubernetes routes elsewhere."""
+    claims = () if peer in view.other_clusters else entry.pods
+    return tuple(each for each in claims if each not in view.gateways or view.leases.get(view.gateways[each]) == peer)
 
 
 def _own_prefixes(view: RosterView) -> tuple[Prefix, ...]:

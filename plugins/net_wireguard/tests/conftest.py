@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from ipaddress import IPv4Address
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from kairos_net_wireguard import network
-from kairos_net_wireguard.entries import Prefix
 from kairos_net_wireguard.interface import InterfaceSettings, owner_of
 from kairos_net_wireguard.kernel_state import KernelPeer, KernelState, PeerChange
+from kairos_net_wireguard.prefixes import Prefix, Source
 
 
 class FakeInterface:
@@ -20,7 +21,7 @@ class FakeInterface:
     def __init__(self, settings: InterfaceSettings) -> None:
         self.settings = settings
         self.state: KernelState | None = None
-        self.routes: Set[Prefix] = frozenset()
+        self.routes: Mapping[Prefix, Source] = {}
         self.made = 0
 
     def ensure(self) -> KernelState:
@@ -35,7 +36,10 @@ class FakeInterface:
         assert self.state is not None
         self.state = replace(self.state, peers=applied(dict(self.state.peers), changes))
 
-    def set_routes(self, wanted: Set[Prefix]) -> dict[Prefix, str]:
+    def gateways(self) -> dict[Prefix, IPv4Address]:
+        return {}
+
+    def set_routes(self, wanted: Mapping[Prefix, Source]) -> dict[Prefix, str]:
         self.routes = wanted
         return {}
 

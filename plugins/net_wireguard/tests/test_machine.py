@@ -60,7 +60,7 @@ def test_pods_that_were_published_before_hold_until_kubernetes_says_otherwise(mo
     before = {"pods": {"own": ["10.42.1.0/24"], "ranges": ["10.42.0.0/16"]}}
     pods = OwnPods(SharedLedger().host(1), "kairos0", before)
     assert pods.prefixes.document == before["pods"]
-    assert pods.are_routed
+    assert pods.routes(set(ROUTES), Lan()) == dict.fromkeys(ROUTES)
     monkeypatch.setattr(FakeNetworkHost, "pods", PodNetworks("eth0", ("10.42.1.0/24",), ("10.42.0.0/16",)))
     pods.refresh(Lan())
     assert not pods.prefixes.own, "Kubernetes does not use this interface"

@@ -14,7 +14,7 @@ from kairos_net_wireguard import network, node, own_pods
 from kairos_net_wireguard.machine import Lan
 from kairos_net_wireguard.network import WireGuardNetwork
 
-from kairos_core import Address, NetworkError, PodNetworks, VpnSettings
+from kairos_core import Address, NetworkError, PodNetworks, Verdict, VpnSettings
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 POOL = IPv4Network("10.1.0.0/24")
@@ -23,7 +23,7 @@ POOL = IPv4Network("10.1.0.0/24")
 @pytest.fixture(autouse=True)
 def lan(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let this machine have one address in a LAN, and nothing to wait for."""
-    found = Lan(("192.0.2.1",), 1500, {IPv4Network("192.0.2.0/24"): "eth0"})
+    found = Lan(("192.0.2.1",), 1500, {IPv4Network("192.0.2.0/24"): "eth0", IPv4Network("10.42.0.0/32"): "flannel.1"})
     for module in (network, node):
         monkeypatch.setattr(module, "read_lan", lambda tunnel: found)
     monkeypatch.setattr(network, "has_ipv6", lambda: True)
@@ -107,9 +107,27 @@ async def test_pods_leave_flannels_tunnel_once_others_know_where_ours_are(
         (interface,) = interfaces
         await until(lambda: interface.routes)
         assert {str(prefix) for prefix in interface.routes} == {"10.42.1.0/25", "10.42.1.128/25"}
+        assert set(interface.routes.values()) == {IPv4Address("10.42.0.0")}
         await until(lambda: wireguard.state()["pods"] == 1)
         entry = host.published("vpn")[host.identity.peer_id]
         assert entry["pods"] == {"own": ["10.42.0.0/24"], "ranges": ["10.42.0.0/16"]}
+
+
+async def test_without_a_fallback_pods_are_routed_at_once_despite_trouble_and_after_a_restart(
+    ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(own_pods, "ROUTE_DELAY", 3600)
+    monkeypatch.setattr(FakeNetworkHost, "is_needed", True)
+    host, wireguard = ledger.host(1, directory=tmp_path), WireGuardNetwork()
+    other(ledger, pods={"own": ["192.0.4.0/24"], "ranges": ["192.0.0.0/16"]})
+    for given in (PodNetworks("kairos0", ("192.0.3.0/24",), ("192.0.0.0/16",), has_fallback=False), None):
+        monkeypatch.setattr(FakeNetworkHost, "pods", given)
+        async with wireguard.attach(host):
+            await until(lambda: wireguard.state()["pods"] == 1)
+            assert interfaces[-1].routes == dict.fromkeys(IPv4Network("192.0.4.0/24").subnets())
+            assert host.published("vpn")[host.identity.peer_id]["pods"]["fallback"] is False
+            finding = wireguard.examine()[-1]
+            assert (finding.verdict, finding.message) == (Verdict.WRONG, "the pod range overlaps 192.0.2.0/24 of eth0")
 
 
 async def test_the_interface_stays_while_kubernetes_goes_on(

@@ -137,3 +137,13 @@ def test_pods_that_two_living_nodes_claim_or_another_cluster_has_stay_with_flann
     assert make_roster(view(*claims, pods=ours)).pods == frozenset()
     assert make_roster(view(claims[0], pods=ours, other_clusters=frozenset([ONE]))).pods == frozenset()
     assert make_roster(view(claims[0])).pods == frozenset(), "this node has no pods itself"
+
+
+def test_of_two_claims_to_a_pod_network_the_one_that_kubernetes_routes_to_wins() -> None:
+    ours, contested = (
+        PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),)),
+        ip_network("10.42.1.0/24"),
+    )
+    claims = [entry(number, pods={"own": [str(contested)]}) for number in (1, 2)]
+    roster = make_roster(view(*claims, pods=ours, gateways={contested: IPv4Address("10.1.0.3")}))
+    assert [contested in roster.peers[key(number)].allowed for number in (1, 2)] == [False, True]

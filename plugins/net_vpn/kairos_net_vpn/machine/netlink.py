@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 HEADER, ATTRIBUTE = struct.Struct("=IHHII"), struct.Struct("=HH")
 ERROR, DONE = 2, 3
-REQUEST, ACK, EXCLUSIVE, CREATE = 0x001, 0x004, 0x200, 0x400
+REQUEST, ACK, REPLACE, EXCLUSIVE, CREATE = 0x001, 0x004, 0x100, 0x200, 0x400
 _DUMP = 0x300
 
 

@@ -66,7 +66,9 @@ class Condition:
     ends: int = 0
     """How often the data plane's process has ended within DROP_WINDOW."""
     pods_trouble: str = ""
-    """Why pods' packets stay in flannel's tunnel; empty when they do not."""
+    """What is wrong with routing pods through the VPN; empty when nothing is."""
+    has_fallback: bool = True
+    """Whether flannel carries the pod traffic that the VPN does not."""
 
 
 def diagnose(condition: Condition) -> Iterator[Finding]:
@@ -118,18 +120,23 @@ def _relayed(condition: Condition) -> Iterator[Finding]:
 
 
 def _pods(condition: Condition) -> Iterator[Finding]:
-    """Yield a finding on the way of pods' packets, VPN or flannel; none where no other node has pods."""
+    """Yield a finding on how other nodes' pods are reached; none where no other node has pods."""
     ways = {_name(member): member.get("pods") for member in condition.report["members"]}
     slow = sorted(name for name, way in ways.items() if way == "flannel")
-    if condition.pods_trouble:
-        yield Finding("VPN pods", Verdict.NOTE, f"pods are left to flannel, which is slower: {condition.pods_trouble}")
+    lost = sorted(name for name, way in ways.items() if way == "unreachable")
+    if condition.pods_trouble and condition.has_fallback:
+        yield Finding("VPN pods", Verdict.NOTE, condition.pods_trouble)
+    elif condition.pods_trouble:
+        yield Finding("VPN pods", Verdict.WRONG, condition.pods_trouble, "give the cluster another pod range")
+    elif lost:
+        message = f"the pods on {', '.join(lost)} are unreachable: no matching pod network was announced"
+        yield Finding("VPN pods", Verdict.WRONG, message, "check the engine and the version there: kairos status")
     elif slow and "vpn" in ways.values():
         message = f"those of {', '.join(slow)} are reached through flannel, which is slower"
         yield Finding("VPN pods", Verdict.NOTE, message, "run the same version of Kairos on all nodes")
     elif "vpn" in ways.values():
-        yield Finding(
-            "VPN pods", Verdict.OK, "those of other nodes are reached through the VPN, without flannel's tunnel"
-        )
+        detail = ", without flannel's tunnel" if condition.has_fallback else ""
+        yield Finding("VPN pods", Verdict.OK, f"those of other nodes are reached through the VPN{detail}")
 
 
 def _drops(condition: Condition) -> Iterator[Finding]:

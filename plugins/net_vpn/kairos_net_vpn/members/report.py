@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from kairos_core import NetworkHost
@@ -23,8 +23,8 @@ class DataPlaneState:
     stats: Stats | None
     age: float
     timing: Timing
-    by_flannel: frozenset[str] = frozenset()
-    """Addresses of the nodes whose pods flannel's tunnel reaches."""
+    unrouted: Mapping[str, str] = field(default_factory=dict)
+    """For the address of each node that has pods, what to report unless the VPN routes them."""
 
 
 def report(
@@ -39,7 +39,7 @@ def report(
             **owners.get(key, _UNKNOWN),
             **describe_peer(peer, found.get(key), state.age, state.timing),
             **_path_to(found.get(key), owners),
-            "pods": _pods(peer, state.by_flannel),
+            "pods": _pods(peer, state.unrouted),
         }
         for key, peer in state.peers.items()
     ]
@@ -81,11 +81,11 @@ def _path_to(stats: PeerStats | None, owners: Mapping[bytes, Mapping[str, Any]])
     return {"path": f"{kind} {relay}".rstrip(), "path_mtu": stats.mtu}
 
 
-def _pods(peer: SetPeer, by_flannel: frozenset[str]) -> str | None:
-    """Return how packets reach a node's pods: `vpn`, or `flannel` for flannel's tunnel inside the VPN; None without."""
+def _pods(peer: SetPeer, unrouted: Mapping[str, str]) -> str | None:
+    """Return how packets reach a node's pods: `vpn`, `flannel` or `unreachable`; None for a node without pods."""
     if peer.pods:
         return "vpn"
-    return "flannel" if not by_flannel.isdisjoint(peer.addresses) else None
+    return next((unrouted[address] for address in peer.addresses if address in unrouted), None)
 
 
 def _by_name(member: Mapping[str, Any]) -> tuple[str, str]:

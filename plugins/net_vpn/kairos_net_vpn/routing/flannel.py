@@ -1,21 +1,23 @@
-"""Reads from the kernel's tables to which node flannel sends the packets for each node's pods.
+"""Reads from the kernel's tables to which node flannel sends the packets for each node's pods, and from which address.
 
 Flannel has this from Kubernetes. Its VXLAN backend fills two tables: the neighbour table has a link address for the
 first address of a node's pod network, and the bridge's forwarding table has the node's address for that link address.
-Its host-gw backend makes a route with the node as gateway. Sources: flannel-io/flannel
-pkg/backend/vxlan/vxlan_network.go and pkg/backend/hostgw; linux/neighbour.h.
+Its host-gw backend makes a route with the node as gateway, as do kube-router and the kubeadm engine. Sources:
+flannel-io/flannel pkg/backend/vxlan/vxlan_network.go and pkg/backend/hostgw; linux/neighbour.h.
 """
 
 from __future__ import annotations
 
 import socket
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TypeAlias
 
+from kairos_core import card_addresses
 from kairos_net_vpn.machine.lan import gateway_routes
 from kairos_net_vpn.machine.netlink import attributes, dump
+from kairos_net_vpn.machine.prefixes import Prefix
 from kairos_net_vpn.machine.reverse_path import FLANNEL
 
 Ip: TypeAlias = IPv4Address | IPv6Address
@@ -36,6 +38,15 @@ def read_pod_nodes(tunnel: str) -> Mapping[Ip, Ip]:
             if (index, link) in forwarded:
                 nodes[first] = forwarded[index, link]
     return nodes
+
+
+def read_sources(own: Iterable[Prefix]) -> Mapping[int, Ip]:
+    """Return, by IP version, the source address that flannel's routes give this node's packets to other nodes' pods.
+
+    That is the address of flannel's VXLAN device: the first of this node's pod network. With host-gw there is none.
+    """
+    held = {card.own.ip for card in card_addresses() if card.interface.startswith(FLANNEL)}
+    return {prefix.version: prefix.network_address for prefix in own if prefix.network_address in held}
 
 
 def _neighbours(family: int, indices: set[int]) -> Iterator[tuple[int, Ip, bytes]]:

@@ -1,4 +1,8 @@
-"""Decides which pod networks this node publishes, and when its packets for other nodes' pods leave flannel's tunnel."""
+"""Decides which pod networks this node publishes, and when it routes packets for other nodes' pods into the VPN.
+
+With a fallback (flannel's tunnel) the routes come after a delay and are withdrawn on trouble. Without one they come at
+once and stay.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from kairos_core import NetworkHost, PeerId, is_lan_interface
 from kairos_net_vpn.machine import reverse_path
 from kairos_net_vpn.machine.lan import ConnectedNetwork
 from kairos_net_vpn.machine.prefixes import Prefix
-from kairos_net_vpn.routing.flannel import Ip, read_pod_nodes
+from kairos_net_vpn.routing.flannel import Ip, read_pod_nodes, read_sources
 from kairos_net_vpn.routing.pods import PodAssignment, PodPrefixes, halves, parse_pod_prefixes, read_prefixes
 
 ROUTE_DELAY = 3.0
@@ -32,36 +36,45 @@ class PodRoutes:
     def __init__(self, host: NetworkHost, interface: str, topic: str) -> None:
         published = host.published(topic).get(host.identity.peer_id, {})
         self.pods = parse_pod_prefixes(published.get("pods", {})) or PodPrefixes()
-        self.ranges = frozenset(self.pods.ranges)
-        """All ranges from which pods have, or have had, their addresses."""
+        self._ranges = frozenset(self.pods.ranges)
         self._host, self._interface = host, interface
         self._routes_from = 0.0
         self._nodes: Mapping[Ip, Ip] = {}
         self._read_at = -FLANNEL_INTERVAL
         self.trouble = ""
-        """Why pods' packets stay in flannel's tunnel although Kubernetes uses the VPN; empty when nothing hinders."""
+        """What is wrong with routing pods through the VPN; empty when nothing is."""
+
+    @property
+    def fallback_ranges(self) -> frozenset[Prefix]:
+        """The current and former pod ranges in which a route can be removed at once, because flannel has another."""
+        return self._ranges if self.pods.has_fallback else frozenset()
 
     def refresh(self, networks: Iterable[ConnectedNetwork]) -> bool:
         """Read this node's pod networks from the host; say whether they changed. `networks` are this machine's."""
         found = self._found()
         trouble = next(_troubles(found, networks, self._interface), "") if found.own else ""
+        if trouble and found.has_fallback:
+            found, trouble = PodPrefixes(), f"pods are left to flannel, which is slower: {trouble}"
         if trouble and trouble != self.trouble:
-            _log.warning("pods are left to flannel, which is slower: %s", trouble)
+            _log.warning("%s", trouble)
         self.trouble = trouble
-        found = PodPrefixes() if trouble else found
         if found == self.pods:
             return False
-        self.pods, self._routes_from = found, time.monotonic() + ROUTE_DELAY
-        self.ranges |= frozenset(found.ranges)
+        self.pods, self._routes_from = found, time.monotonic() + (ROUTE_DELAY if found.has_fallback else 0)
+        self._ranges |= frozenset(found.ranges)
         return True
 
-    def routes(self, assignment: PodAssignment) -> frozenset[Prefix]:
-        """Return the routes into the tunnel that the kernel should have for other nodes' pods."""
-        return halves(assignment.prefixes) if time.monotonic() >= self._routes_from else frozenset()
+    def routes(self, assignment: PodAssignment) -> Mapping[Prefix, Ip | None]:
+        """Return the routes into the tunnel that the kernel should have for other nodes' pods, with their sources."""
+        routes = halves(assignment.prefixes) if time.monotonic() >= self._routes_from else frozenset()
+        sources = read_sources(self.pods.own) if routes and self.pods.has_fallback else {}
+        return {prefix: sources.get(prefix.version) for prefix in routes}
 
     def pod_nodes(self) -> Mapping[Ip, Ip]:
-        """Return each node's address by the first address of its pod network, from flannel's tables of this second."""
-        if self.pods.own and time.monotonic() >= self._read_at + FLANNEL_INTERVAL:
+        """Return each node's address by the first address of its pod network, as Kubernetes currently routes it."""
+        if not self.pods.own:
+            return {}
+        if time.monotonic() >= self._read_at + FLANNEL_INTERVAL:
             self._nodes, self._read_at = read_pod_nodes(self._interface), time.monotonic()
         return self._nodes
 
@@ -75,19 +88,19 @@ class PodRoutes:
 
     def _found(self) -> PodPrefixes:
         networks = self._host.pods
-        if networks is None:
+        if networks is None or not (networks.own or networks.has_fallback):
             return self.pods
         if networks.interface != self._interface:
             return PodPrefixes()
-        return PodPrefixes(tuple(read_prefixes(networks.own)), tuple(read_prefixes(networks.ranges)))
+        own, ranges = tuple(read_prefixes(networks.own)), tuple(read_prefixes(networks.ranges))
+        return PodPrefixes(own, ranges, has_fallback=networks.has_fallback)
 
 
 def _troubles(pods: PodPrefixes, networks: Iterable[ConnectedNetwork], tunnel: str) -> Iterator[str]:
     for network in networks:
         if is_lan_interface(network.interface) and any(_overlap(network.prefix, each) for each in pods.ranges):
-            yield f"their range overlaps {network}"
-    strict = reverse_path.loosen(tunnel)
-    if strict:
+            yield f"the pod range overlaps {network}"
+    if pods.has_fallback and (strict := reverse_path.loosen(tunnel)):  # with only one path, a strict filter is harmless
         yield f"net.ipv4.conf.{strict}.rp_filter is 1 and cannot be set here. Set it to 2"
 
 

@@ -25,15 +25,21 @@ one entry fill the routing tables of all nodes."""
 
 @dataclass(frozen=True, slots=True)
 class PodPrefixes:
-    """A node's own pod networks (Kubernetes' podCIDRs), and the ranges from which each node of the cluster has one."""
+    """A node's own pod networks (Kubernetes' podCIDRs), and the ranges from which each node of the cluster has one.
+
+    `has_fallback` is `PodNetworks.has_fallback`. It is published so that a restarted agent knows it before the engine
+    has reported again.
+    """
 
     own: tuple[Prefix, ...] = ()
     ranges: tuple[Prefix, ...] = ()
+    has_fallback: bool = field(default=True, kw_only=True)
 
     @property
     def document(self) -> dict[str, Any]:
         """The field `pods` of the node's ledger entry."""
-        return {"own": list(map(str, self.own)), "ranges": list(map(str, self.ranges))}
+        document = {"own": list(map(str, self.own)), "ranges": list(map(str, self.ranges))}
+        return document if self.has_fallback else {**document, "fallback": False}
 
 
 NO_PODS = PodPrefixes()
@@ -68,7 +74,8 @@ def parse_pod_prefixes(value: Any) -> PodPrefixes | None:
     lists = [value.get(name, ()) for name in ("own", "ranges")]
     if not all(isinstance(texts, list | tuple) and all(isinstance(text, str) for text in texts) for texts in lists):
         return None
-    return PodPrefixes(*(tuple(read_prefixes(texts[:MAX_SHARES])) for texts in lists))
+    own, ranges = (tuple(read_prefixes(texts[:MAX_SHARES])) for texts in lists)
+    return PodPrefixes(own, ranges, has_fallback=value.get("fallback") is not False)
 
 
 def read_prefixes(texts: Iterable[str]) -> Iterator[Prefix]:

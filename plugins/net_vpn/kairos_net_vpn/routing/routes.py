@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 
 from kairos_core import PeerId
 from kairos_net_vpn.machine.kernel_routes import KernelRoutes
 from kairos_net_vpn.machine.prefixes import Prefix
+from kairos_net_vpn.routing.flannel import Ip
 from kairos_net_vpn.routing.subnets import SubnetAssignment
 
 _log = logging.getLogger(__name__)
@@ -16,20 +18,16 @@ class Routes:
     """This node's routes into the tunnel. A change or a failure is logged once, not at each `repair`."""
 
     def __init__(self, interface: str) -> None:
-        self.wanted: frozenset[Prefix] = frozenset()
+        self.wanted: Mapping[Prefix, Ip | None] = {}
+        """The routes, each with its source address; None lets the kernel choose."""
         self._ranges: frozenset[Prefix] = frozenset()
         self._kernel = KernelRoutes(interface)
         self._carriers: dict[Prefix, PeerId] = {}
         self._refused: dict[tuple[PeerId, Prefix], str] = {}
         self._failed: dict[Prefix, str] = {}
 
-    def update(
-        self,
-        subnets: SubnetAssignment,
-        pods: frozenset[Prefix] = frozenset(),
-        ranges: frozenset[Prefix] = frozenset(),
-    ) -> None:
-        """Set the routes: to the assigned subnets, and `pods` to the pods, whose addresses are in `ranges`.
+    def update(self, subnets: SubnetAssignment, pods: Mapping[Prefix, Ip | None], ranges: frozenset[Prefix]) -> None:
+        """Set the routes to the assigned subnets and to `pods`. Within `ranges`, flannel has routes of its own.
 
         The kernel's table is written only when a route changed.
         """
@@ -43,8 +41,9 @@ class Routes:
             if self._refused.get((peer, prefix)) != reason:
                 _log.info("the route %s of peer %s is not accepted: %s", prefix, peer, reason)
         self._carriers, self._refused = carriers, subnets.refused
-        if subnets.prefixes | pods != self.wanted or ranges != self._ranges:
-            self.wanted, self._ranges = subnets.prefixes | pods, ranges
+        wanted = {**dict.fromkeys(subnets.prefixes), **pods}
+        if wanted != self.wanted or ranges != self._ranges:
+            self.wanted, self._ranges = wanted, ranges
             self.repair()
 
     def repair(self) -> None:

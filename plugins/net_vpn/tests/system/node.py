@@ -144,7 +144,7 @@ async def main(directory: Path, number: int, underlay: str, options: dict[str, A
         supervisor.name_of_program = lambda: program  # type: ignore[attr-defined]
     timing = Timing(**options.pop("timing", {}))
     allowed = Offloads(**options.pop("allowed", {}))
-    pods = options.pop("pods", None)
+    pods, has_fallback = options.pop("pods", None), options.pop("has_fallback", True)
     records, needed = options.pop("records", True), options.pop("needed", False)
     ledger = SharedLedger(options.pop("token", "a token for tests"))
     settings = VpnSettings.checked({"env": {"ADDRESS": f"10.1.0.{number}/24"}, **options})
@@ -154,7 +154,8 @@ async def main(directory: Path, number: int, underlay: str, options: dict[str, A
     host = FileHost(ledger, plain.identity, state)
     host.speaks_records, host.is_needed = records, needed  # type: ignore[misc]
     if pods is not None:
-        host.pods = PodNetworks("kairos0", (pods,), ("10.42.0.0/16",)) if pods else PodNetworks()
+        given = PodNetworks("kairos0", (pods,), ("10.42.0.0/16",), has_fallback=has_fallback)
+        host.pods = given if pods else PodNetworks()
     host.file, host.underlay = directory / f"{number}.json", underlay
     if host.file.exists():  # the ledger is on the disk
         for file in directory.glob("*.json") if needed else (host.file,):

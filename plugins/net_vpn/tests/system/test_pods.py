@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import time
@@ -72,10 +73,22 @@ def routes_of(machine: Any) -> list[str]:
     return [line.split()[0] for line in shown.splitlines()]
 
 
+def source_of(machine: Any, other: Any) -> str:
+    """Return the address from which a machine itself reaches a pod on another one."""
+    return str(json.loads(machine.run("ip", "-json", "route", "get", pod_of(other)))[0]["prefsrc"])
+
+
 def pod_answers(machine: Any, other: Any) -> bool:
     """Say whether a pod on another machine answers a pod on this one."""
     words = ("ip", "netns", "exec", f"{machine.namespace}-pod", "ping", "-n", "-c1", "-W1", pod_of(other))
     return " 0% packet loss" in machine.run(*words, check=False)
+
+
+def delete_flannel(machines: tuple[Any, Any], wait: Any) -> None:
+    """Delete flannel's device. The kernel deletes the routes that use its address, and the agents add them again."""
+    for machine in machines:
+        machine.run("ip", "link", "delete", "flannel.1")
+    wait(lambda: all(len(routes_of(machine)) == 2 for machine in machines), 5, "routes without flannel's address")
 
 
 def pod_of(machine: Any) -> str:
@@ -139,16 +152,26 @@ def test_pods_talk_through_the_vpn_without_flannel(routed: Any, wait: Any) -> No
     one, two = routed
     assert routes_of(one) == ["10.42.2.0/25", "10.42.2.128/25"]
     assert "dev kairos0" in one.run("ip", "route", "get", pod_of(two))
-    for machine in routed:
-        machine.run("ip", "link", "delete", "flannel.1")
+    delete_flannel(routed, wait)
     assert not watched(one, two).lost()
     assert not watched(two, one).lost()
 
 
-def test_packets_between_pods_are_not_lost_while_agents_come_and_go(routed: Any) -> None:
+def test_a_node_reaches_pods_from_the_address_that_flannel_would_use(routed: Any, wait: Any) -> None:
     one, two = routed
-    for machine in routed:
-        machine.run("ip", "link", "delete", "flannel.1")  # so nothing but the VPN's routes helps
+    assert source_of(one, two) == "10.42.1.0"
+    assert not one.lab.ping(one.namespace, pod_of(two)).lost()
+    one.stop()
+    shell(one, *(f"ip route replace {route} dev kairos0 proto 75" for route in routes_of(one)))  # as an older agent
+    assert source_of(one, two) == one.address
+    one.start(needed=True)
+    wait(lambda: source_of(one, two) == "10.42.1.0", 5, "the old routes are replaced")
+    assert len(routes_of(one)) == 2
+
+
+def test_packets_between_pods_are_not_lost_while_agents_come_and_go(routed: Any, wait: Any) -> None:
+    one, two = routed
+    delete_flannel(routed, wait)  # so nothing but the VPN's routes helps
     ping = watched(one, two, 8)
     for machine in routed:
         machine.stop()
@@ -194,3 +217,22 @@ def test_nobody_takes_the_pods_of_a_node_that_says_nothing_of_them(lab: Any, run
         wait(lambda: routes_of(eve) == ["10.42.1.0/25", "10.42.1.128/25"], 10, "routes to pods")
         assert routes_of(one) == []
         assert not watched(one, two).lost()
+
+
+def test_without_a_fallback_routes_survive_trouble_and_a_restart(lab: Any, run: Any, wait: Any) -> None:
+    with machines_with_pods(lab, run, knows=(False, False), strict=True) as (one, two):
+        one.run("ip", "address", "add", "10.42.200.1/24", "dev", "eth0")
+        for machine, other in ((one, two), (two, one)):
+            machine.stop()
+            shell(machine, "ip link delete flannel.1")
+            shell(machine, f"ip route add {flannel.Node(other.address).share} via {other.address} dev kairos0")
+            machine.start(**needed(machine), has_fallback=False)
+        wait(lambda: pod_answers(one, two) and routes_of(one) and routes_of(two), 10, "pods answer")
+        assert source_of(one, two) == one.address
+        ping = watched(one, two, 3)
+        one.stop()
+        one.start(needed=True)  # the engine has not reported yet
+        assert ping.lost() <= 1
+        assert routes_of(one) == ["10.42.2.0/25", "10.42.2.128/25"]
+        assert "the pod range overlaps 10.42.200.0/24 of eth0" in one.log.read_text()
+        assert "flannel" not in one.log.read_text()
