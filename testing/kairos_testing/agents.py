@@ -54,9 +54,10 @@ class Network:
         token = new_token(secrets.choice, quorum=minimum_nodes // 2 + 1)
         return cls(minimum_nodes, ha_masters, format_token(token))
 
-    def cloud_config(self, **p2p: Any) -> str:
+    def cloud_config(self, *, sections: Mapping[str, Any] | None = None, **p2p: Any) -> str:
         """Return the configuration file of a node; `p2p` adds to or replaces keys of that block.
 
+        `sections` are further top-level sections, such as `kubeadm`.
         Without a DHT of its own (`bootstrap`) the node uses none: never the public one.
         """
         block: dict[str, Any] = {"network_token": self.token}
@@ -66,7 +67,7 @@ class Network:
             block["minimum_nodes"] = self.minimum_nodes
         if self.ha_masters:
             block["auto"] = {"ha": {"enable": True, "master_nodes": self.ha_masters}}
-        return "#cloud-config\n" + yaml.safe_dump({"p2p": block | p2p}, sort_keys=False)
+        return "#cloud-config\n" + yaml.safe_dump({"p2p": block | p2p, **(sections or {})}, sort_keys=False)
 
 
 class Observed(Protocol):
@@ -149,11 +150,13 @@ class Agent:
         return await asyncio.to_thread(_ask, self.machine.path(SOCKET))
 
 
-async def launch(machines: Sequence[Machine], network: Network, **p2p: Any) -> list[Agent]:
-    """Configure and start agents on all machines at the same time; `p2p` as in `Network.cloud_config`."""
+async def launch(
+    machines: Sequence[Machine], network: Network, *, sections: Mapping[str, Any] | None = None, **p2p: Any
+) -> list[Agent]:
+    """Configure and start agents on all machines at the same time; see `Network.cloud_config` for the rest."""
     agents = [Agent(machine) for machine in machines]
     for agent in agents:
-        agent.configure(network.cloud_config(**p2p))
+        agent.configure(network.cloud_config(sections=sections, **p2p))
     await asyncio.gather(*[agent.start() for agent in agents])
     return agents
 

@@ -80,7 +80,7 @@ async def check_what_a_kubelet_needs_of_cgroup_v2(machine: Machine) -> None:
     """Check that the root hands the controllers down, and that each program finds its own group below the root."""
     controllers = (await machine.run("cat", f"{CGROUPS}/cgroup.subtree_control")).stdout.split()
     assert {"cpu", "cpuset", "memory", "pids"} <= set(controllers)
-    assert (await machine.run("cat", "/proc/1/cgroup", "/proc/self/cgroup")).stdout == "0::/init\n" * 2
+    assert (await machine.run("cat", "/proc/1/cgroup", "/proc/self/cgroup")).stdout == "0::/init.scope\n" * 2
 
 
 @needs_cgroups

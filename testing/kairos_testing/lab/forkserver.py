@@ -18,12 +18,13 @@ import sys
 import traceback
 from collections.abc import Sequence
 from contextlib import suppress
+from glob import glob
 from importlib import import_module
 from pathlib import Path
 from typing import Any, NoReturn
 
 from kairos_testing.lab.forks import Order
-from kairos_testing.lab.namespaces import INIT_CGROUP
+from kairos_testing.lab.namespaces import CGROUP_V2, CGROUPS_V1
 
 _PR_SET_PDEATHSIG = 1  # linux/prctl.h
 
@@ -80,7 +81,8 @@ def _enter(namespaces: Sequence[str]) -> None:
     descriptors = [os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in namespaces]
     for path, descriptor in zip(namespaces, descriptors, strict=True):
         if path.endswith("/cgroup"):  # the group before its namespace, see JOIN_CGROUP
-            Path(INIT_CGROUP).write_text("0")
+            for file in glob(CGROUP_V2) or glob(CGROUPS_V1):
+                Path(file).write_text("0")
         if libc.setns(descriptor, 0):
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code), path)

@@ -17,8 +17,8 @@ from types import TracebackType
 from kairos_testing.isolation import ISOLATED
 from kairos_testing.lab.forks import ForkServer
 from kairos_testing.lab.link import HUB_HOST, Link, ipv4_of, ipv6_of
-from kairos_testing.lab.machine import Machine
-from kairos_testing.lab.namespaces import LabError, Namespaces, check_requirements
+from kairos_testing.lab.machine import Kind, Machine
+from kairos_testing.lab.namespaces import NO_CGROUPS, LabError, Namespaces, check_containers, check_requirements
 
 _HUB = Path(__file__).with_name("hub.sh")
 _PREFIX = "kairos-lab-"
@@ -33,6 +33,9 @@ class Lab:
     machines could not open /dev/net/tun. `programs` is a directory that comes first in every machine's PATH; after it
     come the scripts of this Python installation (`kairos`) and the PATH of the caller. Programs that `forks` knows are
     started by it instead.
+
+    With `containers`, machines can run a container runtime and a kubelet (see `Machine`). That needs root. It is also
+    turned on for root when a `k3s` is on the PATH.
     """
 
     def __init__(
@@ -42,15 +45,21 @@ class Lab:
         rootless: bool | None = None,
         tunnel: bool = True,
         forks: ForkServer | None = None,
+        containers: bool = False,
     ) -> None:
         self.machines: list[Machine] = []
         self._wanted, self._tunnel, self._forks = machines, tunnel, forks
         self.rootless = os.geteuid() != 0 if rootless is None else rootless
+        self._needs_cgroups = containers
+        has_k3s = not self.rootless and shutil.which("k3s") is not None
+        self._kind = Kind.CONTAINERS if containers or has_k3s else Kind.PLAIN
         self._hub: Namespaces | None = None
         self._lock = -1
 
     async def __aenter__(self) -> Lab:
         check_requirements(tunnel=self._tunnel)
+        if self._needs_cgroups:
+            check_containers(rootless=self.rootless)
         self.sweep()
         self.directory = Path(tempfile.mkdtemp(prefix=_PREFIX))
         self.programs = self.directory / "bin"
@@ -76,9 +85,12 @@ class Lab:
         host = len(self.machines) + 1
         if host >= HUB_HOST:
             raise LabError(f"the lab has room for {HUB_HOST - 1} machines")
-        machine = Machine(name, Link(host, self._hub), self.directory / name, self._environment(), self._forks)
+        link = Link(host, self._hub)
+        machine = Machine(name, link, self.directory / name, self._environment(), self._forks, kind=self._kind)
         self.machines.append(machine)
         await machine.power_on()
+        if self._needs_cgroups and not machine.has_cgroups:
+            raise LabError(NO_CGROUPS)
         return machine
 
     async def partition(self, one: Iterable[Machine], other: Iterable[Machine]) -> None:
@@ -120,7 +132,11 @@ class Lab:
         """Return the whole environment of a machine, without variables of the caller."""
         path = os.pathsep.join((str(self.programs), sysconfig.get_path("scripts"), os.environ.get("PATH", os.defpath)))
         # /tmp is the host's: files of a killed program there would outlive the lab.
-        return {"PATH": path, "HOME": "/root", "LANG": "C.UTF-8", "TMPDIR": "/run/tmp", **ISOLATED}
+        environment = {"PATH": path, "HOME": "/root", "LANG": "C.UTF-8", "TMPDIR": "/run/tmp", **ISOLATED}
+        if self._kind is not Kind.PLAIN:
+            # /root is the host's too, and kubectl would keep its cache there.
+            environment |= {"PATH": f"{path}:/usr/local/bin", "KUBECACHEDIR": "/run/tmp/kubectl"}
+        return environment
 
 
 def _lock(directory: Path) -> int:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
+from enum import StrEnum
 from pathlib import Path
 
 from kairos_testing.lab.forks import Followed, ForkServer
@@ -17,23 +18,42 @@ from kairos_testing.lab.process import Process
 _INIT = Path(__file__).with_name("machine.sh")
 
 
+class Kind(StrEnum):
+    """What a machine can run. Each kind includes the one before it."""
+
+    PLAIN = "plain"
+    CONTAINERS = "containers"
+
+
 class Machine:
     """A machine that can be switched on and off and runs programs. Made by `Lab.add`.
 
     Private are /etc/kairos, /etc/rancher, /var/lib/kairos, /var/lib/rancher, /var/log (the disk, which survives
     a power cut), the rest of /etc and /var/lib (kept until the power is cut), /run, /proc and /sys. All else,
-    /tmp too, is the host's.
+    /tmp too, is the host's. A machine for containers also has its own cgroups, /opt, /usr/libexec and /usr/local/bin,
+    and keeps these directories and all of /etc and /var/lib over a power cut.
+
+    `power_on` calls the functions in `on_boot`, which start what an init system would.
     """
 
-    def __init__(
-        self, name: str, link: Link, directory: Path, environment: Mapping[str, str], forks: ForkServer | None = None
+    def __init__(  # noqa: PLR0913 - only the lab calls it
+        self,
+        name: str,
+        link: Link,
+        directory: Path,
+        environment: Mapping[str, str],
+        forks: ForkServer | None = None,
+        *,
+        kind: Kind = Kind.PLAIN,
     ) -> None:
+        self.kind = kind
+        self.on_boot: list[Callable[[Machine], Awaitable[None]]] = []
         self.name, self.link, self.directory = name, link, directory
         self.ipv4, self.ipv6 = ipv4_of(link.host), ipv6_of(link.host)
         self.machine_id = secrets.token_hex(16)
         self._environment, self._forks = dict(environment), forks
         self._namespaces: Namespaces | None = None
-        self._has_cgroups = False
+        self.has_cgroups = False
         self._within: tuple[str, ...] = ()
         self._processes: list[Process] = []
         for part in ("disk", "scratch", "log"):
@@ -63,13 +83,14 @@ class Machine:
             return
         hub = self.link.hub
         unshare = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
-        user = "rootless" if hub.rootless else "root"
-        init = ["sh", str(_INIT), self.name, self.machine_id, str(self.directory), self.ipv4, user]
+        init = ["sh", str(_INIT), self.name, self.machine_id, str(self.directory), self.ipv4, self.kind]
         self._namespaces = await Namespaces.make(
             [*hub.enter("pid"), "--", *unshare, "--", *init], rootless=hub.rootless
         )
-        self._has_cgroups = self._namespaces.has_own("cgroup")
+        self.has_cgroups = self._namespaces.has_own("cgroup")
         await self.link.wire(self._namespaces)
+        for start in self.on_boot:
+            await start(self)
 
     async def power_off(self) -> None:
         """Cut the power: every process dies at once, the disk stays."""
@@ -116,11 +137,11 @@ class Machine:
 
     @property
     def _places(self) -> list[str]:
-        return self._on.paths("net", "uts", "ipc", "pid", "mnt", *(["cgroup"] if self._has_cgroups else []))
+        return self._on.paths("net", "uts", "ipc", "pid", "mnt", *(["cgroup"] if self.has_cgroups else []))
 
     def _forks_of(self, command: Sequence[str]) -> ForkServer | None:
         return self._forks if self._forks and command[0] in self._forks.programs else None
 
     def _enter(self) -> list[str]:
-        join = JOIN_CGROUP if self._has_cgroups else ()
+        join = JOIN_CGROUP if self.has_cgroups else ()
         return [*self._on.enter("net", "mount", "uts", "ipc", "pid"), "--wd=/", "--", *join]

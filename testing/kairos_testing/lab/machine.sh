@@ -2,80 +2,103 @@
 # The first process of one machine: gives it private directories under their usual names, then waits.
 # When it dies, the kernel kills every process of the machine: this is its power switch.
 set -eu
-name=$1 machine_id=$2 directory=$3 address=$4 user=$5 stage=${6-first}
+name=$1 machine_id=$2 directory=$3 address=$4 kind=$5 stage=${6-first} # kind: plain, containers or systemd
 scratch=$directory/scratch
 lab=${directory%/*}
 lab=${lab##*/}
 
-# Real kubelets that share /kubepods end each other's pods as orphans, and leave it behind. So each machine sees a branch
-# of each hierarchy of control groups as its root; the hub removes the branches. The stand-in makes no control groups.
-needs_branches() { [ "$user" = root ] && command -v k3s >/dev/null; }
+is_cgroup_v2() { [ -e /sys/fs/cgroup/cgroup.controllers ]; }
+
+hierarchies() {
+    for each in /sys/fs/cgroup /sys/fs/cgroup/*; do
+        if [ ! -L "$each" ] && [ -w "$each/cgroup.procs" ]; then echo "$each"; fi
+        if is_cgroup_v2; then break; fi
+    done
+}
 
 # Give the children of a group of cgroup v2 all its controllers. Only the host's root may do so while it has processes.
 # Source: the kernel's admin-guide/cgroup-v2.rst, "Top-down Constraint" and "No Internal Process Constraint".
 delegate() { sed 's/[^ ][^ ]*/+&/g' "$1/cgroup.controllers" >"$1/cgroup.subtree_control"; }
 
-# In its place and not on top: runc goes by the first mount of a hierarchy, hidden or not.
-show_branch() {
-    mkdir -p "$scratch/branch"
-    mount --bind "$1/$lab/$name" "$scratch/branch"
-    umount "$1"
-    mount --move "$scratch/branch" "$1"
-}
+# A container may have read-only cgroups, or refuse to delegate.
+can_branch() { [ -n "$(hierarchies)" ] && { ! is_cgroup_v2 || delegate /sys/fs/cgroup 2>/dev/null; }; }
 
-# With cgroup v2, the kubelet and containerd look up the path in /proc/PID/cgroup below /sys/fs/cgroup. So the branch is
-# also the root of a cgroup namespace, in which this script starts again. A container may refuse to delegate: no branch.
-if [ "$stage" = first ] && needs_branches && [ -e /sys/fs/cgroup/cgroup.controllers ] &&
-    delegate /sys/fs/cgroup 2>/dev/null; then
-    branch=/sys/fs/cgroup/$lab/$name
-    # The branch from before a power cut has delegated, and would take no process.
-    if [ -d "$branch" ]; then find "$branch" -depth -type d -delete; fi
-    mkdir -p "$branch/init"
-    delegate "/sys/fs/cgroup/$lab"
-    echo 0 >"$branch/cgroup.procs"
+# Kubelets that share /kubepods delete each other's pods as orphans. So each machine gets a branch of each cgroup
+# hierarchy; the hub removes the branches. The kubelet, containerd and systemd look up the paths of /proc/PID/cgroup
+# below /sys/fs/cgroup, so the branch is also the root of a cgroup namespace, in which this script starts again.
+if [ "$stage" = first ] && [ "$kind" != plain ] && can_branch; then
+    for hierarchy in $(hierarchies); do
+        branch=$hierarchy/$lab/$name
+        # A branch from before a power cut has stale groups, and with cgroup v2 it would accept no process.
+        if [ -d "$branch" ]; then find "$branch" -depth -type d -delete; fi
+        for group in "$hierarchy/$lab" "$branch"; do
+            mkdir -p "$group"
+            for inherited in cpuset.cpus cpuset.mems; do # a new cpuset of cgroup v1 is empty, and accepts no process
+                if ! is_cgroup_v2 && [ -e "$group/$inherited" ]; then cat "$hierarchy/$inherited" >"$group/$inherited"; fi
+            done
+        done
+        if is_cgroup_v2; then delegate "$hierarchy/$lab"; fi
+        echo 0 >"$branch/cgroup.procs"
+    done
     exec unshare --cgroup -- sh "$0" "$@" second
 fi
 
 # The process id as the lab sees it: /proc is still the one of the outside.
 read -r pid _ </proc/self/stat
 
-# The directories below may be missing on the host, so /etc and /var/lib are overlays that can grow them.
+# Overlays let the machine write to these trees without changing the host's.
 mount -t tmpfs -o mode=0755 tmpfs "$scratch"
-for tree in /etc /var/lib; do
-    mkdir -p "$scratch/upper$tree" "$scratch/work$tree"
-    mount -t overlay -o "lowerdir=$tree,upperdir=$scratch/upper$tree,workdir=$scratch/work$tree" overlay "$tree"
+changes=$scratch trees="/etc /var/lib"
+disk="/etc/kairos /etc/rancher /var/lib/kairos /var/lib/rancher /var/lib/kubelet /var/lib/cni /var/log"
+if [ "$kind" != plain ]; then
+    changes=$directory/overlays trees="$trees /opt /usr/libexec /usr/local/bin"
+    disk="$disk /var/lib/containerd" # containerd's overlays cannot be stored on an overlay
+    # kube-proxy's pod creates /lib/modules if it is missing.
+    if [ ! -e /lib/modules ]; then trees="$trees $(readlink -f /lib)"; fi
+fi
+if [ -d "$changes/upper" ]; then is_first_boot=false; else is_first_boot=true; fi
+for tree in $trees; do
+    if [ ! -d "$tree" ]; then continue; fi
+    mkdir -p "$changes/upper$tree" "$changes/work$tree"
+    options=lowerdir=$tree,upperdir=$changes/upper$tree,workdir=$changes/work$tree
+    # With an index, the kernel refuses the directories until it has released the mounts from before a power cut.
+    if [ "$kind" != plain ]; then options=$options,index=off; fi
+    mount -t overlay -o "$options" overlay "$tree"
 done
 
-# The disk: what survives a power cut.
-for private in /etc/kairos /etc/rancher /var/lib/kairos /var/lib/rancher /var/lib/kubelet /var/lib/cni /var/log; do
+for private in $disk; do
     mkdir -p "$directory/disk$private" "$private"
     mount --bind "$directory/disk$private" "$private"
 done
 if [ -d /oem ]; then mount -t tmpfs tmpfs /oem; fi
 
 hostname "$name"
-rm -f /etc/hostname /etc/hosts /etc/machine-id /etc/resolv.conf
-# The host's DNS server is out of reach, and each query would wait 10 s for it. The machine itself refuses at once.
-echo "nameserver $address" >/etc/resolv.conf
-echo "$name" >/etc/hostname
-echo "$machine_id" >/etc/machine-id
-printf '127.0.0.1 localhost\n::1 localhost\n127.0.1.1 %s\n' "$name" >/etc/hosts
+if $is_first_boot; then
+    rm -f /etc/hostname /etc/hosts /etc/machine-id /etc/resolv.conf
+    # The host's DNS server is out of reach, and each query would wait 10 s for it. The machine itself refuses at once.
+    echo "nameserver $address" >/etc/resolv.conf
+    echo "$name" >/etc/hostname
+    echo "$machine_id" >/etc/machine-id
+    printf '127.0.0.1 localhost\n::1 localhost\n127.0.1.1 %s\n' "$name" >/etc/hosts
+    # Hide a Kubernetes that the host runs itself. All of these are in the overlays.
+    if [ "$kind" != plain ]; then
+        rm -rf /etc/kubernetes /etc/kairos-kubeadm /etc/cni /etc/containerd /var/lib/etcd /opt/cni
+    fi
+fi
 
 if [ "$stage" = second ]; then
-    show_branch /sys/fs/cgroup
-    echo 0 >/sys/fs/cgroup/init/cgroup.procs
-    delegate /sys/fs/cgroup
-elif needs_branches && [ ! -e /sys/fs/cgroup/cgroup.controllers ]; then
-    for hierarchy in /sys/fs/cgroup/*; do
-        if [ -L "$hierarchy" ] || [ ! -w "$hierarchy/cgroup.procs" ]; then continue; fi
-        for branch in "$hierarchy/$lab" "$hierarchy/$lab/$name"; do
-            mkdir -p "$branch"
-            for inherited in cpuset.cpus cpuset.mems; do # a new cpuset is empty, and takes no process
-                if [ -e "$branch/$inherited" ]; then cat "$hierarchy/$inherited" >"$branch/$inherited"; fi
-            done
-        done
-        show_branch "$hierarchy"
+    mkdir "$scratch/branch"
+    # Replace each hierarchy instead of mounting over it: runc uses the first mount of a hierarchy, hidden or not.
+    for hierarchy in $(hierarchies); do
+        mount --bind "$hierarchy/$lab/$name" "$scratch/branch"
+        umount "$hierarchy"
+        mount --move "$scratch/branch" "$hierarchy"
     done
+    if is_cgroup_v2; then
+        mkdir /sys/fs/cgroup/init.scope # the name that systemd expects for the group of process 1
+        echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs
+        delegate /sys/fs/cgroup
+    fi
 fi
 
 # /sys shows the network devices of whoever mounted it; the control groups below it stay as they are.
@@ -86,7 +109,7 @@ mount --rbind "$scratch/cgroup" /sys/fs/cgroup
 mount -t proc proc /proc
 # Settings of the kernel itself are the host's: read-only here, but for those that a kubelet sets and insists on. They are
 # files of this machine. What is below net belongs to the machine's own network.
-for tree in vm kernel; do
+for tree in vm kernel fs; do
     mount --bind "/proc/sys/$tree" "/proc/sys/$tree"
     mount -o remount,bind,ro "/proc/sys/$tree"
 done
@@ -101,6 +124,9 @@ done
 # Last, since it hides the host's sockets: no systemd, no dbus, no agent of the host is seen.
 mount -t tmpfs -o mode=0755 tmpfs /run
 mkdir /run/lock /run/tmp
+
+# The kubelet needs shared mounts. unshare has detached them from the host's, so nothing propagates there.
+if [ "$kind" != plain ]; then mount --make-rshared /; fi
 
 echo "ready $pid"
 # Ignoring SIGCHLD makes the kernel reap processes that lost their parent. (A shell's trap would not last: dash

@@ -11,6 +11,8 @@ import asyncio
 import os
 import shutil
 import signal
+import subprocess
+import tempfile
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -29,11 +31,18 @@ _PROGRAMS = {
 }
 _TUN = "/dev/net/tun"
 
-INIT_CGROUP = "/sys/fs/cgroup/init/cgroup.procs"
-"""The file by which a process joins the control group of process 1, on a machine with a cgroup namespace."""
+NO_CGROUPS = "cannot create cgroups in /sys/fs/cgroup. In a container, use: docker run --privileged --cgroupns=host"
 
-JOIN_CGROUP = ("/bin/sh", "-c", f'echo 0 >{INIT_CGROUP} && exec nsenter --target=1 --cgroup -- "$@"', "nsenter")
-"""The words that run the rest in that group and namespace, once on the machine. The group comes first: from inside a
+CGROUP_V2 = "/sys/fs/cgroup/init.scope/cgroup.procs"
+CGROUPS_V1 = "/sys/fs/cgroup/*/cgroup.procs"
+"""The files by which a process joins the cgroups of a machine that has its own: the first if it exists, else these."""
+
+_JOIN = f"""
+if [ -e {CGROUP_V2} ]; then echo 0 >{CGROUP_V2}; else for each in {CGROUPS_V1}; do echo 0 >"$each"; done; fi
+exec nsenter --target=1 --cgroup -- "$@"
+"""
+JOIN_CGROUP = ("/bin/sh", "-ec", _JOIN, "nsenter")
+"""The prefix that runs a command in those cgroups and their namespace. The cgroups come first: from inside a
 namespace, the kernel moves no process that is outside its root. Source: cgroup-v2.rst, "Delegation Containment"."""
 
 
@@ -62,6 +71,18 @@ def check_requirements(*, tunnel: bool) -> None:
             f"the lab needs {_TUN} for the VPN, which {reason}. Run as root, or as root once: "
             f"mkdir -p /dev/net; [ -e {_TUN} ] || mknod {_TUN} c 10 200; chmod 0666 {_TUN}"
         )
+
+
+def check_containers(*, rootless: bool) -> None:
+    """Raise LabError with the reason if machines cannot run containers or systemd here."""
+    if rootless:
+        raise LabError("machines with containers or systemd need root. Run the command with sudo")
+    root = Path("/sys/fs/cgroup")
+    if not any(os.access(group / "cgroup.procs", os.W_OK) for group in (root, root / "memory")):
+        raise LabError(NO_CGROUPS)
+    directory = tempfile.gettempdir()
+    if subprocess.check_output(["stat", "--file-system", "--format=%T", directory]).strip() == b"overlayfs":
+        raise LabError(f"{directory} is on overlayfs, which cannot hold the machines' disks. Set TMPDIR to a volume")
 
 
 @dataclass(slots=True)

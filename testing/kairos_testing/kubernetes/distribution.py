@@ -1,0 +1,139 @@
+"""Upstream Kubernetes as a Linux distribution would provide it: programs, a container runtime and images."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from kairos_testing.kubernetes.cache import Progress, cached
+from kairos_testing.kubernetes.conda import install_packages
+from kairos_testing.kubernetes.containerd import configure_containerd, start_containerd
+from kairos_testing.kubernetes.images import BASE_IMAGES, REPOSITORY, busybox_files, image_archive, with_libraries
+from kairos_testing.kubernetes.system_packages import CONTAINERD, fetch_busybox, fetch_containerd
+from kairos_testing.lab import LabError, Machine
+from kairos_testing.lab.namespaces import check_requirements
+
+VERSION, ETCD, COREDNS = "1.34.3", "3.4.16", "1.8.4"
+PACKAGES = (
+    *(f"kubernetes-{part}=={VERSION}" for part in ("server", "node", "client")),
+    *(f"etcd=={ETCD}", f"coredns=={COREDNS}", "runc==1.4.1", "cni-plugins==1.3.0"),
+)
+"""The cache entry is named after VERSION: rename it when anything else here changes."""
+
+PATCHES = "/etc/kubeadm-patches"
+
+_UNUSED = ("kube-aggregator", "kubectl-convert")
+_COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
+
+# This CoreDNS exits at the `disable` lines in the cache block of kubeadm's Corefile. It gets a copy without them, so it
+# sees a changed ConfigMap only after a restart. Its root file system is read-only; /dev/shm is not.
+_COREDNS = b"""#!/bin/sh
+sed '/^ *disable /d' "$2" >/dev/shm/Corefile && exec coredns -conf /dev/shm/Corefile
+"""
+
+# This etcd has neither /livez nor /readyz, which kubeadm's probes request.
+_PROBES = {"livenessProbe": "/metrics", "readinessProbe": "/health", "startupProbe": "/health"}
+_ETCD_PATCH = {
+    "spec": {"containers": [{"name": "etcd", **{name: {"httpGet": {"path": path}} for name, path in _PROBES.items()}}]}
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Distribution:
+    """Upstream Kubernetes in the cache. Made by `fetch_kubernetes`."""
+
+    prefix: Path
+    containerd: Path
+    images: bytes = field(repr=False)
+    version: str = f"v{VERSION}"
+
+    async def install(self, machine: Machine) -> None:
+        """Install kubeadm, the kubelet, kubectl, the CNI plugins and the images, and start containerd.
+
+        containerd starts again at each `power_on`. Raises LabError.
+        """
+        if not machine.has_cgroups:
+            raise LabError(f"{machine.name} cannot run containers. Create the lab with containers=True")
+        programs = [self.prefix / "bin" / name for name in ("kubeadm", "kubelet", "runc")]
+        for program in (*programs, *(self.containerd / name for name in CONTAINERD)):
+            _link(machine, f"/usr/local/bin/{program.name}", program)
+        self.install_kubectl(machine)
+        _link(machine, "/opt/cni/bin", self.prefix / "lib/cni")
+        machine.path(PATCHES).mkdir(exist_ok=True)
+        machine.path(f"{PATCHES}/etcd+strategic.json").write_text(json.dumps(_ETCD_PATCH))
+        configure_containerd(machine, self.prefix / "bin")
+        await start_containerd(machine)
+        machine.on_boot.append(start_containerd)
+        archive = "/run/tmp/images.tar"
+        machine.path(archive).write_bytes(self.images)
+        await machine.run("/usr/local/bin/ctr", "--namespace=k8s.io", "images", "import", archive, timeout=120)
+        machine.path(archive).unlink()
+
+    def install_kubectl(self, machine: Machine) -> None:
+        """Install only kubectl, for a machine that is not a node."""
+        if not machine.has_cgroups:  # its /usr/local/bin is the host's
+            raise LabError(f"{machine.name} has no /usr/local/bin of its own. Create the lab with containers=True")
+        _link(machine, "/usr/local/bin/kubectl", self.prefix / "bin/kubectl")
+
+    def settings(self) -> dict[str, Any]:
+        """Return the `kubeadm` section of kairos.yaml for machines that have this distribution."""
+        return {
+            "pull_policy": "Never",
+            "patches": PATCHES,
+            "cluster": {
+                "imageRepository": REPOSITORY,
+                "encryptionAlgorithm": "ECDSA-P256",  # RSA keys take seconds to generate
+                "etcd": {"local": {"dataDir": "/var/lib/etcd", "imageTag": f"{ETCD}-0"}},
+                "dns": {"imageTag": f"v{COREDNS}"},
+            },
+            "kubelet": {
+                "cgroupDriver": "cgroupfs",
+                "failSwapOn": False,
+                # The disk is the host's and may be almost full. Nothing could pull a deleted image again.
+                "imageGCHighThresholdPercent": 100,
+                "evictionHard": {"nodefs.available": "100Mi", "imagefs.available": "100Mi"},
+            },
+            # The size of the conntrack table is a setting of the host.
+            "proxy": {"mode": "nftables", "conntrack": {"maxPerCore": 0}},
+        }
+
+
+def fetch_kubernetes(progress: Progress | None = None) -> Distribution:
+    """Return upstream Kubernetes, after downloading it into the cache if it is not there. Raises LabError.
+
+    Blocks during the download (about 230 MB), or while another process downloads it.
+    """
+
+    def fill(directory: Path) -> None:
+        if progress:
+            progress(0, 0)
+        install_packages(PACKAGES, directory / "conda", progress or (lambda done, total: None))
+        for name in _UNUSED:
+            (directory / "conda/bin" / name).unlink(missing_ok=True)
+
+    check_requirements(tunnel=False)  # kube-proxy's image gets the host's nft
+    prefix = cached(f"kubernetes-{VERSION}", fill) / "conda"
+    return Distribution(prefix, fetch_containerd(), _images())
+
+
+def _images() -> bytes:
+    """Build the images. The large programs are not in them: see `configure_containerd`."""
+    files = busybox_files(fetch_busybox()) | with_libraries("/bin/nft", Path(shutil.which("nft") or "nft"))
+    files |= {"/start-coredns": _COREDNS, "/etc/protocols": b"tcp 6 TCP\nudp 17 UDP\nsctp 132 SCTP\n"}
+    entry_points = {
+        **BASE_IMAGES,
+        **{f"{REPOSITORY}/{name}:v{VERSION}": () for name in _COMPONENTS},
+        f"{REPOSITORY}/etcd:{ETCD}-0": (),
+        f"{REPOSITORY}/coredns:v{COREDNS}": ("/start-coredns",),
+    }
+    return image_archive(files, entry_points)
+
+
+def _link(machine: Machine, path: str, target: Path) -> None:
+    link = machine.path(path)
+    link.parent.mkdir(exist_ok=True)
+    link.unlink(missing_ok=True)
+    link.symlink_to(target)

@@ -1,0 +1,139 @@
+"""A small web server on every node, to check that pods reach each other, a Service and its DNS name."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from kairos_testing.kubernetes.images import BUSYBOX
+from kairos_testing.kubernetes.kubectl import Kubectl, eventually, is_ready
+from kairos_testing.lab import LabError
+
+REQUEST_TIMEOUT = 3
+"""Seconds that a pod waits for one response."""
+
+# The page is larger than any MTU, so that a wrong one shows. Its last line is the name of the node.
+_SERVER = "mkdir -p /www; { seq 20000; echo $NODE; } >/www/index.html; exec httpd -f -h /www"
+_FETCH = f"timeout {REQUEST_TIMEOUT} wget -qO- http://$1/ | tail -n 1"
+_RESOLVE = f"timeout {REQUEST_TIMEOUT} nslookup -type=a $1 | grep -Fw $2"
+
+
+@dataclass(frozen=True, slots=True)
+class Answers:
+    """What the pods could reach. Keys are node names: (source, target) for `pods`, else the source.
+
+    `dns` is empty if names were not checked.
+    """
+
+    pods: Mapping[tuple[str, str], bool]
+    service: Mapping[str, bool]
+    dns: Mapping[str, bool]
+
+    def failures(self) -> list[str]:
+        """Return a short description of each check that failed."""
+        return [
+            *(f"{source} -> pod on {target}" for (source, target), ok in self.pods.items() if not ok),
+            *(f"{source} -> Service" for source, ok in self.service.items() if not ok),
+            *(f"{source} -> DNS" for source, ok in self.dns.items() if not ok),
+        ]
+
+
+@dataclass(frozen=True, slots=True)
+class Pod:
+    """A running pod of the workload."""
+
+    name: str
+    address: str
+
+
+class Workload:
+    """A DaemonSet and a Service in the default namespace. Turn off `dns` for a cluster without a DNS server."""
+
+    def __init__(self, kubectl: Kubectl, name: str = "web", *, dns: bool = True) -> None:
+        self.kubectl, self.name, self._dns = kubectl, name, dns
+
+    async def deploy(self) -> None:
+        """Create the DaemonSet and the Service, without waiting for the pods. Raises LabError."""
+        await self.kubectl.apply(self._daemon_set(), self._service(self.name))
+
+    async def add_service(self, name: str) -> str:
+        """Create another Service for the same pods, and return its address. Raises LabError."""
+        await self.kubectl.apply(self._service(name))
+        return await self._address(name)
+
+    async def pods(self) -> dict[str, Pod]:
+        """Return the pods that are ready, by node name. Raises LabError."""
+        items = (await self.kubectl.get("pods", f"--selector=app={self.name}"))["items"]
+        return {
+            item["spec"]["nodeName"]: Pod(item["metadata"]["name"], item["status"]["podIP"])
+            for item in items
+            if is_ready(item) and "deletionTimestamp" not in item["metadata"]
+        }
+
+    async def fetch(self, node: str, address: str) -> str | None:
+        """Request the page at an address from the pod on `node`. Return the node that answered, or None."""
+        pod = (await self._pods_on([node]))[node]
+        return (await self._execute(pod, f"fetch {address}")).strip() or None
+
+    async def probe(self, nodes: Collection[str]) -> Answers:
+        """Check once what the pods on these nodes can reach. Raises LabError if one of them has no ready pod."""
+        pods, address = await self._pods_on(nodes), await self._address(self.name)
+        checks = [f'[ "$(fetch {pod.address})" = {node} ] && echo pod/{node}' for node, pod in pods.items()]
+        checks.append(f'[ -n "$(fetch {address})" ] && echo service')
+        if self._dns:
+            checks.append(f'[ -n "$(resolve {self.name}.default.svc.cluster.local {address})" ] && echo dns')
+        script = "".join(f"{check} &\n" for check in checks) + "wait"
+        outputs = await asyncio.gather(*(self._execute(pod, script) for pod in pods.values()))
+        passed = {node: output.split() for node, output in zip(pods, outputs, strict=True)}
+        return Answers(
+            pods={(source, target): f"pod/{target}" in passed[source] for source in pods for target in pods},
+            service={node: "service" in passed[node] for node in pods},
+            dns={node: "dns" in passed[node] for node in pods if self._dns},
+        )
+
+    async def until_answering(self, nodes: Collection[str], timeout: float = 120.0) -> Answers:
+        """Wait until one `probe` of these nodes has no failure, and return it. Raises LabError with the failures."""
+
+        async def check() -> Answers:
+            answers = await self.probe(nodes)
+            if failures := answers.failures():
+                raise LabError(f"no answer: {', '.join(failures)}")
+            return answers
+
+        return await eventually(check, timeout)
+
+    async def _pods_on(self, nodes: Collection[str]) -> dict[str, Pod]:
+        pods = await self.pods()
+        if missing := [node for node in nodes if node not in pods]:
+            raise LabError(f"no pod of {self.name} is ready on {', '.join(missing)}")
+        return {node: pods[node] for node in nodes}
+
+    async def _address(self, service: str) -> str:
+        return str((await self.kubectl.get("service", service))["spec"]["clusterIP"])
+
+    async def _execute(self, pod: Pod, script: str) -> str:
+        functions = f"fetch() {{ {_FETCH}; }}\nresolve() {{ {_RESOLVE}; }}\n"
+        return await self.kubectl.run("exec", pod.name, "--", "sh", "-c", functions + script)
+
+    def _daemon_set(self) -> dict[str, Any]:
+        container = {
+            "name": "web",
+            "image": BUSYBOX,
+            "imagePullPolicy": "Never",
+            "command": ["sh", "-c", _SERVER],
+            "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
+        }
+        pod = {
+            "containers": [container],
+            "terminationGracePeriodSeconds": 1,
+            "tolerations": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"}],
+        }
+        labels = {"app": self.name}
+        spec = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}
+        return {"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": self.name}, "spec": spec}
+
+    def _service(self, name: str) -> dict[str, Any]:
+        spec = {"selector": {"app": self.name}, "ports": [{"port": 80}]}
+        return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}
