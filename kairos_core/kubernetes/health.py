@@ -79,12 +79,17 @@ async def readiness(credentials: Credentials) -> str:
 async def ask_kubelet(port: int) -> bool:
     """Say whether the kubelet on this machine is well."""
     try:
-        async with asyncio.timeout(HEALTH_TIMEOUT):
-            reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            status, _ = await _ask(reader, writer, f"GET /healthz HTTP/1.0\r\nHost: 127.0.0.1:{port}\r\n\r\n")
+        status, _ = await ask_local(port, "/healthz")
     except (OSError, ValueError):
         return False
     return status == 200
+
+
+async def ask_local(port: int, path: str) -> tuple[int, str]:
+    """Return the status code and text of a plain HTTP server on 127.0.0.1. Raises OSError or TimeoutError."""
+    async with asyncio.timeout(HEALTH_TIMEOUT):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        return await _ask(reader, writer, f"GET {path} HTTP/1.0\r\nHost: 127.0.0.1:{port}\r\n\r\n")
 
 
 async def node_names(credentials: Credentials) -> tuple[str, ...]:

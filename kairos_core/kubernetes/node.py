@@ -16,6 +16,7 @@ from pathlib import Path
 
 from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
 from kairos_core.kubernetes.health import ask_server, silence
+from kairos_core.kubernetes.services import ServiceCheck
 
 TRUSTED = 10.0
 """Seconds for which a node that was ready counts as ready without a new request. Raising it saves the masters of a
@@ -32,6 +33,7 @@ REGISTRATION_TIMEOUT = 60.0
 may have started since. A kubelet tries to register every 7 s at least, and once it has, never again (kubelet's
 registerWithAPIServer). Lowering it calls the node of a slow machine deleted."""
 
+_DELETE_POD = "kubectl -n kube-system delete pod -l k8s-app=kube-proxy --field-selector spec.nodeName={node}"
 _NODE = b"system:node:"
 _END = "-----END CERTIFICATE-----"
 
@@ -49,10 +51,14 @@ class NodeHealth:
 
 
 class OwnNode:
-    """This machine's node as Kubernetes sees it, with a cache that limits requests."""
+    """This machine's node as Kubernetes sees it, with a cache that limits requests.
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
+    A node is not ready either while its kube-proxy misses new Services. `restart_proxy` is the command that restarts
+    kube-proxy on this node; the default suits the usual DaemonSet, and `{node}` stands for the node's name.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic, *, restart_proxy: str = _DELETE_POD) -> None:
+        self._clock, self._restart_proxy = clock, restart_proxy
         self.forget()
 
     def forget(self) -> None:
@@ -60,6 +66,7 @@ class OwnNode:
         self._health, self._until = NodeHealth(), float("-inf")
         self._ready_at = float("-inf")
         self._is_known = False
+        self._services, self._service_trouble = ServiceCheck(self._clock), ""
         self._missing_since: float | None = None
 
     async def health(self, kubeconfig: Path) -> NodeHealth:
@@ -79,14 +86,23 @@ class OwnNode:
             return NodeHealth("the node has not joined yet")
         except (OSError, ValueError) as error:
             is_spared = self._clock() < self._ready_at + GRACE
-            return NodeHealth("" if is_spared else silence(error), pod_networks=self._health.pod_networks)
+            return NodeHealth(
+                self._service_trouble if is_spared else silence(error), pod_networks=self._health.pod_networks
+            )
         if status == 404:
             self._missing_since = self._clock() if missing_since is None else missing_since
             return self._missing(name, self._clock() - self._missing_since)
         trouble = _trouble(name, status, text)
         self._is_known = self._is_known or status == 200
         self._ready_at = self._ready_at if trouble else self._clock()
+        trouble = trouble or await self._check_services(credentials, name)
         return NodeHealth(trouble, pod_networks=_pod_networks(text) if status == 200 else self._health.pod_networks)
+
+    async def _check_services(self, credentials: Credentials, name: str) -> str:
+        fix = self._restart_proxy.replace("{node}", name)
+        is_stale = await self._services.is_stale(credentials)
+        self._service_trouble = f"kube-proxy does not see new Services. Restart it: {fix}" if is_stale else ""
+        return self._service_trouble
 
     def _missing(self, name: str, seconds: float) -> NodeHealth:
         if self._is_known:

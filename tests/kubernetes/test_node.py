@@ -19,6 +19,7 @@ from kairos_core.kubernetes.node import (
     OwnNode,
     node_name,
 )
+from kairos_core.kubernetes.services import ServiceCheck
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
 
@@ -38,6 +39,11 @@ class Watched:
         self.answer: tuple[int, str] | Exception = _answer("True")
         self._node, self._kubeconfig = OwnNode(lambda: self.now), kubeconfig
         monkeypatch.setattr(node, "ask_server", self._ask)
+        self.is_proxy_stale = False
+        monkeypatch.setattr(ServiceCheck, "is_stale", self._is_stale)
+
+    async def _is_stale(self, _: object) -> bool:
+        return self.is_proxy_stale
 
     async def _ask(self, _: object, path: str, accept: str) -> tuple[int, str]:
         assert (path, accept) == (f"/api/v1/nodes/{NAME}", "application/json")
@@ -124,6 +130,15 @@ async def test_silence_of_the_api_servers_is_spared_for_as_long_as_kubernetes_sp
     watched.answer = ConnectionRefusedError("nobody there")
     assert await watched.after(GRACE - 1) == NodeHealth()
     assert await watched.after(TRUSTED) == NodeHealth("the API server is silent (nobody there)")
+
+
+async def test_a_node_whose_kube_proxy_misses_services_is_not_ready(watched: Watched) -> None:
+    watched.is_proxy_stale = True
+    health = await watched.after(0)
+    assert health.trouble.startswith("kube-proxy does not see new Services. Restart it: kubectl")
+    assert health.trouble.endswith(f"spec.nodeName={NAME}")
+    watched.answer = TimeoutError()
+    assert await watched.after(POLL_INTERVAL) == health
 
 
 async def test_without_a_kubeconfig_the_node_has_not_joined(tmp_path: Path) -> None:

@@ -39,7 +39,7 @@ class Examiner:
 
     def __init__(self, supervisor: Supervisor, disk: Disk, clock: Callable[[], float] = time.monotonic) -> None:
         self._supervisor, self._disk, self._clock = supervisor, disk, clock
-        self._node, self._elastic = OwnNode(clock), ElasticIp()
+        self._node, self._elastic = OwnNode(clock, restart_proxy="kairos engine restart"), ElasticIp()
         self._loop = CrashLoop()
         self._launch: Launch | None = None
         self._mended = ""
