@@ -39,9 +39,8 @@ def close_connections(address: Address) -> int:
     """
     closed = 0
     try:
-        host = _unmapped(ip_address(address.host.partition("%")[0]))
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG) as kernel:
-            for family, socket_id in list(_find(kernel, host, address.port)):
+        with _open() as kernel:
+            for family, socket_id in list(_find(kernel, address)):
                 closed += _destroy(kernel, family, socket_id)
     except ValueError:
         _warn_once(f"{address.host[:64]!a} is not an IP address")
@@ -51,8 +50,22 @@ def close_connections(address: Address) -> int:
     return closed
 
 
-def _find(kernel: socket.socket, host: IPv4Address | IPv6Address, port: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the family and the id of each socket that is connected to a host and port. Raises OSError."""
+def has_connections(address: Address) -> bool:
+    """Return whether this network namespace has a TCP connection to an address; True if the kernel does not say."""
+    try:
+        with _open() as kernel:
+            return any(_find(kernel, address))
+    except (OSError, ValueError):
+        return True
+
+
+def _open() -> socket.socket:
+    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG)
+
+
+def _find(kernel: socket.socket, address: Address) -> Iterator[tuple[int, bytes]]:
+    """Yield the family and the id of each socket that is connected to an address. Raises OSError or ValueError."""
+    host, port = _unmapped(ip_address(address.host.partition("%")[0])), address.port
     for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):  # an IPv6 socket may have an IPv4 peer
         for answer in _ask(kernel, _SOCK_DIAG_BY_FAMILY, _DUMP, family, _SOCKET_ID.pack(port, b"")):
             socket_id = answer[4 : 4 + _SOCKET_ID.size]

@@ -17,7 +17,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from kairos_core.api import edgevpn, members, orders, v1
 from kairos_core.api.concurrency import ConcurrencyLimit
-from kairos_core.api.guard import MAX_REQUEST_BODY, Guard, GuardMiddleware, is_local
+from kairos_core.api.guard import MAX_REQUEST_BODY, Guard, GuardMiddleware, is_local, is_remote
 from kairos_core.api.openapi import openapi_operation
 from kairos_core.api.operation import Call, Operation, Refusal, error_response
 from kairos_core.api.page import page_routes
@@ -100,6 +100,7 @@ class _Endpoint:
             dict(request.query_params),
             await _read(request) if operation.takes_body else b"",
             self._stopping,
+            is_remote=is_remote(request),
         )
         return await operation.handler(call)
 

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Any, NoReturn
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from kairos_core.api.endpoint import Endpoint, find_endpoints
 from kairos_core.errors import ConfigError, ControlError
@@ -77,9 +77,9 @@ class ApiClient:
         """Return the JSON at a path under /api/v1, given by its segments. Raises ControlError."""
         return _json(*self._request("GET", segments))
 
-    def text(self, *segments: str) -> str:
-        """Return the text at a path. Raises ControlError."""
-        return self._request("GET", segments)[0].decode()
+    def text(self, *segments: str, query: Mapping[str, str] | None = None) -> str:
+        """Return the text at a path, with optional query parameters. Raises ControlError."""
+        return self._request("GET", segments, query=f"?{urlencode(query)}" if query else "")[0].decode()
 
     def put(self, value: Any, *segments: str) -> Any:
         """Put a JSON value at a path and return the answer. Raises ControlError when the agent refuses it."""
@@ -108,8 +108,10 @@ class ApiClient:
                 raise ControlError(f"the agent at {endpoint} went silent: {_reason(error)}. Try again.") from None
         raise ControlError(f"the agent at {endpoint} ended the stream: it stops, or this reader was too slow.")
 
-    def _request(self, method: str, segments: tuple[str, ...], body: bytes | None = None) -> tuple[bytes, Endpoint]:
-        path, patience = _path(segments), ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT
+    def _request(
+        self, method: str, segments: tuple[str, ...], body: bytes | None = None, query: str = ""
+    ) -> tuple[bytes, Endpoint]:
+        path, patience = _path(segments) + query, ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT
         connection, endpoint = self._open(patience)
         with closing(connection):
             try:

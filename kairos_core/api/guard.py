@@ -21,10 +21,12 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from starlette.datastructures import Headers
+from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from kairos_core.api.operation import Operation, Refusal, error_response
 from kairos_core.api.page import INDEX
+from kairos_core.model import Address
 
 MAX_REQUEST_BODY = 64 * 1024
 """Bytes in a request body: a ledger value is far smaller. Raising it lets each connection hold more memory."""
@@ -133,6 +135,18 @@ def is_local(scope: Mapping[str, object]) -> bool:
     """Say whether the request came through the unix socket. Only `connection.py` sets this, never a header."""
     state = scope.get("state")
     return isinstance(state, dict) and state.get("local") is True
+
+
+def is_remote(request: Request) -> bool:
+    """Return whether a client may be on another machine: it uses neither the unix socket nor a loopback address.
+
+    A reverse proxy on this machine connects over loopback, but passes on the name that its own client asked for.
+    """
+    if is_local(request.scope):
+        return False
+    source = request.client.host.removeprefix("::ffff:") if request.client else ""
+    asked = host_name(request.headers.get("host", "")).strip("[]")
+    return not (Address(source, 0).is_loopback and Address(asked, 0).is_loopback)
 
 
 def host_name(header: str) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from starlette.responses import Response
@@ -39,6 +39,7 @@ class Call:
     query: Mapping[str, str]
     body: bytes
     stopping: asyncio.Event  # set when the server goes down, so that streams end
+    is_remote: bool = field(default=False, kw_only=True)  # the client may be on another machine
 
 
 Handler = Callable[[Call], Awaitable[ASGIApp]]

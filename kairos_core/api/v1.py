@@ -101,8 +101,11 @@ async def _ask_to_leave(call: Call) -> Response:
 
 
 async def _kubeconfig(call: Call) -> Response:
+    direct = call.query.get("direct", "true" if call.is_remote else "false")
+    if direct not in ("true", "false"):
+        raise Refusal(400, "bad_query", f"direct must be true or false, not {direct[:32]!r}")
     try:
-        text = call.control.kubeconfig()
+        text = call.control.direct_kubeconfig() if direct == "true" else call.control.kubeconfig()
     except ControlError as error:
         raise Refusal(404, "no_kubeconfig", str(error)) from None
     return Response(text, media_type="application/yaml")

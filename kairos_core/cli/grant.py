@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 
 from kairos_core.api.client import ApiClient, NotFoundError
 from kairos_core.cli.signing import Signer, read_book
@@ -15,7 +16,7 @@ SEALING_TIMEOUT, POLL_INTERVAL = 15.0, 0.1
 """Seconds to wait for a master's answer to a grant, and between two looks."""
 
 
-def fetch_granted(client: ApiClient) -> str | None:
+def fetch_granted(client: ApiClient, query: Mapping[str, str] | None = None) -> str | None:
     """Sign a grant for a bridge and return the kubeconfig; None if a grant would not help. Raises ControlError."""
     status, book = client.get("status"), read_book(client)
     me = status["me"]
@@ -27,7 +28,7 @@ def fetch_granted(client: ApiClient) -> str | None:
     deadline = time.monotonic() + SEALING_TIMEOUT
     while True:
         try:
-            return client.text("kubeconfig")
+            return client.text("kubeconfig", query=query)
         except NotFoundError:
             if time.monotonic() > deadline:
                 raise

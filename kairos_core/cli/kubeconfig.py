@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -14,10 +14,16 @@ from kairos_core.cli.network import checked_network, network_option
 from kairos_core.cli.options import api_option
 from kairos_core.errors import ConfigError
 
+_LOCAL_ONLY = (
+    "This kubeconfig follows the live masters, and works on machines that run an agent or a bridge. "
+    "For any other machine, add --direct."
+)
+
 
 @click.command("get-kubeconfig")
 @api_option
 @network_option
+@click.option("--direct", is_flag=True, help="Use a master's own address, for a machine without an agent or bridge.")
 @click.option("--merge", is_flag=True, help="Put it into the file of kubectl instead of printing it.")
 @click.option(
     "--file",
@@ -27,7 +33,13 @@ from kairos_core.errors import ConfigError
 @click.option("--context", metavar="NAME", help="With --merge: the name of context, cluster and user.")
 @click.option("--replace", is_flag=True, help="With --merge: replace another cluster of that name.")
 def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
-    api: str | None, network_id: str | None, merge: bool, file: Path | None, context: str | None, replace: bool
+    api: str | None,
+    network_id: str | None,
+    merge: bool,
+    file: Path | None,
+    context: str | None,
+    replace: bool,
+    direct: bool = False,
 ) -> None:
     """Print the kubeconfig of the cluster."""
     if not merge and (file or context or replace):
@@ -36,7 +48,9 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     if network_id or (merge and not context):
         actual = checked_network(client, network_id)
         context = context or actual
-    kubeconfig = _fetch(client)
+    kubeconfig = _fetch(client, {"direct": "true"} if direct else {})
+    if "server: https://127.0.0.1:" in kubeconfig and not direct:
+        click.echo(_LOCAL_ONLY, err=True)
     if merge and context:
         target = merge_into(file or default_file(), kubeconfig, context, replace=replace)
         click.echo(f"merged into {target}; kubectl uses the context {context!r} now", err=True)
@@ -44,14 +58,14 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
         click.echo(kubeconfig, nl=False)
 
 
-def _fetch(client: ApiClient) -> str:
+def _fetch(client: ApiClient, query: Mapping[str, str]) -> str:
     """Return the kubeconfig, after signing a grant if the agent lacks one. Raises ControlError."""
     try:
-        return client.text("kubeconfig")
+        return client.text("kubeconfig", query=query)
     except NotFoundError:
         from kairos_core.cli.grant import fetch_granted
 
-        granted = fetch_granted(client)
+        granted = fetch_granted(client, query)
         if granted is None:
             raise
         return granted

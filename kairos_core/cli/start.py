@@ -118,12 +118,14 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         stop = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        async with serving(NodeControl(running), listen) as served:
+        async with serving(NodeControl(running), listen) as served, asyncio.TaskGroup() as tasks:
+            failover = tasks.create_task(running.failover.run())  # not part of `Node.run`: `kairos forward` needs none
             _show_page(served.endpoints[-1], listen.token_file)
             logging.getLogger("kairos").info("%s is running as %s", kind, running.driver.me)
             notifier.ready(f"{kind} {running.driver.me}; see: kairos status")
             await stop.wait()
             notifier.stopping()
+            failover.cancel()
 
     try:
         asyncio.run(node.run(serve))

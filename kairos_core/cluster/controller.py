@@ -346,6 +346,8 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
     offer = {"endpoint": endpoint, "generation": decision.generation}
     if local.engine.port != API_PORT:  # left out where it is the usual one, which is all that older versions know
         offer["port"] = local.engine.port
+    if local.attachment.endpoint and local.attachment.node_ip:
+        offer["node_ip"] = local.attachment.node_ip
     server = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", offer)
     share = dict(tokens_to_share(view, decision, local))
     if is_ready:

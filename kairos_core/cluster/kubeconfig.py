@@ -7,7 +7,7 @@ base64 or in another name too.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from ipaddress import ip_address
 from typing import Any, NoReturn
@@ -65,12 +65,13 @@ def server_address(endpoint: str | None, vpn: str | None, lan: str | None, port:
     return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
 
 
-def rewrite_kubeconfig(text: str, server: str, name: str) -> str:
-    """Point the clusters whose server is a loopback address to `server`, and rename `default` to `name`.
+def rewrite_kubeconfig(text: str, server: str, name: str, *, masters: Collection[str] = ()) -> str:
+    """Point a kubeconfig to `server`, and give `name` to its current context and that context's cluster and user.
 
-    `server` is an https URL; without a port, the port of the kubeconfig stays. Certificates and everything else
-    are kept. Raises EngineError when `text` is not a kubeconfig (the message shows none of it: it is a secret),
-    ConfigError when `server` or `name` cannot be used.
+    Only a loopback address or one of the hosts in `masters` is replaced: any other is the operator's own choice, such
+    as an external load balancer. `server` is an https URL; without a port, the port of the kubeconfig stays.
+    Certificates and everything else are kept. Raises EngineError when `text` is not a kubeconfig (the message shows
+    none of it: it is a secret), ConfigError when `server` or `name` cannot be used.
     """
     target = _target(server)
     if not name:
@@ -79,7 +80,7 @@ def rewrite_kubeconfig(text: str, server: str, name: str) -> str:
         config = parse(text)
         require_cluster(config)
         for cluster in records_of(config, "clusters", "cluster"):
-            cluster["cluster"]["server"] = _redirected(cluster["cluster"].get("server"), target)
+            cluster["cluster"]["server"] = _redirected(cluster["cluster"].get("server"), target, masters)
         _rename(config, name)
     return format_yaml(config)
 
@@ -133,7 +134,7 @@ def records_of(config: dict[str, Any], section: str, body: str) -> list[dict[str
     return records
 
 
-def _redirected(server: object, target: SplitResult) -> str:
+def _redirected(server: object, target: SplitResult, masters: Collection[str]) -> str:
     if not isinstance(server, str):
         _refuse("a cluster has no server")
     try:
@@ -142,7 +143,7 @@ def _redirected(server: object, target: SplitResult) -> str:
         host = current.hostname or ""
     except ValueError:
         _refuse("the server of a cluster is not a URL")
-    if not _is_loopback(host):
+    if not _is_loopback(host) and host not in masters:
         return server
     bracketed = f"[{target.hostname}]" if ":" in (target.hostname or "") else target.hostname
     return f"https://{bracketed}:{port}" if port else f"https://{bracketed}"
@@ -157,23 +158,24 @@ def _is_loopback(host: str) -> bool:
 
 
 def _rename(config: dict[str, Any], name: str) -> None:
+    """Rename the current context (else the first), its cluster and its user, and update all references to them."""
+    contexts = records_of(config, "contexts", "context")
+    current = next((each for each in contexts if each["name"] == config.get("current-context")), None)
+    current = current or next(iter(contexts), None)
+    references = {**current["context"], "context": current["name"]} if current else {}
     for section, body in SECTIONS.items():
         records = records_of(config, section, body)
-        names = [record["name"] for record in records]
-        if name != "default" and name in names and "default" in names:
-            _refuse(f"its {section} have both 'default' and {name!r}")
+        old = references.get(body, records[0]["name"] if records else None)
+        if old != name and any(record["name"] == name for record in records):
+            _refuse(f"one of its {section} is already called {name!r}, and is not the current one")
         for record in records:
-            record["name"] = _renamed(record["name"], name)
-    for record in records_of(config, "contexts", "context"):
-        for part in ("cluster", "user"):
-            if part in record["context"]:
-                record["context"][part] = _renamed(record["context"][part], name)
-    if "current-context" in config:
-        config["current-context"] = _renamed(config["current-context"], name)
-
-
-def _renamed(current: Any, name: str) -> Any:
-    return name if current == "default" else current
+            if record["name"] == old:
+                record["name"] = name
+        for context in contexts:
+            if old is not None and context["context"].get(body) == old:
+                context["context"][body] = name
+    if current:
+        config["current-context"] = name
 
 
 def require_cluster(config: dict[str, Any]) -> None:

@@ -63,12 +63,16 @@ def shortened(message: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ApiServer:
-    """A master's API server that is up: the host and the port where it is reached."""
+    """A master's API server that is up: the host and the port where it is reached.
+
+    `node_ip` is the master's own address if `endpoint` is an elastic IP, and empty otherwise.
+    """
 
     peer: PeerId
     cluster_id: str
     endpoint: str
     port: int = API_PORT
+    node_ip: str = field(default="", kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

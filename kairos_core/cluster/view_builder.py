@@ -277,7 +277,8 @@ def _read_server(entry: Entry, _: str) -> Row | None:
     port = int(entry.content.get("port", API_PORT))
     if not 0 < port < 1 << 16:
         return None
-    return (cluster_id, entry.author), ApiServer(entry.author, cluster_id, str(entry.content["endpoint"])[:255], port)
+    endpoint, node_ip = str(entry.content["endpoint"])[:255], str(entry.content.get("node_ip", ""))[:255]
+    return (cluster_id, entry.author), ApiServer(entry.author, cluster_id, endpoint, port, node_ip=node_ip)
 
 
 def _read_assignment(entry: Entry, _: str) -> Row | None:

@@ -181,6 +181,10 @@ class Control(ABC):
     def kubeconfig(self) -> str:
         """Return the cluster's kubeconfig with a server address that works from here. Raises ControlError."""
 
+    def direct_kubeconfig(self) -> str:
+        """Return the kubeconfig for other machines: its server is never a local load balancer. Raises ControlError."""
+        return self.kubeconfig()
+
     def order_book(self) -> OrderBook | None:
         """Return the operator's orders, None where the network names no key."""
         return None

@@ -35,6 +35,7 @@ from kairos_core.protocol.token import Terms, parse_token
 from kairos_core.runtime import assembly
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.detours import GOSSIP, Detours
+from kairos_core.runtime.failover import Failover, Forward
 from kairos_core.runtime.fingerprint import FingerprintFile
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.hosts import Loan, NodeBeacon, NodeTransportHost, Surroundings
@@ -55,6 +56,9 @@ from kairos_core.runtime.twins import Twins
 from kairos_core.version import __version__
 
 if TYPE_CHECKING:
+    import socket
+
+    from kairos_core.cluster.view import ApiServer
     from kairos_core.node.gate import Charter
     from kairos_core.protocol.identity import Identity
     from kairos_core.runtime.doorkeeper import Doorkeeper
@@ -115,6 +119,11 @@ class Node:
         self.twins = Twins(self.driver, FingerprintFile(state), self._introduce)
         self.job_host = NodeJobHost(self.driver, self.reconciler, self._state.path, self._kubernetes_goes_on)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
+        self.failover = Failover(
+            lambda: (self.reconciler.view, self.reconciler.actions.decision),
+            closes_all=kind == "node",
+            find_forward=self._find_forward,
+        )
 
     def _make_driver(self, identity: Identity) -> GossipDriver:
         def find_detour(peer: PeerId) -> Address | None:
@@ -228,6 +237,20 @@ class Node:
 
     async def _serve_forward(self, stream: Stream) -> None:
         await self._forward_target.serve(stream)
+
+    def _find_forward(self, server: ApiServer) -> Forward | None:
+        """Return a forward to an API server that is in the VPN, if this is a bridge without a tunnel; else None."""
+        if self.kind != "operator" or self.parts.networks:
+            return None
+        if not any(each.is_in_vpn and each.address == server.endpoint for each in self.job_host.members()):
+            return None
+        from kairos_core.runtime.forward.caller import Caller  # noqa: PLC0415 - only bridges without root need it
+
+        async def forward(listener: socket.socket) -> None:
+            caller = Caller(Address(server.endpoint, server.port), self.driver, self.sessions, self.job_host.members)
+            await caller.run(await caller.reach(None), listener)
+
+        return forward
 
     @cached_property
     def _forward_target(self) -> Target:

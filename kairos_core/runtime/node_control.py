@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from kairos_core.cluster import roles
+from kairos_core.cluster.api_servers import ranked_servers
 from kairos_core.cluster.copies import examine_addresses, examine_copies
 from kairos_core.cluster.diagnosis import Examination, examine
 from kairos_core.cluster.distance import examine_distance
@@ -171,6 +172,7 @@ class NodeControl(Control):
             driver.store_error,
             self._node.trust.save_error if self._node.trust else None,
             driver.store_damage,
+            self._node.failover.error,
             *self._node.jobs.errors.values(),
         )
         return [sentence for sentence in (*errors, *self._node.discovery_errors.values()) if sentence]
@@ -332,6 +334,12 @@ class NodeControl(Control):
         await self.put(ROLES, str(peer), LEAVE_REQUEST)
 
     def kubeconfig(self) -> str:
+        return self._kubeconfig(is_direct=False)
+
+    def direct_kubeconfig(self) -> str:
+        return self._kubeconfig(is_direct=True)
+
+    def _kubeconfig(self, *, is_direct: bool) -> str:
         actions, view = self._reconciler.actions, self._reconciler.look()
         decision = actions.decision
         if decision is None:
@@ -343,11 +351,13 @@ class NodeControl(Control):
         text = self._reconciler.vault.open(decision.cluster_id, "kubeconfig", order)
         if text is None:
             raise ControlError(self._why_none(view))
-        servers = {s.peer: (s.endpoint, s.port) for s in view.servers if s.cluster_id == decision.cluster_id}
-        endpoint, port = next((servers[peer] for peer in order if peer in servers), (None, API_PORT))
+        servers = ranked_servers(view, decision)
+        local = None if is_direct else self._node.failover.local_address(view, decision)
+        endpoint, port = (servers[0].endpoint, servers[0].port) if servers else (None, API_PORT)
         try:
+            url = f"https://{local}" if local else server_address(endpoint, None, None, port)
             name = self._reconciler.spec.rules.network_id
-            return rewrite_kubeconfig(text, server_address(endpoint, None, None, port), name)
+            return rewrite_kubeconfig(text, url, name, masters=[server.endpoint for server in servers])
         except KairosError as error:
             raise ControlError(str(error)) from error
 

@@ -56,6 +56,7 @@ class FakeControl(Control):
         self.roles: dict[PeerId, Role | None] = {}
         self.carried: Traffic | None = None
         self.config: str | None = None
+        self.direct_config: str | None = None
         self.refusal: Exception | None = None
         self.findings: tuple[Finding, ...] = (Finding("clock", Verdict.OK, "the clock is right"),)
         self.adopted: list[str] = []
@@ -153,6 +154,10 @@ class FakeControl(Control):
         if self.config is None:
             raise ControlError("there is no kubeconfig: no master is ready yet. `kairos status` shows the progress.")
         return self.config
+
+    def direct_kubeconfig(self) -> str:
+        """Return `direct_config`, or `config` while that is None."""
+        return self.direct_config or self.kubeconfig()
 
     def traffic(self) -> Traffic | None:
         """Return `carried`."""

@@ -1,17 +1,20 @@
+import asyncio
 import dataclasses
 import json
 import re
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from kairos_core.api.app import OPERATIONS
+from kairos_core.api.app import OPERATIONS, build_app
 from kairos_core.api.document import MAX_DEPTH
+from kairos_core.api.guard import make_guard
 from kairos_core.api.schema import MachineShape, StatusShape
 from kairos_core.errors import ControlError, StoreError
 from kairos_core.model import Finding, PeerId, Role, Verdict
 from kairos_core.runtime.control import MachineStatus, NodeStatus, Traffic
-from kairos_testing.control import fake_machine
+from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.served import ServedNode
 
 TWO = str(fake_machine(2).peer)
@@ -161,6 +164,31 @@ def test_the_kubeconfig_is_yaml_and_its_absence_a_404_with_the_reason(agent: Ser
     agent.control.config = "kind: Config\n"
     answer = agent.ask("GET", "/api/v1/kubeconfig")
     assert (answer.body, answer.headers["content-type"]) == (b"kind: Config\n", "application/yaml")
+
+
+@pytest.mark.parametrize(
+    ("query", "host", "expected"),
+    [
+        ("", "localhost", b"local"),
+        ("?direct=true", "localhost", b"direct"),
+        ("", "192.0.2.7", b"direct"),
+        ("?direct=false", "192.0.2.7", b"local"),
+    ],
+)
+async def test_a_client_on_another_machine_gets_the_direct_kubeconfig(query: str, host: str, expected: bytes) -> None:
+    control = FakeControl()
+    control.config, control.direct_config = "local", "direct"
+    guard = make_guard(Path("api.token"), "0.0.0.0", ())
+    app, sent = build_app(control, guard, asyncio.Event()), asyncio.Queue[Any]()
+    for source, name in [("127.0.0.1", host), (host.replace("localhost", "::ffff:127.0.0.1"), "localhost")]:
+        headers = [(b"host", f"{name}:8080".encode()), (b"authorization", f"Bearer {guard.token}".encode())]
+        scope = {"type": "http", "method": "GET", "raw_path": b"/api/v1/kubeconfig", "headers": headers}
+        await app({**scope, "query_string": query[1:].encode(), "client": (source, 4711)}, sent.get, sent.put)
+        assert (sent.get_nowait()["status"], sent.get_nowait()["body"]) == (200, expected)
+
+
+def test_direct_must_be_true_or_false(shared_agent: ServedNode) -> None:
+    assert shared_agent.ask("GET", "/api/v1/kubeconfig?direct=yes").code == "bad_query"
 
 
 def test_the_openapi_document_has_each_route_and_its_references_resolve(agent: ServedNode) -> None:

@@ -52,6 +52,13 @@ def test_the_kubeconfig_is_merged_into_the_file_of_kubectl(agent: ServedNode, tm
     assert [each.name for each in real.parent.iterdir()] == ["config"], "no lock and no draft stay"
 
 
+def test_a_kubeconfig_for_the_load_balancer_comes_with_a_hint_at_direct(agent: ServedNode) -> None:
+    agent.control.config, agent.control.direct_config = "server: https://127.0.0.1:61234\n", KUBECONFIG
+    local, direct = get(agent), get(agent, "--direct")
+    assert (local.stdout, "--direct" in local.stderr) == (agent.control.config, True)
+    assert (direct.stdout, direct.stderr) == (KUBECONFIG, "")
+
+
 def test_a_file_that_cannot_be_merged_into_is_left_as_it_is(agent: ServedNode, tmp_path: Path) -> None:
     file = tmp_path / "config"
     file.write_text("my notes")

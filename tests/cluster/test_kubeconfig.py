@@ -39,6 +39,30 @@ def test_the_kubeconfig_of_k3s_gets_its_server_and_its_names() -> None:
     assert rewrite_kubeconfig(K3S, SERVER, "home") == expected
 
 
+def test_the_current_context_its_cluster_and_its_user_are_renamed_whatever_they_were_called() -> None:
+    text = """
+kind: Config
+clusters: [{name: other, cluster: {server: 'https://other:1'}}, {name: kubernetes, cluster: {server: 'https://[::1]'}}]
+users: [{name: guest, user: {}}, {name: kubernetes-admin, user: {}}]
+contexts:
+- {name: guest, context: {cluster: kubernetes, user: guest}}
+- {name: kubernetes-admin@kubernetes, context: {cluster: kubernetes, user: kubernetes-admin}}
+current-context: kubernetes-admin@kubernetes
+"""
+    config = yaml.safe_load(rewrite_kubeconfig(text, SERVER, "home"))
+    names = [[record["name"] for record in config[section]] for section in ("clusters", "users", "contexts")]
+    assert (names, config["current-context"]) == ([["other", "home"], ["guest", "home"], ["guest", "home"]], "home")
+    assert [record["context"] for record in config["contexts"]] == [
+        {"cluster": "home", "user": "guest"},
+        {"cluster": "home", "user": "home"},
+    ]
+
+
+def test_the_address_of_a_master_is_replaced_too() -> None:
+    text = K3S.replace("127.0.0.1:6443", "10.1.0.8:6443")
+    assert _server(rewrite_kubeconfig(text, SERVER, "home", masters=["10.1.0.8"])) == SERVER
+
+
 def test_a_second_rewriting_changes_nothing() -> None:
     once = rewrite_kubeconfig(K3S, SERVER, "home")
     assert rewrite_kubeconfig(once, SERVER, "home") == once
@@ -107,7 +131,7 @@ def test_a_token_that_yaml_would_take_for_a_number_or_a_date_stays_text(secret: 
         ("x" * (MAX_KUBECONFIG + 1), "characters"),
         ("\0", "not YAML"),
         ("!!python/object/apply:os.system [ls]", "not YAML"),
-        (K3S.replace("users:\n", "users:\n- {name: home, user: {}}\n"), "both 'default' and 'home'"),
+        (K3S.replace("users:\n", "users:\n- {name: home, user: {}}\n"), "users is already called 'home'"),
     ],
 )
 def test_what_is_no_kubeconfig_is_refused_with_the_reason(text: str, why: str) -> None:

@@ -104,12 +104,17 @@ async def test_three_masters_and_two_workers_survive_the_loss_of_a_master(lab: L
     assert begun == [by_role["master/clusterinit"]]
     other = by_role["master/ha"]
     await until_listed(other, agents)  # unlike etcd, a stand-in acknowledges what no other has copied yet
+    saved = (await other.machine.run("kairos", "get-kubeconfig")).stdout
+    assert "server: https://127.0.0.1:" in saved
+    worker = by_role["worker"].machine  # it prefers the first master
+    worker.path("/run/kubeconfig").write_text(saved)
     await by_role["master/clusterinit"].machine.power_off()
+    assert other.name in (await worker.run("k3s", "kubectl", "--kubeconfig", "/run/kubeconfig", "get", "nodes")).stdout
     left = [agent for agent in agents if agent is not begun[0]]
     # Any other master still gives out the kubeconfig, of a server that answers.
     await until_listed(other, agents)
-    kubeconfig = (await other.machine.run("kairos", "get-kubeconfig")).stdout
-    assert begun[0].name not in kubeconfig
+    direct = (await other.machine.run("kairos", "get-kubeconfig", "--direct")).stdout
+    assert f"server: https://{seen[agents.index(other)]['me']['address']}:6443" in direct
     assert all_ready([status for status in await statuses(left) if status])
 
 

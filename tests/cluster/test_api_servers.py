@@ -1,0 +1,71 @@
+"""Which API servers clients use, and which are lost."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kairos_core import Address, PeerId
+from kairos_core.cluster.api_servers import api_addresses, balancer_port, needs_balancer, ranked_servers
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import ApiServer, Report, View
+
+A, B, C, WORKER = (PeerId(bytes([number]) * 32) for number in range(1, 5))
+DECISION = Decision("kairos-1", C, "disk", (A, B), 2)
+HOSTS = {A: "10.1.0.1", B: "10.1.0.2", C: "10.1.0.3", WORKER: "10.1.0.4"}
+ELASTIC = "192.0.2.9"
+
+
+def view(me: PeerId = WORKER, *dead: PeerId, elastic: str = "") -> View:
+    return View(
+        me,
+        alive=frozenset(HOSTS) - set(dead),
+        servers=tuple(
+            ApiServer(peer, "kairos-1", elastic or host, node_ip=host if elastic else "")
+            for peer, host in HOSTS.items()  # the worker claims to have one too
+        ),
+        reports={peer: Report(engine="ready") for peer in HOSTS},
+    )
+
+
+def order(state: View) -> list[PeerId]:
+    return [server.peer for server in ranked_servers(state, DECISION)]
+
+
+def at(peer: PeerId) -> Address:
+    return Address(HOSTS[peer], 6443)
+
+
+def test_the_port_of_a_cluster_never_changes() -> None:
+    assert [balancer_port(name) for name in ("kairos-1", "kairos-2")] == [61162, 61573]
+
+
+def test_a_master_prefers_itself_and_other_nodes_the_first_master() -> None:
+    assert (order(view(B)), order(view())) == ([B, C, A], [C, A, B])
+
+
+def test_ready_masters_come_before_starting_ones_and_dead_ones_last() -> None:
+    state = view(WORKER, C)
+    assert order(replace(state, reports={**state.reports, A: Report(engine="starting")})) == [B, A, C]
+
+
+def test_a_cluster_of_several_masters_needs_a_balancer_as_soon_as_the_first_is_up() -> None:
+    assert needs_balancer(replace(view(), servers=view().servers[2:3]), DECISION)
+    assert not needs_balancer(replace(view(), servers=()), DECISION)
+    assert not needs_balancer(view(), Decision("kairos-1", C, "disk"))
+
+
+def test_a_cluster_with_an_elastic_ip_needs_no_balancer() -> None:
+    state = view(elastic=ELASTIC)
+    assert not needs_balancer(replace(state, servers=state.servers[2:3]), DECISION)
+    of_older_masters = tuple(replace(server, node_ip="") for server in state.servers)
+    assert not needs_balancer(replace(state, servers=of_older_masters), DECISION)
+
+
+def test_the_address_of_a_dead_master_is_dead_but_not_its_elastic_ip() -> None:
+    for elastic in ("", ELASTIC):
+        addresses = api_addresses(view(WORKER, C, elastic=elastic), DECISION)
+        assert (addresses.dead, addresses.remote) == ({at(C)}, (at(A), at(B)))
+
+
+def test_a_master_that_is_cut_off_knows_no_remote_server() -> None:
+    assert api_addresses(view(A, B, C, WORKER), DECISION).remote == ()
