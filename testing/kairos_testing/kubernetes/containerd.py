@@ -10,6 +10,7 @@ from typing import Any
 
 from kairos_testing.kubernetes.images import PAUSE
 from kairos_testing.lab import LabError, Machine
+from kairos_testing.lab.machine import Kind
 
 SOCKET = "/run/containerd/containerd.sock"
 START_TIMEOUT = 60.0
@@ -29,6 +30,19 @@ _CONFIG = f"""version = 2
   base_runtime_spec = "{_SPEC}"
 """
 
+_UNIT = f"""[Unit]
+Description=containerd
+[Service]
+Type=notify
+Environment=PATH={_PATH}
+ExecStart=/usr/local/bin/containerd
+Delegate=yes
+KillMode=process
+Restart=always
+[Install]
+WantedBy=multi-user.target
+"""
+
 _CAPABILITIES = (
     "CHOWN DAC_OVERRIDE FSETID FOWNER MKNOD NET_RAW SETGID SETUID SETFCAP SETPCAP NET_BIND_SERVICE SYS_CHROOT KILL "
     "AUDIT_WRITE"
@@ -45,8 +59,17 @@ def configure_containerd(machine: Machine, programs: Path) -> None:
     machine.path(_SPEC).write_text(json.dumps(_base_spec(programs)))
 
 
-async def start_containerd(machine: Machine) -> None:
-    """Start containerd and wait for its socket. Raises LabError."""
+async def enable_containerd(machine: Machine) -> None:
+    """Start containerd now and at each boot. Raises LabError."""
+    if machine.kind is Kind.SYSTEMD:
+        machine.path("/etc/systemd/system/containerd.service").write_text(_UNIT)
+        await machine.run("systemctl", "enable", "--now", "containerd", timeout=START_TIMEOUT)
+    elif _start not in machine.on_boot:
+        machine.on_boot.append(_start)
+        await _start(machine)
+
+
+async def _start(machine: Machine) -> None:
     process = await machine.start("/usr/local/bin/containerd", env={"PATH": _PATH})
     deadline = time.monotonic() + START_TIMEOUT
     while not machine.path(SOCKET).exists():

@@ -10,7 +10,7 @@ from typing import Any
 
 from kairos_testing.kubernetes.cache import Progress, cached
 from kairos_testing.kubernetes.conda import install_packages
-from kairos_testing.kubernetes.containerd import configure_containerd, start_containerd
+from kairos_testing.kubernetes.containerd import configure_containerd, enable_containerd
 from kairos_testing.kubernetes.images import BASE_IMAGES, REPOSITORY, busybox_files, image_archive, with_libraries
 from kairos_testing.kubernetes.system_packages import CONTAINERD, fetch_busybox, fetch_containerd
 from kairos_testing.lab import LabError, Machine
@@ -65,8 +65,7 @@ class Distribution:
         machine.path(PATCHES).mkdir(exist_ok=True)
         machine.path(f"{PATCHES}/etcd+strategic.json").write_text(json.dumps(_ETCD_PATCH))
         configure_containerd(machine, self.prefix / "bin")
-        await start_containerd(machine)
-        machine.on_boot.append(start_containerd)
+        await enable_containerd(machine)
         archive = "/run/tmp/images.tar"
         machine.path(archive).write_bytes(self.images)
         await machine.run("/usr/local/bin/ctr", "--namespace=k8s.io", "images", "import", archive, timeout=120)
@@ -104,7 +103,7 @@ class Distribution:
 def fetch_kubernetes(progress: Progress | None = None) -> Distribution:
     """Return upstream Kubernetes, after downloading it into the cache if it is not there. Raises LabError.
 
-    Blocks during the download (about 230 MB), or while another process downloads it.
+    Blocks during the download (about 240 MB), or while another process downloads it.
     """
 
     def fill(directory: Path) -> None:

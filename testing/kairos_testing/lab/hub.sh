@@ -24,4 +24,8 @@ for branch in /sys/fs/cgroup/"${directory##*/}" /sys/fs/cgroup/*/"${directory##*
         sleep 0.1
     done
 done
+# /tmp and /var/tmp are the host's, and units with PrivateTmp= leave directories there at a power cut.
+cat "$directory"/*/boot-ids 2>/dev/null | while read -r boot; do
+    rm -rf /tmp/systemd-private-"$boot"-* /var/tmp/systemd-private-"$boot"-*
+done
 rm -rf -- "$directory"

@@ -19,6 +19,7 @@ from kairos_testing.lab.forks import ForkServer
 from kairos_testing.lab.link import HUB_HOST, Link, ipv4_of, ipv6_of
 from kairos_testing.lab.machine import Kind, Machine
 from kairos_testing.lab.namespaces import NO_CGROUPS, LabError, Namespaces, check_containers, check_requirements
+from kairos_testing.lab.systemd import check_systemd
 
 _HUB = Path(__file__).with_name("hub.sh")
 _PREFIX = "kairos-lab-"
@@ -35,10 +36,11 @@ class Lab:
     started by it instead.
 
     With `containers`, machines can run a container runtime and a kubelet (see `Machine`). That needs root. It is also
-    turned on for root when a `k3s` is on the PATH.
+    turned on for root when a `k3s` is on the PATH. With `systemd`, they can do the same, and boot the host's systemd
+    with journald and no other service.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - keyword options
         self,
         machines: int = 0,
         *,
@@ -46,13 +48,14 @@ class Lab:
         tunnel: bool = True,
         forks: ForkServer | None = None,
         containers: bool = False,
+        systemd: bool = False,
     ) -> None:
         self.machines: list[Machine] = []
         self._wanted, self._tunnel, self._forks = machines, tunnel, forks
         self.rootless = os.geteuid() != 0 if rootless is None else rootless
-        self._needs_cgroups = containers
+        self._needs_cgroups = containers or systemd
         has_k3s = not self.rootless and shutil.which("k3s") is not None
-        self._kind = Kind.CONTAINERS if containers or has_k3s else Kind.PLAIN
+        self._kind = Kind.SYSTEMD if systemd else Kind.CONTAINERS if containers or has_k3s else Kind.PLAIN
         self._hub: Namespaces | None = None
         self._lock = -1
 
@@ -60,6 +63,8 @@ class Lab:
         check_requirements(tunnel=self._tunnel)
         if self._needs_cgroups:
             check_containers(rootless=self.rootless)
+        if self._kind is Kind.SYSTEMD:
+            check_systemd()
         self.sweep()
         self.directory = Path(tempfile.mkdtemp(prefix=_PREFIX))
         self.programs = self.directory / "bin"

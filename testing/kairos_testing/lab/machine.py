@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
+import signal
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from enum import StrEnum
 from pathlib import Path
 
+from kairos_testing.lab import systemd
 from kairos_testing.lab.forks import Followed, ForkServer
 from kairos_testing.lab.link import Link, ipv4_of, ipv6_of
-from kairos_testing.lab.namespaces import JOIN_CGROUP, LabError, Namespaces, Output, run
+from kairos_testing.lab.namespaces import JOIN_CGROUP, NO_CGROUPS, LabError, Namespaces, Output, run
 from kairos_testing.lab.process import Process
 
 _INIT = Path(__file__).with_name("machine.sh")
@@ -23,6 +26,7 @@ class Kind(StrEnum):
 
     PLAIN = "plain"
     CONTAINERS = "containers"
+    SYSTEMD = "systemd"
 
 
 class Machine:
@@ -89,6 +93,12 @@ class Machine:
         )
         self.has_cgroups = self._namespaces.has_own("cgroup")
         await self.link.wire(self._namespaces)
+        if self.kind is Kind.SYSTEMD:
+            if not self.has_cgroups:  # systemd would take over the host's
+                raise LabError(NO_CGROUPS)
+            systemd.configure(self, self._environment)
+            self._namespaces.proceed()
+            await systemd.until_booted(self)
         for start in self.on_boot:
             await start(self)
 
@@ -101,6 +111,26 @@ class Machine:
             self._namespaces = None
         await asyncio.gather(*(process.wait() for process in self._processes))
         self._processes.clear()
+
+    async def reboot(self, timeout: float = 120.0) -> None:
+        """Let systemd stop all units, then start the machine again. Raises LabError."""
+        if self.kind is not Kind.SYSTEMD:
+            raise LabError(f"{self.name} has no init system. Use power_off and power_on, or a lab with systemd=True")
+        os.kill(self.pid, signal.SIGRTMIN + 5)  # starts reboot.target, see systemd(1)
+        try:
+            await asyncio.wait_for(self._on.ended(), timeout)
+        except TimeoutError:
+            raise LabError(f"{self.name} did not shut down within {timeout:g} s") from None
+        await self.power_off()
+        await self.power_on()
+
+    def command_line(self, *command: str, env: Mapping[str, str] | None = None) -> list[str]:
+        """Return a command line that runs a program on this machine from any process of the same user.
+
+        The environment is part of it, so it must hold no secret.
+        """
+        variables = [f"{name}={value}" for name, value in {**self._environment, **(env or {})}.items()]
+        return ["env", "-i", *variables, *self._enter(), *self._within, *command]
 
     async def start(self, *command: str, env: Mapping[str, str] | None = None, log: str = "") -> Process:
         """Start a program; its output goes to the log of this name (default: the program's)."""

@@ -80,32 +80,36 @@ if $is_first_boot; then
     echo "$name" >/etc/hostname
     echo "$machine_id" >/etc/machine-id
     printf '127.0.0.1 localhost\n::1 localhost\n127.0.1.1 %s\n' "$name" >/etc/hosts
-    # Hide a Kubernetes that the host runs itself. All of these are in the overlays.
+    # Hide the host's own Kubernetes and services. All of these are in the overlays.
     if [ "$kind" != plain ]; then
         rm -rf /etc/kubernetes /etc/kairos-kubeadm /etc/cni /etc/containerd /var/lib/etcd /opt/cni
     fi
+    if [ "$kind" = systemd ]; then rm -rf /etc/systemd /var/lib/systemd; fi
 fi
 
-if [ "$stage" = second ]; then
-    mkdir "$scratch/branch"
-    # Replace each hierarchy instead of mounting over it: runc uses the first mount of a hierarchy, hidden or not.
-    for hierarchy in $(hierarchies); do
-        mount --bind "$hierarchy/$lab/$name" "$scratch/branch"
-        umount "$hierarchy"
-        mount --move "$scratch/branch" "$hierarchy"
-    done
-    if is_cgroup_v2; then
-        mkdir /sys/fs/cgroup/init.scope # the name that systemd expects for the group of process 1
-        echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs
-        delegate /sys/fs/cgroup
-    fi
-fi
-
-# /sys shows the network devices of whoever mounted it; the control groups below it stay as they are.
+# /sys shows the network devices of whoever mounted it, so it is mounted again, with the cgroups below it.
 mkdir "$scratch/cgroup"
-mount --rbind /sys/fs/cgroup "$scratch/cgroup"
+if [ "$stage" = first ]; then
+    mount --rbind /sys/fs/cgroup "$scratch/cgroup"
+else
+    # A tmpfs of its own for cgroup v1: systemd makes it read-only.
+    if ! is_cgroup_v2; then
+        mount -t tmpfs -o mode=0755 tmpfs "$scratch/cgroup"
+        find /sys/fs/cgroup -maxdepth 1 -type l -exec cp -P -t "$scratch/cgroup" {} +
+    fi
+    for hierarchy in $(hierarchies); do
+        mkdir -p "$scratch/cgroup${hierarchy#/sys/fs/cgroup}"
+        mount --bind "$hierarchy/$lab/$name" "$scratch/cgroup${hierarchy#/sys/fs/cgroup}"
+    done
+    umount --lazy /sys/fs/cgroup # runc uses the first mount of a hierarchy, hidden or not
+fi
 mount -t sysfs sysfs /sys
-mount --rbind "$scratch/cgroup" /sys/fs/cgroup
+mount --move "$scratch/cgroup" /sys/fs/cgroup
+if [ "$stage" = second ] && is_cgroup_v2; then
+    mkdir /sys/fs/cgroup/init.scope # the name that systemd expects for the group of process 1
+    echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs
+    delegate /sys/fs/cgroup
+fi
 mount -t proc proc /proc
 # Settings of the kernel itself are the host's: read-only here, but for those that a kubelet sets and insists on. They are
 # files of this machine. What is below net belongs to the machine's own network.
@@ -125,10 +129,17 @@ done
 mount -t tmpfs -o mode=0755 tmpfs /run
 mkdir /run/lock /run/tmp
 
+if [ "$kind" = systemd ]; then . "${0%/*}/systemd.sh"; fi
 # The kubelet needs shared mounts. unshare has detached them from the host's, so nothing propagates there.
 if [ "$kind" != plain ]; then mount --make-rshared /; fi
 
 echo "ready $pid"
+if [ "$kind" = systemd ]; then
+    read -r _ # the lab has connected the network and written systemd's configuration
+    # The kernel is the host's: no clock, modules or kexec.
+    exec setpriv --bounding-set=-sys_boot,-sys_time,-sys_module,-sys_rawio \
+        env -i container=kairos-lab /lib/systemd/systemd --system >/dev/null 2>&1
+fi
 # Ignoring SIGCHLD makes the kernel reap processes that lost their parent. (A shell's trap would not last: dash
 # catches this signal whatever it is told.)
 exec env --ignore-signal=CHLD cat >/dev/null 2>&1

@@ -127,6 +127,15 @@ class Namespaces:
         """Return the files by which setns(2) joins these namespaces (`net`, `mnt`, `pid` …), in the order to use."""
         return [f"/proc/{self.pid}/ns/{kind}" for kind in (*(["user"] if self.rootless else []), *kinds)]
 
+    def proceed(self) -> None:
+        """Send a line to a script that waits for one."""
+        assert self._holder.stdin is not None
+        self._holder.stdin.write(b"\n")
+
+    async def ended(self) -> None:
+        """Wait until process 1 has exited by itself."""
+        await self._holder.wait()
+
     async def close(self, *, at_once: bool = False) -> None:
         """End the holder, and with it every process inside; returns when all are gone. May be called twice.
 
