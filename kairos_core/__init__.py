@@ -84,6 +84,7 @@ if TYPE_CHECKING:
     from kairos_core.service.disk import Disk, DiskState
     from kairos_core.service.journal import Journal, is_same_news
     from kairos_core.service.program import locate_program
+    from kairos_core.service.proxy import node_networks
     from kairos_core.service.settings import ServiceSettings
     from kairos_core.service.supervised import SupervisedService
     from kairos_core.service.supervisor import Supervisor, run_program
@@ -190,6 +191,7 @@ __all__ = [
     "is_same_news",
     "json_option",
     "locate_program",
+    "node_networks",
     "print_json",
     "route_fault",
     "run_program",
@@ -223,6 +225,7 @@ _HOMES = (
     "service.arguments",
     "service.journal",
     "service.program",
+    "service.proxy",
     "service.settings",
     "service.supervised",
     "kubernetes.credentials",

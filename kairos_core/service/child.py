@@ -21,8 +21,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kairos_core.errors import EngineError
-from kairos_core.service.definition import File, Home, Service, log_file
-from kairos_core.service.environment import format_environment, parse_environment
+from kairos_core.service.definition import LOG_LIMIT, File, Home, Service, log_file
+from kairos_core.service.environment import parse_environment
 from kairos_core.service.journal import START_MARK
 from kairos_core.service.supervisor import Supervisor, read_tail, tail_command
 
@@ -42,13 +42,9 @@ STOP_TIMEOUT = 30.0
 PID_TIMEOUT = 5.0
 """Seconds to wait for the pid of a service that another supervisor starts; then it counts as not started."""
 
-LOG_LIMIT = 32 << 20
-"""Bytes of log after which it is moved to `.1`; so a node holds twice this at most."""
-
 _log = logging.getLogger(__name__)
 _ENTRANCE = 'read -r line < /proc/$$/stat && printf "%s\\n" "$line" > "$0" && exec "$@"'
-_PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
-_PASSED_ON = ("PATH", "HOME", "LANG", *_PROXIES, *map(str.lower, _PROXIES))
+_PASSED_ON = ("PATH", "HOME", "LANG")
 
 
 class Child(Supervisor):
@@ -63,7 +59,7 @@ class Child(Supervisor):
         command = json.dumps([program, *service.arguments], indent=1) + "\n"
         return (
             File(f"{self._home.state}/{service.name}.json", command, 0o600),
-            File(f"{self._home.settings}/{service.name}.env", format_environment(service.environment), 0o600),
+            self.environment_file(service, f"{self._home.settings}/{service.name}.env"),
         )
 
     async def start(self, service: str) -> None:

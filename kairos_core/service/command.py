@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 from collections.abc import Container
 from dataclasses import dataclass
 
 from kairos_core.errors import EngineError, ServiceError
+from kairos_core.service.proxy import proxy_variables
 
 START_STOP_TIMEOUT = 120.0
 """Seconds that a start or stop may take. By default systemd gives up on either after 90."""
@@ -34,11 +36,12 @@ class Command:
     async def complete(self) -> tuple[int, str, str]:
         """Run the program; return its exit code, accepted or not, its stdout and its stderr. Raises EngineError.
 
-        The program is also killed when the caller is cancelled.
+        The program is also killed when the caller is cancelled. It reaches private addresses without the agent's proxy.
         """
+        environment = {**os.environ, **proxy_variables({}, os.environ, ())}
         try:
             process = await asyncio.create_subprocess_exec(
-                *self.argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+                *self.argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment
             )
         except OSError as error:
             raise EngineError(self._not_started(error)) from None

@@ -61,5 +61,6 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
 def _digest(files: Iterable[File]) -> str:
     whole = hashlib.sha256()
     for file in files:
-        whole.update(json.dumps([file.path, file.content]).encode())
+        if file.restarts:
+            whole.update(json.dumps([file.path, file.content]).encode())
     return whole.hexdigest()

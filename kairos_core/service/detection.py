@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from enum import Enum, auto
 from pathlib import Path
 
@@ -40,8 +41,15 @@ def installed_init_system(root: Path) -> InitSystem | None:
 def detect_supervisor(home: Home, root: Path = Path("/")) -> Supervisor:
     """Return the supervisor of the init system that runs, not of one that is merely installed.
 
-    An agent needs one of the three, so the others are not imported.
+    Its services inherit the HTTP proxy of this process.
     """
+    supervisor = _running_supervisor(home, root)
+    supervisor.inherited = os.environ
+    return supervisor
+
+
+def _running_supervisor(home: Home, root: Path) -> Supervisor:
+    # An agent needs one of the three, so the others are not imported.
     match running_init_system(root):
         case InitSystem.SYSTEMD:
             from kairos_core.service.systemd import Systemd  # noqa: PLC0415

@@ -46,7 +46,8 @@ class Journal:
     Lines are read in logrus' format; `lines` has further ones: by their level (`fatal` or `error`), a pattern for the
     whole line whose first group is the message. The first group of `last_words` in a message is why the program
     ends, where it does not say so in a fatal line; `noise` matches harmless lines of level error. `foreign`
-    matches messages about workloads and clients, which count at no level and not by hopeless words either.
+    matches messages about workloads and clients, which count at no level and not by hopeless words either. The first
+    group of `retries` in a message of any level is an error: the reason why the program waits and tries again.
 
     `hopeless` maps words in messages of any level, about faults that waiting does not mend, to advice for the operator.
     `join_token` matches join tokens, which are redacted even if they are unknown here.
@@ -61,6 +62,7 @@ class Journal:
     last_words: re.Pattern[str] | None = None
     noise: re.Pattern[str] | None = None
     foreign: re.Pattern[str] | None = None
+    retries: re.Pattern[str] | None = None
 
     def last_complaint(self, log: str, secrets: Iterable[str] = ()) -> Complaint | None:
         """Return the error that the log shows since the last start; None when there is none.
@@ -121,6 +123,8 @@ class Journal:
             return "", ""
         if self.noise is not None and self.noise.search(message):
             return "", message
+        if self.retries is not None and (reason := self.retries.search(message)):
+            return "error", reason[1]
         ending = self.last_words.search(message) if self.last_words is not None else None
         return ("fatal", ending[1]) if ending else (level, message)
 

@@ -12,9 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_core.service.command import START_STOP_TIMEOUT, Command
-from kairos_core.service.definition import MARK, File, Home, Service, log_file
+from kairos_core.service.definition import LOG_LIMIT, MARK, File, Home, Service, log_file
 from kairos_core.service.disk import under_root
-from kairos_core.service.environment import format_environment
 from kairos_core.service.supervisor import Supervisor, read_tail, run_program, tail_command
 
 _DAEMON = '''supervisor=supervise-daemon
@@ -44,6 +43,19 @@ if [ -f /etc/environment ]; then . /etc/environment; fi
 set +o allexport
 """
 
+# supervise-daemon keeps the log open, hence copytruncate. Another installer may have left a rule for the same log.
+_ROTATION = """{mark}
+{log} {{
+    size {limit}M
+    rotate 1
+    copytruncate
+    nocompress
+    nodateext
+    missingok
+    ignoreduplicates
+}}
+"""
+
 STARTED, MISSING, STOPPED, UNSUPERVISED, CRASHED = 0, 1, 3, 4, 32
 """Exit codes of `rc-service NAME status`. Source: openrc-run(8); supervise_status in supervise-daemon.sh."""
 
@@ -62,6 +74,11 @@ class Script:
     def boot_link(self) -> str:
         """The link that puts the script into the default runlevel, as rc-update(8) makes it."""
         return f"/etc/runlevels/default/{self.service}"
+
+    def log_rotation(self) -> File:
+        """Return the logrotate(8) rule for the service's log."""
+        rule = _ROTATION.format(mark=MARK, log=log_file(self.service), limit=LOG_LIMIT >> 20)
+        return File(f"/etc/logrotate.d/{self.service}", rule, 0o644, restarts=False)
 
     def start(self) -> Command:
         return Command(("rc-service", self.service, "start"))
@@ -99,7 +116,8 @@ class OpenRc(Supervisor):
         environment = f"{self._home.settings}/{service.name}.env"
         return (
             File(Script(service.name).file, format_script(service, program, environment), 0o755),
-            File(environment, format_environment(service.environment), 0o600),
+            self.environment_file(service, environment),
+            Script(service.name).log_rotation(),
         )
 
     async def start(self, service: str) -> None:

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Mapping
 from pathlib import Path
+from types import MappingProxyType
 
 from kairos_core.service.command import Command
 from kairos_core.service.definition import File, Service
+from kairos_core.service.environment import format_environment
+from kairos_core.service.proxy import environment_with_proxy
 
 LOG_TAIL = 64 * 1024
 """Bytes of log that are searched for an error; more finds older causes and costs time for each status."""
@@ -15,9 +19,16 @@ LOG_TAIL = 64 * 1024
 class Supervisor(ABC):
     """Starts a service, keeps it running over crashes and reboots, and stops it."""
 
+    inherited: Mapping[str, str] = MappingProxyType({})
+    """The environment from which services take their HTTP proxy; `detect_supervisor` sets that of this process."""
+
     @abstractmethod
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         """Return the files that define the service. Pure: equal services give equal files."""
+
+    def environment_file(self, service: Service, path: str) -> File:
+        """Return the file with the environment of a service, which includes the proxy variables."""
+        return File(path, format_environment(environment_with_proxy(service, self.inherited)), 0o600)
 
     @abstractmethod
     async def start(self, service: str) -> None:

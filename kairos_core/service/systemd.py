@@ -14,7 +14,6 @@ from pathlib import Path
 from kairos_core.model import Finding, Verdict
 from kairos_core.service.command import START_STOP_TIMEOUT, Command
 from kairos_core.service.definition import MARK, File, Service
-from kairos_core.service.environment import format_environment
 from kairos_core.service.supervisor import Supervisor
 
 _UNIT = """{mark} Arguments: see the {block} block of its configuration.
@@ -97,7 +96,7 @@ class Systemd(Supervisor):
         unit = Unit(service.name).file
         return (
             File(unit, format_unit(service, program), 0o644),
-            File(f"{unit}.env", format_environment(service.environment), 0o600),
+            self.environment_file(service, f"{unit}.env"),
         )
 
     async def start(self, service: str) -> None:

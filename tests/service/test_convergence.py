@@ -46,6 +46,7 @@ async def test_what_was_written_and_started_is_in_the_record(disk: Disk, supervi
         (replace(WANTED, read_later=(replace(TOKEN, content="two"),)), "start example"),
         (replace(WANTED, read_at_start=(replace(UNIT, content="run"),)), "restart example"),
         (replace(WANTED, read_at_start=(replace(UNIT, path="/etc/units/other"),)), "restart example"),
+        (replace(WANTED, read_at_start=(UNIT, File("/etc/logrotate.d/example", "", restarts=False))), "start example"),
         (replace(WANTED, has_news=True), "restart example"),
         (replace(WANTED, name="other"), "restart other"),
     ],

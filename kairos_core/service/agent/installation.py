@@ -94,4 +94,4 @@ class Installation:
 
 def _defines(part: Part) -> bool:
     """Say whether a part decides how the service runs: links only say whether it starts at boot."""
-    return isinstance(part, ServiceFile) and not part.yours
+    return isinstance(part, ServiceFile) and part.restarts and not part.yours

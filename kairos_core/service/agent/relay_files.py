@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 
 from kairos_core.service.agent.parts import Part, RelayService, ServiceFile, ServiceLink
+from kairos_core.service.agent.script import script_parts
 from kairos_core.service.definition import MARK, log_file
 from kairos_core.service.openrc import Script
 from kairos_core.service.systemd import Unit, format_command
@@ -78,4 +79,4 @@ def relay_openrc_parts(service: RelayService) -> tuple[Part, ...]:
     script = Script(NAME)
     daemon = script.format_daemon(shlex.quote(program), arguments)
     text = _SCRIPT.format(mark=MARK, record=service.record(), daemon=daemon, log=log_file(NAME))
-    return (ServiceFile(script.file, text, 0o755), ServiceLink(script.boot_link, script.file))
+    return script_parts(script, text)

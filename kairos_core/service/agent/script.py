@@ -49,10 +49,15 @@ set +o allexport
 
 def openrc_parts(service: AgentService) -> tuple[Part, ...]:
     """Return the files and links that make the agent a service of OpenRC that starts at each boot."""
-    script = Script(SERVICE)
+    return environment_file(), *script_parts(Script(SERVICE), format_script(service))
+
+
+def script_parts(script: Script, text: str) -> tuple[Part, ...]:
+    """Return an init script with this text, the rule that rotates its log, and the link that starts it at boot."""
+    rule = script.log_rotation()
     return (
-        environment_file(),
-        ServiceFile(script.file, format_script(service), 0o755),
+        ServiceFile(script.file, text, 0o755),
+        ServiceFile(rule.path, rule.content, rule.mode, restarts=rule.restarts),
         ServiceLink(script.boot_link, script.file),
     )
 

@@ -1,0 +1,70 @@
+"""The agent's HTTP proxy reaches Kubernetes under every supervisor, and the cluster's own traffic avoids it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kairos_core import Attachment, Home, SecretStr, Service, detect_supervisor, node_networks, run_program
+from kairos_core.service.environment import parse_environment
+from kairos_core.service.proxy import proxy_variables
+
+HOME = Home("/var/lib/kairos/engine_example", "/etc/example")
+SERVICE = Service("example", ("run",), {"TOKEN": SecretStr("t")}, no_proxy=("198.18.0.0/24",))
+PROXY = "http://joe:hush-hush@proxy.invalid:3128"
+
+
+@pytest.fixture
+def agent_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "no_proxy"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("https_proxy", PROXY)
+    monkeypatch.setenv("NO_PROXY", ".corp.invalid")
+
+
+@pytest.mark.usefixtures("agent_proxy")
+@pytest.mark.parametrize("init", ["run/systemd/system", "run/openrc", "run"])
+def test_every_supervisor_writes_the_proxy_into_the_private_environment_file(tmp_path: Path, init: str) -> None:
+    (tmp_path / init).mkdir(parents=True)
+    supervisor = detect_supervisor(HOME, tmp_path)
+    (file,) = (file for file in supervisor.files(SERVICE, "/bin/example") if "hush-hush" in file.content)
+    found = parse_environment(file.content)
+    assert file.mode == 0o600
+    assert (found["TOKEN"], found["HTTPS_PROXY"], found["https_proxy"]) == ("t", PROXY, PROXY)
+    assert {".corp.invalid", ".svc", "10.0.0.0/8", "198.18.0.0/24"} <= set(found["NO_PROXY"].split(","))
+    assert not any("proxy.invalid" in file.content for file in supervisor.files(replace(SERVICE, no_proxy=None), "x"))
+
+
+def test_without_a_proxy_nothing_is_added() -> None:
+    assert proxy_variables({"NO_PROXY": "a"}, {"no_proxy": "b"}, ["198.18.0.0/24"]) == {}
+
+
+def test_the_operators_variables_override_the_agents_in_either_case() -> None:
+    inherited = {"HTTPS_PROXY": PROXY, "NO_PROXY": "agent.invalid"}
+    found = proxy_variables({"https_proxy": "http://own", "no_proxy": "own.invalid, localhost"}, inherited, ())
+    assert found["HTTPS_PROXY"] == "http://own"
+    assert found["NO_PROXY"] == found["no_proxy"]
+    assert found["NO_PROXY"].startswith("own.invalid,localhost,.svc,")
+    assert proxy_variables({"HTTPS_PROXY": ""}, inherited, ()) == {}
+
+
+def test_a_new_private_address_changes_nothing_and_so_restarts_nothing() -> None:
+    inherited = {"HTTP_PROXY": PROXY}
+    plain = proxy_variables({}, inherited, ())
+    assert proxy_variables({}, inherited, ("10.1.0.0/24", "192.168.1.110", "fd42::/56")) == plain
+    wider = proxy_variables({}, inherited, ("10.0.0.0/7", "2001:db8::/64", ".own"))
+    assert wider["NO_PROXY"] == f"{plain['NO_PROXY']},10.0.0.0/7,2001:db8::/64,.own"
+
+
+def test_other_nodes_are_in_the_subnet_of_the_nodes_address_or_at_the_elastic_ip() -> None:
+    assert node_networks(Attachment("lo", "127.0.0.1", "198.18.0.9")) == ("127.0.0.0/8", "198.18.0.9")
+    assert node_networks(Attachment(node_ip="198.18.0.1")) == ("198.18.0.1",)
+    assert node_networks(Attachment()) == ()
+
+
+@pytest.mark.usefixtures("agent_proxy")
+async def test_a_program_that_an_engine_runs_reaches_private_addresses_directly() -> None:
+    _, output = await run_program("printenv", "NO_PROXY")
+    assert {".corp.invalid", "10.0.0.0/8"} <= set(output.split(","))
