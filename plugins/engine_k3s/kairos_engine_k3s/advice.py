@@ -14,12 +14,14 @@ from pathlib import Path
 
 from kairos_core import Finding, Verdict, argument_value
 from kairos_engine_k3s.arguments import component_value
+from kairos_engine_k3s.dual_stack import families_of
 from kairos_engine_k3s.flags import CRITICAL, REMOVED
 from kairos_engine_k3s.launch import AGENT_TOKEN, Launch
 
 REGISTRIES = "/etc/rancher/k3s/registries.yaml"
 _OURS = ("token", "server", "cluster-init", "node-name", "node-ip", "flannel-iface")
 _RANGES = {"cluster-cidr": "10.42.0.0/16", "service-cidr": "10.43.0.0/16"}
+_KUBE_VIP_SERVICES = re.compile(r"""name: svc_enable\s+value: ["']true""")
 _WITHOUT_CGROUP_V1 = 35
 """The minor version of Kubernetes whose kubelet no longer starts on cgroup v1 unless it is told to."""
 
@@ -29,6 +31,8 @@ def advise(root: Path, launches: Sequence[Launch], version: Callable[[], str]) -
     yield from _replaced(launches)
     yield from _removed(launches)
     yield from _ranges(launches)
+    yield from _families(launches)
+    yield from _load_balancers(launches)
     yield from _critical(launches)
     yield from _registry(root, launches)
     yield from _cgroups(root, launches, version)
@@ -57,6 +61,25 @@ def _ranges(launches: Sequence[Launch]) -> Iterator[Finding]:
         if wrong:
             remedy = f"write a network, such as {_RANGES[name]}"
             yield Finding("k3s flags", Verdict.WRONG, f"--{name}={wrong[0]} is no network: k3s will not start", remedy)
+
+
+def _families(launches: Sequence[Launch]) -> Iterator[Finding]:
+    for launch in launches:
+        pods, services = (set(families_of(launch.of_cluster(name))) for name in _RANGES)
+        is_default = not all(map(launch.of_cluster, _RANGES))  # a default range has one family, that of the node
+        if len(pods) != len(services) or (pods != services and not is_default):
+            message = "--cluster-cidr and --service-cidr have different IP families: k3s will not start"
+            yield Finding("dual stack", Verdict.WRONG, message, "give both flags an IPv4 and an IPv6 network")
+            return
+
+
+def _load_balancers(launches: Sequence[Launch]) -> Iterator[Finding]:
+    for launch in launches:
+        is_on = any(_KUBE_VIP_SERVICES.search(file.content) for file in launch.manifests)
+        if is_on and "servicelb" not in launch.of_cluster("disable").split(","):
+            message = "kube-vip (enableServices) and k3s' ServiceLB both manage Services of type LoadBalancer"
+            yield Finding("load balancer", Verdict.NOTE, message, "add --disable=servicelb to k3s.args of all masters")
+            return
 
 
 def is_network(text: str) -> bool:

@@ -30,10 +30,12 @@ from kairos_core import (
     ask_kubelet,
     converge_service,
     detect_supervisor,
+    node_networks,
     with_server,
 )
 from kairos_engine_k3s.advice import advise
 from kairos_engine_k3s.configuration import read_configuration
+from kairos_engine_k3s.dual_stack import stable_ipv6
 from kairos_engine_k3s.examination import examine, examine_launches, inbound_of
 from kairos_engine_k3s.flannel import pod_networks
 from kairos_engine_k3s.health import Examiner
@@ -43,7 +45,7 @@ from kairos_engine_k3s.launch import AGENT_TOKEN, HOME, Launch, block_of, launch
 from kairos_engine_k3s.manifests import emptied_files
 from kairos_engine_k3s.part import remove_parts
 from kairos_engine_k3s.preview import steps_of
-from kairos_engine_k3s.program import PROGRAM, find_program, program_version, told_version
+from kairos_engine_k3s.program import PROGRAM, find_program, link_kubectl, program_version, told_version, unlink_kubectl
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.teardown import tear_down
 from kairos_engine_k3s.tokens import Memory, authority, next_token, password, shared_token
@@ -92,6 +94,7 @@ class K3sEngine(Engine):
         await asyncio.to_thread(self._launch_of, plan)  # an impossible plan changes nothing
         async with self._changing:
             program = await self._installer.provide_program()
+            await asyncio.to_thread(link_kubectl, self._disk)
             launch, memory = await asyncio.to_thread(self._settle, plan)
             await asyncio.to_thread(self._check_data, plan, launch)
             await self._installer.provide_images(launch.data_directory)
@@ -178,23 +181,31 @@ class K3sEngine(Engine):
         advice = advise(self._root, launches, lambda: install.version or (told_version(program) if program else ""))
         return *found, *advice, examine_launches(self._root, launches)
 
-    def _launch_of(self, plan: NodePlan) -> Launch:
-        """Return the launch for a plan, with the flags of k3s' own configuration file. Raises EngineError."""
+    def _launch_of(self, plan: NodePlan, *, is_preview: bool = False) -> Launch:
+        """Return the launch for a plan, with k3s' own configuration file and the node's addresses. Raises EngineError.
+
+        In a preview the interface may not exist yet.
+        """
+        place = plan.attachment
         configured = read_configuration(self._disk, block_of(plan, self._server, self._agent))
-        return launch_of(plan, self._server, self._agent, configured)
+        ipv6 = stable_ipv6(self._disk, place.interface, place.endpoint)
+        if ipv6 is None and is_preview:
+            ipv6 = f"<the IPv6 address of {place.interface or 'this machine'}>"
+        launch = launch_of(plan, self._server, self._agent, configured, ipv6=ipv6)
+        return replace(launch, node_networks=node_networks(place))
 
     def _launches(self, plans: Sequence[NodePlan]) -> list[Launch]:
         """Return the launches for these plans; only those of the service on this machine, if it is among them."""
         launches = []
         for plan in plans:
             with contextlib.suppress(EngineError, ValueError):  # a plan that cannot run needs nothing
-                launches.append(self._launch_of(plan))
+                launches.append(self._launch_of(plan, is_preview=True))
         here = _service_on(self._disk)
         return [launch for launch in launches if launch.service == here] or launches
 
     def preview(self, plan: NodePlan) -> Preview:
         program = find_program(self._root) or PROGRAM
-        launch = self._launch_of(plan)
+        launch = self._launch_of(plan, is_preview=True)
         steps = steps_of(plan, launch, (self._server, self._agent), self._supervisor.files(launch.definition, program))
         return Preview(launch.service, f"{program} {launch.arguments[0]}", steps, inbound_of(launch))
 
@@ -302,6 +313,7 @@ class K3sEngine(Engine):
     def _forget(self, state: DiskState) -> None:
         """Remove the remaining files that Kairos made: program, images, kubeconfig, log, and the record itself."""
         remove_parts(self._disk.path(PROGRAM).parent)
+        unlink_kubectl(self._disk)
         for name in (state.program, state.images, state.kubeconfig, MEMORY):
             if name:
                 self._disk.remove(name)

@@ -8,6 +8,7 @@ from pathlib import Path
 from kairos_core import Finding, Inbound, Port, Verdict, argument_value, examine_kernel, examine_ports
 from kairos_engine_k3s.advice import is_network
 from kairos_engine_k3s.arguments import component_value
+from kairos_engine_k3s.host import examine_host
 from kairos_engine_k3s.launch import Launch
 
 _MODULES = {"vxlan": "flannel"}
@@ -23,6 +24,7 @@ def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Find
     else:
         yield Finding("k3s", Verdict.OK, program or "is installed at the first start")
     yield from examine_kernel(root, _MODULES)
+    yield from examine_host(root, program)
 
 
 def examine_launches(root: Path, launches: Iterable[Launch]) -> Finding:

@@ -70,7 +70,7 @@ CRITICAL = _words(
     """
     cluster-cidr cluster-dns cluster-domain disable-cloud-controller disable-helm-controller disable-network-policy
     egress-selector-mode embedded-registry flannel-backend flannel-external-ip flannel-ipv6-masq secrets-encryption
-    secrets-encryption-provider service-cidr
+    secrets-encryption-provider service-cidr supervisor-metrics
     """
 )
 """Flags that must be alike on all servers of a cluster. So must `--disable=servicelb`, and the agent token."""

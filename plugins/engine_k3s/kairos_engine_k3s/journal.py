@@ -52,6 +52,8 @@ JOURNAL = Journal(
     is_up=re.compile(r"k3s (agent )?is up and running"),
     lines=MappingProxyType({"error": re.compile(_KLOG.format("E")), "fatal": re.compile(_KLOG.format("F"))}),
     last_words=re.compile(r'^Shutdown request received: "?(.*?)"?$'),
+    # Current releases log at level info why a node cannot join; v1.21 logged it as an error.
+    retries=re.compile(r"^Waiting to retrieve (?:agent|kube-proxy) configuration; server is not ready: (.+)"),
     noise=_NOISE,
     foreign=_OF_OTHERS,
     # Wording of k3s v1.19 to v1.35 (pkg/clientaccess, pkg/agent/config, pkg/cluster, pkg/etcd) and of its kubelet.
@@ -77,6 +79,14 @@ JOURNAL = Journal(
             ),
             "is invalid: metadata.name": (
                 "Kubernetes does not take the name of this node: letters, digits, - and . only. Rename the machine"
+            ),
+            '"overlayfs" snapshotter cannot be enabled': (
+                "k3s' data directory does not support overlayfs: put it on ext4 or XFS, or set --snapshotter=native in "
+                "k3s.args and k3s-agent.args"
+            ),
+            "must share the same IP version": (
+                "--cluster-cidr, --service-cidr and --node-ip must have the same IP families: set both ranges in "
+                "k3s.args on every node, workers too"
             ),
             "not run on a host using cgroup v1": (
                 "this machine has cgroup v1, which this Kubernetes refuses: boot it with "

@@ -51,6 +51,7 @@ from kairos_engine_k3s.arguments import (
     take_secrets,
     without_overridden,
 )
+from kairos_engine_k3s.dual_stack import node_addresses
 from kairos_engine_k3s.flags import SECRET
 from kairos_engine_k3s.manifests import manifest_files
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
@@ -73,7 +74,7 @@ class Launch:
     restart k3s. Nor does `rejoins` in the place of `--cluster-init` on the first master. `configured` are the flags
     that k3s reads from its own configuration file, secrets among them. `endpoint` is the elastic IP
     of the control plane, if it has one. `of_masters` are the flags that this machine's configuration gives to masters,
-    where it is a worker.
+    where it is a worker. `node_networks` are where the other nodes are; `replaces_env` is the operator's `replace_env`.
     """
 
     service: str
@@ -85,6 +86,8 @@ class Launch:
     configured: tuple[str, ...] = field(default=(), repr=False)
     endpoint: str = ""
     of_masters: tuple[str, ...] = field(default=(), repr=False)
+    node_networks: tuple[str, ...] = field(default=(), kw_only=True)
+    replaces_env: bool = field(default=False, kw_only=True)
 
     @property
     def effective(self) -> tuple[str, ...]:
@@ -140,7 +143,18 @@ class Launch:
             documentation="https://k3s.io",
             block="k3s" if self.is_server else "k3s-agent",
             notifies=self.is_server,
+            no_proxy=None if self.replaces_env else self._no_proxy,
         )
+
+    @property
+    def _no_proxy(self) -> tuple[str, ...]:
+        ranges = ",".join(self.of_cluster(flag) for flag in ("cluster-cidr", "service-cidr")).split(",")
+        domain = self.of_cluster("cluster-domain")
+        return tuple(filter(None, (*self.node_networks, *ranges, domain and f".{domain}")))
+
+    def of_cluster(self, flag: str) -> str:
+        """Return all values of a flag of masters, separated by commas; a worker reads them in its `k3s.args`."""
+        return _values(self.effective if self.is_server else self.of_masters, flag)
 
     @property
     def lasting(self) -> Service:
@@ -185,9 +199,14 @@ class Launch:
 
 
 def launch_of(
-    plan: NodePlan, server: ServerSettings, agent: AgentSettings, configured: Sequence[Argument] = ()
+    plan: NodePlan,
+    server: ServerSettings,
+    agent: AgentSettings,
+    configured: Sequence[Argument] = (),
+    *,
+    ipv6: str | None = None,
 ) -> Launch:
-    """Return the launch for a plan; `configured` are the flags of k3s' own file.
+    """Return the launch for a plan; `configured` are the flags of k3s' own file, `ipv6` is the node's IPv6 address.
 
     Raises EngineError for a plan that cannot run.
     """
@@ -196,7 +215,9 @@ def launch_of(
     secrets = _datastore(plan)
     block = block_of(plan, server, agent)
     theirs, their_secrets = take_secrets(parse_arguments(block.args))
-    merged = theirs if block.replace_args else merge_arguments(ours, theirs)
+    of_masters = tuple(map(str, parse_arguments(server.in_force.args)))
+    pods = _values((*map(str, configured), *of_masters), "cluster-cidr")
+    merged = theirs if block.replace_args else merge_arguments(_with_families(ours, theirs, ipv6, pods), theirs)
     environment = {} if block.replace_env else _join_environment(plan)
     environment |= {"KAIROS_INTERFACE": plan.attachment.made} if plan.attachment.made else {}
     environment |= {name: secret.get_secret_value() for name, secret in block.env.items()}
@@ -212,7 +233,8 @@ def launch_of(
         rejoins=f"--server={plan.rejoin}" if plan.rejoin else "",
         configured=tuple(map(str, configured)),
         endpoint=plan.attachment.endpoint or "",
-        of_masters=() if plan.role.is_master else tuple(map(str, parse_arguments(server.in_force.args))),
+        of_masters=() if plan.role.is_master else of_masters,
+        replaces_env=block.replace_env,
     )
     _check_name(launch)
     _check_join(plan, launch)
@@ -244,6 +266,22 @@ def block_of(plan: NodePlan, server: ServerSettings, agent: AgentSettings) -> Se
 def our_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
     """Return the arguments that follow from the plan, without the operator's."""
     return _server_arguments(plan, server) if plan.role.is_master else _node_arguments(plan)
+
+
+def _with_families(ours: Sequence[Argument], theirs: Sequence[Argument], ipv6: str | None, pods: str) -> list[Argument]:
+    """Return our arguments with a `--node-ip` that fits the pod networks, unless the operator sets that flag."""
+    is_ours = all(each.name != "node-ip" for each in theirs)
+    return [
+        Argument(each.name, node_addresses(each.value or "", ipv6, pods))
+        if is_ours and each.name == "node-ip"
+        else each
+        for each in ours
+    ]
+
+
+def _values(arguments: Sequence[str], flag: str) -> str:
+    """Return all values of a flag, separated by commas: k3s adds up repeated ranges."""
+    return ",".join(text.partition("=")[2] for text in arguments if text.startswith(f"--{flag}="))
 
 
 def _check_name(launch: Launch) -> None:

@@ -33,7 +33,7 @@ def way_back(complaint: str, launch: Launch) -> str:
         return f"this machine is no member of the etcd on its disk any more: see {_PAGE}"
     if len(members) > 1:
         node = argument_value(launch.effective, "node-name") or name.rpartition("-")[0]  # etcd's has a random end
-        return f"{what}let it join anew: first, on another master, kubectl delete node {node}; then see {_PAGE}"
+        return f"{what}let it join anew: first, on another master, k3s kubectl delete node {node}; then see {_PAGE}"
     flags = " ".join(
         f"--{flag}={value}"
         for flag in ("data-dir", "node-name", "node-ip")

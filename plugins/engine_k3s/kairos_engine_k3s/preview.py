@@ -37,10 +37,10 @@ def steps_of(
 def _arguments(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, AgentSettings]) -> Iterator[Step]:
     block = block_of(plan, *settings)
     theirs, _ = take_secrets(parse_arguments(block.args))
-    ours = {str(argument): argument for argument in our_arguments(plan, settings[0])}
+    ours = our_arguments(plan, settings[0])
     given = {str(argument) for argument in theirs}
     for text in launch.arguments[1:]:
-        why = _operators(text, theirs, list(ours.values()), _section(plan)) if text in given else _why(ours[text], plan)
+        why = _operators(text, theirs, ours, _section(plan)) if text in given else _why(text, plan)
         carrier = carrier_of(launch, plan.attachment) if text.startswith("--flannel-iface=") else ""
         yield Step(StepKind.ARGUMENT, text, f"{why}; {carrier}" if carrier else why)
 
@@ -51,14 +51,15 @@ def _operators(text: str, theirs: Sequence[Argument], ours: Sequence[Argument], 
     return f"{section}.args" + (f", in place of {' '.join(replaced)}" if replaced and replaced != [text] else "")
 
 
-def _why(argument: Argument, plan: NodePlan) -> str:
-    if argument.name == "server" and plan.rejoin:
+def _why(text: str, plan: NodePlan) -> str:
+    name, _, value = text.removeprefix("--").partition("=")
+    if name == "server" and plan.rejoin:
         return "another master, which this first one joins should its data be gone: it begins no second cluster"
-    if argument.name != "tls-san":
-        return _ARGUMENTS[argument.name]
+    if name != "tls-san":
+        return _ARGUMENTS[name]
     place = plan.attachment
-    kind = "the elastic IP" if argument.value == place.endpoint else "the node's address"
-    kind = kind if argument.value in (place.endpoint, place.node_ip) else "a further address of this machine"
+    kind = "the elastic IP" if value == place.endpoint else "the node's address"
+    kind = kind if value in (place.endpoint, place.node_ip) else "a further address of this machine"
     return f"the API server's certificate is valid for {kind}"
 
 
@@ -88,7 +89,7 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
 def _files(launch: Launch, files: Iterable[File]) -> Iterator[Step]:
     for file in files:
         why = "holds the variables above" if file.mode == 0o600 and file.path.endswith(".env") else "runs the command"
-        yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", why)
+        yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", why if file.restarts else "rotates the log")
     for file in launch.manifests:
         runner = "the kubelet runs it by itself" if "/pod-manifests/" in file.path else "k3s deploys it"
         yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", f"of a network: {runner}")

@@ -1,9 +1,10 @@
-"""The program k3s: finds it, asks its version, and puts a draft of it into its place."""
+"""The program k3s: finds it, asks its version, puts a draft of it into its place, and links kubectl to it."""
 
 from __future__ import annotations
 
 import os
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import Disk, EngineError, locate_program, run_program
@@ -13,6 +14,10 @@ PROGRAM = "/usr/local/bin/k3s"
 
 PLACES = (PROGRAM, "/usr/bin/k3s", "/opt/bin/k3s")
 """The paths where k3s' installer and Kairos' images put k3s; searched after PATH."""
+
+KUBECTL = "/usr/local/bin/kubectl"
+_OUR_LINK = "./k3s"
+"""The target of our link. This spelling tells it from a link made by hand or by k3s' installer (`k3s`)."""
 
 MISSING = (
     "k3s is not installed on this machine, and nothing says where to get it. Put the k3s binary into /usr/local/bin; "
@@ -75,6 +80,20 @@ def put_program(draft: Path, disk: Disk) -> str:
     except OSError as error:
         raise EngineError(f"cannot put k3s into {target}: {error.strerror}. Is it read-only?") from None
     return str(target)
+
+
+def link_kubectl(disk: Disk) -> None:
+    """Link kubectl to the k3s that Kairos installed, unless the machine has a kubectl. Raises EngineError."""
+    if disk.state().program and locate_program("kubectl", ("/usr/bin/kubectl",), disk.root) is None:
+        with suppress(OSError):  # the name is taken or the directory is read-only; `k3s kubectl` still works
+            disk.path(KUBECTL).symlink_to(_OUR_LINK)
+
+
+def unlink_kubectl(disk: Disk) -> None:
+    """Remove the link that `link_kubectl` made; any other kubectl stays. Raises EngineError."""
+    link = disk.path(KUBECTL)
+    if link.is_symlink() and os.readlink(link) == _OUR_LINK:
+        disk.remove(KUBECTL)
 
 
 def _sync(directory: Path) -> None:

@@ -85,14 +85,14 @@ def version_told(output: str) -> str:
 def checked_version(value: str) -> str:
     """Check a version of k3s, and return it. Raises ValueError."""
     if value and not _VERSION.match(value):
-        raise ValueError(f"{value!r} is no version of k3s; write it as its releases are called, like v1.31.4+k3s1")
+        raise ValueError(f"{value!r} is no version of k3s; write it as its releases are called, like v1.36.3+k3s1")
     return value
 
 
 def checked_channel(value: str) -> str:
     """Check the name of a channel, and return it. Raises ValueError."""
     if value and not _CHANNEL.match(value):
-        raise ValueError(f"{value!r} is no channel of k3s; take stable, latest or a minor version like v1.31")
+        raise ValueError(f"{value!r} is no channel of k3s; take stable, latest or a minor version like v1.36")
     return value
 
 

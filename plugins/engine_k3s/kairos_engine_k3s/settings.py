@@ -23,11 +23,11 @@ class Install(Settings):
         default=None, description="a k3s binary on this machine, or a directory with one and perhaps with its images"
     )
     version: Annotated[_Text, After(checked_version)] = setting(
-        default="", description="the version to download, and to replace another one with", examples=["v1.31.4+k3s1"]
+        default="", description="the version to download, and to replace another one with", examples=["v1.36.3+k3s1"]
     )
     channel: Annotated[_Text, After(checked_channel)] = setting(
         default="",
-        description="download what this channel has when k3s is missing: stable, latest, or a minor version like v1.31",
+        description="download what this channel has when k3s is missing: stable, latest, or a minor version like v1.36",
     )
     url: Annotated[_Text, After(checked_place)] = setting(
         default="", description="https, http or file URL of a mirror of k3s' releases; unset: those at GitHub"

@@ -10,7 +10,7 @@ from kairos_engine_k3s.configuration import merged_flags
 from kairos_engine_k3s.launch import Launch, launch_of
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
-from kairos_core import Attachment, NodePlan, Role, Verdict
+from kairos_core import Attachment, Manifest, NodePlan, Role, Verdict, format_manifest
 
 
 def launched(*arguments: str, role: Role = Role.CLUSTER_INIT, **configured: object) -> Launch:
@@ -24,6 +24,10 @@ def told(root: Path, launch: Launch, version: str = "v1.35.1+k3s1 (c5b15879)") -
 
 def test_usual_settings_are_not_worth_a_word(tmp_path: Path) -> None:
     assert told(tmp_path, launched("--disable=traefik", "--node-label=a=b")) == {}
+
+
+def test_supervisor_metrics_must_be_the_same_on_all_masters(tmp_path: Path) -> None:
+    assert "the same --supervisor-metrics" in told(tmp_path, launched("--supervisor-metrics"))["k3s flags"]
 
 
 def test_what_all_masters_must_share_is_named_before_one_is_refused(tmp_path: Path) -> None:
@@ -49,8 +53,23 @@ def test_a_range_that_is_no_network_is_told_with_one_that_is(tmp_path: Path) -> 
     found = told(tmp_path, launched("--service-cidr=nonsense", role=Role.MASTER))["k3s flags"]
     assert "--service-cidr=nonsense is no network" in found
     assert "10.43.0.0/16" in found
-    for text in ("10.43.1.0/16", "10.43.0.0/16,fd43::/112"):  # Go's ParseCIDR takes an address inside as well
-        assert told(tmp_path, launched(f"--service-cidr={text}", role=Role.MASTER)) == {}
+    assert told(tmp_path, launched("--service-cidr=10.43.1.0/16", role=Role.MASTER)) == {}, "Go's ParseCIDR takes it"
+
+
+def test_pods_and_services_must_have_the_same_ip_families(tmp_path: Path) -> None:
+    pods, services = "--cluster-cidr=10.42.0.0/16,fd42::/56", "--service-cidr=10.43.0.0/16,fd43::/112"
+    assert told(tmp_path, launched(pods, services, role=Role.MASTER)) == {}
+    for wrong in ((pods,), (services,), ("--cluster-cidr=fd42::/56", "--service-cidr=10.43.0.0/16")):
+        assert "different IP families" in told(tmp_path, launched(*wrong, role=Role.MASTER))["dual stack"]
+
+
+def test_kube_vip_for_services_conflicts_with_servicelb(tmp_path: Path) -> None:
+    manifest = Manifest("kubevip.yaml", format_manifest([{"env": [{"name": "svc_enable", "value": "true"}]}]))
+    plan = NodePlan(Role.MASTER, "a", Attachment(manifests=(manifest,)))
+    both = launch_of(plan, ServerSettings(), AgentSettings())
+    assert "--disable=servicelb" in told(tmp_path, both)["load balancer"]
+    settings = ServerSettings(args=("--disable=servicelb", "--disable=traefik"))
+    assert told(tmp_path, launch_of(plan, settings, AgentSettings())) == {}
 
 
 def test_an_embedded_registry_needs_a_list_of_registries(tmp_path: Path) -> None:

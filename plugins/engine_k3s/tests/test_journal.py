@@ -36,6 +36,14 @@ def test_what_waiting_does_not_mend_is_told_apart() -> None:
     assert not slow.is_hopeless
 
 
+def test_the_reason_for_a_failed_join_is_reported_although_its_level_is_info() -> None:
+    reason = "failed to get CA certs: context deadline exceeded"
+    line = _line("info", f"Waiting to retrieve agent configuration; server is not ready: {reason}")
+    complaint = JOURNAL.last_complaint(f"{START}\n{line}\n{_line('info', 'Waiting for control-plane node a startup')}")
+    assert complaint
+    assert (complaint.message, complaint.is_hopeless) == (f"k3s says: {reason}", False)
+
+
 def test_kubernetes_own_lines_are_read_too() -> None:
     error = "E1120 15:33:52.123456    1234 kubelet.go:1511] out of luck"
     complaint = JOURNAL.last_complaint(f"{START}\n{error}")
@@ -54,6 +62,15 @@ def test_kubernetes_own_lines_are_read_too() -> None:
             "Waiting to retrieve agent configuration; server is not ready: failed to retrieve configuration from "
             "server: not authorized",
             "the join token is wrong: ",
+        ),
+        (
+            r"Waiting to retrieve agent configuration; server is not ready: "
+            r"\"overlayfs\" snapshotter cannot be enabled",
+            "k3s' data directory does not support overlayfs",
+        ),
+        (
+            "cluster-cidr: [10.42.0.0/16 fd42::/56] and node-ip: [10.1.0.7], must share the same IP version",
+            "--cluster-cidr, --service-cidr and --node-ip must have the same IP families",
         ),
         ("Error: preparing server: failed to bootstrap cluster data: not authorized", "the join token is wrong: "),
         (

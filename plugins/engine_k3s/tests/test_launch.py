@@ -145,3 +145,10 @@ def test_a_session_token_of_s3_moves_from_the_arguments_to_the_environment() -> 
     launch = launch_of(NodePlan(Role.MASTER, "a", Attachment()), server, AgentSettings())
     assert launch.environment["AWS_SESSION_TOKEN"].get_secret_value() == "hush"
     assert "hush" not in str(launch.arguments)
+
+
+def test_the_ranges_and_the_domain_of_the_cluster_bypass_the_proxy_unless_the_environment_is_replaced() -> None:
+    server = ServerSettings(args=("--cluster-cidr=198.18.0.0/16", "--cluster-domain=own.example"))
+    plan = NodePlan(Role.WORKER, "a", Attachment(), join=Join("https://10.0.0.1:6443", SecretStr("t")))
+    assert launch_of(plan, server, AgentSettings()).definition.no_proxy == ("198.18.0.0/16", ".own.example")
+    assert launch_of(plan, server, AgentSettings(replace_env=True)).definition.no_proxy is None

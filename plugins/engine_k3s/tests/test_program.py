@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from kairos_engine_k3s.launch import HOME
-from kairos_engine_k3s.program import PROGRAM, find_program, put_program
+from kairos_engine_k3s.program import KUBECTL, PROGRAM, find_program, link_kubectl, put_program, unlink_kubectl
 
 from kairos_core import Disk, EngineError
 
@@ -61,3 +61,36 @@ def test_a_place_that_takes_no_program_is_an_error_that_names_it(disk: Disk) -> 
     draft.unlink()
     with pytest.raises(EngineError, match=r"cannot put k3s into .*usr/local/bin/k3s"):
         put_program(draft, disk)
+
+
+def test_kubectl_is_linked_only_to_a_k3s_that_kairos_installed_and_is_removed_with_it(disk: Disk) -> None:
+    link_kubectl(disk)
+    assert not disk.path(KUBECTL).is_symlink()
+    put_program(drafted(disk), disk)
+    link_kubectl(disk)
+    link_kubectl(disk)
+    assert disk.path(KUBECTL).samefile(disk.path(PROGRAM))
+    unlink_kubectl(disk)
+    assert os.listdir(disk.path(PROGRAM).parent) == ["k3s"]
+
+
+@pytest.mark.parametrize("target", [None, "k3s", "/usr/local/bin/k3s", "missing"])
+def test_another_kubectl_is_neither_replaced_nor_removed(disk: Disk, target: str | None) -> None:
+    put_program(drafted(disk), disk)
+    kubectl = disk.path(KUBECTL)
+    if target is None:
+        kubectl.write_text("the operator's")
+    else:
+        kubectl.symlink_to(target)
+    before = kubectl.lstat().st_ctime_ns
+    link_kubectl(disk)
+    unlink_kubectl(disk)
+    assert kubectl.lstat().st_ctime_ns == before
+
+
+def test_the_kubectl_of_a_package_is_not_hidden(disk: Disk) -> None:
+    put_program(drafted(disk), disk)
+    disk.path("/usr/bin").mkdir()
+    disk.path("/usr/bin/kubectl").touch(mode=0o755)
+    link_kubectl(disk)
+    assert not disk.path(KUBECTL).is_symlink()

@@ -86,7 +86,7 @@ def test_a_version_is_written_as_releases_are_called(version: str) -> None:
 
 @pytest.mark.parametrize("version", ["1.31.4+k3s1", "v1.31", "v1.31.4", "stable", "v1.31.4+k3s1/..", "../x"])
 def test_what_is_no_version_is_refused_with_an_example(version: str) -> None:
-    with pytest.raises(ValueError, match=r"is no version of k3s.*v1\.31\.4\+k3s1"):
+    with pytest.raises(ValueError, match=r"is no version of k3s.*v1\.36\.3\+k3s1"):
         checked_version(version)
 
 

@@ -26,6 +26,7 @@ _SWITCHES = (
     "flannel-external-ip",
     "flannel-ipv6-masq",
     "secrets-encryption",
+    "supervisor-metrics",
 )
 
 

@@ -1,0 +1,47 @@
+"""The node's addresses in a cluster with IPv6 pods.
+
+k3s exits unless `--node-ip` has an address of each family in `--cluster-cidr` (k3s-io/k3s, pkg/agent/run.go). A
+configuration that all machines share cannot name these addresses, so the IPv6 one is read from the node's interface.
+"""
+
+from __future__ import annotations
+
+from ipaddress import IPv6Address
+
+from kairos_core import Disk, EngineError
+
+_GLOBAL_SCOPE = "00"
+_UNSTABLE = 0x01 | 0x08 | 0x20  # linux/if_addr.h: IFA_F_TEMPORARY, IFA_F_DADFAILED, IFA_F_DEPRECATED
+
+
+def families_of(networks: str) -> tuple[int, ...]:
+    """Return the IP versions in a comma-separated list of networks or addresses, the primary one first."""
+    return tuple(dict.fromkeys(6 if ":" in text else 4 for text in networks.split(",")))
+
+
+def stable_ipv6(disk: Disk, interface: str | None, endpoint: str | None) -> str | None:
+    """Return a lasting global IPv6 address of an interface; None if it has none. Raises EngineError.
+
+    An address with a subnet is preferred, since kube-vip adds the elastic IP without one. The columns of the kernel's
+    list are address, index, prefix length, scope, flags and interface (net/ipv6/addrconf.c, if6_seq_show).
+    """
+    rows = map(str.split, (disk.read("/proc/net/if_inet6") or "").splitlines())
+    found = sorted(
+        (int(length, 16) == 128, IPv6Address(int(address, 16)))
+        for address, _, length, scope, flags, name in rows
+        if name == interface and scope == _GLOBAL_SCOPE and not int(flags, 16) & _UNSTABLE
+    )
+    return next((str(address) for _, address in found if str(address) != endpoint), None)
+
+
+def node_addresses(node_ip: str, ipv6: str | None, cluster_cidr: str) -> str:
+    """Return the value of `--node-ip`, in the order of the pod networks. Raises EngineError if IPv6 is missing."""
+    families = families_of(cluster_cidr)
+    if 6 not in families or ":" in node_ip:
+        return node_ip
+    if ipv6 is None:
+        raise EngineError(
+            "--cluster-cidr has an IPv6 network, but the node's interface has no global IPv6 address. Set "
+            "p2p.vpn.ipv6: true, or without the VPN give the interface an IPv6 address, or remove the IPv6 networks."
+        )
+    return ",".join(ipv6 if family == 6 else node_ip for family in families)

@@ -1,0 +1,52 @@
+"""Checks for what k3s needs on Red Hat and SUSE systems: its SELinux policy, and no nm-cloud-setup.
+
+Source: k3s-io/k3s, install.sh (setup_selinux, and the unit's check for nm-cloud-setup).
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+from kairos_core import Finding, Verdict
+
+_POLICY = "usr/share/selinux/packages/k3s.pp"
+_LABEL = "container_runtime_exec_t"
+
+
+def examine_host(root: Path, program: str | None) -> Iterator[Finding]:
+    """Yield findings on SELinux if it is enforcing, and on nm-cloud-setup if it is enabled."""
+    if _is_enforcing(root):
+        yield _selinux(root, program)
+    units = sorted({link.name for link in root.glob("etc/systemd/system/*.wants/nm-cloud-setup.*")})
+    if units:
+        message = "nm-cloud-setup is enabled; its routing rules can send pod traffic to the wrong interface"
+        yield Finding("nm-cloud-setup", Verdict.NOTE, message, f"systemctl disable {' '.join(units)}; reboot")
+
+
+def _selinux(root: Path, program: str | None) -> Finding:
+    if not (root / _POLICY).exists():
+        remedy = "install the packages container-selinux and k3s-selinux: https://docs.k3s.io/advanced#selinux-support"
+        return Finding("SELinux", Verdict.NOTE, "SELinux is enforcing, and the policy for k3s is missing", remedy)
+    if program is not None and _LABEL not in _context(program):
+        message = f"SELinux is enforcing, and {program} is not labeled {_LABEL}"
+        return Finding(
+            "SELinux", Verdict.NOTE, message, f"chcon -t {_LABEL} {shlex.quote(program)}; kairos engine restart"
+        )
+    return Finding("SELinux", Verdict.OK, "enforcing, with the policy for k3s")
+
+
+def _is_enforcing(root: Path) -> bool:
+    try:
+        return (root / "sys/fs/selinux/enforce").read_text().strip() == "1"
+    except OSError:
+        return False
+
+
+def _context(program: str) -> str:
+    try:
+        return os.getxattr(program, "security.selinux").decode(errors="replace")
+    except OSError:
+        return ""

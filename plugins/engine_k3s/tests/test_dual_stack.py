@@ -1,0 +1,69 @@
+"""In a cluster with IPv6 pods, k3s gets the IPv6 address of the node's interface too."""
+
+from __future__ import annotations
+
+from ipaddress import IPv6Address
+from pathlib import Path
+
+import pytest
+from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
+from kairos_engine_k3s.dual_stack import stable_ipv6
+from kairos_engine_k3s.launch import HOME, launch_of
+
+from kairos_core import Attachment, Disk, EngineError, Join, NodePlan, Role, SecretStr, argument_value
+
+DUAL = ("--cluster-cidr=10.42.0.0/16,fd42::/56", "--service-cidr=10.43.0.0/16,fd43::/112")
+VPN = Attachment("kairos0", "10.1.0.7")
+MASTER = NodePlan(Role.MASTER, "a", VPN)
+WORKER = NodePlan(Role.WORKER, "a", VPN, join=Join("https://10.1.0.1:6443", SecretStr("t")))
+
+
+@pytest.mark.parametrize("plan", [MASTER, WORKER])
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ((), "10.1.0.7"),
+        (("--cluster-cidr=10.52.0.0/16",), "10.1.0.7"),
+        (DUAL, "10.1.0.7,fd00::7"),
+        (("--cluster-cidr 10.42.0.0/16", "--cluster-cidr fd42::/56"), "10.1.0.7,fd00::7"),
+        (("--cluster-cidr=fd42::/56,10.42.0.0/16",), "fd00::7,10.1.0.7"),
+        (("--cluster-cidr=fd42::/56",), "fd00::7"),
+    ],
+)
+def test_the_node_has_an_address_of_each_family_of_the_pods(
+    plan: NodePlan, arguments: tuple[str, ...], expected: str
+) -> None:
+    launch = launch_of(plan, ServerSettings(args=arguments), AgentSettings(), ipv6="fd00::7")
+    assert argument_value(launch.arguments, "node-ip") == expected
+
+
+def test_the_operators_addresses_need_none_on_the_interface() -> None:
+    launch = launch_of(MASTER, ServerSettings(args=(*DUAL, "--node-ip=10.9.9.9,fd09::9")), AgentSettings())
+    assert argument_value(launch.arguments, "node-ip") == "10.9.9.9,fd09::9"
+
+
+async def test_without_an_ipv6_address_nothing_is_started_but_the_plan_can_be_shown(tmp_path: Path) -> None:
+    engine = K3sEngine(ServerSettings(args=DUAL), root=tmp_path)
+    with pytest.raises(EngineError, match=r"no global IPv6 address\. Set p2p\.vpn\.ipv6: true"):
+        await engine.apply(MASTER)
+    assert not list(tmp_path.iterdir())
+    assert "--node-ip=10.1.0.7,<the IPv6 address of kairos0>" in [step.text for step in engine.preview(MASTER).steps]
+
+
+def test_link_local_temporary_deprecated_and_elastic_addresses_are_not_chosen(tmp_path: Path) -> None:
+    rows = [
+        ("fe80::1", "40 20 80 eth0"),
+        ("fd00::1", "40 00 01 eth0"),
+        ("fd00::2", "40 00 20 eth0"),
+        ("fd00::3", "80 00 80 eth0"),
+        ("fd00::4", "40 00 80 eth1"),
+        ("fd00::5", "40 00 00 eth0"),
+        ("fd00::6", "80 00 80 eth2"),
+    ]
+    (tmp_path / "proc/net").mkdir(parents=True)
+    lines = (f"{IPv6Address(address).packed.hex()} 02 {rest}\n" for address, rest in rows)
+    (tmp_path / "proc/net/if_inet6").write_text("".join(lines))
+    disk = Disk(HOME, tmp_path)
+    assert stable_ipv6(disk, "eth0", None) == "fd00::5"
+    assert stable_ipv6(disk, "eth2", None) == "fd00::6"
+    assert stable_ipv6(disk, "eth2", "fd00::6") is None
