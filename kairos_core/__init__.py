@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     )
     from kairos_core.jobs import Job, JobHost, Member
     from kairos_core.kubernetes.credentials import with_server
+    from kairos_core.kubernetes.elastic_ip import ElasticIp
     from kairos_core.kubernetes.health import ask_kubelet, server_health
     from kairos_core.kubernetes.kernel import examine_kernel
     from kairos_core.kubernetes.kubectl import ClusterNode, Kubectl
@@ -118,6 +119,7 @@ __all__ = [
     "Disk",
     "DiskState",
     "Drop",
+    "ElasticIp",
     "Engine",
     "EngineError",
     "EngineService",
@@ -230,6 +232,7 @@ _HOMES = (
     "service.supervised",
     "kubernetes.credentials",
     "kubernetes.health",
+    "kubernetes.elastic_ip",
     "kubernetes.kernel",
     "kubernetes.kubectl",
     "kubernetes.node",

@@ -71,7 +71,7 @@ def core_blocks(config: Config) -> Mapping[str, object]:
 
 def has_ranges_in_plugin(config: Config) -> bool:
     """Say whether the networks of pods and services stand in a block of the Kairos file that only a plugin parses."""
-    return config.p2p is not None and config.p2p.plugins.engine == "k0s"
+    return config.p2p is not None and config.p2p.plugins.engine not in (None, "k3s")
 
 
 def neighbour_elastic_ips(config: Config) -> list[str]:

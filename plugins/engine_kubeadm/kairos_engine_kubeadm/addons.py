@@ -1,0 +1,55 @@
+"""Keeps a master's objects in the cluster: the workers' bootstrap token, and the manifests of networks."""
+
+from __future__ import annotations
+
+import shutil
+
+from kairos_core import API_PORT, Disk, EngineError, File, NodePlan, run_program
+from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.configuration import cluster_objects, token_secret_name
+from kairos_engine_kubeadm.kubelet import JOURNAL
+from kairos_engine_kubeadm.programs import kubectl_command
+from kairos_engine_kubeadm.tokens import JoinSecrets
+
+DIRECTORY = f"{paths.HOME.state}/manifests"
+"""The manifests that were applied. When a network withdraws one, its objects are deleted by this copy."""
+
+_OWN = "kairos.yaml"
+
+
+def network_manifests(plan: NodePlan) -> tuple[File, ...]:
+    """Return the manifests of networks that go to the API server."""
+    return tuple(
+        File(f"{DIRECTORY}/{each.name}", each.content_for(API_PORT, kubeconfig=paths.ADMIN_KUBECONFIG))
+        for each in plan.attachment.manifests
+        if not each.static_pod
+    )
+
+
+async def apply_addons(disk: Disk, plan: NodePlan, secrets: JoinSecrets, revocations: int) -> None:
+    """Apply the objects, and delete the bootstrap tokens that revoked machines know. Raises EngineError."""
+    own = File(f"{DIRECTORY}/{_OWN}", cluster_objects(secrets.worker_bootstrap_token(revocations)))
+    wanted = {disk.path(file.path): file for file in (own, *network_manifests(plan))}
+    if revocations:
+        names = [token_secret_name(secrets.worker_bootstrap_token(number)) for number in range(revocations)]
+        await _kubectl(disk, "delete", "--namespace=kube-system", "--ignore-not-found", "secret", *names)
+    for path in set(disk.path(DIRECTORY).glob("[!.]*")) - wanted.keys():
+        await _kubectl(disk, "delete", "--ignore-not-found", "--wait=false", f"--filename={path}")
+        path.unlink()
+    for file in wanted.values():
+        disk.write(file)
+    flags = ("--server-side", "--force-conflicts", "--field-manager=kairos", "--validate=false")
+    await _kubectl(disk, "apply", *flags, *(f"--filename={path}" for path in wanted))
+
+
+def forget_addons(disk: Disk) -> None:
+    """Delete the copies on this machine; the cluster keeps its objects."""
+    shutil.rmtree(disk.path(DIRECTORY), ignore_errors=True)
+
+
+async def _kubectl(disk: Disk, *arguments: str) -> None:
+    try:
+        await run_program(*kubectl_command(disk), *arguments)
+    except EngineError as error:
+        reason = JOURNAL.blotted(str(error).rpartition("' ")[2], ())
+        raise EngineError(f"kubectl {arguments[0]} {' '.join(reason.split())[:400]}") from None

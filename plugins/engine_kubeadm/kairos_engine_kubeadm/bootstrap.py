@@ -1,0 +1,139 @@
+"""Runs kubeadm to create a cluster, join one, or leave it, and records how far it got."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from kairos_core import ClusterObjects, Disk, EngineError, File, NodePlan, run_program
+from kairos_engine_kubeadm import etcd, paths
+from kairos_engine_kubeadm.configuration import init_config, join_config
+from kairos_engine_kubeadm.membership import Action, FoundFiles, Membership, next_action
+from kairos_engine_kubeadm.programs import require, run_kubeadm
+from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_engine_kubeadm.tokens import JoinSecrets, ca_hash_of
+
+_RECORD = f"{paths.HOME.state}/membership.json"
+_CONFIG = f"--config={paths.KUBEADM_CONFIG}"
+_log = logging.getLogger(__name__)
+
+
+class Bootstrap:
+    """kubeadm's work on this machine. Its methods raise EngineError."""
+
+    def __init__(self, disk: Disk, settings: KubeadmSettings) -> None:
+        self._disk, self._settings = disk, settings
+        self._etcd_data = f"{settings.etcd_directory}/member"
+
+    def record(self) -> Membership | None:
+        """Return the record; None if kubeadm has not run here."""
+        text = self._disk.read(_RECORD)
+        try:
+            return None if text is None else Membership.decode(text)
+        except (ValueError, TypeError):
+            raise EngineError(
+                f"{_RECORD} cannot be read. Restore it, or erase Kubernetes on this machine: kairos leave --force"
+            ) from None
+
+    def save(self, record: Membership) -> None:
+        """Replace the record."""
+        self._disk.write(File(_RECORD, record.encode()))
+
+    def next_action(self, plan: NodePlan, secrets: JoinSecrets) -> Action:
+        """Return what kubeadm must do for a plan."""
+        found = FoundFiles(
+            has_kubeconfig=self._disk.path(paths.KUBELET_KUBECONFIG).exists(),
+            has_etcd_data=self._disk.path(self._etcd_data).exists(),
+            etcd_directory=self._settings.etcd_directory,
+        )
+        return next_action(plan, secrets, self.record(), found)
+
+    async def prepare(self, plan: NodePlan, secrets: JoinSecrets) -> None:
+        """Record a new attempt, and clear away the previous one, which kubeadm cannot resume. Stop the kubelet first.
+
+        The data and keys of a master are renamed, not deleted.
+        """
+        before = self.record()
+        known = before.ca_hash if before is not None and before.is_same_cluster(secrets) else ""
+        if before is not None:
+            if before.is_master and before.is_complete:
+                for kept in filter(None, map(self._disk.retire, (self._etcd_data, paths.PKI))):
+                    _log.warning("the files of this machine's previous control plane are kept in %s", kept)
+            await self._reset()
+        address = plan.attachment.node_ip or ""
+        self.save(
+            Membership(
+                is_master=plan.role.is_master,
+                address=address,
+                ca_hash=secrets.ca_hash or known,
+                secret=secrets.secret if plan.role.is_master else "",
+                revocations=plan.revocations,
+            )
+        )
+
+    async def init(self, plan: NodePlan, secrets: JoinSecrets) -> None:
+        """Create the cluster."""
+        await self._write_init_config(plan, secrets)
+        await run_kubeadm(self._disk, "init", _CONFIG, "--skip-token-print", "--skip-certificate-key-print")
+        self._finish()
+
+    async def join(self, plan: NodePlan, secrets: JoinSecrets) -> None:
+        """Join the cluster."""
+        record = self.record()
+        secrets = replace(secrets, ca_hash=record.ca_hash) if record else secrets
+        self._disk.write(File(paths.KUBEADM_CONFIG, join_config(plan, self._settings, secrets)))
+        if plan.role.is_master:
+            await self._remove_own_etcd_member(plan)
+        await run_kubeadm(self._disk, "join", _CONFIG)
+        self._finish()
+
+    async def upload_certificates(self, plan: NodePlan, secrets: JoinSecrets) -> None:
+        """Put the cluster's keys into a Secret, encrypted, for masters that join. It expires after two hours."""
+        await self._write_init_config(plan, secrets)
+        flags = ("--upload-certs", "--skip-certificate-key-print", _CONFIG)
+        await run_kubeadm(self._disk, "init", "phase", "upload-certs", *flags)
+
+    async def erase(self) -> None:
+        """Delete Kubernetes' containers and data, if Kairos set them up. Stop the kubelet first."""
+        if self._disk.path(_RECORD).exists():
+            await self._reset()
+        for name in (paths.KUBEADM_CONFIG, paths.KUBEADM_LOG, _RECORD):
+            self._disk.remove(name)
+
+    async def _remove_own_etcd_member(self, plan: NodePlan) -> None:
+        """Remove the member that lost data or an interrupted join has left: kubeadm joins only a healthy etcd."""
+        for phase in ("download-certs", "certs", "kubeconfig"):
+            await run_kubeadm(self._disk, "join", "phase", "control-plane-prepare", phase, _CONFIG)
+        cluster = ClusterObjects(self._disk.read(paths.ADMIN_KUBECONFIG) or "", owner="kairos")
+        pods = [pod for pod in await cluster.list("Pod", "component=etcd,tier=control-plane") if _is_system(pod)]
+        hosts = [pod.get("status", {}).get("hostIP") for pod in pods if pod["spec"]["nodeName"] != plan.node_name]
+        await etcd.remove_member(self._disk, [*filter(None, hosts)], plan.node_name, [plan.attachment.node_ip or ""])
+
+    async def _write_init_config(self, plan: NodePlan, secrets: JoinSecrets) -> None:
+        version = await kubeadm_version(require("kubeadm", self._disk.root))
+        self._disk.write(File(paths.KUBEADM_CONFIG, init_config(plan, self._settings, secrets, version)))
+
+    def _finish(self) -> None:
+        record = self.record()
+        assert record is not None
+        self.save(replace(record, ca_hash=ca_hash_of(self._disk.read(paths.CA_CERTIFICATE) or ""), is_complete=True))
+        if record.is_master:
+            self._disk.write(File(paths.ETCD_EXPECTED, ""))
+
+    async def _reset(self) -> None:
+        # Without a kubeconfig, kubeadm does not wait for an API server that may be gone.
+        await run_kubeadm(self._disk, "reset", "phase", "cleanup-node")
+        shutil.rmtree(self._disk.path(self._etcd_data), ignore_errors=True)
+        self._disk.remove(paths.ETCD_EXPECTED)
+
+
+async def kubeadm_version(program: str) -> str:
+    """Return kubeadm's version, such as v1.34.3. Raises EngineError."""
+    return (await run_program(program, "version", "--output=short"))[1].strip()
+
+
+def _is_system(pod: Mapping[str, Any]) -> bool:
+    return bool(pod["metadata"]["namespace"] == "kube-system")

@@ -1,0 +1,90 @@
+"""Maps the control plane endpoint, a local address, to a master that answers.
+
+The kernel does the mapping, so it keeps working while the agent is stopped. On a master that has joined there is no
+rule, and the address reaches its own API server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+
+from kairos_core import Address, Disk, File, close_connections, run_program
+from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.configuration import API_ADDRESS
+from kairos_engine_kubeadm.https import TlsFiles, request
+from kairos_engine_kubeadm.programs import require
+
+TABLE = "ip kairos_kubeadm_api"
+
+PROBE_TIMEOUT = 2.0
+"""Seconds for an API server to report its readiness. Lowering it fails over sooner, also from one that is only busy."""
+
+_CURRENT = "/run/kairos/kubeadm-api-server"
+_log = logging.getLogger(__name__)
+
+
+def rules(server: Address | None) -> str:
+    """Return the nftables commands that replace the mapping in one transaction."""
+    commands = [f"add table {TABLE}", f"delete table {TABLE}"]
+    if server is not None:
+        local = API_ADDRESS.host
+        commands += [
+            f"add table {TABLE}",
+            f"add chain {TABLE} output {{ type nat hook output priority -100; }}",
+            f"add rule {TABLE} output ip daddr {local} tcp dport {API_ADDRESS.port} dnat to {server}",
+            f"add chain {TABLE} postrouting {{ type nat hook postrouting priority 100; }}",
+            f"add rule {TABLE} postrouting ip saddr {local} ip daddr != {local} masquerade",
+        ]
+    return "; ".join(commands)
+
+
+class ApiEndpoint:
+    """The control plane endpoint of this machine. Its methods raise EngineError."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+
+    @property
+    def current(self) -> Address | None:
+        """The master to which the endpoint leads; None for this machine itself."""
+        with suppress(ValueError):
+            return Address.parse(self._disk.read(_CURRENT) or "")
+        return None
+
+    async def point_at(self, server: Address | None) -> None:
+        """Map the endpoint to a master, and close the connections to the previous one."""
+        await self._ip("replace")
+        await run_program(require("nft"), rules(server))
+        if server != self.current:
+            _log.info("this node uses the API server at %s", server or "localhost")
+            self._disk.write(File(_CURRENT, str(server or "")))
+            await asyncio.to_thread(close_connections, API_ADDRESS)
+
+    async def choose(self, servers: Sequence[Address]) -> Address | None:
+        """Return the current master while it is ready, else the first of `servers` that is."""
+        candidates = list(dict.fromkeys(filter(None, (self.current, *servers))))
+        if len(candidates) > 1:
+            for server in candidates:
+                if await self._is_ready(server):
+                    return server
+        return next(iter(candidates), None)
+
+    async def remove(self) -> None:
+        """Remove the mapping and the address."""
+        await run_program(require("nft"), rules(None))
+        await self._ip("del", accept=(0, 2))
+        self._disk.remove(_CURRENT)
+
+    async def _ip(self, verb: str, accept: tuple[int, ...] = (0,)) -> None:
+        address = f"{API_ADDRESS.host}/32"
+        await run_program(require("ip"), "address", verb, address, "dev", "lo", "scope", "host", accept=accept)
+
+    async def _is_ready(self, server: Address) -> bool:
+        probe = request(server, TlsFiles(self._disk.path(paths.CA_CERTIFICATE)), "GET /readyz")
+        with suppress(OSError):
+            async with asyncio.timeout(PROBE_TIMEOUT), probe as (status, _):
+                return status < 500  # 401 where anonymous requests are turned off
+        return False

@@ -1,0 +1,174 @@
+"""The engine `kubeadm`: upstream Kubernetes, with the kubelet as its service."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from secrets import token_hex
+
+from kairos_core import (
+    Address,
+    Disk,
+    Engine,
+    EngineError,
+    EngineState,
+    EngineStatus,
+    Finding,
+    Kubectl,
+    NodePlan,
+    PodNetworks,
+    Preview,
+    Role,
+    SupervisedService,
+    Supervisor,
+    detect_supervisor,
+    run_program,
+)
+from kairos_engine_kubeadm import etcd, preview
+from kairos_engine_kubeadm.addons import forget_addons
+from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
+from kairos_engine_kubeadm.endpoint import ApiEndpoint
+from kairos_engine_kubeadm.examination import examine, inbound
+from kairos_engine_kubeadm.health import Health
+from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, wanted_service
+from kairos_engine_kubeadm.paths import HOME
+from kairos_engine_kubeadm.pod_network import PodNetwork
+from kairos_engine_kubeadm.programs import PROGRAMS, find, kubectl_command, require
+from kairos_engine_kubeadm.reconciler import Reconciler
+from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_engine_kubeadm.tokens import JoinSecrets
+
+_DELETE_KUBE_PROXY = "; ".join(f"{verb} table {ip} kube-proxy" for ip in ("ip", "ip6") for verb in ("add", "delete"))
+
+
+class KubeadmEngine(Engine):
+    """Upstream Kubernetes on this machine. The operator installs its programs and a container runtime.
+
+    `root` is put before the paths that the engine reads and writes; kubeadm itself always works on the real root.
+    """
+
+    def __init__(
+        self, settings: KubeadmSettings | None = None, *, root: Path = Path("/"), supervisor: Supervisor | None = None
+    ) -> None:
+        self._settings, self._disk = settings or KubeadmSettings(), Disk(HOME, root)
+        self._supervisor = supervisor or detect_supervisor(HOME, root)
+        self._bootstrap, self._health = Bootstrap(self._disk, self._settings), Health(self._disk, self._supervisor)
+        self._servers: Sequence[Address] = ()
+        self._work: Reconciler | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    async def installed(self) -> str | None:
+        program = find("kubeadm", self._disk.root)
+        return await kubeadm_version(program) if program else None
+
+    async def apply(self, plan: NodePlan) -> None:
+        secrets = self._secrets(plan)
+        for name in PROGRAMS:
+            require(name, self._disk.root)
+        work = self._work
+        if work is None or _identity(work.plan, work.secrets) != _identity(plan, secrets):
+            await self._stop_work()
+            self._bootstrap.next_action(plan, secrets)  # a refused plan changes nothing
+            work = Reconciler(plan, secrets, self._settings, self._disk, self._supervisor)
+        work.plan, work.secrets, work.servers = plan, secrets, self._servers
+        if not work.activity:  # else kubeadm is running, and manages the kubelet
+            await work.converge_kubelet()
+        if work is not self._work:
+            self._work, self._task = work, asyncio.create_task(work.run())
+        work.wake()
+
+    def use_servers(self, servers: Sequence[Address]) -> None:
+        self._servers = servers
+        if self._work is not None:
+            self._work.servers = servers
+            self._work.wake()
+
+    async def status(self) -> EngineStatus:
+        try:
+            if not self._disk.state().service:
+                return EngineStatus(EngineState.ABSENT)
+            return replace(await self._health.status(self._bootstrap.record(), self._work), pods=self._pods())
+        except EngineError as error:
+            return EngineStatus(EngineState.FAILED, str(error))
+
+    async def remove(self) -> None:
+        await self._stop_work()
+        state = self._disk.state()
+        if not state.service:
+            return
+        await self._supervisor.stop(SERVICE)
+        await self._bootstrap.erase()
+        await ApiEndpoint(self._disk).remove()
+        if self._settings.pod_network == "bridge":
+            await PodNetwork(self._disk, self._settings.pod_range).remove()
+        await run_program(require("nft"), _DELETE_KUBE_PROXY)
+        forget_addons(self._disk)
+        for name in state.files:
+            self._disk.remove(name)
+        self._disk.forget()
+
+    async def expel(self, node_name: str) -> None:
+        """Drain the node, remove its member of etcd if it has one, and delete it."""
+        record = self._bootstrap.record()
+        if record is None or not record.is_master:
+            raise EngineError("only a master can remove a node from the cluster, and this machine is not one.")
+        kubectl = Kubectl(kubectl_command(self._disk))
+        node = await kubectl.node(node_name)
+        if node is not None:
+            await kubectl.drain(node)
+        # Also without a node: somebody may have deleted it by hand.
+        await etcd.remove_member(self._disk, ["127.0.0.1"], node_name)
+        if node is not None:
+            await kubectl.delete(node.name)
+
+    def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
+        return tuple(examine(self._disk.root, self._settings, plans))
+
+    def preview(self, plan: NodePlan) -> Preview:
+        _check(plan)
+        kubelet = find("kubelet", self._disk.root) or "kubelet"
+        steps = preview.steps(plan, self._settings, wanted_service(plan, self._settings, self._supervisor, kubelet))
+        return Preview(SERVICE, kubelet, tuple(steps), inbound(plan, self._settings))
+
+    async def service(self) -> SupervisedService | None:
+        service = SupervisedService(self._supervisor, self._disk, JOURNAL.blotted)
+        return service if service.name else None
+
+    def _secrets(self, plan: NodePlan) -> JoinSecrets:
+        """Return the secrets for a plan. Raises EngineError for a plan that cannot run."""
+        _check(plan)
+        if plan.attachment.node_ip is None or ":" in plan.attachment.node_ip:
+            raise EngineError("this machine has no IPv4 address, which the kubeadm engine needs. Turn on the VPN.")
+        if plan.join is None and plan.cluster_token is None:  # without automatic roles
+            record = self._bootstrap.record()
+            return JoinSecrets.of_master(record.secret if record and record.secret else token_hex(32))
+        secrets = JoinSecrets.of_plan(plan)
+        if plan.role.is_master and not secrets.secret:
+            raise EngineError("this master has only the workers' join token. Wait until a master shares its own.")
+        return secrets
+
+    def _pods(self) -> PodNetworks | None:
+        if self._settings.pod_network != "bridge":
+            return PodNetworks()
+        return self._work.pod_network.report(self._work.plan) if self._work else None
+
+    async def _stop_work(self) -> None:
+        task, self._work, self._task = self._task, None, None
+        if task is not None:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+
+def _check(plan: NodePlan) -> None:
+    plan.check()
+    if plan.datastore is not None:
+        raise EngineError("the kubeadm engine does not support an external database. Remove p2p.auto.ha.external_db.")
+    if plan.join is None and plan.role in (Role.WORKER, Role.HA):
+        raise EngineError(f"{plan.role} needs a master to join. The kubeadm engine learns of one by automatic roles.")
+
+
+def _identity(plan: NodePlan, secrets: JoinSecrets) -> tuple[object, ...]:
+    """Return the parts of a plan whose change makes a running kubeadm pointless."""
+    return plan.role.is_master, plan.node_name, plan.attachment.node_ip, secrets.secret or secrets.ca_hash

@@ -1,0 +1,48 @@
+"""Removes members from the masters' etcd, through its JSON gateway. Source: etcd.io, dev-guide/api_grpc_gateway."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Collection, Sequence
+from typing import Any
+from urllib.parse import urlsplit
+
+from kairos_core import Address, Disk, EngineError
+from kairos_engine_kubeadm.https import TlsFiles, request
+from kairos_engine_kubeadm.paths import PKI
+
+CLIENT_PORT = 2379
+
+TIMEOUT = 10.0
+"""Seconds for one answer. etcd itself gives up on a change after 7."""
+
+
+async def remove_member(disk: Disk, hosts: Sequence[str], name: str, addresses: Collection[str] = ()) -> None:
+    """Remove the member of a node, if there is one, through the first host that can. Raises EngineError.
+
+    A member has its node's name only after its first start, so it is also found by the node's `addresses`.
+    """
+    reason = "no other master runs etcd"
+    for host in hosts:
+        try:
+            for member in (await _call(disk, host, "list", {})).get("members", ()):
+                peers = {urlsplit(url).hostname for url in member.get("peerURLs", ())}
+                if member.get("name") == name or ("name" not in member and not peers.isdisjoint(addresses)):
+                    await _call(disk, host, "remove", {"ID": member["ID"]})
+        except (OSError, ValueError) as error:
+            reason = f"{host}: {str(error) or 'no answer'}"
+        else:
+            return
+    raise EngineError(f"cannot remove {name} from etcd, which needs more than half of the masters ({reason})")
+
+
+async def _call(disk: Disk, host: str, verb: str, body: dict[str, Any]) -> Any:
+    names = ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key")
+    files = TlsFiles(*(disk.path(f"{PKI}/etcd/{name}") for name in names))
+    call = request(Address(host, CLIENT_PORT), files, f"POST /v3/cluster/member/{verb}", json.dumps(body))
+    async with asyncio.timeout(TIMEOUT), call as (status, reader):
+        answer = json.loads(await reader.readline())
+    if status != 200:
+        raise ValueError(answer.get("message") or f"status {status}")
+    return answer

@@ -1,0 +1,89 @@
+"""The status of Kubernetes on this machine: ready while its node is ready, else the reason in one sentence."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kairos_core import (
+    Disk,
+    ElasticIp,
+    EngineState,
+    EngineStatus,
+    OwnNode,
+    SecretStr,
+    Supervisor,
+    is_same_news,
+    server_health,
+    with_server,
+)
+from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE
+from kairos_engine_kubeadm.membership import Membership
+from kairos_engine_kubeadm.reconciler import Reconciler
+from kairos_engine_kubeadm.tokens import JoinSecrets
+
+
+class Health:
+    """Reports the status. A message that differs from the last one only in numbers, such as a port, is not news."""
+
+    def __init__(self, disk: Disk, supervisor: Supervisor) -> None:
+        self._disk, self._supervisor = disk, supervisor
+        self._node, self._elastic_ip = OwnNode(), ElasticIp()
+        self._message = ""
+
+    async def status(self, record: Membership | None, work: Reconciler | None) -> EngineStatus:
+        """Return the status; `work` is None in a process that has applied no plan. Raises EngineError."""
+        if record is not None and record.is_complete and not (work and work.activity):
+            status = await self._member_status(record, work)
+        else:
+            self._node.forget()
+            error = work.errors.get("kubeadm") if work else None
+            message = error or (work.activity if work else "") or "kubeadm has not finished"
+            status = await self._explained(EngineState.FAILED if error else EngineState.STARTING, message)
+        if not is_same_news(status.message, self._message):
+            self._message = status.message
+        return replace(status, message=self._message)
+
+    async def _member_status(self, record: Membership, work: Reconciler | None) -> EngineStatus:
+        if not await self._supervisor.is_running(SERVICE):
+            self._node.forget()
+            if await self._supervisor.is_stopped(SERVICE):
+                return EngineStatus(EngineState.STOPPED, "the kubelet was stopped. To start it: kairos engine start")
+            return await self._explained(EngineState.FAILED, "the kubelet has exited")
+        errors = work.errors if work else {}
+        if error := errors.get("kubeadm") or errors.get("pods"):
+            return EngineStatus(EngineState.FAILED, error)
+        if record.is_master:
+            return await self._master_status(record, work)
+        return await self._node_status(work, "the kubelet runs as a worker of the cluster")
+
+    async def _master_status(self, record: Membership, work: Reconciler | None) -> EngineStatus:
+        """Return a master's status with its secrets, which other nodes may use before this one is ready."""
+        endpoint = work.plan.attachment.endpoint if work else None
+        admin = self._disk.read(paths.ADMIN_KUBECONFIG) or ""
+        server = await server_health(admin)
+        trouble = server.trouble or (await self._elastic_ip.trouble(admin, endpoint) if endpoint else "")
+        if "etcd" in trouble:
+            trouble += ", which needs more than half of the masters"
+        if trouble:
+            return EngineStatus(EngineState.STARTING, trouble)
+        secrets = JoinSecrets.of_master(record.secret, record.ca_hash)
+        return replace(
+            await self._node_status(work, "this master serves the cluster"),
+            join_token=secrets.master_token(),
+            worker_token=secrets.worker_token(record.revocations),
+            kubeconfig=SecretStr(with_server(admin, endpoint or record.address)),
+            nodes=server.nodes,
+        )
+
+    async def _node_status(self, work: Reconciler | None, ready: str) -> EngineStatus:
+        node = await self._node.health(self._disk.path(paths.KUBELET_KUBECONFIG))
+        warning = (work.errors.get("addons") or work.pod_network.warning) if work else ""
+        if node.is_deleted:
+            return EngineStatus(EngineState.FAILED, f"{node.trouble}. To let it join again: kairos engine restart")
+        if node.trouble:
+            return await self._explained(EngineState.STARTING, "; ".join(filter(None, (warning, node.trouble))))
+        return EngineStatus(EngineState.READY, f"{ready}, but {warning}" if warning else ready)
+
+    async def _explained(self, state: EngineState, message: str) -> EngineStatus:
+        return JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(SERVICE))

@@ -1,0 +1,70 @@
+"""Defines the kubelet's service, and the rules for reading its log. Pure."""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+from kairos_core import API_PORT, File, Journal, NodePlan, Service, Supervisor, WantedService
+from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_engine_kubeadm.tokens import SECRETS
+
+SERVICE = "kubelet"
+
+JOURNAL = Journal(
+    program="the kubelet",
+    start=re.compile(r"^Started .*run by Kairos"),
+    lines={"fatal": re.compile(r'^E\d{4} .*\] ("command failed".*)$')},
+    hopeless={
+        "unknown flag": "remove the unknown flag from kubeadm.kubelet_args",
+        "running with swap on is not supported": "turn swap off: swapoff -a",
+    },
+    join_token=SECRETS,
+)
+
+_UNIT = f"/etc/systemd/system/{SERVICE}.service"
+_PACKAGED_DROP_IN = File(
+    f"{_UNIT}.d/10-kubeadm.conf",
+    "# Written by Kairos. Hides the drop-in of the kubeadm package, which would replace the kubelet's command.\n",
+    0o644,
+)
+
+
+def arguments(plan: NodePlan, settings: KubeadmSettings) -> tuple[str, ...]:
+    """Return the kubelet's arguments; the operator's come last, and so they win."""
+    return (
+        f"--config={paths.KUBELET_CONFIG}",
+        f"--kubeconfig={paths.KUBELET_KUBECONFIG}",
+        f"--bootstrap-kubeconfig={paths.BOOTSTRAP_KUBECONFIG}",
+        f"--hostname-override={plan.node_name}",
+        f"--node-ip={plan.attachment.node_ip}",
+        *settings.kubelet_args,
+    )
+
+
+def wanted_service(plan: NodePlan, settings: KubeadmSettings, supervisor: Supervisor, kubelet: str) -> WantedService:
+    """Return the kubelet's service with all its files; `kubelet` is the path of the program."""
+    command = ("-c", _start_script(settings), kubelet, *arguments(plan, settings))
+    files = supervisor.files(Service(SERVICE, command, {}, title="kubelet", block="kubeadm"), "/bin/sh")
+    if any(file.path == _UNIT for file in files):
+        files += (_PACKAGED_DROP_IN,)
+    static_pods = tuple(
+        File(f"{paths.STATIC_PODS}/{each.name}", each.content_for(API_PORT, kubeconfig=paths.ADMIN_KUBECONFIG))
+        for each in plan.attachment.manifests
+        if each.static_pod
+    )
+    return WantedService(
+        name=SERVICE, read_at_start=files, read_later=static_pods, data_directory=settings.etcd_directory
+    )
+
+
+def _start_script(settings: KubeadmSettings) -> str:
+    """Return the shell script that delays the kubelet until it can run safely.
+
+    The kubelet exits without the files that kubeadm writes, and kubeadm waits for the kubelet. And on a master that has
+    lost its data, the kubelet would start an empty etcd at boot, before the agent can prevent it.
+    """
+    has_data = f"[ ! -e {paths.ETCD_EXPECTED} ] || [ -d {shlex.quote(settings.etcd_directory)}/member ]"
+    is_ready = f"[ -s {paths.KUBELET_CONFIG} ] && [ -s {paths.KUBELET_FLAGS} ] && {{ {has_data}; }}"
+    return f'until {is_ready}; do sleep 0.2; done; . {paths.KUBELET_FLAGS}; exec "$0" $KUBELET_KUBEADM_ARGS "$@"'

@@ -1,0 +1,22 @@
+"""The files that kubeadm, the kubelet and this engine share."""
+
+from kairos_core import Home
+
+HOME = Home(state="/var/lib/kairos/engine_kubeadm", settings="/etc/kairos-kubeadm")
+
+ADMIN_KUBECONFIG = "/etc/kubernetes/admin.conf"
+KUBELET_KUBECONFIG = "/etc/kubernetes/kubelet.conf"
+BOOTSTRAP_KUBECONFIG = "/etc/kubernetes/bootstrap-kubelet.conf"
+STATIC_PODS = "/etc/kubernetes/manifests"
+PKI = "/etc/kubernetes/pki"
+CA_CERTIFICATE = f"{PKI}/ca.crt"
+
+KUBELET_CONFIG = "/var/lib/kubelet/config.yaml"
+KUBELET_FLAGS = "/var/lib/kubelet/kubeadm-flags.env"
+KUBELET_CERTIFICATE = "/var/lib/kubelet/pki/kubelet-client-current.pem"
+
+KUBEADM_CONFIG = f"{HOME.state}/kubeadm.yaml"
+KUBEADM_LOG = f"{HOME.state}/kubeadm.log"
+
+ETCD_EXPECTED = f"{HOME.state}/etcd-expected"
+"""Exists while this machine is a master that must have etcd data. See `kubelet.py`."""

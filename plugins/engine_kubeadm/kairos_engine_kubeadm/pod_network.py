@@ -1,0 +1,118 @@
+"""Connects pods: a bridge on each node, a route to each other node's subnet, and NAT for traffic to the outside.
+
+There is no tunnel. The routes lead over the VPN, or without it over a LAN that all nodes share.
+Source: cni.dev, the plugins bridge, host-local and portmap.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from collections.abc import Mapping
+from ipaddress import IPv4Network
+
+from kairos_core import Disk, EngineError, File, NodePlan, PodNetworks, run_program
+from kairos_engine_kubeadm.nodes import PodSubnet
+from kairos_engine_kubeadm.programs import require
+
+CNI_CONFIG = "/etc/cni/net.d/10-kairos.conflist"
+CNI_PLUGINS = ("bridge", "host-local", "loopback", "portmap")
+BRIDGE = "cni0"
+TABLE = "ip kairos_kubeadm_pods"
+
+ROUTE_PROTOCOL = "76"
+"""Marks our routes: `ip route show proto 76`. The VPN uses 75."""
+
+_ALLOCATIONS = "/var/lib/cni/networks/kairos"
+_ROUTE = re.compile(r"^(\S+) via (\S+)", re.MULTILINE)
+
+
+def cni_config(subnet: IPv4Network, mtu: int) -> str:
+    """Return the CNI configuration for this node's subnet."""
+    bridge = {"type": "bridge", "bridge": BRIDGE, "isDefaultGateway": True, "hairpinMode": True, "mtu": mtu}
+    bridge["ipam"] = {"type": "host-local", "ranges": [[{"subnet": str(subnet)}]]}
+    host_ports = {"type": "portmap", "capabilities": {"portMappings": True}}
+    return json.dumps({"cniVersion": "1.0.0", "name": "kairos", "plugins": [bridge, host_ports]}, indent=1) + "\n"
+
+
+def nat_rules(pod_range: str) -> str:
+    """Return the nftables commands that give pod traffic the node's address when it leaves the cluster."""
+    outside = f"ip saddr {pod_range} ip daddr != {pod_range} ip daddr != 224.0.0.0/4"
+    return (
+        f"add table {TABLE}; flush table {TABLE}; "
+        f"add chain {TABLE} postrouting {{ type nat hook postrouting priority 100; }}; "
+        f"add rule {TABLE} postrouting {outside} masquerade"
+    )
+
+
+class PodNetwork:
+    """The pod network of this node. Its methods raise EngineError."""
+
+    def __init__(self, disk: Disk, pod_range: str) -> None:
+        self._disk, self._range = disk, pod_range
+        self.warning = ""
+        """Why the pods of some node cannot be reached; empty if all can."""
+
+    @property
+    def subnet(self) -> str | None:
+        """The subnet of this node's pods. It is read from the disk, so a restarted agent knows it at once."""
+        found = re.search(r'"subnet": "([\d./]+)"', self._disk.read(CNI_CONFIG) or "")
+        return found[1] if found else None
+
+    def report(self, plan: NodePlan) -> PodNetworks | None:
+        """Return the pod networks for the VPN; None while this node has no subnet."""
+        subnet, interface = self.subnet, plan.attachment.interface or ""
+        return PodNetworks(interface, (subnet,), (self._range,), has_fallback=False) if subnet else None
+
+    async def converge(self, plan: NodePlan, subnets: Mapping[str, PodSubnet] | None) -> None:
+        """Bring NAT, bridge and routes up to date. `subnets` are by node name; None leaves bridge and routes alone."""
+        await run_program(require("nft"), nat_rules(self._range))
+        if subnets is None:
+            return
+        if (own := subnets.get(plan.node_name)) is not None:
+            await self._configure_bridge(own.network, plan.attachment.interface)
+        await self._set_routes({name: each for name, each in subnets.items() if name != plan.node_name})
+
+    async def remove(self) -> None:
+        """Remove all that `converge` has made."""
+        self._disk.remove(CNI_CONFIG)
+        await self._delete_bridge()
+        await self._set_routes({})
+        await run_program(require("nft"), f"add table {TABLE}; delete table {TABLE}")
+
+    async def _configure_bridge(self, subnet: IPv4Network, interface: str | None) -> None:
+        if not subnet.subnet_of(IPv4Network(self._range)):
+            raise EngineError(
+                f"Kubernetes gave this node the pod subnet {subnet}, which is outside {self._range}. "
+                "Set networking.podSubnet in kubeadm.cluster as on the first master."
+            )
+        if self.subnet not in (None, str(subnet)):  # the node was deleted, and has registered again
+            await self._delete_bridge()
+        mtu = self._disk.read(f"/sys/class/net/{interface}/mtu") if interface else None
+        config = cni_config(subnet, int(mtu or 1500))
+        if self._disk.read(CNI_CONFIG) != config:
+            self._disk.write(File(CNI_CONFIG, config, 0o644))
+
+    async def _delete_bridge(self) -> None:
+        await run_program(require("ip"), "link", "del", BRIDGE, accept=(0, 1, 2))
+        shutil.rmtree(self._disk.path(_ALLOCATIONS), ignore_errors=True)
+
+    async def _set_routes(self, others: Mapping[str, PodSubnet]) -> None:
+        ip, warnings = require("ip"), []
+        _, listed = await run_program(ip, "-4", "route", "show", "proto", ROUTE_PROTOCOL)
+        present = dict(_ROUTE.findall(listed))
+        for name, each in sorted(others.items()):
+            network, gateway = str(each.network), str(each.gateway)
+            if not each.network.subnet_of(IPv4Network(self._range)) or each.gateway is None:
+                continue
+            if present.pop(network, None) != gateway:
+                route = ("route", "replace", network, "via", gateway, "proto", ROUTE_PROTOCOL)
+                if (await run_program(ip, *route, accept=(0, 1, 2)))[0]:
+                    warnings.append(
+                        f"no route to the pods of {name}: {gateway} is not on this machine's networks. "
+                        "Turn on the VPN, or use another CNI plugin (kubeadm.pod_network: none)"
+                    )
+        for network in present:
+            await run_program(ip, "route", "del", network, "proto", ROUTE_PROTOCOL, accept=(0, 1, 2))
+        self.warning = next(iter(warnings), "")

@@ -1,0 +1,190 @@
+"""The engine's background work: runs kubeadm when it is needed, then keeps this node connected to the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import IPv4Address
+from urllib.parse import urlsplit
+
+from kairos_core import (
+    API_PORT,
+    Address,
+    Disk,
+    EngineError,
+    NodePlan,
+    Role,
+    Supervisor,
+    converge_service,
+    run_program,
+)
+from kairos_engine_kubeadm.addons import apply_addons, forget_addons
+from kairos_engine_kubeadm.bootstrap import Bootstrap
+from kairos_engine_kubeadm.endpoint import ApiEndpoint
+from kairos_engine_kubeadm.kubelet import SERVICE, wanted_service
+from kairos_engine_kubeadm.membership import Action
+from kairos_engine_kubeadm.nodes import NodeWatch
+from kairos_engine_kubeadm.pod_network import PodNetwork
+from kairos_engine_kubeadm.programs import require
+from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_engine_kubeadm.tokens import JoinSecrets
+
+INTERVAL = 10.0
+"""Seconds between two rounds while nothing changes. A round runs four short programs that repair the network."""
+
+RETRY_DELAYS = (2.0, 30.0)
+"""The first and the longest pause after a failure, in seconds."""
+
+ADDONS_INTERVAL = 1800.0
+"""Seconds between two uploads of the certificates for masters that join. Kubernetes deletes them after two hours."""
+
+_SYSCTLS = ("net/ipv4/ip_forward", "net/bridge/bridge-nf-call-iptables")
+_log = logging.getLogger(__name__)
+
+
+class Reconciler:
+    """Brings this machine to the state that `plan` describes, in three loops that do not wait for each other.
+
+    `activity` says what kubeadm is doing, and `errors` has the last failure of each loop.
+    """
+
+    def __init__(
+        self, plan: NodePlan, secrets: JoinSecrets, settings: KubeadmSettings, disk: Disk, supervisor: Supervisor
+    ) -> None:
+        self.plan, self.secrets = plan, secrets
+        self.servers: Sequence[Address] = ()
+        self.activity = ""
+        self.errors: dict[str, str] = {}
+        self.pod_network = PodNetwork(disk, settings.pod_range)
+        self._settings, self._disk, self._supervisor = settings, disk, supervisor
+        self._bootstrap, self._endpoint = Bootstrap(disk, settings), ApiEndpoint(disk)
+        self._nodes = NodeWatch(disk, self.wake)
+        self._is_member = asyncio.Event()
+        self._wakers: list[asyncio.Event] = []
+        self._attempts = 0
+        self._addons: tuple[NodePlan | None, float] = (None, 0.0)  # the applied plan, and when it is due again
+
+    def wake(self) -> None:
+        """Start the next round now."""
+        for waker in self._wakers:
+            waker.set()
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._repeat("kubeadm", self._keep_membership))
+            await self._is_member.wait()
+            tasks.create_task(self._repeat("addons", self._keep_addons))
+            if self._settings.pod_network == "bridge":
+                tasks.create_task(self._nodes.run())
+                tasks.create_task(self._repeat("pods", self._keep_pod_network))
+
+    async def converge_kubelet(self) -> None:
+        """Write the kubelet's files, and start or restart it if needed. Raises EngineError."""
+        wanted = wanted_service(self.plan, self._settings, self._supervisor, require("kubelet", self._disk.root))
+        await converge_service(self._supervisor, self._disk, wanted)
+
+    async def _repeat(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
+        waker, delay = asyncio.Event(), RETRY_DELAYS[0]
+        self._wakers.append(waker)
+        while True:
+            waker.clear()
+            try:
+                if not await self._is_paused():
+                    await step()
+            except Exception as error:
+                is_expected = isinstance(error, EngineError | OSError)
+                reason = str(error) if is_expected else f"the engine failed with {error!r}; see the agent's log"
+                if self.errors.get(name) != reason:
+                    _log.error("%s", reason, exc_info=not is_expected)
+                self.errors[name] = reason
+                await asyncio.sleep(delay)
+                delay = min(2 * delay, RETRY_DELAYS[1])
+                continue
+            self.errors.pop(name, None)
+            delay = RETRY_DELAYS[0]
+            with suppress(TimeoutError):
+                async with asyncio.timeout(INTERVAL):
+                    await waker.wait()
+
+    async def _is_paused(self) -> bool:
+        """Return whether another process has removed Kubernetes, or has stopped it so that an operator can work."""
+        if not self._disk.state().service:
+            return True
+        record = self._bootstrap.record()
+        return record is not None and record.is_complete and await self._supervisor.is_stopped(SERVICE)
+
+    async def _keep_membership(self) -> None:
+        await self._enable_forwarding()
+        action = self._bootstrap.next_action(self.plan, self.secrets)
+        if action is not Action.NOTHING:
+            self._is_member.clear()
+            try:
+                await self._run_kubeadm(action)
+            finally:
+                self.activity = ""
+        await self._endpoint.point_at(
+            None if self.plan.role.is_master else await self._endpoint.choose(self._masters())
+        )
+        if not self._is_member.is_set():
+            self._is_member.set()
+            self.wake()
+
+    async def _run_kubeadm(self, action: Action) -> None:
+        is_init = action is Action.INIT
+        self.activity = "kubeadm is creating the cluster" if is_init else "kubeadm is joining the cluster"
+        if self._bootstrap.record() is not None:
+            await self._supervisor.stop(SERVICE)
+            await self.pod_network.remove()
+            forget_addons(self._disk)
+        try:
+            await self._bootstrap.prepare(self.plan, self.secrets)
+        finally:
+            await self.converge_kubelet()
+        self._addons, self._nodes.subnets = (None, 0.0), None
+        masters = [] if is_init else self._masters()
+        if not is_init and not masters:
+            raise EngineError("no master has an IPv4 address, which the kubeadm engine needs. Turn on the VPN.")
+        await self._endpoint.point_at(masters[self._attempts % len(masters)] if masters else None)
+        self._attempts += 1
+        await (self._bootstrap.init if is_init else self._bootstrap.join)(self.plan, self.secrets)
+
+    def _masters(self) -> list[Address]:
+        """Return the API servers of other machines, the one that the plan names first. Peers may publish any text."""
+        named = urlsplit(self.plan.join.server if self.plan.join else self.plan.rejoin or "")
+        masters = []
+        for server in dict.fromkeys((Address(named.hostname or "", named.port or API_PORT), *self.servers)):
+            with suppress(ValueError):
+                if str(IPv4Address(server.host)) != self.plan.attachment.node_ip:
+                    masters.append(server)
+        return masters
+
+    async def _enable_forwarding(self) -> None:
+        files = [self._disk.path(f"/proc/sys/{name}") for name in _SYSCTLS]
+        if not all(file.exists() for file in files):
+            await run_program("modprobe", "br_netfilter")
+        for file in files:
+            if file.read_text().strip() != "1":
+                file.write_text("1")
+
+    async def _keep_pod_network(self) -> None:
+        if self._is_member.is_set():
+            await self.pod_network.converge(self.plan, self._nodes.subnets)
+
+    async def _keep_addons(self) -> None:
+        plan, record = replace(self.plan, rejoin=None), self._bootstrap.record()
+        is_current = self._addons[0] == plan and time.monotonic() < self._addons[1]
+        if is_current or not self._is_member.is_set() or record is None or not record.is_master:
+            return
+        # A master that has just started may not know of every revocation yet.
+        revocations = max(plan.revocations, record.revocations)
+        await apply_addons(self._disk, plan, self.secrets, revocations)
+        if revocations != record.revocations:
+            self._bootstrap.save(replace(record, revocations=revocations))
+        if plan.role is not Role.MASTER:
+            await self._bootstrap.upload_certificates(plan, self.secrets)
+        self._addons = plan, time.monotonic() + ADDONS_INTERVAL
