@@ -104,7 +104,7 @@ else
     umount --lazy /sys/fs/cgroup # runc uses the first mount of a hierarchy, hidden or not
 fi
 mount -t sysfs sysfs /sys
-mount --move "$scratch/cgroup" /sys/fs/cgroup
+mount --no-mtab --move "$scratch/cgroup" /sys/fs/cgroup # /run/mount is still the host's
 if [ "$stage" = second ] && is_cgroup_v2; then
     mkdir /sys/fs/cgroup/init.scope # the name that systemd expects for the group of process 1
     echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs
