@@ -143,6 +143,8 @@ class VpnSettings(Settings):
     mtu: int | None = setting(default=None, ge=MIN_MTU, le=MAX_MTU)
     """Bytes in an inner packet. Unset: the smallest MTU of this machine's LAN interfaces less 80, 1280 to
     1420."""
+    firewall: bool = False
+    """Whether to close Kubernetes' ports to everything but the VPN. The core does that, for any network."""
 
     def __post_init__(self) -> None:
         address = self.wanted

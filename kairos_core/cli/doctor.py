@@ -62,6 +62,7 @@ def _examined(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[
     from kairos_core.config import parse_config
     from kairos_core.runtime.checkup import (
         examine_health,
+        examine_kubernetes_ports,
         examine_machine,
         examine_peer_ports,
         examine_plugins,
@@ -88,8 +89,9 @@ def _examined(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[
     warnings = [Finding("configuration", Verdict.NOTE, warning) for warning in config.warnings]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
     yield from warnings or [Finding("configuration", Verdict.OK, f"{files} valid")]
-    previews = possible_previews(config, plugins)
-    yield from examine_machine(look(documents, _STATE), config, previews)
+    previews, machine = possible_previews(config, plugins), look(documents, _STATE)
+    yield from examine_machine(machine, config, previews)
+    yield from examine_kubernetes_ports(machine, config, plugins, previews)
     yield from examine_host_networks(config, plugins)
     yield from examine_image(Path(name) for name, _ in documents)
     yield examine_peer_ports(config)

@@ -33,14 +33,18 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     """
     from kairos_core.runtime.host_networks import examine_host_networks
     from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.runtime.port_filter_job import port_filter_of
     from kairos_core.runtime.preview import possible_roles, preview_roles
+    from kairos_core.runtime.reserved_names import wants_firewall
 
     plugins = load_plugins()
     config = _read(files, plugins)
     roles = (Role(role),) if role else possible_roles(config, plugins)
     previews = preview_roles(config, plugins, roles)
+    ports = port_filter_of(config, plugins, previews)
+    firewall = str(ports) if wants_firewall(config) and ports.is_effective else None
     if as_json:
-        print_json([_document(*each) for each in previews])
+        print_json([_document(*each) | {"firewall": firewall} for each in previews])
         return
     around = (f"{each.message}. To mend it: {each.remedy}" for each in examine_host_networks(config, plugins))
     for warning in (*config.warnings, *around):
@@ -48,6 +52,8 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     if not previews:
         click.echo("This machine takes part in the network, and runs no Kubernetes.")
     click.echo("\n\n".join("\n".join(_lines(*each)) for each in previews))
+    if firewall:
+        click.echo(f"\nFirewall (p2p.vpn.firewall): {firewall}")
 
 
 def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:

@@ -12,6 +12,8 @@ from kairos_core.cli.output import print_json
 from kairos_core.model import PeerId
 from kairos_core.protocol.token import WITH_ERAS, Terms, Token, format_token, new_token
 
+_FIREWALL = "  vpn:\n    firewall: true  # close Kubernetes' ports to everything but the VPN"
+
 _interval = click.argument("interval", type=click.IntRange(1, 2**63 - 1), default=3600)
 _nodes = click.option(
     "--nodes",
@@ -54,7 +56,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     """Print a cloud-config with a new token: the one file that every machine gets.
 
     The keys of the token rotate every INTERVAL seconds (default 3600). The token names the operator's key,
-    which is made unless this machine has one.
+    which is made unless this machine has one. The file closes Kubernetes' ports to everything but the VPN.
     """
     from kairos_core.cli.operator_key import ensure_key
 
@@ -66,7 +68,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     token = _token(interval, nodes, None if no_operator_key else ensure_key().peer_id)
     if approve:
         token = replace(token, kairos=replace(token.kairos or Terms(), version=WITH_ERAS, approve=True))
-    click.echo(f"#cloud-config\n\np2p:\n  network_token: {format_token(token)}")
+    click.echo(f"#cloud-config\n\np2p:\n  network_token: {format_token(token)}\n{_FIREWALL}")
 
 
 def _print_renewed(file: Path) -> None:

@@ -69,7 +69,7 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
         done += _purge(installation, agent, state, Path(init.log) if init and init.log else None)
     else:
         done = installation.uninstall(purge=False) if installation else []
-    done += _remove_jobs(agent) if root == HERE else []
+    done += _remove_jobs(agent, state) if root == HERE else []
     click.echo("\n".join(done) if done else "nothing to remove")
     if done and not purge and root == HERE:
         click.echo("Kubernetes and the agent's state stay. To stop Kubernetes: kairos engine stop")
@@ -84,12 +84,13 @@ def _confirm(state: Path) -> None:
         raise ControlError("nothing was changed. To remove all without being asked, use --yes.")
 
 
-def _remove_jobs(agent: AgentService | None) -> list[str]:
-    """Undo what the jobs of plugins have left on this machine; return the steps done. Raises KairosError."""
+def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
+    """Undo what the firewall and the jobs of plugins have left; return the steps done. Raises KairosError."""
     from kairos_core.cli.engine import configuration
     from kairos_core.runtime.assembly import remove_jobs
+    from kairos_core.runtime.port_filter_job import remove_port_filter
 
-    return remove_jobs(*configuration(agent.configs if agent else ()))
+    return asyncio.run(remove_port_filter(state)) + remove_jobs(*configuration(agent.configs if agent else ()))
 
 
 def _purge(installation: Installation | None, agent: AgentService | None, state: Path, log: Path | None) -> list[str]:

@@ -67,6 +67,8 @@ def _vpn(p2p: P2P, root: YamlNode) -> Iterator[str]:
     written = root.at(("p2p", "vpn", "use"))
     if written is not None and written.value and not p2p.vpn.create:
         yield "p2p.vpn.use: true has no effect, because p2p.vpn.create is false."
+    if p2p.vpn.firewall and not p2p.vpn.used:
+        yield "p2p.vpn.firewall has no effect, because Kubernetes does not use the VPN. Remove it."
 
 
 def _tunnel(config: CloudConfig, root: YamlNode) -> Iterator[str]:

@@ -49,6 +49,7 @@ class Vpn(Settings):
         default=IPv4Network("10.1.0.0/24"), description="Addresses of the VPN; the same on every node (ours)."
     )
     interface: TunnelName = setting(default=DEFAULT_TUNNEL, description="Name of the tunnel interface (ours).")
+    firewall: bool = setting(default=False, description="Close Kubernetes' ports to everything but the VPN (ours).")
 
     @property
     def used(self) -> bool:

@@ -82,6 +82,10 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
         engine=one(Kind.ENGINE),
         jobs={offer.name: offer.create(config.settings) for offer in plugins.select(Kind.JOB, names[Kind.JOB])},
     )
+    if parts.engine is not None:
+        from kairos_core.runtime.port_filter_job import PortFilterJob  # noqa: PLC0415 - it imports this module
+
+        parts.jobs["p2p.vpn.firewall"] = PortFilterJob(config, plugins)
     names[Kind.DISCOVERY] = tuple(discoveries)
     parts.chosen = {each.value: chosen for each, chosen in names.items()}
     unused = _unused_engines(config, plugins, names[Kind.ENGINE]) if kind == "node" else []

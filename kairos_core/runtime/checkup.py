@@ -19,14 +19,16 @@ from kairos_core.model import EngineState, Finding, NodePlan, Preview, Verdict
 from kairos_core.ports import Port, examine_ports
 from kairos_core.runtime.assembly import make_engine
 from kairos_core.runtime.exposure import Document, public_documents, secrecy
-from kairos_core.runtime.firewall import read_ruleset
+from kairos_core.runtime.firewall import find_nft, read_ruleset
 from kairos_core.runtime.lan import LanAddress, lan_addresses
 from kairos_core.runtime.offers import Kind
 from kairos_core.runtime.openings import examine_firewall, openings_of
 from kairos_core.runtime.plugin_selection import selected_names
 from kairos_core.runtime.plugins import PluginRegistry
+from kairos_core.runtime.port_filter import examine_closed, examine_open, is_own
+from kairos_core.runtime.port_filter_job import port_filter_of
 from kairos_core.runtime.preview import plans_of, possible_roles, preview_roles
-from kairos_core.runtime.reserved_names import overlay_port
+from kairos_core.runtime.reserved_names import overlay_port, wants_firewall
 from kairos_core.runtime.ufw import read_ufw
 from kairos_core.service.systemd import examine_drop_ins
 
@@ -54,6 +56,7 @@ class MachineFacts:
     free: int
     public: Sequence[Document] = field(repr=False)  # the configuration files that every user may read
     ufw: str = ""  # its own list of rules
+    has_nft: bool = field(default=True, kw_only=True)
 
 
 def look(documents: Sequence[Document], state: Path) -> MachineFacts:
@@ -67,6 +70,7 @@ def look(documents: Sequence[Document], state: Path) -> MachineFacts:
         free=shutil.disk_usage(existing).free,
         public=public_documents(documents),
         ufw=read_ufw(),
+        has_nft=find_nft() is not None,
     )
 
 
@@ -79,6 +83,18 @@ def examine_machine(
     yield secrecy(machine.public, config)
     yield _firewall(machine, config, previews)
     yield _room(machine)
+
+
+def examine_kubernetes_ports(
+    machine: MachineFacts, config: Config, plugins: PluginRegistry, previews: Sequence[tuple[NodePlan, Preview]]
+) -> Iterator[Finding]:
+    """Yield a finding on whether Kubernetes' ports are closed to everything but the VPN."""
+    if previews:
+        ports = port_filter_of(config, plugins, previews)
+        if wants_firewall(config) and ports.is_effective:
+            yield examine_closed(ports, machine.ruleset, has_nft=machine.has_nft)
+        else:
+            yield from examine_open(ports, machine.ruleset, machine.lan)
 
 
 def examine_peer_ports(config: Config) -> Finding:
@@ -207,7 +223,8 @@ def _firewall(machine: MachineFacts, config: Config, previews: Sequence[tuple[No
     # A port that is not fixed needs no rule: both ends send first, and answers are let in.
     fixed = overlay_port(config)
     openings = openings_of((f"{port}/tcp", f"{port}/udp", *([f"{fixed}/udp"] if fixed else [])), previews)
-    return examine_firewall(machine.ruleset, machine.ufw, openings, machine.lan)
+    ruleset = machine.ruleset and [entry for entry in machine.ruleset if not is_own(entry)]
+    return examine_firewall(ruleset, machine.ufw, openings, machine.lan)
 
 
 def _room(machine: MachineFacts) -> Finding:

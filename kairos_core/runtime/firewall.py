@@ -1,4 +1,5 @@
-"""Says whether this machine's nftables rules let a packet in, as far as they tell. Pure but for `read_ruleset`.
+"""Says whether this machine's nftables rules let a packet in, as far as they tell. Only `find_nft` and
+`read_ruleset` look at the machine.
 
 Source of the JSON: libnftables-json(5). Only plain matches are evaluated. A rule with others (marks, named sets,
 matches of iptables) may apply or not; where that makes a difference, the answer is `UNKNOWN`.
@@ -7,6 +8,7 @@ matches of iptables) may apply or not; where that makes a difference, the answer
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -44,11 +46,16 @@ class Passage(Enum):
     SHUT = "shut"
 
 
+def find_nft() -> str | None:
+    """Return the path of nft, which is in sbin and so not on every PATH; None if it is not installed."""
+    return shutil.which("nft") or shutil.which("nft", path="/usr/sbin:/sbin")
+
+
 def read_ruleset() -> Sequence[Mapping[str, Any]] | None:
     """Return the rules of nftables; None when they cannot be read (no nft, no right to)."""
     try:
         done = subprocess.run(
-            ["nft", "-j", "list", "ruleset"],
+            [find_nft() or "nft", "-j", "list", "ruleset"],
             capture_output=True,
             text=True,
             check=True,

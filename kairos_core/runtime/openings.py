@@ -1,6 +1,6 @@
 """The packets that this machine's firewall must let in for peers and Kubernetes, and the commands to do so. Pure.
 
-Where Kubernetes uses the VPN, other nodes reach it on the VPN's interface alone: all packets from there are let in.
+Where Kubernetes uses the VPN, other nodes use only the VPN's interface to reach it: all packets from there are let in.
 Pods and services have networks of their own, from which they reach this machine with or without a VPN.
 
 Source: docs.k3s.io, installation/requirements; firewall-cmd(1); ufw(8); nft(8).
@@ -75,15 +75,16 @@ def _packets(openings: Openings, lan: Sequence[LanAddress]) -> Iterator[tuple[st
     """Yield an example of each packet that must come in, with a name for it."""
     interface, source = (lan[0].interface, lan[0].host) if lan else ("", "")
     for port in openings.ports:
-        yield port, Packet(*_first(port), interface, source)
+        yield port, Packet(*first_port(port), interface, source)
     for port in openings.inside:
-        yield f"{port} on {openings.interface}", Packet(*_first(port), openings.interface)
+        yield f"{port} on {openings.interface}", Packet(*first_port(port), openings.interface)
     for network in openings.networks:
         first = ip_network(network, strict=False)[1]
         yield f"pods and services ({network})", Packet("tcp", API_PORT, "cni0", str(first))
 
 
-def _first(port: str) -> tuple[str, int]:
+def first_port(port: str) -> tuple[str, int]:
+    """Return the protocol and the first number of a port or range such as "2379-2380/tcp"."""
     numbers, _, protocol = port.partition("/")
     return protocol, int(numbers.partition("-")[0])
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from kairos_core.errors import ServiceError
 from kairos_core.interfaces import Engine, Network
+from kairos_core.runtime.port_filter_job import remove_port_filter
 from kairos_core.runtime.reserved_names import STATE_FILES
 from kairos_core.runtime.state import DEFAULT_STATE, StateDirectory
 from kairos_core.service.agent.installation import Installation
@@ -59,6 +60,7 @@ async def remove_all(remains: Remains) -> list[str]:
             await remains.engine.remove()
             done += ["removed Kubernetes and its data"] if has_run else []
         if remains.state.is_dir():
+            done += await remove_port_filter(remains.state)
             for network in remains.networks:
                 await network.remove(remains.state)
         done += purge(remains.state, remains.run, remains.logs)

@@ -74,17 +74,25 @@ def has_ranges_in_plugin(config: Config) -> bool:
     return config.p2p is not None and config.p2p.plugins.engine not in (None, "k3s")
 
 
+def elastic_ips(config: Config) -> list[str]:
+    """Return the elastic IPs of the Kairos file: none, one, or one of each IP version."""
+    return (config.kubevip.eip or "").split(",") if config.kubevip.enabled else []
+
+
 def neighbour_elastic_ips(config: Config) -> list[str]:
     """Return the elastic IPs of the Kairos file that neighbours must resolve; routers learn the others by BGP."""
-    if not config.kubevip.enabled or getattr(config.settings.get("kubevip"), "is_routed", False):
-        return []
-    return (config.kubevip.eip or "").split(",")
+    return [] if getattr(config.settings.get("kubevip"), "is_routed", False) else elastic_ips(config)
 
 
 def overlay_port(config: Config) -> int:
     """Return the overlay's fixed UDP port, else 0. Overlays share their section: `VpnSettings` is a public name."""
     settings = config.settings.get("p2p.vpn")
     return getattr(settings, "port", 0) if getattr(settings, "create", False) else 0
+
+
+def wants_firewall(config: Config) -> bool:
+    """Return whether Kubernetes' ports are to be closed to everything but the overlay."""
+    return config.p2p is not None and config.p2p.vpn.firewall and config.p2p.vpn.used
 
 
 def wants_approved_routes(config: Config) -> bool:

@@ -66,6 +66,18 @@ def test_the_plan_of_each_example_is_as_it_was(name: str, tmp_path: Path) -> Non
     assert result.stdout == (PLANS / f"{name}.txt").read_text(), "regenerate as the head of this file says"
 
 
+def test_the_firewall_is_shown_where_it_has_an_effect(tmp_path: Path) -> None:
+    text = f"{P2P}  vpn:\n    firewall: true\n"
+    closed = "6443/tcp, 10250/tcp, 8472/udp accept only kairos0, this machine and its pods"
+    assert planned(tmp_path, text).stdout.endswith(f"Firewall (p2p.vpn.firewall): {closed}\n")
+    assert {role["firewall"] for role in json.loads(planned(tmp_path, text, "--json").stdout)} == {closed}
+    elastic = planned(tmp_path, f"{text}kubevip:\n  eip: 192.168.1.110\n  interface: ens18\n")
+    assert elastic.stdout.endswith("6443/tcp stays open at 192.168.1.110\n")
+    without_vpn = planned(tmp_path, f"{text}    use: false\n")
+    assert "Firewall" not in without_vpn.stdout
+    assert "p2p.vpn.firewall has no effect" in without_vpn.stderr
+
+
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_everything_has_a_reason(name: str, tmp_path: Path) -> None:
     for document in json.loads(planned(tmp_path, EXAMPLES[name], "--json").stdout):

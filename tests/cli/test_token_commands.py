@@ -70,6 +70,7 @@ def test_create_config_prints_a_configuration_that_is_valid_as_it_is() -> None:
     assert token.kairos is not None
     assert token.kairos.quorum == 3
     assert list(yaml.safe_load(text)) == ["p2p"]
+    assert config.p2p.vpn.firewall
 
 
 def test_help_says_what_the_number_of_nodes_is_for() -> None:
