@@ -27,8 +27,8 @@ REPORT_TIMEOUT, POLL_INTERVAL = 15.0, 0.2
 LIMITS = """\
 What this cannot do:
 - Its kubelet's certificate stays valid, and with k3s the join token of workers. From now on masters delete new nodes
-  that are no member's, but that takes seconds: close their port 6443 to all but the VPN, and look for older
-  strangers in `kubectl get nodes`.
+  that are no member's, but that takes seconds: close port 6443 to all but the VPN (p2p.vpn.firewall), and look for
+  older strangers in `kubectl get nodes`.
 - What was on its disk is known to whoever has it. Machines that are cut off trust it until they hear of this."""
 
 OF_A_MASTER = """\
@@ -46,7 +46,7 @@ def revoke(node: str, without: tuple[str, ...], force: bool, yes: bool, api: str
     """Put a stolen or lost machine out, for good.
 
     NODE is a peer id, its last eight characters, or a machine's name. All others refuse it and get a new secret, and a
-    master deletes its node. Running the command again does no harm.
+    master deletes its pods and its node. Running the command again does no harm.
     """
     signer = Signer.require(ApiClient(api), "revoke a machine")
     subject = _find(signer, node)
@@ -124,11 +124,13 @@ def _outcome(subject: Subject, report: Mapping[str, Any]) -> Iterator[str]:
         yield "No node of it is known in this cluster. If there is one: kubectl delete node NAME"
         return
     if report.get("done"):
-        yield f"Its node {node} is drained and deleted."
+        yield f"Its node {node} is drained and deleted, with all its pods."
     else:
         why = report.get("message") or "a ready master does that within minutes, unless another machine has the name"
-        yield f"Its node {node} is not deleted yet: {why}."
-        yield f"To hurry: kubectl delete node {kubernetes_name(node).lower()}"
+        name = kubernetes_name(node).lower()
+        yield f"Its node {node} is not removed yet: {why}."
+        yield "Until it is, the machine can read its pods' Secrets, even changed ones. To do it by hand:"
+        yield f"  kubectl delete node {name}; kubectl delete pods -A --force --field-selector spec.nodeName={name}"
     if secrets is None:
         yield "No master has listed the Secrets of its pods yet. Look later: kairos ledger get farewells"
     else:

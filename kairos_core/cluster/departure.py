@@ -139,9 +139,22 @@ def expulsions(view: View, decision: Decision) -> tuple[Expulsion, ...]:
         if cluster_id == decision.cluster_id and _is_its_name(view, peer, asked.node)
         if not _is_done(view, cluster_id, peer, asked)
     )
+    return (*leaving, *(Expulsion(decision.cluster_id, peer, name, is_revoked=True) for peer, name in _revoked(view)))
+
+
+def failed_removals(view: View, decision: Decision) -> Iterator[tuple[str, str]]:
+    """Yield the name of each revoked node that the responsible master has failed to remove, with the reason."""
+    for master in _takers(view, decision)[:1] if view.revoked else ():
+        for peer, name in _revoked(view):
+            farewell = view.farewells.get((decision.cluster_id, peer, master))
+            if farewell is not None and not farewell.is_done and farewell.message:
+                yield name, farewell.message
+
+
+def _revoked(view: View) -> list[tuple[PeerId, str]]:
+    """Return the revoked machines that have a node to remove, each with the node's name."""
     in_use = {node.node.lower() for node in view.nodes.values()}  # a thief may have given the name of another node
-    revoked = ((peer, name) for peer, name in sorted(view.revoked.items()) if name and name.lower() not in in_use)
-    return (*leaving, *(Expulsion(decision.cluster_id, peer, name, is_revoked=True) for peer, name in revoked))
+    return [(peer, name) for peer, name in sorted(view.revoked.items()) if name and name.lower() not in in_use]
 
 
 def _is_its_name(view: View, peer: PeerId, name: str) -> bool:

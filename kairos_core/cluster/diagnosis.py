@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from kairos_core.cluster import replacement, roles
+from kairos_core.cluster import departure, replacement, roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.election import guarantee, is_stranded
 from kairos_core.cluster.fence import CONFIRM, is_disputed
 from kairos_core.cluster.paxos import read_quorum
-from kairos_core.cluster.verdict import Situation
+from kairos_core.cluster.verdict import REVOCATION, Situation
 from kairos_core.cluster.view import View
 from kairos_core.model import EngineState, Finding, PeerId, Role, Verdict
 
@@ -52,6 +52,16 @@ def examine(examination: Examination) -> tuple[Finding, ...]:
     checks = [check for check in CHECKS if check not in OF_OTHERS or not examination.situation.is_cut_off]
     findings = (check(examination) for check in checks)
     return tuple(finding for finding in findings if finding is not None)
+
+
+def _revocations(it: Examination) -> Finding | None:
+    """Check that no master fails to remove a revoked node."""
+    failed = list(departure.failed_removals(it.view, it.actions.decision)) if it.actions.decision else []
+    if not failed:
+        return None
+    message = "; ".join(f"the revoked node {name} is not removed yet: {reason}" for name, reason in failed[:3])
+    remedy = "fix the cause; a master keeps trying. Until then that machine may still read its pods' Secrets"
+    return Finding(REVOCATION, Verdict.WRONG, message, remedy)
 
 
 def _guarantee(it: Examination) -> Finding | None:
@@ -249,6 +259,7 @@ def _advice(it: Examination) -> Finding | None:
 
 
 CHECKS: tuple[Callable[[Examination], Finding | None], ...] = (
+    _revocations,
     _guarantee,
     _quorum,
     _memory,

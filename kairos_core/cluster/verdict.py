@@ -20,6 +20,9 @@ from kairos_core.model import EngineState, Finding, PeerId, Verdict
 NETWORK, CABLE = "network", "cable"
 """The names of this finding: the second where this machine itself is cut off."""
 
+REVOCATION = "revocation"
+"""The name of the finding on a revoked node that is not removed. Silent machines do not hide it."""
+
 FEW_SILENT = 3
 """Silent machines up to which each may have its own fault; of more, the advice is to check what they share."""
 
@@ -153,6 +156,7 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
         ready = len(here - _unready(it))
         rest = f"the other {len(here)}" if len(here) > 1 else "the other one"
         message += f"; {f'{ready} of ' if ready < len(here) else ''}{rest} {'is' if ready == 1 else 'are'} ready"
+    message += "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
     if len(silent) > FEW_SILENT:
         return Finding(NETWORK, Verdict.WRONG, message, "look first at what they share: power, a switch, a network")
     remedies = (each.remedy for each in findings if each.check in _OF_MASTERS and each.remedy)

@@ -32,7 +32,7 @@ ANSWER_TIMEOUT = 20
 MAX_COMPLAINT = 120
 """Characters of kubectl's own words in an error: with the name and the remedy they must fit a farewell's 256."""
 
-_NAME = re.compile(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?")
+NODE_NAME = re.compile(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?")
 """The valid names of nodes (RFC 1123, a subdomain). The attack: a member that leaves as `--selector=all-others`."""
 
 _RETRIED = " (will retry after "
@@ -60,7 +60,7 @@ class Kubectl:
         A kubelet writes its name in lower case, whatever it is given.
         """
         name = name.lower()
-        if not _NAME.fullmatch(name):
+        if not NODE_NAME.fullmatch(name):
             return None
         patience = f"--request-timeout={ANSWER_TIMEOUT}s"
         code, output, errors = await self._run("get", "node", name, "--ignore-not-found", "--output=json", patience)

@@ -12,6 +12,7 @@ from urllib.parse import quote
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.credentials import parse_kubeconfig
 from kairos_core.kubernetes.health import NAMES, request_server, silence
+from kairos_core.kubernetes.node_pods import NodePods
 
 SPARED = frozenset(("node-role.kubernetes.io/control-plane", "node-restriction.kubernetes.io/kairos-keep"))
 """Labels of nodes that are never deleted. No kubelet may set them (kubernetes.io, the admission plugin
@@ -23,6 +24,7 @@ class Strangers:
 
     def __init__(self) -> None:
         self._suspects: set[str] = set()
+        self._deleted: set[str] = set()  # until their pods are gone too
 
     async def sweep(self, kubeconfig: str, members: Mapping[str, str], since: float) -> list[str]:
         """Look at the nodes created after `since` (unix seconds); return the deleted ones. Raises EngineError.
@@ -40,6 +42,11 @@ class Strangers:
                 await _request(kubeconfig, "DELETE", name)
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise EngineError(f"cannot look for nodes of strangers: {silence(error)}") from None
+        self._deleted |= set(due)
+        self._deleted -= members.keys()
+        for name in sorted(self._deleted):  # a node's pods outlive it, and with them its access to their Secrets
+            await NodePods(kubeconfig, name).remove()
+            self._deleted.remove(name)
         return due
 
 

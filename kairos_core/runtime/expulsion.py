@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from kairos_core.cluster.departure import Expulsion
+from kairos_core.cluster.departure import Expulsion, with_secrets_of
 from kairos_core.cluster.view import Farewell, shortened
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
@@ -32,11 +32,17 @@ class Expeller:
         self.kubeconfig: SecretStr | None = None
         self._wanted: tuple[Expulsion, ...] = ()
         self._named = asyncio.Event()
-        self._listed: set[Expulsion] = set()
+        self._round: asyncio.Task[None] | None = None
+        self._told: dict[Expulsion, Farewell] = {}  # the last report on each revoked node
 
     def want(self, wanted: tuple[Expulsion, ...]) -> None:
-        """Set the nodes to expel from now on; a node with a farewell is no longer among them."""
+        """Set the nodes to expel from now on; a node with a farewell is no longer among them.
+
+        A new revocation interrupts other work, such as a drain that a disruption budget blocks for minutes.
+        """
         if wanted != self._wanted:
+            if self._round is not None and any(each.is_revoked and each not in self._wanted for each in wanted):
+                self._round.cancel()
             self._wanted = wanted
             self._named.set()
 
@@ -47,34 +53,53 @@ class Expeller:
                 async with asyncio.timeout(LOOK_FOR_REVOKED * sum(each.is_revoked for each in self._wanted) or None):
                     await self._named.wait()
             self._named.clear()
-            failed = False
-            for each in self._wanted:
-                secrets = await self._list_secrets(each) if each.is_revoked else None
-                farewell = replace(await self._expel(each), secrets=secrets)
-                failed |= not farewell.is_done
-                self._tell(each, farewell)
-            if failed:
-                await asyncio.sleep(EXPEL_AGAIN)
-                self._named.set()
+            async with asyncio.TaskGroup() as tasks:
+                self._round = tasks.create_task(self._expel_all())
 
-    async def _list_secrets(self, each: Expulsion) -> tuple[str, ...] | None:
-        """Report the Secrets that a revoked node's pods use, before a drain ends these; None if the listing fails."""
-        from kairos_core.kubernetes.secrets import secrets_of_node  # noqa: PLC0415 - few networks ever need it
+    async def _expel_all(self) -> None:
+        failed = False
+        for each in sorted(self._wanted, key=lambda each: not each.is_revoked or each in self._told):
+            farewell = await (self._expel_revoked(each) if each.is_revoked else self._expel(each))
+            failed |= not farewell.is_done
+            self._report(each, farewell)
+        if failed:
+            await asyncio.sleep(EXPEL_AGAIN)
+            self._named.set()
+
+    def _report(self, each: Expulsion, farewell: Farewell) -> None:
+        if each.is_revoked:
+            before = self._told.get(each)
+            known = before.secrets or () if before else ()
+            if new := [name for name in farewell.secrets or () if name not in known]:
+                logger.warning("the revoked node %s could read the Secrets %s", each.node_name, ", ".join(new))
+            self._told[each] = with_secrets_of(farewell, before)
+        self._tell(each, farewell)
+
+    async def _expel_revoked(self, each: Expulsion) -> Farewell:
+        """Force-delete a revoked node's pods, expel it, and check that no pod is left to give it access to Secrets."""
+        from kairos_core.kubernetes.node_pods import NodePods  # noqa: PLC0415 - few networks ever need it
 
         if self.kubeconfig is None:
-            return None
+            return await self._expel(each)
+        pods, is_listed = NodePods(self.kubeconfig.get_secret_value(), each.node_name), False
+        with suppress(EngineError):  # `remove` reports it; a master must leave etcd in any case
+            found, is_listed = await pods.list(), True
+            if found or each not in self._told:  # publish the Secrets before the pods that name them are gone
+                message = self._told[each].message if each in self._told else ""
+                self._report(each, Farewell(is_done=False, message=message, secrets=tuple(sorted(pods.secrets))))
+            await pods.cordon()
+            await pods.delete(found)
+        async with asyncio.TaskGroup() as tasks:
+            deleting = tasks.create_task(pods.keep_deleting())
+            farewell = await self._expel(each)
+            deleting.cancel()
         try:
-            secrets = tuple(sorted(await secrets_of_node(self.kubeconfig.get_secret_value(), each.node_name)))
+            await pods.remove()
+            is_listed = True
         except EngineError as error:
             logger.error("%s", error)
-            return None
-        if secrets:
-            logger.warning("the revoked node %s could read the Secrets %s", each.node_name, ", ".join(secrets))
-        # That there are none is news too, but only once: a later look must not take back that the node is gone.
-        if secrets or each not in self._listed:
-            self._listed.add(each)
-            self._tell(each, Farewell(is_done=False, secrets=secrets))
-        return secrets
+            farewell = Farewell(is_done=False, message=shortened(str(error)))
+        return replace(farewell, secrets=tuple(sorted(pods.secrets)) if is_listed else None)
 
     async def _expel(self, each: Expulsion) -> Farewell:
         logger.log(logging.DEBUG if each.is_revoked else logging.INFO, "taking %s out of the cluster", each.node_name)

@@ -6,7 +6,8 @@ from kairos_core.cluster.controller import Actions, Durable, Local, Spec
 from kairos_core.cluster.diagnosis import Examination, examine
 from kairos_core.cluster.election import Rules
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
-from kairos_core.cluster.view import Farewell, NodeEntry, Report, View
+from kairos_core.cluster.verdict import judge
+from kairos_core.cluster.view import Farewell, Mandate, NodeEntry, Report, View
 from kairos_core.model import Finding, PeerId, Role, Verdict
 
 A, B, C, D = (PeerId(bytes([n]) * 32) for n in range(1, 5))
@@ -86,6 +87,16 @@ def test_why_a_silent_master_stays_in_the_cluster_is_told() -> None:
     )
     it = replace(HEALTHY, view=state, actions=replace(HEALTHY.actions, decision=ha))
     assert "cannot be replaced yet: etcd does not answer" in findings(it)["further masters"].message
+
+
+def test_a_failing_removal_of_a_revoked_node_is_in_the_verdict_until_it_succeeds() -> None:
+    failed = {("kairos-1", D, A): Farewell(is_done=False, message="a webhook refuses")}
+    state = replace(VIEW, mandate=Mandate(revoked={D: "d"}), reports={A: Report(engine="ready")}, farewells=failed)
+    for alive in (frozenset(NODES), frozenset((A, B))):
+        it = replace(HEALTHY, view=replace(state, alive=alive))
+        assert "the revoked node d is not removed yet: a webhook refuses" in judge(it.situation, examine(it)).message
+    done = replace(state, farewells=dict.fromkeys(failed, Farewell(is_done=True)))
+    assert "revocation" not in findings(replace(HEALTHY, view=done))
 
 
 def test_a_node_whose_kubernetes_has_failed_is_named_on_all_others() -> None:

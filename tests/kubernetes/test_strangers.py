@@ -1,5 +1,7 @@
 import time
 
+from kairos_core import ClusterObjects
+from kairos_core.kubernetes import node_pods
 from kairos_core.kubernetes.strangers import Strangers
 from kairos_testing.k3s.in_process import api_server
 from kairos_testing.k3s.store import Heartbeat, Store
@@ -7,7 +9,8 @@ from kairos_testing.k3s.store import Heartbeat, Store
 MEMBERS = {"member": "10.1.0.1", "planned-name": "10.1.0.2"}
 
 
-async def test_only_a_new_worker_that_is_no_members_at_two_looks_is_deleted(tmp_path):
+async def test_only_a_new_worker_that_is_no_members_at_two_looks_is_deleted(tmp_path, monkeypatch):
+    monkeypatch.setattr(node_pods, "SETTLE", 0)
     store = Store(tmp_path / "state.json", shared=False)
     for beat in (
         Heartbeat("member", "p", "10.1.0.1", (), ()),
@@ -19,9 +22,15 @@ async def test_only_a_new_worker_that_is_no_members_at_two_looks_is_deleted(tmp_
         store.beat(beat, is_first=True)
     strangers, later = Strangers(), {**MEMBERS, "late": ""}
     with api_server(tmp_path) as kubeconfig:
+        objects = ClusterObjects(kubeconfig, "test")
+        for name in ("member", "stranger"):
+            await objects.apply(
+                {"kind": "Pod", "metadata": {"name": name, "namespace": "default"}, "spec": {"nodeName": name}}
+            )
         assert [await strangers.sweep(kubeconfig, {}, time.time() + 60) for _ in range(2)] == [[], []]
         assert [await strangers.sweep(kubeconfig, each, 0) for each in (MEMBERS, later, later)] == [
             [],
             ["stranger"],
             [],
         ]
+        assert [pod["metadata"]["name"] for pod in await objects.list("Pod")] == ["member"]

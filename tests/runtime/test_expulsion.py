@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from kairos_core.cluster.departure import Expulsion
 from kairos_core.cluster.view import MAX_SENTENCE, Farewell
 from kairos_core.errors import EngineError
-from kairos_core.kubernetes import secrets
+from kairos_core.kubernetes import node_pods
+from kairos_core.kubernetes.objects import ClusterObjects
 from kairos_core.model import PeerId
 from kairos_core.runtime import expulsion
 from kairos_core.runtime.expulsion import Expeller
 from kairos_core.settings import SecretStr
 from kairos_testing.engines import FakeEngine
+from kairos_testing.k3s.in_process import api_server
 
 FIRST, SECOND = (Expulsion("kairos-1", PeerId(bytes([n]) * 32), f"node-{n}") for n in (1, 2))
 
@@ -87,15 +90,71 @@ async def test_a_revoked_node_is_expelled_again_and_again(
     assert [await told.get() for _ in range(3)] == [(revoked, Farewell(is_done=True))] * 3
 
 
-async def test_that_a_revoked_node_had_no_secrets_is_told_before_its_drain_and_once(
-    expeller: Expeller, told: asyncio.Queue[tuple[Expulsion, Farewell]], monkeypatch: pytest.MonkeyPatch
+async def test_a_revocation_does_not_wait_for_a_blocked_drain(
+    expeller: Expeller, engine: Bouncer, told, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def none(kubeconfig: str, node: str) -> set[str]:
-        return set()
+    is_draining, is_unblocked = asyncio.Event(), asyncio.Event()
 
+    async def expel(node_name: str) -> None:
+        if node_name == FIRST.node_name:
+            is_draining.set()
+            await is_unblocked.wait()
+
+    monkeypatch.setattr(engine, "expel", expel)
+    expeller.want((FIRST,))
+    await is_draining.wait()
+    expeller.want((FIRST, revoked := replace(SECOND, is_revoked=True)))
+    assert await told.get() == (revoked, Farewell(is_done=True))
+    is_unblocked.set()
+    assert await told.get() == (FIRST, Farewell(is_done=True))
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    monkeypatch.setattr(node_pods, "SETTLE", 0.002)
     monkeypatch.setattr(expulsion, "LOOK_FOR_REVOKED", 0.002)
-    monkeypatch.setattr(secrets, "secrets_of_node", none)
-    expeller.kubeconfig = SecretStr("of the administrator")
+    with api_server(tmp_path) as kubeconfig:
+        yield kubeconfig
+
+
+async def test_that_a_revoked_node_had_no_secrets_is_told_before_its_drain_and_once(
+    cluster: str, expeller: Expeller, told
+) -> None:
+    expeller.kubeconfig = SecretStr(cluster)
     expeller.want((replace(FIRST, is_revoked=True),))
     listed, done = Farewell(is_done=False, secrets=()), Farewell(is_done=True, secrets=())
     assert [(await told.get())[1] for _ in range(3)] == [listed, done, done]
+
+
+async def test_pods_are_deleted_before_a_revoked_node_and_again_after_it(
+    cluster: str, expeller: Expeller, engine: Bouncer, told, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    objects, at_removal = ClusterObjects(cluster, "test"), []
+
+    async def bind(name: str) -> None:
+        spec = {"nodeName": FIRST.node_name, "imagePullSecrets": [{"name": name}]}
+        await objects.apply({"kind": "Pod", "metadata": {"name": name, "namespace": "default"}, "spec": spec})
+
+    async def expel(node_name: str) -> None:
+        at_removal.append(await objects.list("Pod"))
+        await bind("late")
+
+    monkeypatch.setattr(engine, "expel", expel)
+    monkeypatch.setattr(expulsion, "LOOK_FOR_REVOKED", 3600)
+    await bind("early")
+    expeller.kubeconfig = SecretStr(cluster)
+    expeller.want((replace(FIRST, is_revoked=True),))
+    assert (await told.get())[1] == Farewell(is_done=False, secrets=("default/early",))
+    assert (await told.get())[1] == Farewell(is_done=True, secrets=("default/early", "default/late"))
+    assert at_removal == [[]]
+    assert await objects.list("Pod") == []
+
+
+async def test_a_revoked_node_whose_pods_cannot_be_listed_is_expelled_but_not_reported_as_removed(
+    expeller: Expeller, engine: Bouncer, told
+) -> None:
+    expeller.kubeconfig = SecretStr("damaged")
+    expeller.want((replace(FIRST, is_revoked=True),))
+    _, farewell = await told.get()
+    assert (farewell.is_done, farewell.secrets, engine.asked[0]) == (False, None, "node-1")
+    assert "cannot list the pods of node-1" in farewell.message

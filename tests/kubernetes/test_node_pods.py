@@ -1,7 +1,7 @@
 import pytest
 
 from kairos_core import ClusterObjects, EngineError
-from kairos_core.kubernetes.secrets import secrets_of_node
+from kairos_core.kubernetes.node_pods import NodePods
 from kairos_testing.k3s.in_process import api_server
 
 SPEC = {
@@ -22,10 +22,11 @@ async def test_all_secrets_of_the_pods_of_one_node_are_listed(tmp_path):
         for name, spec in (("here", SPEC), ("there", elsewhere)):
             pod = {"kind": "Pod", "metadata": {"name": name, "namespace": "default"}, "spec": spec}
             await ClusterObjects(kubeconfig, "test").apply(pod)
-        found = await secrets_of_node(kubeconfig, "Node-7")
-    assert found == {f"default/{name}" for name in ("registry", "all", "one", "tls", "projected")}
+        pods = NodePods(kubeconfig, "Node-7")
+        assert len(await pods.list()) == 1
+    assert pods.secrets == {f"default/{name}" for name in ("registry", "all", "one", "tls", "projected")}
 
 
 async def test_a_failure_is_not_taken_for_an_empty_list():
     with pytest.raises(EngineError, match="cannot list the pods of node-7"):
-        await secrets_of_node("", "node-7")
+        await NodePods("", "node-7").list()

@@ -1,0 +1,120 @@
+"""Force-deletes the pods of a node that is no longer trusted.
+
+The Node authorizer lets a kubelet read the Secrets of every pod object that is bound to its node's name, whether or not
+the Node exists. Only that kubelet confirms a graceful deletion, and a drain skips the pods of DaemonSets.
+
+Source: kubernetes.io, reference/access-authn-authz/node and concepts/workloads/pods/pod-lifecycle.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import urlencode
+
+from kairos_core.errors import EngineError
+from kairos_core.kubernetes.credentials import parse_kubeconfig
+from kairos_core.kubernetes.health import request_server, silence
+from kairos_core.kubernetes.kubectl import NODE_NAME
+from kairos_core.kubernetes.objects import Object, path_of
+from kairos_core.kubernetes.secrets import secrets_of
+
+SETTLE = 1.0
+"""Seconds between deleting pods and listing them again: time for controllers to replace them, and for the Node
+authorizer of each API server to see the deletion. Lowering it may report success too early."""
+
+ROUNDS = 5
+"""Rounds of deletion after which pods that stay or return count as a failure."""
+
+MAX_REASON = 120
+"""Characters of the API server's message in an error, which must fit a farewell."""
+
+
+class NodePods:
+    """The pods that are bound to one node. `secrets` collects the Secrets of all that were listed."""
+
+    def __init__(self, kubeconfig: str, node_name: str) -> None:
+        self.secrets: set[str] = set()
+        self._kubeconfig, self._name = kubeconfig, node_name.lower()
+        self._refusal = ""
+        self._is_settled = True
+
+    async def list(self) -> Sequence[Object]:
+        """Return the pods. Raises EngineError."""
+        if not NODE_NAME.fullmatch(self._name):  # the node chose its name, and "," would select all unscheduled pods
+            return ()
+        query = urlencode({"fieldSelector": f"spec.nodeName={self._name}"})
+        try:
+            pods: Sequence[Object] = (await self._request("GET", f"{path_of('Pod')}?{query}"))["items"] or ()
+            self.secrets |= secrets_of(pods)
+        except EngineError as error:
+            raise EngineError(f"cannot list the pods of {self._name}: {error}") from None
+        except (KeyError, TypeError):
+            raise EngineError(f"cannot list the pods of {self._name}: the answer is not a list of pods") from None
+        return pods
+
+    async def cordon(self) -> None:
+        """Keep the scheduler from binding more pods to the node. A failure is ignored: `remove` finds such pods."""
+        if NODE_NAME.fullmatch(self._name):
+            with suppress(EngineError):
+                await self._request("PATCH", f"/api/v1/nodes/{self._name}", {"spec": {"unschedulable": True}})
+
+    async def delete(self, pods: Sequence[Object]) -> None:
+        """Delete pods at once, regardless of disruption budgets and finalizers. `remove` reports refusals."""
+        for metadata in (pod["metadata"] for pod in pods):
+            # The UID protects a StatefulSet's replacement, which has the same name on another node.
+            path, same = path_of("Pod", metadata["namespace"], metadata["name"]), {"uid": metadata["uid"]}
+            self._is_settled = False
+            try:
+                await self._request("DELETE", path, {"gracePeriodSeconds": 0, "preconditions": same})
+                if metadata.get("finalizers"):
+                    await self._request("PATCH", path, {"metadata": {**same, "finalizers": None}})
+            except EngineError as error:
+                self._refusal = str(error)
+
+    async def keep_deleting(self) -> None:
+        """Delete new pods until cancelled, so that a drain never waits for one."""
+        while True:
+            await asyncio.sleep(SETTLE)
+            with suppress(EngineError):
+                await self.delete(await self.list())
+
+    async def remove(self) -> None:
+        """Delete the pods, and return once none is left and none has come back. Raises EngineError."""
+        pods: Sequence[Object] = ()
+        for _ in range(ROUNDS):
+            if not self._is_settled:
+                await asyncio.sleep(SETTLE)
+            self._refusal = ""
+            if not (pods := await self.list()):
+                return
+            await self.delete(pods)
+        first = "{namespace}/{name}".format_map(pods[0]["metadata"])
+        if self._refusal:
+            raise EngineError(f"cannot delete all pods of {self._name}, such as {first}: {self._refusal}")
+        raise EngineError(f"pods keep being created on {self._name}, such as {first}. Remove nodeName from their owner")
+
+    async def _request(self, method: str, path: str, body: Object | None = None) -> Any:
+        """Return the server's answer; empty if the object is gone or was replaced. Raises EngineError."""
+        media = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        headers, content = {"Accept": "application/json", "Content-Type": media}, json.dumps(body) if body else ""
+        try:
+            status, text = await request_server(
+                parse_kubeconfig(self._kubeconfig), f"{method} {path}", headers, content
+            )
+        except (OSError, ValueError) as error:
+            raise EngineError(silence(error)) from None
+        if status in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
+            return {}
+        try:
+            answer = json.loads(text)
+            if status < HTTPStatus.MULTIPLE_CHOICES:
+                return answer
+            reason = str(answer["message"])
+        except (ValueError, KeyError, TypeError):
+            reason = text.strip()
+        raise EngineError(f"status {status}: {reason[-MAX_REASON:]}")
