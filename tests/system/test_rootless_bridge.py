@@ -55,3 +55,15 @@ async def test_an_ordinary_user_sees_the_network_and_gets_the_kubeconfig(lab: La
     assert {finding["verdict"] for finding in findings} == {"ok"}
     assert "client-key-data" in (await laptop.run(*KAIROS, "get-kubeconfig", env=session)).stdout
     await laptop.run(*KAIROS, "ledger", "set", "values", "site", "north", env=session)
+
+
+async def test_kubectl_reaches_a_cluster_of_several_masters_through_the_bridge(lab: Lab) -> None:
+    install_engine(lab)
+    node, laptop, network = await lab.add("node"), await lab.add("laptop"), Network.new(1, 2)
+    agents = await launch([node], network)
+    await laptop.run("install", "-d", "-m700", "-o65534", "/run/user")
+    session = {"XDG_RUNTIME_DIR": "/run/user"}
+    await laptop.start(*KAIROS, "bridge", "--dht=false", env=session | {"KAIROS_TOKEN": network.token})
+    await until([*agents, UsersBridge(laptop)], is_well, 90, "all is well, also as the bridge sees it")
+    laptop.path("/run/kubeconfig").write_text((await laptop.run(*KAIROS, "get-kubeconfig", env=session)).stdout)
+    assert node.name in (await laptop.run("k3s", "kubectl", "--kubeconfig", "/run/kubeconfig", "get", "nodes")).stdout
