@@ -1,8 +1,8 @@
 """How long a cluster takes to form: `./run bench formation [--nodes N] [--ha M] [--rounds R] [--json FILE]`.
 
 Each round grows a new cluster of real agents in a lab of namespaces, as `./run demo` does, and the figures are
-medians over the rounds, in seconds from the moment at which all agents run. The engine is the stand-in unless a
-real k3s is on the PATH; its time says nothing of k3s' own.
+medians over the rounds, in seconds from the moment at which all agents run. The engine is the fake k3s, whose
+time says nothing about a real one.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from statistics import median
 import click
 
 from kairos_testing.agents import Network
-from kairos_testing.demo import DemoResult, Wish, run_demo
+from kairos_testing.demo import DemoResult, FakeK3s, Wish, run_demo
 from kairos_testing.lab import Lab
 
 STAGES = ("discovered", "roles", "vpn", "engine")
@@ -25,7 +25,8 @@ async def one_round(nodes: int, ha_masters: int) -> DemoResult:
     async def present(lab: Lab, result: DemoResult) -> None:
         """Nothing to show."""
 
-    return await run_demo(Wish(Network.new(nodes, ha_masters), nodes), lambda progress: None, present)
+    wish = Wish(Network.new(nodes, ha_masters), nodes, engine=FakeK3s())
+    return await run_demo(wish, lambda progress: None, present)
 
 
 async def measure(nodes: int, ha_masters: int, rounds: int) -> dict[str, object]:

@@ -18,8 +18,8 @@ PROJECTS = [ROOT / "pyproject.toml", ROOT / "testing/pyproject.toml", *sorted(RO
 PARTS = {"pydantic-core": "pydantic"}
 """Distributions of which one version belongs to one of another: that other is declared in their place."""
 
-OPTIONAL = {"kairos-core": {"kairos-testing"}, "kairos-testing": {"py-rattler"}}
-"""The dependencies in extras. test_layers.py says which modules may import them."""
+OPTIONAL = {"kairos-core": {"kairos-testing"}, "kairos-testing": {"py-rattler", "kairos-engine-k3s"}}
+"""The dependencies that only one feature needs. test_layers.py says which modules may import them."""
 
 
 def normal(name: str) -> str:

@@ -142,6 +142,8 @@ def test_pure_code_reads_no_clock_file_or_socket(path: Path) -> None:
 @pytest.mark.parametrize("path", [*CORE, *KIT], ids=relative)
 def test_the_core_and_the_test_kit_import_no_plugin(path: Path) -> None:
     packages = {plugin.relative_to(ROOT).parts[2] for plugin in PLUGINS}
+    if relative(path) == "testing/kairos_testing/demo/k3s_download.py":  # `kairos demo --engine k3s` needs that plugin
+        packages.remove("kairos_engine_k3s")
     for name, line in imports(path):
         assert name.split(".")[0] not in packages, f"{relative(path)}:{line}: {name} belongs to a plugin"
 

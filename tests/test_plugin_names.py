@@ -28,7 +28,7 @@ SAME_WORD = {
     "api/edgevpn.py": {"shares"},  # a topic of the ledger
     "api/overview.py": {"relay"},  # a kind of path
     "cli/bridge.py": {"dht", "vpn"},  # EdgeVPN's flags, written as a Kairos file
-    "cli/demo.py": {"names", "vpn"},  # the demo's checks
+    "cli/demo.py": {"k3s", "kubeadm", "names", "vpn"},  # the demo's checks and its choice of Kubernetes
     "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
     "cli/version.py": {"sqlite"},  # the library
     "cluster/approvals.py": {"vpn"},  # a topic of the ledger

@@ -17,7 +17,9 @@ from typing import Any, Protocol
 import yaml
 
 from kairos_core.api.client import ApiClient
+from kairos_core.cli.operator_key import SEED_BYTES, format_phrase
 from kairos_core.errors import ControlError
+from kairos_core.protocol.identity import Identity
 from kairos_core.protocol.token import format_token, new_token
 from kairos_testing.k3s import install_stand_in
 from kairos_testing.lab import ForkServer, Lab, LabError, Machine, Process
@@ -47,12 +49,15 @@ class Network:
     minimum_nodes: int | None  # None: the default of the configuration
     ha_masters: int = 0
     token: str = field(default="", repr=False)
+    operator_key: str = field(default="", repr=False, kw_only=True)  # its recovery phrase, if the token names one
 
     @classmethod
-    def new(cls, minimum_nodes: int, ha_masters: int = 0) -> Network:
-        """Make a network with a new token whose quorum is a majority of the nodes."""
-        token = new_token(secrets.choice, quorum=minimum_nodes // 2 + 1)
-        return cls(minimum_nodes, ha_masters, format_token(token))
+    def new(cls, minimum_nodes: int, ha_masters: int = 0, *, operator: bool = False) -> Network:
+        """Make a network with a new token whose quorum is a majority of the nodes, and an `operator` key."""
+        seed = secrets.token_bytes(SEED_BYTES) if operator else None
+        peer_id = Identity(seed).peer_id if seed else None
+        token = new_token(secrets.choice, quorum=minimum_nodes // 2 + 1, operator=peer_id)
+        return cls(minimum_nodes, ha_masters, format_token(token), operator_key=format_phrase(seed) if seed else "")
 
     def cloud_config(self, *, sections: Mapping[str, Any] | None = None, **p2p: Any) -> str:
         """Return the configuration file of a node; `p2p` adds to or replaces keys of that block.

@@ -2,22 +2,25 @@
 
 import json
 import math
+import os
 import re
-import secrets
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 import yaml
 
-from kairos_testing.k3s import install_stand_in
-
 pytestmark = pytest.mark.system
 HERE = Path(__file__).parent
 KAIROS = [sys.executable, "-c", "from kairos_core.cli import main; main()"]
+PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="a real Kubernetes needs root")
 
 
 def demo(*arguments: str, **options) -> subprocess.Popen[str]:
@@ -30,12 +33,14 @@ def demo(*arguments: str, **options) -> subprocess.Popen[str]:
 def grown(tmp_path: Path, *arguments: str) -> dict:
     """Run the demo to its end and return its JSON, checked against what every run promises."""
     file = tmp_path / "out.json"
-    process = demo("--json", str(file), *arguments)
+    process = demo("--engine", "fake", "--json", str(file), *arguments)
     stdout, stderr = process.communicate(timeout=110)
     assert process.returncode == 0, stderr
     result = json.loads(file.read_text())
     nodes = result["nodes"]
-    assert set(result) == {"nodes", "seconds", "ping", "kubeconfig", "engine"}
+    assert set(result) == {"nodes", "seconds", "ping", "kubeconfig", "engine", "workload"}
+    assert (result["engine"], result["workload"]) == ("stand-in", None)
+    assert all("fake" in line for line in stderr.splitlines() if "Kubernetes" in line)
     assert all(set(node) == {"name", "peer_id", "role", "vpn_ip", "ready"} for node in nodes)
     assert all(node["ready"] for node in nodes)
     assert all(node["peer_id"].startswith("12D3KooW") for node in nodes)
@@ -56,15 +61,16 @@ def roles(result: dict) -> list[str]:
 @pytest.mark.timeout(200)
 @pytest.mark.thorough
 def test_machines_behind_all_kinds_of_routers_become_one_cluster() -> None:
-    process = demo("--sites", "3", "--timeout", "150")
+    process = demo("--engine", "fake", "--sites", "3", "--timeout", "150")
     stdout, stderr = process.communicate(timeout=170)
     assert process.returncode == 0, stderr
     _, header, *lines = stdout[stdout.index("\nVPN ") :].splitlines()[:8]
     names = header.split()[1:]
-    assert [name.partition("-")[0] for name in names] == ["home"] * 2 + ["carrier"] * 2 + ["office"] * 2
+    assert [name.partition("-")[0] for name in names] == ["home"] * 2 + ["shop"] * 2 + ["office"] * 2
     for one, line in zip(names, lines, strict=True):
         ways = dict(zip(names, line.split()[1:], strict=True))
-        expected = {other: "direct" if one[:4] == other[:4] else "relay" for other in names}
+        remote = {other: "relay" if "office" in one + other else "punched" for other in names}
+        expected = remote | {other: "direct" for other in names if other[:4] == one[:4]}
         assert ways == expected | {one: "-"}
 
 
@@ -89,33 +95,97 @@ def test_five_machines_with_two_further_masters_are_pinging_within_eight_seconds
     assert fastest <= 8
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.thorough)])
-def test_a_demo_that_is_interrupted_cleans_up(tmp_path: Path, number: signal.Signals) -> None:
-    process = demo("--nodes", "1", "--keep", env={"TMPDIR": str(tmp_path), "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"})
-    assert process.stderr is not None
-    with process:
-        inside = []
+class Kept:
+    """A demo that runs with --keep, and what it has printed."""
+
+    def __init__(self, process: subprocess.Popen[str], environment: dict[str, str]) -> None:
+        self.process, self._environment, self.printed = process, environment, ""
+        assert process.stderr is not None
         for line in process.stderr:
-            inside += re.findall(r"nsenter -t (\d+)", line)
+            self.printed += line
             if "press Enter" in line:
                 break
-        assert len(inside) == 2  # the node and the laptop
-        process.send_signal(number)
-        assert process.wait(10) != 0
-    deadline = time.monotonic() + 5
-    while any(Path(f"/proc/{pid}").exists() for pid in inside) or any(tmp_path.iterdir()):
-        assert time.monotonic() < deadline, (inside, list(tmp_path.iterdir()))
+        assert "press Enter" in self.printed, self.printed
+
+    def enter(self, machine: str, *command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        line = [*KAIROS, "demo", "--enter", machine, "--", *command]
+        return subprocess.run(line, env=self._environment, input=stdin, capture_output=True, text=True, check=False)
+
+    def run(self, machine: str, *command: str, stdin: str = "") -> str:
+        done = self.enter(machine, *command, stdin=stdin)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def dashboard(self, path: str) -> str:
+        [port] = re.findall(r"Dashboard: http://127\.0\.0\.1:(\d+)/\n", self.printed)  # no token in a log
+        connection = HTTPConnection("127.0.0.1", int(port), timeout=30)
+        try:
+            connection.request("GET", path)
+            return connection.getresponse().read().decode()
+        finally:
+            connection.close()
+
+
+@contextmanager
+def kept(tmp_path: Path, number: signal.Signals, *arguments: str) -> Iterator[Kept]:
+    """Run a demo with --keep, end it with a signal, and check that it leaves nothing behind."""
+    inherited = {name: os.environ[name] for name in ("HOME", "XDG_CACHE_HOME", "SSL_CERT_FILE") if name in os.environ}
+    environment = {**inherited, "TMPDIR": str(tmp_path), "PATH": PATH}
+    line, pipe = [*KAIROS, "demo", "--keep", *arguments], subprocess.PIPE
+    with subprocess.Popen(line, stdin=pipe, stdout=pipe, stderr=pipe, text=True, env=environment) as process:
+        try:
+            running = Kept(process, environment)
+            [lab] = tmp_path.iterdir()
+            pids = re.findall(r"--target=(\d+)", (lab / "demo-machines.json").read_text().replace("--target=1 ", ""))
+            assert pids
+            yield running
+        finally:
+            process.send_signal(number)
+            code = process.wait(60)
+    assert code != 0
+    deadline = time.monotonic() + 30
+    cgroups = Path("/sys/fs/cgroup")
+    traces = [lab, *(Path("/proc", pid) for pid in pids), cgroups / lab.name, cgroups / "pids" / lab.name]
+    while left := [path for path in traces if path.exists()]:
+        assert time.monotonic() < deadline, left
         time.sleep(0.05)
 
 
+@pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.thorough)])
+def test_a_kept_demo_can_be_entered_and_cleans_up_when_interrupted(tmp_path: Path, number: signal.Signals) -> None:
+    with kept(tmp_path, number, "--engine", "fake", "--nodes", "1") as running:
+        assert running.run("laptop", stdin="hostname; kubectl get nodes").split()[:2] == ["laptop", "NAME"]
+        assert "<html" in running.dashboard("/")
+        assert "Choose one of: node-1, laptop" in running.enter("node-9").stderr
+
+
+@needs_root
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+def test_the_default_demo_runs_a_real_kubernetes_and_leaves_nothing_when_killed(tmp_path: Path) -> None:
+    absent = [path for path in ("/lib/modules", "/opt/cni", "/usr/libexec/kubernetes") if not os.path.exists(path)]
+    with kept(tmp_path, signal.SIGKILL) as running:
+        assert "with Kubernetes v1.34.3 (kubeadm)" in running.printed
+        assert "a pod on every node answers all others" in running.printed
+        nodes = running.run("laptop", "kubectl", "get", "nodes", "--no-headers").splitlines()
+        assert [line.split()[:2] for line in nodes] == [[f"node-{number}", "Ready"] for number in (1, 2, 3)]
+        running.run("node-1", "kairos", "doctor")
+        worker = next(line.split()[0] for line in nodes if "control-plane" not in line)
+        running.run("laptop", "kairos", "role", "spare", worker)
+        assert running.enter(worker, "kairos", "role", "spare", worker).returncode != 0, "only the laptop has the key"
+        assert "node-3" in running.dashboard("/api/v1/status")
+    assert not [path for path in absent if os.path.exists(path)]
+
+
+@needs_root
 @pytest.mark.thorough
 def test_a_demo_that_fails_says_why_and_keeps_the_logs(tmp_path: Path) -> None:
     broken = tmp_path / "bin" / "k3s"
     broken.parent.mkdir()
     broken.write_text("#!/bin/sh\necho this k3s is broken on purpose >&2\nexit 1\n")
     broken.chmod(0o755)
-    path = f"{broken.parent}:/usr/sbin:/usr/bin:/sbin:/bin"
-    process = demo("--nodes", "1", "--timeout", "25", env={"TMPDIR": str(tmp_path), "PATH": path})
+    path = f"{broken.parent}:{PATH}"
+    process = demo("--nodes", "1", "--timeout", "25", env=os.environ | {"TMPDIR": str(tmp_path), "PATH": path})
     stdout, stderr = process.communicate(timeout=60)
     assert process.returncode == 1
     assert "still waiting for 'engine'" in stderr
@@ -126,35 +196,6 @@ def test_a_demo_that_fails_says_why_and_keeps_the_logs(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("kairos-lab-*"))
 
 
-KUBELET = """#!/bin/sh
-if [ "$1" = server ]; then
-    for setting in vm/overcommit_memory kernel/panic kernel/panic_on_oops; do
-        stat --file-system --format=%T /proc/sys/$setting
-    done >{seen}
-    mkdir -p {pods}
-fi
-exec {stand_in} "$@"
-"""
-"""A k3s that makes a control group as its kubelet does, and notes in which file system it would set the kernel."""
-
-
-@pytest.mark.thorough
-def test_a_demo_with_a_k3s_of_the_path_leaves_the_hosts_kernel_as_it_was(tmp_path: Path) -> None:
-    cgroups = Path("/sys/fs/cgroup")
-    hierarchy = cgroups if (cgroups / "cgroup.procs").exists() else cgroups / "pids"
-    pods, seen, k3s = hierarchy / f"kubepods-{secrets.token_hex(4)}", tmp_path / "seen", tmp_path / "bin/k3s"
-    k3s.parent.mkdir()
-    k3s.write_text(KUBELET.format(seen=seen, pods=pods, stand_in=install_stand_in(tmp_path / "stand-in")))
-    k3s.chmod(0o755)
-    process = demo("--nodes", "1", env={"PATH": f"{k3s.parent}:/usr/sbin:/usr/bin:/sbin:/bin"})
-    _, stderr = process.communicate(timeout=110)
-    left = list(hierarchy.glob(f"**/{pods.name}"))
-    for cgroup in left:
-        cgroup.rmdir()
-    assert process.returncode == 0, stderr
-    assert (seen.read_text().split(), left) == (["tmpfs"] * 3, [])
-
-
 def test_more_masters_than_machines_are_refused() -> None:
     process = demo("--nodes", "2", "--ha", "2")
     _, stderr = process.communicate(timeout=20)
@@ -162,7 +203,7 @@ def test_more_masters_than_machines_are_refused() -> None:
     assert "--ha 2 needs at least 3 nodes, not 2" in stderr
 
 
-def test_an_unprivileged_user_can_run_it(tmp_path: Path) -> None:
+def test_an_unprivileged_user_gets_the_fake_and_the_reason() -> None:
     script = HERE / "as_nobody.sh"
     command = ["unshare", "--mount", "sh", str(script), "chmod 0666 /dev/net/tun", sys.base_prefix]
     output = subprocess.run(
@@ -170,4 +211,5 @@ def test_an_unprivileged_user_can_run_it(tmp_path: Path) -> None:
         capture_output=True, text=True, timeout=110, check=False, cwd="/", stdin=subprocess.DEVNULL,
     )  # fmt: skip
     assert output.returncode == 0, output.stderr
+    assert re.match(r"Using a fake Kubernetes, .* need root\. .*\n +\d", output.stderr)
     assert roles(json.loads(output.stdout)) == ["master", "worker"]

@@ -8,11 +8,12 @@ import pytest
 from kairos_testing.agents import Network, Status, install_engine, launch, statuses, until
 from kairos_testing.demo import make_sites, rendezvous
 from kairos_testing.lab import Lab
-from kairos_testing.lab.site import add_neighbour, add_site
+from kairos_testing.lab.site import Router, add_neighbour, add_site
 from kairos_testing.mesh import reach
 
 STEP = 60.0
 CUT = 60.0
+ROUTERS = {"home": Router.USUAL, "carrier": Router.SYMMETRIC, "office": Router.NO_UDP}
 
 
 MEET = 120.0
@@ -35,12 +36,12 @@ def is_whole(seen: list[Status]) -> bool:
 
 async def test_sites_that_were_cut_off_for_a_minute_are_one_network_again_within_ten_seconds(lab: Lab) -> None:
     install_engine(lab)
-    machines, public = await make_sites(lab, 3)
+    machines, public = await make_sites(lab, 3, ROUTERS)
     agents = await launch(machines, Network.new(6), **rendezvous(public))
     seen = await until(agents, is_whole, STEP, "one network")
     addresses = {agent.machine: status["me"]["address"] for agent, status in zip(agents, seen, strict=True)}
     await reach(addresses, STEP)
-    routers = [machine for machine in lab.machines if machine.name in ("home-1", "carrier-1", "office-1")]
+    routers = [machine for machine in lab.machines if machine.name.endswith("-router")]
     await asyncio.gather(*(router.link.down() for router in routers))
     await asyncio.sleep(CUT)
     assert not is_whole([status for status in await statuses(agents) if status])

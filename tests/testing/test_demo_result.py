@@ -1,12 +1,14 @@
 """What the demo measures, and when it calls a cluster faulty."""
 
 import json
+from dataclasses import replace
 
 import yaml
 
 from kairos_core.protocol.token import parse_token
 from kairos_testing.agents import Network
 from kairos_testing.demo import DemoNode, DemoResult
+from kairos_testing.kubernetes import Answers
 
 MASTER = DemoNode("node-1", "12D3KooWA", "master", "10.1.0.1", True)
 WORKER = DemoNode("node-2", "12D3KooWB", "worker", "10.1.0.2", True)
@@ -28,7 +30,18 @@ def test_the_document_has_exactly_the_promised_shape() -> None:
         "ping": {"pairs": 2, "ok": 2, "median_ms": 1.0},
         "kubeconfig": "kind: Config\n",
         "engine": "stand-in",
+        "workload": None,
     }
+
+
+def test_the_document_counts_the_answers_of_a_workload() -> None:
+    answers = Answers({("a", "b"): True, ("b", "a"): False}, {"a": True, "b": True}, {})
+    assert replace(result(), workload=answers).document()["workload"] == {
+        "pods": {"checks": 2, "ok": 1},
+        "service": {"checks": 2, "ok": 2},
+        "dns": {"checks": 0, "ok": 0},
+    }
+    assert answers.failures() == ["b -> pod on a"]
 
 
 def test_one_master_and_no_lost_ping_is_no_fault() -> None:

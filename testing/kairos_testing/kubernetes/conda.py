@@ -21,11 +21,11 @@ STALL_TIMEOUT = 120
 """Seconds without progress after which the download fails."""
 
 
-def install_packages(specs: Sequence[str], prefix: Path, progress: Progress) -> None:
+def install_packages(specs: Sequence[str], prefix: Path, progress: Progress, channel: str = CHANNEL) -> None:
     """Install packages and their dependencies into `prefix`. Raises LabError."""
     if find_spec("rattler") is None:
         raise LabError(f"downloading Kubernetes needs py-rattler. Run: {sys.executable} -m pip install py-rattler")
-    command = [sys.executable, "-c", f"from {__name__} import main; main()", str(prefix), *specs]
+    command = [sys.executable, "-c", f"from {__name__} import main; main()", str(prefix), channel, *specs]
     pipe, reason = subprocess.PIPE, ""
     with subprocess.Popen(
         command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True, start_new_session=True
@@ -44,28 +44,28 @@ def install_packages(specs: Sequence[str], prefix: Path, progress: Progress) -> 
     if child.returncode == -signal.SIGALRM:
         reason = f"no progress for {STALL_TIMEOUT} s"
     if child.returncode:
-        raise LabError(f"cannot download from {CHANNEL}: {reason or f'exit code {child.returncode}'}")
+        raise LabError(f"cannot download from {channel}: {reason or f'exit code {child.returncode}'}")
 
 
 def main() -> None:
-    """Install `sys.argv[2:]` into `sys.argv[1]`, printing the progress. Exit when standard input closes."""
+    """Install packages (arguments: PREFIX CHANNEL SPEC...), printing the progress. Exit when standard input closes."""
     threading.Thread(target=lambda: (os.read(0, 1), os._exit(1)), daemon=True).start()
     signal.alarm(STALL_TIMEOUT)
     try:
-        asyncio.run(_install(Path(sys.argv[1]), sys.argv[2:]))
+        asyncio.run(_install(Path(sys.argv[1]), sys.argv[2], sys.argv[3:]))
     except Exception as error:  # py-rattler's exceptions have no common base class
         print(" ".join(str(error).split())[:300], flush=True)
         os._exit(1)
     os._exit(0)  # py-rattler's threads may still call into an interpreter that is shutting down
 
 
-async def _install(prefix: Path, specs: Sequence[str]) -> None:
+async def _install(prefix: Path, channel: str, specs: Sequence[str]) -> None:
     from rattler import Gateway, VirtualPackage, install, solve
     from rattler.install import InstallerReporter
 
     downloads = prefix.with_name("downloads")
     gateway = Gateway(cache_dir=downloads / "index")
-    records = await solve([CHANNEL], specs, gateway=gateway, virtual_packages=VirtualPackage.detect())
+    records = await solve([channel], specs, gateway=gateway, virtual_packages=VirtualPackage.detect())
     total = sum(record.size or 0 for record in records)
     received: dict[int, int] = {}
 

@@ -71,21 +71,29 @@ class Distribution:
         await machine.run("/usr/local/bin/ctr", "--namespace=k8s.io", "images", "import", archive, timeout=120)
         machine.path(archive).unlink()
 
+    @property
+    def kubectl(self) -> Path:
+        """The path of kubectl, on the host and on every machine."""
+        return self.prefix / "bin/kubectl"
+
     def install_kubectl(self, machine: Machine) -> None:
         """Install only kubectl, for a machine that is not a node."""
         if not machine.has_cgroups:  # its /usr/local/bin is the host's
             raise LabError(f"{machine.name} has no /usr/local/bin of its own. Create the lab with containers=True")
-        _link(machine, "/usr/local/bin/kubectl", self.prefix / "bin/kubectl")
+        _link(machine, "/usr/local/bin/kubectl", self.kubectl)
 
     def settings(self) -> dict[str, Any]:
         """Return the `kubeadm` section of kairos.yaml for machines that have this distribution."""
+        # A power cut in the lab loses no page cache, and fsync on the host's busy disk stalls etcd.
+        no_fsync = {"name": "unsafe-no-fsync", "value": "true"}
         return {
             "pull_policy": "Never",
             "patches": PATCHES,
+            "ignore_preflight_errors": ["NumCPU", "Mem"],  # minimums for production
             "cluster": {
                 "imageRepository": REPOSITORY,
                 "encryptionAlgorithm": "ECDSA-P256",  # RSA keys take seconds to generate
-                "etcd": {"local": {"dataDir": "/var/lib/etcd", "imageTag": f"{ETCD}-0"}},
+                "etcd": {"local": {"dataDir": "/var/lib/etcd", "imageTag": f"{ETCD}-0", "extraArgs": [no_fsync]}},
                 "dns": {"imageTag": f"v{COREDNS}"},
             },
             "kubelet": {

@@ -79,5 +79,5 @@ async def eventually(attempt: Callable[[], Awaitable[T]], timeout: float) -> T:
             return await attempt()
         except LabError as error:
             if time.monotonic() > deadline:
-                raise LabError(f"after {timeout:g} s: {error}") from None
+                raise LabError(f"after {timeout:.0f} s: {error}") from None
         await asyncio.sleep(POLL)

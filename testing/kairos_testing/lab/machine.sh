@@ -101,7 +101,7 @@ else
         mkdir -p "$scratch/cgroup${hierarchy#/sys/fs/cgroup}"
         mount --bind "$hierarchy/$lab/$name" "$scratch/cgroup${hierarchy#/sys/fs/cgroup}"
     done
-    umount --lazy /sys/fs/cgroup # runc uses the first mount of a hierarchy, hidden or not
+    umount --no-mtab --lazy /sys/fs/cgroup # runc uses the first mount of a hierarchy, hidden or not
 fi
 mount -t sysfs sysfs /sys
 mount --no-mtab --move "$scratch/cgroup" /sys/fs/cgroup # /run/mount is still the host's

@@ -3,34 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import shutil
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from kairos_core.errors import KairosError
-from kairos_core.model import Role
-from kairos_testing.agents import POLL, Agent, Network, Status, describe, install_engine, launch, statuses
+from kairos_testing.agents import LONGEST_POLL, POLL, Agent, Network, Status, describe, launch, statuses
+from kairos_testing.demo.engines import DemoEngine, installed_engine
+from kairos_testing.demo.laptop import KUBECONFIG, LAPTOP, fetch_kubeconfig, write_private
+from kairos_testing.demo.result import DemoNode, DemoResult
+from kairos_testing.demo.sites import SITE_DELAY, find_ways, make_sites, rendezvous
+from kairos_testing.kubernetes import Answers, Kubectl, Workload
+from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError, Machine
 from kairos_testing.lab.site import Router, add_neighbour, add_site
 from kairos_testing.mesh import Mesh, Pair, matrix, median_ms
 
 STAGES = ("running", "discovered", "roles", "vpn", "names", "engine", "kubeconfig")
-LAPTOP = "laptop"
-SITE_DELAY = 0.02
-"""Seconds from a site to the internet and back."""
-SITES = {"home": Router.USUAL, "carrier": Router.SYMMETRIC, "office": Router.NO_UDP}
-"""The sites of the demo, in turns, and the kind of their routers."""
-RELAY_PORT = 443
-WAYS_TIMEOUT = 15.0
-"""Seconds until each machine knows how its VPN reaches the others."""
-BRIDGE_TIMEOUT = 30.0
-"""Seconds for the laptop to join and fetch the kubeconfig."""
+"""The stages of every demo. With a real engine, `workload` follows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +39,7 @@ class Wish:
     nodes: int
     timeout: float = 90.0
     sites: int = 0
+    engine: DemoEngine = field(default_factory=installed_engine, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,64 +55,24 @@ class Progress:
 Report = Callable[[Progress], None]
 
 
-@dataclass(frozen=True, slots=True)
-class DemoNode:
-    """One node of the finished cluster."""
-
-    name: str
-    peer_id: str
-    role: str
-    vpn_ip: str
-    ready: bool
-
-
-@dataclass(frozen=True, slots=True)
-class DemoResult:
-    """The measurements of the demo. `pings` is by (source name, target name), in milliseconds or None.
-
-    `ways` says for the same pairs how the VPN reaches the target: directly, or through which relay.
-    """
-
-    nodes: tuple[DemoNode, ...]
-    seconds: Mapping[str, float]
-    pings: Mapping[tuple[str, str], float | None]
-    median_ms: float | None
-    kubeconfig: str
-    engine: str
-    ways: Mapping[tuple[str, str], str] = field(default_factory=dict)
-
-    def document(self) -> dict[str, Any]:
-        """Return the JSON of `kairos demo --json`."""
-        answered = sum(result is not None for result in self.pings.values())
-        return {
-            "nodes": [asdict(node) for node in self.nodes],
-            "seconds": dict(self.seconds),
-            "ping": {"pairs": len(self.pings), "ok": answered, "median_ms": self.median_ms},
-            "kubeconfig": self.kubeconfig,
-            "engine": self.engine,
-        }
-
-    def fault(self) -> str | None:
-        """Return the fault of the cluster, None for a good one."""
-        initialisers = [node.name for node in self.nodes if node.role in (Role.MASTER, Role.CLUSTER_INIT)]
-        if len(initialisers) != 1:
-            return f"one node should have initialised the cluster, not {len(initialisers)}: {initialisers}"
-        if lost := [f"{one} -> {other}" for (one, other), result in self.pings.items() if result is None]:
-            return f"{len(lost)} of {len(self.pings)} pings over the VPN were lost: {', '.join(lost[:5])}"
-        return None
-
-
 Present = Callable[[Lab, DemoResult], Awaitable[None]]
 
 
 class Demo:
     """One run of the demo in a lab that has its machines already. `public` is the machine with their DHT, if any."""
 
-    def __init__(
-        self, lab: Lab, machines: Sequence[Machine], network: Network, report: Report, public: Machine | None = None
+    def __init__(  # noqa: PLR0913 - the positional parameters are released
+        self,
+        lab: Lab,
+        machines: Sequence[Machine],
+        network: Network,
+        report: Report,
+        public: Machine | None = None,
+        *,
+        engine: DemoEngine | None = None,
     ) -> None:
-        self._lab, self._machines, self._network, self._report = lab, machines, network, report
-        self._public = public
+        self._lab, self._machines, self._network, self._report = lab, tuple(machines), network, report
+        self._public, self._engine = public, engine or installed_engine()
         self._mesh = Mesh()
         self._agents: list[Agent] = []
         self._seconds: dict[str, float] = {}
@@ -130,8 +85,11 @@ class Demo:
         Figures count from the moment at which the last agent was running. Pings run from when two addresses
         are known, so the VPN's figure is the first echo of the last pair and not of a later check.
         """
-        engine = install_engine(self._lab)
-        self._agents = await launch(self._machines, self._network, dns=True, **rendezvous(self._public))
+        engine = self._engine
+        await engine.install(self._lab, self._machines)
+        p2p = {"dns": True, "plugins": {"engine": engine.plugin}, **rendezvous(self._public)}
+        self._agents = await launch(self._machines, self._network, sections=engine.sections(), **p2p)
+        deadline = time.monotonic() + timeout
         pinging = asyncio.create_task(self._mesh.run())
         try:
             async with asyncio.timeout(timeout):
@@ -144,7 +102,7 @@ class Demo:
             pinging.cancel()
             with suppress(asyncio.CancelledError):
                 await pinging
-        return await self._finish(engine)
+        return await self._finish(deadline)
 
     async def _follow(self) -> None:
         while len(self._seconds) < len(STAGES) - 1:
@@ -154,7 +112,9 @@ class Demo:
             self._mesh.use(self._addresses())
             for stage, done, total in self._stages(answers):
                 self._note(stage, done, total, now, answers)
-            await asyncio.sleep(POLL)
+            # A real Kubernetes takes most of a minute, and needs the CPU more than this measurement does.
+            is_starting = self._engine.is_real and len(self._seconds) == len(STAGES) - 2
+            await asyncio.sleep(LONGEST_POLL if is_starting else POLL)
 
     def _stages(self, answers: Sequence[Status]) -> list[tuple[str, int, int]]:
         names = {machine.name for machine in self._machines}
@@ -183,56 +143,48 @@ class Demo:
         pairs = zip(self._agents, self._seen, strict=True)
         return {agent.machine: s["me"]["address"] for agent, s in pairs if s and s["me"]["address"]}
 
-    async def _finish(self, engine: str) -> DemoResult:
+    async def _finish(self, deadline: float) -> DemoResult:
         pings = await matrix(self._addresses())
-        kubeconfig = await self._kubeconfig()
+        laptop, kubeconfig = await self._connect_laptop()
         self._report(Progress("kubeconfig", 1, 1, time.time() - self._started))
+        for machine in (laptop, *self._machines):
+            write_private(machine, KUBECONFIG, kubeconfig)
+        workload = await self._run_workload(laptop, deadline) if self._engine.is_real else None
+        timed = ("discovered", "roles", "vpn", "engine", "workload")
         return DemoResult(
             nodes=tuple(_node(status) for status in self._seen if status is not None),
-            seconds={stage: self._seconds[stage] for stage in ("discovered", "roles", "vpn", "engine")},
+            seconds={stage: self._seconds[stage] for stage in timed if stage in self._seconds},
             pings={(one.name, other.name): result for (one, other), result in _in_order(pings)},
             median_ms=median_ms(pings),
             kubeconfig=kubeconfig,
-            engine=engine,
-            ways=await self._ways() if self._public else {},
+            engine=self._engine.name,
+            ways=await find_ways(self._machines) if self._public else {},
+            workload=workload,
         )
 
-    async def _ways(self) -> dict[tuple[str, str], str]:
-        """Ask each machine how its VPN reaches the others, until all know it: they look every few seconds."""
-        ways: dict[tuple[str, str], str] = {}
-        deadline = time.monotonic() + WAYS_TIMEOUT
-        while len(ways) < len(self._machines) * (len(self._machines) - 1) and time.monotonic() < deadline:
-            for machine in self._machines:
-                peers = json.loads((await machine.run("kairos", "vpn", "peers", "--json")).stdout)
-                ways |= {(machine.name, peer["name"]): peer["path"] for peer in peers if peer["path"]}
-        return ways
-
-    async def _kubeconfig(self) -> str:
-        """Fetch the kubeconfig as an operator does: from a machine that is no node of the cluster.
-
-        With sites it is in one more, whose router lets no UDP through.
-        """
+    async def _connect_laptop(self) -> tuple[Machine, str]:
+        """Add the laptop, and return it with the kubeconfig that it fetched. With sites, its router blocks UDP."""
         if self._public is None:
-            return await fetch_kubeconfig(await self._lab.add(LAPTOP), self._network)
-        laptop = await add_site(self._lab, LAPTOP, delay=SITE_DELAY, router=Router.NO_UDP)
-        return await fetch_kubeconfig(laptop, self._network, "--relay", *rendezvous(self._public)["relays"])
+            laptop, options = await self._lab.add(LAPTOP), []
+        else:
+            router = f"{LAPTOP}-router"
+            await add_site(self._lab, router, delay=SITE_DELAY, router=Router.NO_UDP)
+            laptop = await add_neighbour(self._lab, router, LAPTOP, 3)
+            options = ["--relay", *rendezvous(self._public)["relays"]]
+        return laptop, await fetch_kubeconfig(laptop, self._network, *options)
 
-
-async def fetch_kubeconfig(laptop: Machine, network: Network, *options: str, timeout: float = BRIDGE_TIMEOUT) -> str:
-    """Run `kairos bridge` on a machine, and `kairos get-kubeconfig` until it has one. Raises LabError."""
-    # Through the environment: arguments can be read by every user of a machine.
-    bridge = await laptop.start("kairos", "bridge", *options, env={"EDGEVPNTOKEN": network.token}, log="bridge")
-    deadline = time.monotonic() + timeout
-    while True:
-        answer = await laptop.run("kairos", "get-kubeconfig", check=False)
-        if answer.code == 0:
-            return answer.stdout
-        if not bridge.is_running:
-            raise LabError(f"kairos bridge has ended on {laptop.name}:\n{bridge.last_lines()}")
-        if time.monotonic() > deadline:
-            reason = " ".join(answer.stderr.split())
-            raise LabError(f"no kubeconfig through kairos bridge within {timeout:g} s: {reason}")
-        await asyncio.sleep(0.3)
+    async def _run_workload(self, laptop: Machine, deadline: float) -> Answers:
+        self._report(Progress("workload", 0, 1, time.time() - self._started))
+        workload = Workload(Kubectl(laptop, KUBECONFIG), dns=self._engine.has_dns)
+        try:
+            await eventually(workload.deploy, max(deadline - time.monotonic(), 0))
+            names = [machine.name for machine in self._machines]
+            answers = await workload.until_answering(names, max(deadline - time.monotonic(), 0))
+        except LabError as error:
+            raise LabError(f"the workload does not work {error}") from None
+        self._seconds["workload"] = round(time.time() - self._started, 3)
+        self._report(Progress("workload", 1, 1, self._seconds["workload"]))
+        return answers
 
 
 async def run_demo(wish: Wish, report: Report, present: Present) -> DemoResult:
@@ -240,35 +192,16 @@ async def run_demo(wish: Wish, report: Report, present: Present) -> DemoResult:
 
     Raises KairosError with the reason, the directory of the logs, and their last lines.
     """
-    async with Lab(0 if wish.sites else wish.nodes) as lab:
+    async with Lab(0 if wish.sites else wish.nodes, containers=wish.engine.is_real) as lab:
         try:
             machines, public = await make_sites(lab, wish.sites) if wish.sites else (lab.machines, None)
-            result = await Demo(lab, machines, wish.network, report, public).run(wish.timeout)
+            result = await Demo(lab, machines, wish.network, report, public, engine=wish.engine).run(wish.timeout)
             if fault := result.fault():
                 raise LabError(fault)
         except KairosError as error:
             raise LabError(f"{error}\n{keep_logs(lab)}") from error
         await present(lab, result)
         return result
-
-
-async def make_sites(lab: Lab, count: int) -> tuple[list[Machine], Machine]:
-    """Return two machines behind each router, and a public machine with a relay, which serves a DHT too."""
-    public, machines, names = await lab.add("public"), [], list(SITES)
-    await public.start("kairos", "relay", log="relay")
-    for number in range(count):
-        kind, first = names[number % len(names)], 2 * (number // len(names)) + 1
-        site = f"{kind}-{first}"
-        machines.append(await add_site(lab, site, delay=SITE_DELAY, router=SITES[kind]))
-        machines.append(await add_neighbour(lab, site, f"{kind}-{first + 1}", 3))
-    return machines, public
-
-
-def rendezvous(public: Machine | None) -> dict[str, list[str]]:
-    """Return the settings by which machines of several sites find each other."""
-    if public is None:
-        return {}
-    return {"bootstrap": [f"{public.ipv4}:{RELAY_PORT}"], "relays": [f"{public.ipv4}:{RELAY_PORT}"]}
 
 
 def keep_logs(lab: Lab) -> str:
@@ -280,6 +213,10 @@ def keep_logs(lab: Lab) -> str:
             copy = Path(shutil.copy(log, kept / f"{machine.name}-{log.name}"))
             lines = copy.read_text(errors="replace").splitlines()
             ends += [f"--- {copy.name}", *lines[-5:]]
+        for log in (machine.directory / "disk/var/log").rglob("*.log"):  # Kubernetes and its pods
+            if not log.is_symlink():
+                with suppress(OSError):  # the kubelet may have just removed it
+                    shutil.copy(log, kept / "-".join((machine.name, *log.relative_to(machine.directory).parts[3:])))
     return "\n".join(ends)
 
 

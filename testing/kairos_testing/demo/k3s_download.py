@@ -1,0 +1,38 @@
+"""Downloads k3s into the cache with the installer of the k3s plugin. Import it only if that plugin is installed."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+
+from kairos_engine_k3s.installer import Installer
+from kairos_engine_k3s.program import PROGRAM
+from kairos_engine_k3s.settings import Install
+
+from kairos_core import Disk, Home
+from kairos_testing.kubernetes.cache import Progress, cached
+from kairos_testing.lab import LabError
+
+MIRRORS = ("KAIROS_K3S_URL", "KAIROS_K3S_CHANNEL_URL")
+"""The variables that stand for `k3s.install.url` and `k3s.install.channel_url`."""
+
+
+def fetch_k3s(progress: Progress) -> Path:
+    """Return the k3s in the cache; the first call downloads the stable release. Raises KairosError."""
+    return cached("k3s", lambda directory: asyncio.run(_download(directory, progress))) / PROGRAM.lstrip("/")
+
+
+async def _download(root: Path, progress: Progress) -> None:
+    url, channel_url = (os.environ.get(name, "") for name in MIRRORS)
+    try:
+        install = Install(channel="stable", url=url, channel_url=channel_url)
+    except ValueError:
+        raise LabError(f"{' and '.join(MIRRORS)} must be http, https or file URLs without a login") from None
+    installer = Installer(install, Disk(Home(state="/state", settings="/settings"), root))
+    download = asyncio.create_task(installer.provide_program())
+    progress(0, 0)
+    while not (await asyncio.wait([download], timeout=0.1))[0]:
+        if installer.progress:
+            progress(installer.progress.done, installer.progress.total)
+    download.result()

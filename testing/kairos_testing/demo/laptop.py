@@ -1,0 +1,46 @@
+"""The administrator's laptop: a machine that is not a node, with a bridge, the operator's key and the kubeconfig."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from kairos_testing.agents import Network
+from kairos_testing.lab import LabError, Machine
+
+LAPTOP = "laptop"
+BRIDGE_TIMEOUT = 30.0
+"""Seconds for the laptop to join and fetch the kubeconfig."""
+
+HOME = "/run/home"
+KUBECONFIG = f"{HOME}/.kube/config"
+ENVIRONMENT = {"HOME": HOME, "KUBECONFIG": KUBECONFIG}
+"""The administrator's variables on a machine. /root is the host's, with its real keys and kubeconfig."""
+
+
+def write_private(machine: Machine, path: str, content: str) -> None:
+    """Write a file that only its owner can read."""
+    file = machine.path(path)
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.touch(0o600)
+    file.write_text(content)
+
+
+async def fetch_kubeconfig(laptop: Machine, network: Network, *options: str, timeout: float = BRIDGE_TIMEOUT) -> str:
+    """Run `kairos bridge` on a machine, and `kairos get-kubeconfig` until it has one. Raises LabError."""
+    if network.operator_key:
+        write_private(laptop, f"{HOME}/.config/kairos/operator.key", network.operator_key)
+    # Through the environment: arguments can be read by every user of a machine.
+    variables = {**ENVIRONMENT, "EDGEVPNTOKEN": network.token}
+    bridge = await laptop.start("kairos", "bridge", *options, env=variables, log="bridge")
+    deadline = time.monotonic() + timeout
+    while True:
+        answer = await laptop.run("kairos", "get-kubeconfig", env=ENVIRONMENT, check=False)
+        if answer.code == 0:
+            return answer.stdout
+        if not bridge.is_running:
+            raise LabError(f"kairos bridge has ended on {laptop.name}:\n{bridge.last_lines()}")
+        if time.monotonic() > deadline:
+            reason = " ".join(answer.stderr.split())
+            raise LabError(f"no kubeconfig through kairos bridge within {timeout:g} s: {reason}")
+        await asyncio.sleep(0.3)
