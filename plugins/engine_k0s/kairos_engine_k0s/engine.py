@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import (
@@ -25,48 +26,35 @@ from kairos_core import (
     Supervisor,
     Verdict,
     WantedService,
-    ask_kubelet,
     converge_service,
     detect_supervisor,
     examine_kernel,
-    server_health,
+    node_networks,
     with_server,
 )
-from kairos_engine_k0s.examination import examine_plans
+from kairos_engine_k0s.examination import examine_launches
+from kairos_engine_k0s.health import Examiner
+from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
 from kairos_engine_k0s.journal import JOURNAL
-from kairos_engine_k0s.launch import HOME, TOKEN, Launch, launch_of, launch_on
+from kairos_engine_k0s.launch import ADMIN, HOME, Launch, launch_of, launch_on
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
+from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
+from kairos_engine_k0s.pods import pod_networks
 from kairos_engine_k0s.preview import preview_of, showable
 from kairos_engine_k0s.program import (
     MISSING,
     PLACES,
     admin_kubeconfig,
-    create_tokens,
     find_program,
     install_program,
     program_version,
-    replace_worker_token,
     reset,
 )
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
-from kairos_engine_k0s.tokens import authority_of, format_tokens, id_of
+from kairos_engine_k0s.tokens import format_tokens
+from kairos_engine_k0s.users import create_users, examine_users
 
 _log = logging.getLogger(__name__)
-
-TOKENS = f"{HOME.state}/tokens.json"
-"""The file with the join tokens for other nodes. They are made once: each new token would be sent to every node."""
-
-ADMIN = "pki/admin.conf"
-"""The administrator's kubeconfig in k0s' data directory; its server is the API server's address on this machine."""
-
-REVOCATIONS = f"{HOME.state}/revocations"
-"""The file with the number of revoked machines that have never seen the saved token of workers."""
-
-JOINED = {"controller": "pki/ca.key", "worker": "kubelet.conf"}
-"""By role, the file in k0s' data directory that exists once k0s has joined.
-
-Source: cmd/controller and pkg/component/worker.
-"""
 
 
 class K0sEngine(Engine):
@@ -88,10 +76,10 @@ class K0sEngine(Engine):
         self._root, self._disk = root, Disk(HOME, root)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
         self._changing = asyncio.Lock()
-        self._launch: Launch | None = None
-        self._host: str | None = None
+        self._examiner, self._issuer = Examiner(self._supervisor, self._disk), Issuer(self._disk)
+        self._applied: tuple[NodePlan, Launch] | None = None
         self._program = ""
-        self._revocations = 0
+        self._tokens: dict[str, str] = {}  # those that this master had issued when the service was written
         self._kubeconfig: tuple[int, str] = (0, "")  # the time of k0s' file, and the kubeconfig
 
     async def installed(self) -> str | None:
@@ -99,37 +87,36 @@ class K0sEngine(Engine):
         return await program_version(program) if program else None
 
     async def apply(self, plan: NodePlan) -> None:
-        launch = launch_of(plan, self._controller, self._worker)
         async with self._changing:
-            await asyncio.to_thread(self._check_cluster, launch)
-            program = await asyncio.to_thread(self._find_or_install)
-            files = self._supervisor.files(launch.definition, program)
-            state = await asyncio.to_thread(self._disk.state)
-            if state.service and state.service != launch.service:
-                await self._supervisor.stop(state.service)
-            has_news = await asyncio.to_thread(self._has_news, launch)
-            self._launch, self._program, self._revocations = launch, program, plan.revocations
-            self._host = plan.attachment.endpoint or plan.attachment.node_ip
-            wanted = WantedService(
-                name=launch.service,
-                read_at_start=(*files, launch.configuration) if launch.configuration else files,
-                read_later=(launch.token, *launch.manifests) if launch.token else launch.manifests,
-                has_news=has_news,
-                data_directory=launch.data_directory,
-                health_port=launch.health_port,
-            )
-            await converge_service(self._supervisor, self._disk, wanted)
+            await self._apply(plan)
+
+    async def _apply(self, plan: NodePlan) -> None:
+        lasting, launch = await asyncio.to_thread(self._checked_launches, plan)
+        self._program = await asyncio.to_thread(self._find_or_install)
+        state = await asyncio.to_thread(self._disk.state)
+        if state.service and state.service != launch.service:
+            await self._supervisor.stop(state.service)
+            if plan.join and not launch.is_controller:
+                await asyncio.to_thread(self._retire_controller, state.data_directory)
+        await create_users(self._disk, launch)
+        wanted = WantedService(
+            name=launch.service,
+            read_at_start=self._read_at_start(launch),
+            read_later=(launch.token, *launch.manifests) if launch.token else launch.manifests,
+            compared=self._read_at_start(lasting),
+            has_news=await asyncio.to_thread(has_new_token, self._disk, launch),
+            data_directory=launch.data_directory,
+            health_port=launch.health_port if launch.runs_pods else 0,
+        )
+        self._applied, self._tokens = (plan, launch), await asyncio.to_thread(saved_tokens, self._disk, launch)
+        await converge_service(self._supervisor, self._disk, wanted)
 
     async def status(self) -> EngineStatus:
         try:
-            launch = self._launch or await asyncio.to_thread(launch_on, self._disk)
-            if launch is None:
-                return EngineStatus(EngineState.ABSENT)
-            if not await self._supervisor.is_running(launch.service):
-                if await self._supervisor.is_stopped(launch.service):
-                    return EngineStatus(EngineState.STOPPED, "k0s was stopped here. To start it: kairos engine start")
-                return await self._trouble(launch, EngineState.FAILED, "k0s has ended")
-            return await (self._controller_status(launch) if launch.is_controller else self._worker_status(launch))
+            if self._applied is not None:
+                return await self._status_for_agent(*self._applied)
+            launch = await asyncio.to_thread(launch_on, self._disk)
+            return (await self._examiner.health(launch)).status if launch else EngineStatus(EngineState.ABSENT)
         except EngineError as error:
             return EngineStatus(EngineState.FAILED, str(error))
 
@@ -144,10 +131,10 @@ class K0sEngine(Engine):
             for name in state.files:
                 await asyncio.to_thread(self._disk.remove, name)
             await asyncio.to_thread(self._forget, state)
-            self._launch, self._kubeconfig = None, (0, "")
+            self._applied, self._kubeconfig = None, (0, "")
 
     async def expel(self, node_name: str) -> None:
-        """Drain the node, take its member out of etcd, and delete it.
+        """Drain the node, take its member out of etcd, delete it, and invalidate the join tokens that it issued.
 
         The member goes first, since the node tells its address; a controller without a kubelet is no node, and its
         member is known by its name. Source: docs.k0sproject.io, remove_controller.
@@ -169,6 +156,7 @@ class K0sEngine(Engine):
             await remove_member(program, str(data), member.address)
         if node is not None:
             await kubectl.delete(node.name)
+        await invalidate_tokens_of(program, str(data), node_name)
 
     async def _reset(self, program: str | None, data: Path) -> None:
         """Run `k0s reset`. It also tries to uninstall a service of k0s' own, which may not exist."""
@@ -192,13 +180,19 @@ class K0sEngine(Engine):
             found = Finding("k0s", Verdict.WRONG, "k0s is not installed", "put the k0s binary into /usr/local/bin")
         else:
             found = Finding("k0s", Verdict.OK, program or "is installed at the first start")
-        blocks = self._controller, self._worker
-        return found, *examine_kernel(self._root, {}), examine_plans(self._disk, plans, blocks)
+        launches, users = [], []
+        for plan in plans:
+            with suppress(EngineError):  # a plan that cannot run needs nothing
+                launches.append(self._launch_of(showable(plan)))
+        with suppress(EngineError):  # only root can read the record
+            if self._disk.state().service == "k0scontroller":
+                users = [examine_users(self._disk, launch) for launch in launches if launch.is_controller][:1]
+        return found, *users, *examine_kernel(self._root, {}), examine_launches(self._disk, launches)
 
     def preview(self, plan: NodePlan) -> Preview:
-        program, plan = find_program(self._root) or PLACES[0], showable(plan)
-        files = self._supervisor.files(launch_of(plan, self._controller, self._worker).definition, program)
-        return preview_of(plan, (self._controller, self._worker), program, files)
+        program, launch = find_program(self._root) or PLACES[0], self._launch_of(showable(plan))
+        files = self._supervisor.files(launch.definition, program)
+        return preview_of(launch, (self._controller, self._worker), program, files)
 
     async def service(self) -> SupervisedService | None:
         service = await asyncio.to_thread(SupervisedService, self._supervisor, self._disk, JOURNAL.blotted)
@@ -214,28 +208,31 @@ class K0sEngine(Engine):
         self._disk.remember(program=installed)
         return installed
 
-    def _check_cluster(self, launch: Launch) -> None:
-        """Refuse a join token of another cluster than this machine's: k0s would stay in the old cluster.
+    def _launch_of(self, plan: NodePlan) -> Launch:
+        launch = launch_of(plan, self._controller, self._worker, self._disk.read)
+        if launch.no_proxy is None:
+            return launch
+        return replace(launch, no_proxy=(*node_networks(plan.attachment), *launch.no_proxy))
 
-        A worker keeps the certificate authority of the first token that it tries, even if joining fails. Such a
-        leftover is removed, else k0s could not join with the right token either.
-        """
-        kept = f"{launch.data_directory}/pki/ca.crt"
-        authority = self._disk.read(kept)
-        if not launch.token or not authority or authority.strip() == authority_of(launch.token.content).strip():
-            return
-        if any(self._disk.path(f"{launch.data_directory}/{name}").exists() for name in JOINED.values()):
-            raise EngineError(
-                "this machine is in another k0s cluster than the one that it is to join, and k0s keeps to the first. "
-                f"If nothing of that is needed any more: stop {launch.service}, and run k0s reset."
-            )
-        self._disk.remove(kept)
+    def _checked_launches(self, plan: NodePlan) -> tuple[Launch, Launch]:
+        """Return the launch of a plan, and the same with the first master's token to rejoin. Raises EngineError."""
+        lasting = self._launch_of(plan)
+        check_cluster(self._disk, lasting)
+        may_add = lasting.is_first and not self._controller.in_force.replace_args
+        token = rejoin_token(self._disk, lasting, plan) if may_add else None
+        launch = lasting.with_token(token) if token else lasting
+        check_data(self._disk, launch, plan)
+        return lasting, launch
 
-    def _has_news(self, launch: Launch) -> bool:
-        """Say whether k0s must be restarted for a new join token: k0s reads the token only until it has joined."""
-        if launch.token is None or self._disk.read(TOKEN) == launch.token.content:
-            return False
-        return not self._disk.path(f"{launch.data_directory}/{JOINED[launch.role]}").exists()
+    def _read_at_start(self, launch: Launch) -> tuple[File, ...]:
+        files = self._supervisor.files(launch.definition, self._program)
+        return (*files, launch.configuration) if launch.configuration else files
+
+    def _retire_controller(self, data_directory: str) -> None:
+        """Move a former master's etcd aside: with it, k0s would not join if the machine became a master again."""
+        self._disk.remove(TOKENS)
+        if retired := self._disk.retire(f"{data_directory}/etcd"):
+            _log.warning("this machine is a worker now; the data of its etcd is kept in %s", retired)
 
     def _forget(self, state: DiskState) -> None:
         """Remove the remaining files that Kairos made: the program that it installed, tokens, log, and the record."""
@@ -245,32 +242,35 @@ class K0sEngine(Engine):
         self._disk.remove(REVOCATIONS)
         self._disk.forget()
 
-    async def _controller_status(self, launch: Launch) -> EngineStatus:
-        local = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/{ADMIN}")
-        # Only the agent makes the tokens and the kubeconfig for other nodes; no other process needs them.
-        is_agent = self._launch is not None
-        kubeconfig = await self._admin_kubeconfig(launch) if local and is_agent else local
-        if not local or not kubeconfig:
-            return await self._trouble(launch, EngineState.STARTING, "k0s is starting")
-        health = await server_health(local)
-        if health.trouble:
-            return await self._trouble(launch, EngineState.STARTING, health.trouble)
-        if launch.runs_pods and launch.node_name and launch.node_name not in health.nodes:
-            return await self._trouble(launch, EngineState.STARTING, "the API server is ready, the kubelet is not")
-        tokens = await self._tokens(launch) if launch.is_joinable and is_agent else {}
-        return EngineStatus(
-            EngineState.READY,
-            "k0s serves the cluster",
-            join_token=format_tokens(tokens) if tokens else None,
-            worker_token=format_tokens({"worker": tokens["worker"]}) if tokens else None,
-            kubeconfig=SecretStr(with_server(kubeconfig, self._host) if self._host else kubeconfig),
-            nodes=health.nodes,
+    async def _status_for_agent(self, plan: NodePlan, launch: Launch) -> EngineStatus:
+        """Return the status with what only the agent needs: pod networks, and a master's credentials."""
+        health = await self._examiner.health(launch, plan.attachment.endpoint)
+        pods = pod_networks(launch, plan.attachment, health.pod_networks)
+        status = replace(health.status, pods=pods, port=launch.spec.api_port)
+        if status.state is EngineState.STARTING and (advice := rejoin_advice(self._disk, launch, plan)):
+            return replace(status, state=EngineState.FAILED, message=advice)
+        # The node need not be ready: its pod network may need other nodes, or a manifest from the operator.
+        if not health.is_serving or not (kubeconfig := await self._admin_kubeconfig(launch)):
+            return status
+        host = plan.attachment.endpoint or plan.attachment.node_ip
+        status = replace(status, kubeconfig=SecretStr(with_server(kubeconfig, host) if host else kubeconfig))
+        tokens, ranges = await self._issued_tokens(plan, launch), launch.spec.routed_ranges
+        if not tokens:
+            return status
+        return replace(
+            status,
+            join_token=format_tokens(tokens, routed_ranges=ranges),
+            worker_token=format_tokens({"worker": tokens["worker"]}, routed_ranges=ranges),
         )
 
-    async def _worker_status(self, launch: Launch) -> EngineStatus:
-        if await ask_kubelet(launch.health_port):
-            return EngineStatus(EngineState.READY, "k0s runs as a worker of the cluster")
-        return await self._trouble(launch, EngineState.STARTING, "k0s is joining the cluster")
+    async def _issued_tokens(self, plan: NodePlan, launch: Launch) -> dict[str, str]:
+        """Return this master's join tokens. The first master's service gets new ones too, without a restart."""
+        tokens = await self._issuer.tokens(self._program, launch, plan)
+        if launch.is_first and tokens != self._tokens:
+            async with self._changing:
+                if self._applied == (plan, launch):
+                    await self._apply(plan)
+        return tokens
 
     async def _admin_kubeconfig(self, launch: Launch) -> str:
         """Return the administrator's kubeconfig; k0s is asked again only when it has written a new one."""
@@ -280,43 +280,8 @@ class K0sEngine(Engine):
         except OSError:
             return ""
         if self._kubeconfig[0] != written:
-            self._kubeconfig = written, await admin_kubeconfig(self._program, self._data(launch))
+            self._kubeconfig = (
+                written,
+                await admin_kubeconfig(self._program, str(self._disk.path(launch.data_directory))),
+            )
         return self._kubeconfig[1]
-
-    async def _tokens(self, launch: Launch) -> dict[str, str]:
-        """Return the join tokens for other nodes; they are made anew when none of this cluster are saved."""
-        authority = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/pki/ca.crt")
-        kept = await asyncio.to_thread(self._disk.read, TOKENS)
-        if kept and _are_of(kept, authority or ""):
-            return await self._renewed(launch, json.loads(kept))
-        made = await create_tokens(self._program, self._data(launch))
-        await asyncio.to_thread(self._disk.write, File(TOKENS, json.dumps(made) + "\n"))
-        return made
-
-    async def _renewed(self, launch: Launch, tokens: dict[str, str]) -> dict[str, str]:
-        """Replace the token of workers once after each revocation. After a crash in between, it is done again."""
-        count = f"{self._revocations}\n"
-        if not self._revocations or await asyncio.to_thread(self._disk.read, REVOCATIONS) == count:
-            return tokens
-        tokens["worker"] = await replace_worker_token(self._program, self._data(launch), id_of(tokens["worker"]))
-        for file in (File(TOKENS, json.dumps(tokens) + "\n"), File(REVOCATIONS, count)):
-            await asyncio.to_thread(self._disk.write, file)
-        return tokens
-
-    def _data(self, launch: Launch) -> str:
-        return str(self._disk.path(launch.data_directory))
-
-    async def _trouble(self, launch: Launch, state: EngineState, message: str) -> EngineStatus:
-        """Return a status with the error in k0s' log, else with `message`. A lasting error is a failure."""
-        secrets = [secret.get_secret_value() for secret in launch.environment.values()]
-        secrets += [launch.token.content] if launch.token else []
-        return JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(launch.service), secrets)
-
-
-def _are_of(kept: str, authority: str) -> bool:
-    """Say whether saved tokens are whole, and join the cluster of this authority."""
-    try:
-        tokens = json.loads(kept)
-        return "worker" in tokens and all(authority_of(token).strip() == authority.strip() for token in tokens.values())
-    except (ValueError, TypeError, AttributeError, EngineError):
-        return False

@@ -2,58 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
 
-import yaml
-
-from kairos_core import Disk, EngineError, Finding, NodePlan, Port, ServiceSettings, examine_ports
-from kairos_engine_k0s.arguments import is_on, kubelet_value
-from kairos_engine_k0s.configuration import cluster_config
-from kairos_engine_k0s.launch import arguments_of, block_of, service_of
-from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
+from kairos_core import Disk, EngineError, Finding, Inbound, Port, examine_ports
+from kairos_engine_k0s.arguments import kubelet_value
+from kairos_engine_k0s.launch import Launch
+from kairos_engine_k0s.spec import port_of
 
 _OURS = frozenset(("k0s",))
 """The program that may hold the ports: the API server, etcd and the kubelet are processes that k0s starts."""
 
+_ETCD_CLIENTS = 2379
+"""A port that k0s opens on 127.0.0.1 only."""
 
-def examine_plans(disk: Disk, plans: Sequence[NodePlan], blocks: tuple[ControllerSettings, WorkerSettings]) -> Finding:
-    """Find the process that holds each port of these plans; if k0s runs here, only plans of its service count."""
-    here = [plan for plan in plans if service_of(plan) == _service_on(disk)]
-    ports = dict.fromkeys(port for plan in here or plans for port in ports_of(plan, block_of(plan, *blocks)))
+
+def examine_launches(disk: Disk, launches: Sequence[Launch]) -> Finding:
+    """Find the process that holds each port of these launches; if k0s runs here, only those of its service count."""
+    here = [launch for launch in launches if launch.service == _service_on(disk)]
+    ports = dict.fromkeys(port for launch in here or launches for port in ports_of(launch))
     return examine_ports("Kubernetes ports", tuple(ports), _OURS, disk.root)
 
 
-def ports_of(plan: NodePlan, block: ServiceSettings) -> Iterator[Port]:
-    """Yield the ports that k0s is going to listen on, as far as k0s.yaml is ours."""
-    arguments = arguments_of(plan, block)
-    is_lone = is_on(arguments, "single")
-    if not plan.role.is_master or is_lone or is_on(arguments, "enable-worker"):
+def ports_of(launch: Launch) -> Iterator[Port]:
+    """Yield the ports that k0s and its child processes are going to listen on."""
+    spec = launch.spec
+    if launch.is_controller:
+        yield Port("tcp", spec.api_port, "the Kubernetes API", "set k0s.config.spec.api.port")
+    if launch.is_joinable:
+        yield Port("tcp", spec.join_port, "joining controllers", "set k0s.config.spec.api.k0sApiPort")
+        yield Port("tcp", spec.konnectivity_port, "konnectivity", "set k0s.config.spec.konnectivity.agentPort")
+    if launch.is_controller and spec.has_etcd:
+        yield from (Port("tcp", number, "etcd") for number in (_ETCD_CLIENTS, 2380))
+    if launch.runs_pods:
         remedy = "set --port=NUMBER in --kubelet-extra-args of its args"
-        yield Port("tcp", _number(kubelet_value(arguments, "port"), 10250), "the kubelet", remedy)
-    if plan.role.is_master:
-        given = block.config if isinstance(block, ControllerSettings) else {}
-        spec: Mapping[str, Any] = yaml.load(cluster_config(plan, given), yaml.CSafeLoader)["spec"]
-        yield from _controller_ports(spec, has_etcd=_part(spec, "storage").get("type") == "etcd" and not is_lone)
+        yield Port("tcp", port_of(kubelet_value(launch.arguments, "port"), 10250), "the kubelet", remedy)
 
 
-def _controller_ports(spec: Mapping[str, Any], *, has_etcd: bool) -> Iterator[Port]:
-    api, konnectivity = _part(spec, "api"), _part(spec, "konnectivity")
-    yield Port("tcp", _number(api.get("port"), 6443), "the Kubernetes API", "set k0s.config.spec.api.port")
-    yield Port("tcp", _number(api.get("k0sApiPort"), 9443), "those who join", "set k0s.config.spec.api.k0sApiPort")
-    tunnel = _number(konnectivity.get("agentPort"), 8132)
-    yield Port("tcp", tunnel, "the way to the nodes", "set k0s.config.spec.konnectivity.agentPort")
-    if has_etcd:
-        yield from (Port("tcp", number, "etcd") for number in (2379, 2380))
-
-
-def _part(spec: Mapping[str, Any], name: str) -> Mapping[str, Any]:
-    part = spec.get(name)
-    return part if isinstance(part, Mapping) else {}
-
-
-def _number(value: Any, usual: int) -> int:
-    return int(value) if str(value).isdecimal() else usual
+def inbound_of(launch: Launch) -> Inbound:
+    """Return the ports that other nodes must reach on this machine, and the networks of pods and services."""
+    spec = launch.spec
+    ports = [f"{port.number}/tcp" for port in ports_of(launch) if port.number != _ETCD_CLIENTS]
+    of_provider = {"kuberouter": "179/tcp", "calico": f"{spec.vxlan_port}/udp"}  # BGP, VXLAN
+    if launch.runs_pods and spec.provider in of_provider:
+        ports.append(of_provider[spec.provider])
+    api = (f"{spec.api_port}/tcp", f"{spec.join_port}/tcp") if launch.is_controller else ()
+    return Inbound(tuple(ports), (*spec.pod_ranges, *spec.service_ranges), api)
 
 
 def _service_on(disk: Disk) -> str:

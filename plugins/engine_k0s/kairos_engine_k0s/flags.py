@@ -27,4 +27,4 @@ ADDING = _words("disable-components feature-gates labels taints")
 SHORT = MappingProxyType({"c": "config", "d": "debug", "h": "help", "l": "logging", "v": "verbose"})
 
 TOKEN_VARIABLES = ("K0S_JOIN_TOKEN", "K0S_TOKEN")
-"""Variables that hold a join token; k0s refuses them beside --token-file. Source: cmd/internal/tokendata.go."""
+"""Variables in which an operator may give a join token. We move it to a file: k0s reads K0S_TOKEN only since 1.35."""

@@ -11,10 +11,13 @@ Decisions worth knowing:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
+from typing import Any
 from urllib.parse import urlsplit
+
+import yaml
 
 from kairos_core import (
     Argument,
@@ -33,21 +36,31 @@ from kairos_engine_k0s.arguments import KUBELET, is_on, kubelet_value, merge_arg
 from kairos_engine_k0s.configuration import cluster_config
 from kairos_engine_k0s.flags import TOKEN_VARIABLES
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
-from kairos_engine_k0s.tokens import token_for, with_host
+from kairos_engine_k0s.spec import Spec, spec_of
+from kairos_engine_k0s.tokens import routed_ranges_in, token_for, with_host
 
 HOME = Home(state="/var/lib/kairos/engine_k0s", settings="/etc/k0s")
 DATA_DIRECTORY = "/var/lib/k0s"
 CONFIG = "/etc/k0s/k0s.yaml"
 TOKEN = "/etc/k0s/token"  # noqa: S105 - where it is
+ADMIN = "pki/admin.conf"
+"""The administrator's kubeconfig in k0s' data directory; its server is the API server's address on this machine."""
+KUBELET_CONFIG = "kubelet.conf"
+"""The kubelet's kubeconfig in k0s' data directory; it exists once the node has joined."""
+STATIC_PODS = "/etc/k0s/static-pods"
+"""Our directory for static pods; k0s' kubelet has none by default."""
 STACK = "kairos"
 """Our directory below `manifests`: when a file there is deleted, k0s deletes the file's objects from the cluster."""
+_TOKEN_FILE = Argument("token-file", TOKEN)
 
 
 @dataclass(frozen=True, slots=True)
 class Launch:
     """The start of k0s on this machine. `arguments` begin with controller or worker, without the program's path.
 
-    k0s reads `configuration` when it starts, `token` when it joins, and `manifests` all the time.
+    k0s reads `configuration` when it starts, `token` when it joins, and `manifests` all the time. On a worker,
+    `spec` is what this machine knows of the controllers' configuration. `is_first` marks a controller that has no join
+    token from the plan or the operator, and so starts the cluster. For `no_proxy`, see `Service`.
     """
 
     service: str
@@ -56,6 +69,9 @@ class Launch:
     configuration: File | None = None
     token: File | None = None
     manifests: tuple[File, ...] = ()
+    spec: Spec = field(default=Spec(), kw_only=True)
+    is_first: bool = field(default=False, kw_only=True)
+    no_proxy: tuple[str, ...] | None = field(default=(), kw_only=True)
 
     @property
     def role(self) -> str:
@@ -99,26 +115,46 @@ class Launch:
             title=f"k0s ({self.role})",
             documentation="https://docs.k0sproject.io",
             block="k0s" if self.is_controller else "k0s-worker",
+            no_proxy=self.no_proxy,
         )
 
+    def with_token(self, token: str) -> Launch:
+        """Return this launch, which has no join token, with one."""
+        return replace(self, arguments=(*self.arguments, f"--token-file={TOKEN}"), token=File(TOKEN, token))
 
-def launch_of(plan: NodePlan, controller: ControllerSettings, worker: WorkerSettings) -> Launch:
-    """Return the launch for a plan. Raises EngineError for a plan that cannot run."""
+
+def launch_of(
+    plan: NodePlan,
+    controller: ControllerSettings,
+    worker: WorkerSettings,
+    read: Callable[[str], str | None] = lambda path: None,
+) -> Launch:
+    """Return the launch for a plan; `read` returns the operator's own k0s.yaml. Raises EngineError."""
     plan.check()
-    role, block = _role(plan), block_of(plan, controller, worker)
+    block = block_of(plan, controller, worker)
     arguments = arguments_of(plan, block)
-    given = parse_arguments(block.args)
-    ours = frozenset(arguments[1:]) - frozenset(str(argument) for argument in given if argument.name)
-    token = _token(plan, role, [argument.value or "" for argument in given if not argument.name], ours)
-    _check_join(plan, block, arguments)
-    return Launch(
+    ours = frozenset(arguments[1:]) - frozenset(map(str, parse_arguments(block.args)))
+    token = _token(plan, block) if f"--token-file={TOKEN}" in ours else None
+    joins = argument_value(arguments, "token-file") is not None
+    _check_join(plan, joins=joins)
+    is_ours = f"--config={CONFIG}" in ours
+    configuration = File(CONFIG, cluster_config(plan, _given_config(block))) if is_ours else None
+    if plan.role.is_master:
+        text = configuration.content if configuration else read(argument_value(arguments, "config") or CONFIG)
+        spec = spec_of(_parsed(text or ""), arguments)
+    else:
+        spec = _spec_for_worker(plan, controller.in_force)
+    launch = Launch(
         service=service_of(plan),
         arguments=arguments,
-        environment=MappingProxyType({name: block.env[name] for name in sorted(block.env)}),
-        configuration=_configuration(plan, block) if f"--config={CONFIG}" in ours else None,
+        environment=MappingProxyType({key: block.env[key] for key in sorted(block.env) if key not in TOKEN_VARIABLES}),
+        configuration=configuration,
         token=token,
-        manifests=_manifests(plan, argument_value(arguments, "data-dir") or DATA_DIRECTORY),
+        spec=spec,
+        is_first=plan.role.is_master and plan.join is None and not joins,
+        no_proxy=None if block.replace_env else (*spec.pod_ranges, *spec.service_ranges),
     )
+    return replace(launch, manifests=_manifests(plan, launch))
 
 
 def launch_on(disk: Disk) -> Launch | None:
@@ -130,7 +166,8 @@ def launch_on(disk: Disk) -> Launch | None:
     if not state.service:
         return None
     arguments = [state.service.removeprefix("k0s"), f"--data-dir={state.data_directory}"]
-    arguments += [f"--{KUBELET}=--healthz-port={state.health_port}"] if state.health_port else []
+    arguments += [f"--{KUBELET}=--healthz-port={state.health_port}"]
+    arguments += ["--enable-worker"] if state.health_port else []
     environment = {name: SecretStr(value) for name, value in disk.environment().items()}
     token = disk.read(TOKEN)
     return Launch(
@@ -147,6 +184,8 @@ def arguments_of(plan: NodePlan, block: ServiceSettings) -> tuple[str, ...]:
     """Return the role and the flags of k0s for a plan, whose join token need not be known yet."""
     theirs = tuple(argument for argument in parse_arguments(block.args) if argument.name)
     merged = theirs if block.replace_args else merge_arguments(_arguments(plan, block), theirs)
+    if _given_token(block) and not any(argument.name == _TOKEN_FILE.name for argument in merged):
+        merged = (*merged, _TOKEN_FILE)  # even with replace_args, the operator's token reaches k0s in our file
     return (_role(plan), *map(str, merged))
 
 
@@ -159,51 +198,68 @@ def _role(plan: NodePlan) -> str:
     return "controller" if plan.role.is_master else "worker"
 
 
-def _has_token(block: ServiceSettings) -> bool:
-    return any(name in block.env for name in TOKEN_VARIABLES)
+def _given_token(block: ServiceSettings) -> str | None:
+    """Return the join token that the operator gives as a word among the arguments, or as a variable."""
+    words = [argument.value for argument in parse_arguments(block.args) if not argument.name]
+    variables = [block.env[name].get_secret_value() for name in TOKEN_VARIABLES if name in block.env]
+    return next(filter(None, reversed((*variables, *words))), None)
 
 
 def _arguments(plan: NodePlan, block: ServiceSettings) -> list[Argument]:
     arguments = []
     if plan.role.is_master:
         arguments += [Argument("config", CONFIG), Argument("enable-worker"), Argument("no-taints")]
-    found = (("hostname-override", plan.node_name), ("node-ip", plan.attachment.node_ip))
-    arguments.append(Argument(KUBELET, " ".join(f"--{name}={value}" for name, value in found if value)))
-    # k0s refuses two sources of a token; a word among the operator's arguments is one, and goes into our file.
-    joins = plan.join is not None or any(not argument.name for argument in parse_arguments(block.args))
-    if joins and not _has_token(block):
-        arguments.append(Argument("token-file", TOKEN))
-    return arguments
+    has_static_pods = plan.role.is_master and any(manifest.static_pod for manifest in plan.attachment.manifests)
+    found = {
+        "hostname-override": plan.node_name,
+        "node-ip": plan.attachment.node_ip,
+        "pod-manifest-path": STATIC_PODS if has_static_pods else None,
+    }
+    arguments.append(Argument(KUBELET, " ".join(f"--{name}={value}" for name, value in found.items() if value)))
+    return [*arguments, _TOKEN_FILE] if plan.join or _given_token(block) else arguments
 
 
-def _token(plan: NodePlan, role: str, words: list[str], ours: frozenset[str]) -> File | None:
-    """Return the file with the join token; None if k0s gets the token in another way, or needs none."""
-    if f"--token-file={TOKEN}" not in ours:
-        return None
-    if words or plan.join is None:
-        return File(TOKEN, words[-1])
+def _token(plan: NodePlan, block: ServiceSettings) -> File:
+    """Return the file with the join token: the operator's, else that of the plan."""
+    given = _given_token(block)
+    if given or plan.join is None:
+        return File(TOKEN, given or "")
     host = urlsplit(plan.join.server).hostname or ""
-    token = token_for(role, plan.join.token)
+    token = token_for(_role(plan), plan.join.token)
     return File(TOKEN, with_host(token, host) if host else token)
 
 
-def _check_join(plan: NodePlan, block: ServiceSettings, arguments: tuple[str, ...]) -> None:
+def _check_join(plan: NodePlan, *, joins: bool) -> None:
     """Refuse to join without a token. Without automatic roles the operator's own arguments may hold one."""
-    if plan.role not in (Role.WORKER, Role.HA) or plan.join is not None:
-        return  # an operator who replaces our arguments knows why
-    if argument_value(arguments, "token-file") is None and not _has_token(block):
+    # With a join in the plan, only an operator who replaces our arguments has no token, and knows why.
+    if plan.role in (Role.WORKER, Role.HA) and plan.join is None and not joins:
         raise EngineError(
             f"{plan.role} needs a join token; neither the plan nor the operator's arguments have one. Wait for a "
             f"master, or set --token-file in the args of {'k0s-worker' if plan.role is Role.WORKER else 'k0s'}."
         )
 
 
-def _configuration(plan: NodePlan, block: ServiceSettings) -> File:
-    return File(CONFIG, cluster_config(plan, block.config if isinstance(block, ControllerSettings) else {}))
+def _parsed(text: str) -> object:
+    try:
+        return yaml.load(text, yaml.CSafeLoader)
+    except yaml.YAMLError:
+        return None  # k0s reports it
 
 
-def _manifests(plan: NodePlan, data_directory: str) -> tuple[File, ...]:
-    """Return the networks' manifests, which k0s deploys from a directory of its controllers."""
+def _spec_for_worker(plan: NodePlan, block: ServiceSettings) -> Spec:
+    """Return the block `k0s` of this machine's configuration, with the pod ranges that the masters have sent."""
+    spec = spec_of(_given_config(block), tuple(map(str, parse_arguments(block.args))))
+    sent = routed_ranges_in(plan.join.token) if plan.join else None
+    return spec if sent is None else replace(spec, routed_ranges=sent)
+
+
+def _given_config(block: ServiceSettings) -> Mapping[str, Any]:
+    return block.config if isinstance(block, ControllerSettings) else {}
+
+
+def _manifests(plan: NodePlan, launch: Launch) -> tuple[File, ...]:
+    """Return the networks' manifests, which k0s deploys from a directory of its controllers, or the kubelet runs."""
+    data, static_pods = launch.data_directory, kubelet_value(launch.arguments, "pod-manifest-path")
     files = []
     for manifest in plan.attachment.manifests if plan.role.is_master else ():
         if "/" in manifest.name or not manifest.name.endswith(".yaml"):
@@ -211,10 +267,12 @@ def _manifests(plan: NodePlan, data_directory: str) -> tuple[File, ...]:
                 f"{manifest.name!r} is no name for a manifest: k0s reads *.yaml of one directory. Rename it in the "
                 "network that offers it."
             )
-        if manifest.static_pod:
+        if manifest.static_pod and not (launch.runs_pods and static_pods):
             raise EngineError(
-                f"{manifest.name} is a static pod, and k0s' kubelet reads none. Set kubevip.static_pod: false; "
-                "kube-vip then runs as a DaemonSet."
+                f"{manifest.name} is a static pod, and with these k0s.args no kubelet reads it. Set "
+                "kubevip.static_pod: false; kube-vip then runs as a DaemonSet."
             )
-        files.append(File(f"{data_directory}/manifests/{STACK}/{manifest.name}", manifest.content))
+        directory = static_pods if manifest.static_pod else f"{data}/manifests/{STACK}"
+        content = manifest.content_for(launch.spec.api_port, kubeconfig=f"{data}/{ADMIN}")
+        files.append(File(f"{directory}/{manifest.name}", content))
     return tuple(files)

@@ -8,7 +8,8 @@ from types import MappingProxyType
 
 from kairos_core import File, Join, NodePlan, Preview, Step, StepKind
 from kairos_engine_k0s.arguments import parse_arguments
-from kairos_engine_k0s.launch import Launch, launch_of
+from kairos_engine_k0s.examination import inbound_of
+from kairos_engine_k0s.launch import Launch
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.tokens import sample_token
 
@@ -29,18 +30,17 @@ def showable(plan: NodePlan) -> NodePlan:
 
 
 def preview_of(
-    plan: NodePlan, settings: tuple[ControllerSettings, WorkerSettings], program: str, files: Iterable[File]
+    launch: Launch, settings: tuple[ControllerSettings, WorkerSettings], program: str, files: Iterable[File]
 ) -> Preview:
-    """Explain the launch of a plan; `files` are those of the supervisor. Raises EngineError."""
-    launch = launch_of(plan, *settings)
-    block, section = (settings[0], "k0s") if plan.role.is_master else (settings[1], "k0s-worker")
+    """Explain a launch; `files` are those of the supervisor."""
+    block, section = (settings[0], "k0s") if launch.is_controller else (settings[1], "k0s-worker")
     theirs = frozenset(map(str, parse_arguments(block.in_force.args)))
     steps = [
         *(Step(StepKind.ARGUMENT, text, _why(text, theirs, section)) for text in launch.arguments[1:]),
         *(Step(StepKind.VARIABLE, f"{name}=***", f"{section}.env") for name in launch.environment),
         *_files(launch, files),
     ]
-    return Preview(launch.service, f"{program} {launch.role}", tuple(steps))
+    return Preview(launch.service, f"{program} {launch.role}", tuple(steps), inbound_of(launch))
 
 
 def _why(text: str, theirs: frozenset[str], section: str) -> str:
@@ -58,6 +58,6 @@ def _files(launch: Launch, files: Iterable[File]) -> Iterator[Step]:
         reasons.append((launch.configuration, "what --config names"))
     if launch.token is not None:
         reasons.append((launch.token, "what --token-file names"))
-    reasons += [(file, "of a network: k0s deploys it") for file in launch.manifests]
+    reasons += [(file, "of a network: k0s runs it") for file in launch.manifests]
     for file, why in reasons:
         yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", why)

@@ -89,13 +89,6 @@ async def create_tokens(program: str, data_directory: str) -> dict[str, str]:
     return tokens
 
 
-async def replace_worker_token(program: str, data_directory: str, token_id: str) -> str:
-    """Invalidate a token of workers, which may be gone already, and return a new one. Raises EngineError."""
-    await run_program(program, "token", "invalidate", token_id, f"--data-dir={data_directory}")
-    _, output = await run_program(program, "token", "create", "--role=worker", f"--data-dir={data_directory}")
-    return output.strip()
-
-
 async def reset(program: str, data_directory: str) -> None:
     """Let k0s remove its containers, mounts, interfaces and its data. Raises EngineError."""
     await run_program(program, "reset", f"--data-dir={data_directory}", timeout=RESET_TIMEOUT)

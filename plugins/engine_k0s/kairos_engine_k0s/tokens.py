@@ -1,8 +1,9 @@
 """k0s' join tokens: Kairos passes on two of them, for controllers and for workers, in one text. Pure.
 
 k0s has a token for controllers and another for workers; each is a kubeconfig, gzipped, in base64 (pkg/token of
-k0sproject/k0s). Kairos knows one join token, a text that only engines read: here a JSON object of the two. A plain
-token of k0s, as an operator may give, is used for either role.
+k0sproject/k0s). Kairos knows one join token, a text that only engines read: here a JSON object of the two. Its
+key `pods` tells workers the pod ranges that kube-router routes. A plain token of k0s, as an operator may give, is used
+for either role.
 """
 
 from __future__ import annotations
@@ -11,11 +12,13 @@ import base64
 import gzip
 import json
 import zlib
+from collections.abc import Sequence
 from typing import Any
 
 import yaml
 
 from kairos_core import EngineError, SecretStr, with_server
+from kairos_engine_k0s.spec import parse_ranges
 
 ROLES = ("controller", "worker")
 
@@ -25,9 +28,18 @@ MAX_TOKEN = 64 * 1024
 _DAMAGED = "the join token is none of k0s: {}. Another engine runs the masters, or the token was damaged on its way."
 
 
-def format_tokens(tokens: dict[str, str]) -> SecretStr:
+def format_tokens(tokens: dict[str, str], *, routed_ranges: Sequence[str] | None = None) -> SecretStr:
     """Return the join token that carries k0s' tokens, by role."""
-    return SecretStr(json.dumps({role: tokens[role] for role in ROLES if role in tokens}))
+    pods = {} if routed_ranges is None else {"pods": list(routed_ranges)}
+    return SecretStr(json.dumps({role: tokens[role] for role in ROLES if role in tokens} | pods))
+
+
+def routed_ranges_in(joined: SecretStr) -> tuple[str, ...] | None:
+    """Return the pod ranges in a join token, one per address family; None if it does not say, as older ones do."""
+    try:
+        return parse_ranges(json.loads(joined.get_secret_value())["pods"][:2])
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None
 
 
 def token_for(role: str, joined: SecretStr) -> str:
@@ -61,10 +73,21 @@ def with_host(token: str, host: str) -> str:
 def authority_of(token: str) -> str:
     """Return the certificate authority (PEM) of the cluster that a token joins. Raises EngineError."""
     try:
-        document: Any = yaml.load(_kubeconfig(token), yaml.CSafeLoader)
-        return base64.b64decode(document["clusters"][0]["cluster"]["certificate-authority-data"]).decode()
-    except (ValueError, KeyError, IndexError, TypeError, yaml.YAMLError) as error:
+        authority = authority_in(_kubeconfig(token))
+    except ValueError as error:
         raise EngineError(_DAMAGED.format(_why(error))) from None
+    if not authority:
+        raise EngineError(_DAMAGED.format("it names no certificate authority"))
+    return authority
+
+
+def authority_in(kubeconfig: str) -> str:
+    """Return the certificate authority (PEM) that is embedded in a kubeconfig; empty if there is none."""
+    try:
+        document: Any = yaml.load(kubeconfig, yaml.CSafeLoader)
+        return base64.b64decode(document["clusters"][0]["cluster"]["certificate-authority-data"]).decode()
+    except (ValueError, KeyError, IndexError, TypeError, yaml.YAMLError):
+        return ""
 
 
 def id_of(token: str) -> str:

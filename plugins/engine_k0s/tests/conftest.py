@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import gzip
+import json
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
 from kairos_engine_k0s import ControllerSettings, K0sEngine, WorkerSettings
 from kairos_engine_k0s.launch import HOME
 
-from kairos_core import Attachment, Join, NodePlan, Role
+from kairos_core import Attachment, Engine, EngineStatus, Join, NodePlan, Role, SecretStr
 from kairos_core.service.child import Child
 from kairos_testing.k0s import install_stand_in
-from kairos_testing.machines import EngineMachine, in_directories, machines
+from kairos_testing.machines import STATE_TIMEOUT, EngineMachine, in_directories, machines
 
 
 def make_token(user: str, server: str, secret: str = "abcdef.0123456789abcdef", authority: str = "PEM\n") -> str:
@@ -47,10 +50,11 @@ class Machine(EngineMachine):
 
     SERVICE = "k0scontroller"
 
-    def engine(self, *arguments: str) -> K0sEngine:
+    def engine(self, *arguments: str, **spec: Any) -> K0sEngine:
+        """Return an engine with further arguments, and further keys in `spec` of k0s.yaml."""
         own = (f"'--kubelet-extra-args=--healthz-port={self.health}'", *arguments)
         return K0sEngine(
-            ControllerSettings(args=own, config={"spec": {"api": {"port": self.port}}}),
+            ControllerSettings(args=own, config={"spec": spec | {"api": {"port": self.port, **spec.get("api", {})}}}),
             WorkerSettings(args=own),
             root=self.root,
             supervisor=Child(HOME, self.root, back_off=(0.2,)),
@@ -58,6 +62,23 @@ class Machine(EngineMachine):
 
     def plan(self, role: Role, join: Join | None = None) -> NodePlan:
         return NodePlan(role, self.name, Attachment(node_ip=self.address), join=join)
+
+    def redirected(self, join: Join, issuer: Machine) -> Join:
+        """Return another master's tokens with this master's port: a join replaces only their host."""
+        tokens = json.loads(join.token.get_secret_value())
+        for role in ("controller", "worker"):
+            text = gzip.decompress(base64.b64decode(tokens[role])).decode().replace(f":{issuer.port}", f":{self.port}")
+            tokens[role] = base64.b64encode(gzip.compress(text.encode())).decode()
+        return Join(f"https://127.0.0.1:{self.port}", SecretStr(json.dumps(tokens)))
+
+    @staticmethod
+    async def says(engine: Engine, words: str) -> EngineStatus:
+        """Wait until the status of an engine contains these words, and return it."""
+        deadline = asyncio.get_running_loop().time() + STATE_TIMEOUT
+        while words not in (status := await engine.status()).message:
+            assert asyncio.get_running_loop().time() < deadline, f"{status.state}: {status.message}"
+            await asyncio.sleep(0.1)
+        return status
 
 
 @pytest.fixture

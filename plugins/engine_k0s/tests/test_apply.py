@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable
 from dataclasses import replace
@@ -9,21 +10,26 @@ from pathlib import Path
 
 import pytest
 from kairos_engine_k0s import ControllerSettings, K0sEngine, WorkerSettings
+from kairos_engine_k0s.tokens import format_tokens, with_host
 
 from kairos_core import (
     Attachment,
     EngineError,
     EngineState,
+    Finding,
     Join,
     Manifest,
     NodePlan,
     Role,
     SecretStr,
+    Verdict,
 )
 from kairos_testing.supervisors import FakeSupervisor
 
 Make = Callable[..., str]
 MASTER = NodePlan(Role.MASTER, "a", Attachment(node_ip="10.1.0.7"))
+FIRST = replace(MASTER, role=Role.CLUSTER_INIT)
+REJOINING = replace(FIRST, rejoin="https://10.1.0.2:6443")
 
 
 class Machine:
@@ -94,8 +100,7 @@ async def test_a_machine_of_another_cluster_is_refused_and_nothing_is_touched(
     machine: Machine, make_token: Make
 ) -> None:
     await machine.engine().apply(_worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443", authority="ONE\n")))
-    machine.write("var/lib/k0s/pki/ca.crt", "ONE\n")
-    machine.write("var/lib/k0s/kubelet.conf", "")
+    machine.write("var/lib/k0s/kubelet.conf", "clusters: [{cluster: {certificate-authority-data: T05FCg==}}]")
     before = (machine.root / "etc/k0s/token").read_text()
     machine.supervisor.orders()
     other = make_token("kubelet-bootstrap", "https://10.1.0.1:6443", authority="TWO\n")
@@ -118,6 +123,82 @@ async def test_a_node_that_changes_its_role_runs_one_service_only(machine: Machi
     assert machine.supervisor.orders() == ["restart k0sworker", "stop k0sworker", "restart k0scontroller"]
     assert not (machine.root / "etc/units/k0sworker").exists()
     assert not (machine.root / "etc/k0s/token").exists()
+
+
+async def test_a_master_that_becomes_a_worker_keeps_its_etcd_aside(machine: Machine, make_token: Make) -> None:
+    await machine.engine().apply(MASTER)
+    machine.write("var/lib/k0s/etcd/member/snap/db", "data")
+    await machine.engine().apply(_worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443")))
+    (kept,) = (machine.root / "var/lib/k0s").glob("etcd*/member/snap/db")
+    assert kept.parents[2].name.startswith("etcd.until-")
+
+
+def _served(machine: Machine, make_token: Make, *data: str) -> str:
+    """Leave the tokens of a ready master, and these files of its data; return the token for controllers."""
+    tokens = {role: make_token(role, "https://10.1.0.7:9443") for role in ("controller", "worker")}
+    machine.write("var/lib/kairos/engine_k0s/tokens.json", json.dumps(tokens))
+    for name in data:
+        machine.write(f"var/lib/k0s/{name}", "")
+    return tokens["controller"]
+
+
+async def test_the_first_master_gets_a_token_to_rejoin_without_a_restart(machine: Machine, make_token: Make) -> None:
+    await machine.engine().apply(FIRST)
+    token = _served(machine, make_token, "pki/ca.key", "etcd/member/snap/db")
+    await machine.engine().apply(REJOINING)
+    assert machine.supervisor.orders() == ["restart k0scontroller", "start k0scontroller"]
+    assert (machine.root / "etc/units/k0scontroller").read_text().endswith(" --token-file=/etc/k0s/token")
+    assert (machine.root / "etc/k0s/token").read_text() == with_host(token, "10.1.0.2")
+
+
+async def test_a_first_master_without_any_state_rejoins_with_a_shared_token_or_the_operators(
+    machine: Machine, make_token: Make
+) -> None:
+    with pytest.raises(EngineError, match="k0s token create --role=controller"):
+        await machine.engine().apply(replace(REJOINING, cluster_token=SecretStr("not-of-k0s")))
+    assert machine.supervisor.orders() == []
+    await machine.engine("--token-file=/root/token").apply(REJOINING)
+    token = make_token("controller-bootstrap", "https://10.1.0.3:9443")
+    await machine.engine().apply(replace(REJOINING, cluster_token=format_tokens({"controller": token})))
+    assert (machine.root / "etc/k0s/token").read_text() == with_host(token, "10.1.0.2")
+
+
+async def test_a_master_that_lost_only_its_authority_is_refused(machine: Machine, make_token: Make) -> None:
+    _served(machine, make_token, "etcd/member/snap/db")
+    with pytest.raises(EngineError, match=r"ca\.key is gone"):
+        await machine.engine().apply(REJOINING)
+
+
+def _install_useradd(machine: Machine, script: str = "") -> None:
+    machine.write("etc/passwd", "etcd:x:999:\n")
+    add = f'for name; do :; done; echo "$name:$*" >> {machine.root}/etc/passwd'
+    machine.write("usr/sbin/useradd", f"#!/bin/sh\n{script or add}\n")
+    os.chmod(machine.root / "usr/sbin/useradd", 0o755)
+
+
+def _users_finding(machine: Machine) -> Finding:
+    return next(finding for finding in machine.engine().examine([MASTER]) if finding.check == "k0s users")
+
+
+async def test_a_new_controller_gets_the_missing_system_users(machine: Machine) -> None:
+    _install_useradd(machine)
+    await machine.engine().apply(MASTER)
+    users = [line.split(":") for line in (machine.root / "etc/passwd").read_text().splitlines()]
+    assert [user[0] for user in users] == ["etcd", "konnectivity-server", "kube-apiserver", "kube-scheduler"]
+    assert users[1][1].startswith("--system ")
+    assert _users_finding(machine).verdict is Verdict.OK
+
+
+@pytest.mark.parametrize("reason", ["it has data", "useradd fails"])
+async def test_a_controller_without_its_users_runs_and_the_doctor_says_so(machine: Machine, reason: str) -> None:
+    _install_useradd(machine, "exit 1" if reason == "useradd fails" else "")
+    if reason == "it has data":
+        machine.write("var/lib/k0s/pki/ca.key", "")
+    await machine.engine().apply(MASTER)
+    assert machine.supervisor.orders() == ["restart k0scontroller"]
+    finding = _users_finding(machine)
+    assert finding.verdict is Verdict.NOTE
+    assert "for u in konnectivity-server kube-apiserver kube-scheduler;" in finding.remedy
 
 
 async def test_a_k0s_that_has_ended_is_a_failure_in_its_own_words(machine: Machine, make_token: Make) -> None:

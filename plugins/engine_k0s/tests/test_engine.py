@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import gzip
 import json
 import stat
 from collections.abc import Callable
@@ -11,9 +9,8 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from kairos_engine_k0s.tokens import id_of, token_for
 
-from kairos_core import Attachment, EngineError, EngineState, Join, Manifest, Role, SecretStr
+from kairos_core import Attachment, EngineError, EngineState, Manifest, Role
 from kairos_testing.engines import check_engine
 from kairos_testing.machines import (
     begun,
@@ -51,18 +48,11 @@ async def test_a_token_of_another_cluster_is_a_failure_that_says_so_and_shows_no
     one, two, other = machine("one"), machine("two"), machine("other")
     await begun(one)
     _, foreign = await begun(two)
-    # All machines of this test have one address, and a join keeps the token's port: so it is changed by hand.
-    token = _moved(json.loads(foreign.token.get_secret_value())["controller"], two.port, one.port)
-    joining = other.engine()
-    await joining.apply(other.plan(Role.HA, Join(f"https://127.0.0.1:{one.port}", SecretStr(token))))
-    status = await reached(joining, EngineState.FAILED)
-    assert "belongs to another cluster" in status.message
-    assert token[40:80] not in repr(status)
-
-
-def _moved(token: str, before: int, after: int) -> str:
-    text = gzip.decompress(base64.b64decode(token)).decode()
-    return base64.b64encode(gzip.compress(text.replace(f":{before}", f":{after}").encode())).decode()
+    join, joining = one.redirected(foreign, two), other.engine()
+    await joining.apply(other.plan(Role.HA, join))
+    status = await other.says(joining, "belongs to another cluster")
+    assert status.state is EngineState.FAILED
+    assert join.token.get_secret_value()[40:80] not in repr(status)
 
 
 async def test_a_machine_of_another_cluster_is_not_moved_in_silence(machine: Make) -> None:
@@ -80,21 +70,6 @@ async def test_another_masters_token_restarts_no_worker_that_has_joined(machine:
     pid = worker.pid("k0sworker")
     await working.apply(worker.plan(Role.WORKER, other))
     assert worker.pid("k0sworker") == pid
-
-
-@pytest.mark.thorough
-async def test_a_revocation_replaces_the_token_of_workers_once_and_restarts_nothing(machine: Make) -> None:
-    master, ids, pids = machine("a"), [], set()
-    for revocations in (0, 1, 1):
-        engine = master.engine()
-        await engine.apply(replace(master.plan(Role.MASTER), revocations=revocations))
-        token = (await reached(engine, EngineState.READY)).worker_token
-        assert token is not None
-        ids.append(id_of(token_for("worker", token)))
-        pids.add(master.pid("k0scontroller"))
-    assert ids[0] != ids[1] == ids[2]
-    assert len(pids) == 1
-    assert next(master.root.rglob("invalidated-tokens")).read_text().split() == ids[:1]
 
 
 async def test_a_restarted_agent_adopts_the_k0s_that_runs(machine: Make) -> None:
@@ -133,6 +108,13 @@ async def test_no_secret_is_in_argv_and_files_with_secrets_are_for_their_owner_o
 
 async def test_the_kubeconfig_is_one_and_names_the_endpoint_else_the_node(machine: Make) -> None:
     await check_kubeconfig(machine("a"))
+
+
+async def test_a_master_is_not_ready_while_the_elastic_ip_leads_to_no_api_server(machine: Make) -> None:
+    a = machine("a")
+    engine = a.engine(api={"onlyBindToAddress": True})
+    await engine.apply(replace(a.plan(Role.MASTER), attachment=Attachment(node_ip=a.address, endpoint="127.0.0.99")))
+    assert (await a.says(engine, "elastic IP 127.0.0.99")).state is EngineState.STARTING
 
 
 async def test_removal_leaves_only_what_apply_did_not_make(machine: Make) -> None:

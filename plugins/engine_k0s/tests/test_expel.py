@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -59,7 +60,12 @@ class Controller:
     def runs(self) -> list[str]:
         """What it was asked, without what is the same each time."""
         lines = (self.root / "runs").read_text().replace(f"{self.root}/var/lib/k0s", "DATA").splitlines()
-        fixed = (" --kubeconfig=DATA/pki/admin.conf", " --data-dir=DATA", " --ignore-not-found")
+        fixed = (
+            " --kubeconfig=DATA/pki/admin.conf",
+            " --data-dir=DATA",
+            " --ignore-not-found",
+            " --namespace=kube-system",
+        )
         for words in fixed:
             lines = [line.replace(words, "") for line in lines]
         return [line.partition(" --output")[0].partition(" --wait")[0].partition(" --ignore-d")[0] for line in lines]
@@ -79,6 +85,7 @@ async def test_a_controller_is_drained_its_member_goes_and_then_its_node(control
         "kubectl delete controlnode.autopilot.k0sproject.io host-1",
         "etcd leave --peer-address=10.1.0.1",
         "kubectl delete node node-a",
+        "kubectl delete secret --selector=kairos-master=node-a",
     ]
 
 
@@ -89,17 +96,19 @@ async def test_a_controller_without_a_kubelet_is_no_node_but_a_member(controller
         "etcd member-list",
         "kubectl delete controlnode.autopilot.k0sproject.io host-2",
         "etcd leave --peer-address=fd00::2",
+        "kubectl delete secret --selector=kairos-master=host-2",
     ]
 
 
 async def test_a_node_without_a_member_is_deleted_alone(controller: Controller) -> None:
     await controller.answer("node-a", address="10.1.0.9").expel("node-a")
-    assert controller.runs[2:] == ["etcd member-list", "kubectl delete node node-a"]
+    assert controller.runs[2:-1] == ["etcd member-list", "kubectl delete node node-a"]
 
 
-async def test_for_a_node_that_is_not_there_nothing_is_done(controller: Controller) -> None:
-    await controller.answer().expel("stranger")
-    assert controller.runs == ["kubectl get node stranger", "etcd member-list"]
+async def test_of_a_node_that_is_not_there_only_tokens_are_deleted(controller: Controller) -> None:
+    await controller.answer().expel("a,kairos-master")  # would select the tokens of all masters
+    assert controller.runs[0] == "etcd member-list"
+    assert re.fullmatch("kubectl delete secret --selector=kairos-master=[0-9a-f]{32}", *controller.runs[1:])
 
 
 async def test_a_node_that_cannot_be_drained_keeps_its_member(controller: Controller) -> None:
@@ -113,7 +122,7 @@ async def test_a_node_that_cannot_be_drained_keeps_its_member(controller: Contro
 )
 async def test_storage_that_is_no_etcd_of_k0s_has_no_members(words: str, controller: Controller) -> None:
     await controller.answer("node-a", list=f'echo "Error: {words}" >&2; exit 1').expel("node-a")
-    assert controller.runs[-1] == "kubectl delete node node-a"
+    assert controller.runs[-2] == "kubectl delete node node-a"
 
 
 @pytest.mark.parametrize("output", ["no JSON", "[]", '{"members": []}'])

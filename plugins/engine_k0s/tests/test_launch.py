@@ -32,7 +32,7 @@ def test_a_further_master_of_an_external_database_joins_too() -> None:
     [
         ({"args": ["--token-file=/root/token"]}, ("--token-file=/root/token",), None),
         ({"args": ["a-token"]}, ("--token-file=/etc/k0s/token",), File("/etc/k0s/token", "a-token")),
-        ({"env": {"K0S_TOKEN": "a-token"}}, (), None),
+        ({"env": {"K0S_TOKEN": "a-token"}}, ("--token-file=/etc/k0s/token",), File("/etc/k0s/token", "a-token")),
     ],
 )
 def test_without_automatic_roles_the_operator_says_what_a_worker_joins(
@@ -41,6 +41,7 @@ def test_without_automatic_roles_the_operator_says_what_a_worker_joins(
     launch = launch_of(NodePlan(Role.WORKER, "a", Attachment()), ControllerSettings(), WorkerSettings.checked(given))
     assert launch.arguments == ("worker", "--kubelet-extra-args=--hostname-override=a", *arguments)
     assert launch.token == token
+    assert not launch.environment
 
 
 def test_a_token_file_of_the_operator_is_not_written_even_where_ours_would_be() -> None:
@@ -64,10 +65,21 @@ def test_a_manifest_cannot_be_written_elsewhere(name: str) -> None:
         launch_of(plan, ControllerSettings(), WorkerSettings())
 
 
-def test_a_static_pod_is_refused_with_the_way_out() -> None:
-    plan = NodePlan(Role.MASTER, "a", Attachment(manifests=(Manifest("kubevip.yaml", "", static_pod=True),)))
+def test_a_static_pod_gets_the_api_port_and_the_kubeconfig_and_needs_a_kubelet() -> None:
+    pod = Manifest("kubevip.yaml", "", static_pod=True, template=f"{Manifest.PORT} {Manifest.KUBECONFIG}")
+    plan = NodePlan(Role.MASTER, "a", Attachment(manifests=(pod,)))
+    launch = launch_of(plan, ControllerSettings(config={"spec": {"api": {"port": 7443}}}), WorkerSettings())
+    assert launch.manifests == (File("/etc/k0s/static-pods/kubevip.yaml", "7443 /var/lib/k0s/pki/admin.conf"),)
+    assert launch.arguments[-1].endswith(" --pod-manifest-path=/etc/k0s/static-pods")
     with pytest.raises(EngineError, match=r"Set kubevip\.static_pod: false"):
-        launch_of(plan, ControllerSettings(), WorkerSettings())
+        launch_of(plan, ControllerSettings(args=("--enable-worker=false",)), WorkerSettings())
+
+
+@pytest.mark.parametrize(("text", "port"), [("spec: {api: {port: 7443}}", 7443), ("spec: [", 6443), ("spec: 1", 6443)])
+def test_the_api_port_is_read_from_the_operators_own_file(text: str, port: int) -> None:
+    controller = ControllerSettings(args=("--config=/root/k0s.yaml",))
+    plan = NodePlan(Role.MASTER, "a", Attachment())
+    assert launch_of(plan, controller, WorkerSettings(), {"/root/k0s.yaml": text}.get).spec.api_port == port
 
 
 def test_controllers_and_workers_are_services_of_their_own() -> None:
@@ -76,13 +88,14 @@ def test_controllers_and_workers_are_services_of_their_own() -> None:
         launch_of(NodePlan(role, "a", Attachment(), join=join), ControllerSettings(), WorkerSettings())
         for role in (Role.HA, Role.WORKER)
     )
+    ranges = ("10.244.0.0/16", "10.96.0.0/12")
     assert controller.definition == Service(
         "k0scontroller", controller.arguments, controller.environment,
-        title="k0s (controller)", documentation="https://docs.k0sproject.io", block="k0s",
+        title="k0s (controller)", documentation="https://docs.k0sproject.io", block="k0s", no_proxy=ranges,
     )  # fmt: skip
     assert worker.definition == Service(
         "k0sworker", worker.arguments, worker.environment,
-        title="k0s (worker)", documentation="https://docs.k0sproject.io", block="k0s-worker",
+        title="k0s (worker)", documentation="https://docs.k0sproject.io", block="k0s-worker", no_proxy=ranges,
     )  # fmt: skip
 
 

@@ -126,7 +126,7 @@ def test_no_secret_is_in_the_arguments_or_a_repr(name: str) -> None:
 def test_k0s_takes_every_argument_and_one_source_of_a_token(name: str) -> None:
     launch = launch_of(*CASES[name])
     options = parse(launch.role, launch.arguments[1:])
-    sources = [bool(options.words), bool(options.value("token-file")), "K0S_TOKEN" in launch.environment]
+    sources = [bool(options.words), bool(options.value("token-file"))]
     assert sum(sources) <= 1
 
 

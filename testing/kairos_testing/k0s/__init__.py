@@ -1,8 +1,9 @@
 """A stand-in k0s: an executable with k0s' command line, files and refusals, and no containers.
 
 Internally it is the stand-in k3s (`kairos_testing.k3s`): one API server per controller, nodes with heartbeats,
-state that controllers copy from each other. It has the same gaps, and two more: no API of k0s on port 9443 (controllers
-join at the port of the API server), and no tokens that can be invalidated.
+state that controllers copy from each other. It has the same gaps, and more: no API of k0s on port 9443 (controllers
+join at the port of the API server), no load balancer on workers, and the joining node checks its own token. Messages
+and files are those of k0s 1.34.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ _USAGE = """k0s - a stand-in for the zero friction Kubernetes; it runs no contai
 Usage:
   k0s controller|worker [join-token] [flags]
   k0s token create | token invalidate ID | kubeconfig admin | etcd member-list | etcd leave | reset | version
-  k0s kubectl get nodes | drain NAME | delete node NAME
+  k0s kubectl get nodes | drain NAME | delete node NAME | label secret NAME… KEY=VALUE | delete secret --selector=…
 """
 
 OBJECTS = ("controlnode.autopilot.k0sproject.io",)
@@ -32,9 +32,11 @@ def main(argv: list[str]) -> int:
         print(VERSION)
         return 0
     if command == "kubectl":
+        from kairos_testing.k0s.bootstrap_secrets import kubectl_for_secrets
         from kairos_testing.k3s.kubectl import kubectl
 
-        return kubectl(rest, K0sPlaces.of(K0sOptions()).pki / "admin.conf", others=OBJECTS)
+        admin = K0sPlaces.of(K0sOptions()).pki / "admin.conf"
+        return kubectl_for_secrets(rest, admin) if "secret" in rest else kubectl(rest, admin, others=OBJECTS)
     run = _COMMANDS.get(command)
     if run is None:
         print(_USAGE)
@@ -96,8 +98,9 @@ def _kubeconfig(options: K0sOptions) -> int:
 
 def _reset(options: K0sOptions) -> int:
     places = K0sPlaces.of(options)
-    if places.data.exists():
-        shutil.rmtree(places.data)
+    for directory in (places.data, places.run):
+        if directory.exists():
+            shutil.rmtree(directory)
     return 0
 
 

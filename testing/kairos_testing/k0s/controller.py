@@ -2,71 +2,149 @@
 
 from __future__ import annotations
 
-import os
+import json
+import shutil
 import threading
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
 from kairos_testing.k0s.flags import K0sOptions
+from kairos_testing.k0s.kubelet import save_kubelet_config, share_node_password
 from kairos_testing.k0s.places import K0sPlaces, Refused, read_config
-from kairos_testing.k0s.tokens import open_token
+from kairos_testing.k0s.tokens import K0sToken, open_token
+from kairos_testing.k3s import objects
+from kairos_testing.k3s.access import Access, JoinRefusal, Unreachable
+from kairos_testing.k3s.api import Api
 from kairos_testing.k3s.flags import Options
+from kairos_testing.k3s.identity import issue_identity
 from kairos_testing.k3s.log import Fatal, log
 from kairos_testing.k3s.pair import write_private
 from kairos_testing.k3s.server import Server
 
+LOAD_BALANCED = "node-local-load-balancing"
+"""The ConfigMap in kube-system whose existence tells workers that they have a load balancer."""
+
+NO_CREDENTIALS = "the server has asked for the client to provide credentials"
+UNKNOWN_AUTHORITY = "tls: failed to verify certificate: x509: certificate signed by unknown authority"
+
+_ETCD = "etcd/member/snap/db"
+_NO_NETWORK = (
+    "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady message:Network plugin "
+    "returns error: cni plugin not initialized"
+)
+
 
 class _Controller(Server):
-    """The stand-in k3s with the files of k0s; its members of etcd outlive their nodes."""
+    """The fake k3s with the files and nodes of k0s; its members of etcd outlive their nodes."""
 
     MEMBERS_ARE_NODES = False
 
-    def __init__(self, options: Options, places: K0sPlaces) -> None:
+    def __init__(self, options: Options, places: K0sPlaces, network: dict[str, Any] | None = None) -> None:
         super().__init__(options, {"KAIROS_STAND_IN_ROOT": str(places.inside)})
-        self._front = places
+        self._front, self._network = places, network or {}
 
     def _write_credentials(self) -> None:
         super()._write_credentials()
+        front, authority = self._front, (self._tls / "server-ca.crt").read_text()
         for name in ("ca.key", "ca.crt"):
-            write_private(self._front.pki / name, (self._tls / f"server-{name}").read_text())
-        kubeconfig = (self._front.inside / "admin.yaml").read_text().replace("https://127.0.0.1:", "https://localhost:")
-        write_private(self._front.pki / "admin.conf", kubeconfig)
+            write_private(front.pki / name, (self._tls / f"server-{name}").read_text())
+        if self._kind == "etcd":
+            write_private(front.data / _ETCD, "")
+        if self._network.get("nodeLocalLoadBalancing", {}).get("enabled") and not is_load_balanced(self._store.copy()):
+            path = "/api/v1/namespaces/kube-system/configmaps"
+            objects.answer(self._store, "POST", path, {"metadata": {"name": LOAD_BALANCED}})
+        if not self._options.is_set("disable-agent"):
+            client = issue_identity(self._store.client_authority(), self._me.name)
+            for file in (front.data / "kubelet.conf", front.run / "kubelet-direct.conf"):
+                save_kubelet_config(front, file, f"https://{self._loopback}:{self._port}", authority, client)
+        kubeconfig = (front.inside / "admin.yaml").read_text().replace("https://127.0.0.1:", "https://localhost:")
+        write_private(front.pki / "admin.conf", kubeconfig)
+
+    def _be_node(self, api: Api, stop: threading.Event) -> None:
+        nodes = api.nodes
+        api.nodes = lambda: _with_pod_networks(nodes(), self._network)  # type: ignore[method-assign]
+        super()._be_node(api, stop)
+
+
+def _with_pod_networks(nodes: dict[str, Any], network: dict[str, Any]) -> dict[str, Any]:
+    """Give each node the /24 with the last byte of its address. With a custom provider, none becomes ready."""
+    pods = ip_network(network.get("podCIDR", "10.244.0.0/16"))
+    for node in nodes["items"]:
+        number = ip_address(node["status"]["addresses"][0]["address"]).packed[-1]
+        node["spec"]["podCIDRs"] = [f"{pods.network_address + (number << 8) % pods.num_addresses}/24"]
+        ready = node["status"]["conditions"][0]
+        if network.get("provider") == "custom" and ready["status"] == "True":
+            ready |= {"status": "False", "reason": "KubeletNotReady", "message": _NO_NETWORK}
+    return nodes
 
 
 def run_controller(options: K0sOptions, stop: threading.Event) -> None:
     """Run until `stop`. Raises Refused."""
     places = K0sPlaces.of(options)
-    spec, text = read_config(places, options), token_text(options, places)
-    log("info", f"using storage backend {spec.get('storage', {}).get('type', 'etcd')}")
+    spec = read_config(places, options)
+    has_etcd = spec.get("storage", {}).get("type", "etcd") == "etcd"
     argv = _arguments(options, places, spec)
-    is_joining = bool(text) and not (places.pki / "ca.key").exists()
-    if is_joining:
+    has_joined = (places.data / (_ETCD if has_etcd else "pki/ca.key")).exists()
+    if has_etcd and not has_joined:
+        shutil.rmtree(places.inside, ignore_errors=True)
+    share_node_password(places)
+    text = "" if has_joined else token_text(options, places)
+    if text:
         try:
             token = open_token(text, "controller")
         except Refused as error:
-            raise Refused(f"failed to join controller: {error}") from None
+            raise Refused(f"failed to join controller: failed to create join client: {error}") from None
+        if not _may_join(token, options.kubelet("hostname-override") if has_etcd else "", stop):
+            return
         argv += [f"--server={token.server}", f"--token={token.secret}"]
-    elif spec.get("storage", {}).get("type") != "kine":
+    elif has_etcd:
         argv.append("--cluster-init")
     try:
-        _Controller(Options("server", argv, {}), places).run(stop)
+        _Controller(Options("server", argv, {}), places, spec.get("network")).run(stop)
     except Fatal as error:
-        said = str(error)
-        if "CA hash does not match" in said:
-            said = "tls: failed to verify certificate: x509: certificate signed by unknown authority"
-        if said.endswith("not authorized"):
-            said = "unexpected response status: 401 Unauthorized"
-        raise Refused(f"failed to join controller: {said}" if is_joining else said) from None
+        raise Refused(str(error)) from None
+
+
+def _may_join(token: K0sToken, member: str, stop: threading.Event) -> bool:
+    """Wait silently while etcd has a member of this name, as k0s does; return False when stopped. Raises Refused."""
+    log("info", f"Joining existing cluster via {token.server}")
+    while not stop.is_set():
+        try:
+            state = cluster_state(token)
+        except (Refused, Unreachable) as error:
+            failure = f"failed to join existing cluster via {token.server}: {error}"
+            raise Refused(f"failed to join controller: {failure}") from None
+        if "url" not in state["members"].get(member, {}):
+            return True
+        stop.wait(0.3)
+    return False
+
+
+def cluster_state(token: K0sToken) -> dict[str, Any]:
+    """Return the state of the cluster that a token joins. Raises Refused for an invalid token, or Unreachable."""
+    try:
+        access = Access.validated(token.server, token.secret, "server")
+        state: dict[str, Any] = json.loads(access.ask("GET", "/v1-k3s/state"))
+    except JoinRefusal as error:
+        raise Refused(UNKNOWN_AUTHORITY if "CA hash does not match" in str(error) else str(error)) from None
+    if not token.is_valid(state):
+        raise Refused(NO_CREDENTIALS)
+    return state
+
+
+def is_load_balanced(state: dict[str, Any]) -> bool:
+    """Return whether the workers of a cluster have node-local load balancing."""
+    return f"configmaps/kube-system/{LOAD_BALANCED}" in state["records"]
 
 
 def token_text(options: K0sOptions, places: K0sPlaces) -> str:
-    """Return the join token, from an option, a file or a variable; "" without one. Raises Refused."""
+    """Return the join token, from an argument or a file; "" without one. k0s 1.34 reads no variable. Raises Refused."""
     file = options.value("token-file")
-    variable = os.environ.get("K0S_JOIN_TOKEN") or os.environ.get("K0S_TOKEN") or ""
-    if sum(map(bool, (file, variable, options.words))) > 1:
-        raise Refused("you can only pass one token source: as a CLI argument, via '--token-file', or K0S_JOIN_TOKEN")
+    if file and options.words:
+        raise Refused("you can only pass one token argument either as a CLI argument or as a flag")
     if not file:
-        return options.words[0] if options.words else variable
+        return options.words[0] if options.words else ""
     path: Path = places.path(file)
     if not path.exists():
         raise Refused(f'token file "{path}" not found: obtain a new token via "k0s token create ..."')
@@ -86,6 +164,8 @@ def _arguments(options: K0sOptions, places: K0sPlaces, spec: dict[str, Any]) -> 
     argv = [f"--data-dir={places.inside}", f"--write-kubeconfig={places.inside}/admin.yaml", *inner_arguments(options)]
     argv += [f"--https-listen-port={api.get('port', 6443)}"]
     argv += [f"--tls-san={name}" for name in (*api.get("sans", ()), api.get("address")) if name]
+    if api.get("onlyBindToAddress"):
+        argv.append(f"--bind-address={api['address']}")
     if storage.get("type") == "kine":
         argv.append(f"--datastore-endpoint={storage.get('kine', {}).get('dataSource', '')}")
     if not (options.is_on("enable-worker") or options.is_on("single")):

@@ -66,6 +66,10 @@ class K0sPlaces:
         return self.data / "pki"
 
     @property
+    def run(self) -> Path:
+        return self.root / "run/k0s"
+
+    @property
     def inside(self) -> Path:
         """The directory of the internal stand-in k3s."""
         return self.data / "stand-in"
@@ -87,8 +91,10 @@ def read_config(places: K0sPlaces, options: K0sOptions) -> dict[str, Any]:
     spec: dict[str, Any] = document.get("spec") or {}
     kind = spec.get("storage", {}).get("type", "etcd")
     if kind not in ("etcd", "kine"):
-        raise Refused(f'invalid node config: storage: type: Unsupported value: "{kind}"')
+        raise Refused(f'invalid node config: spec: storage: type: Unsupported value: "{kind}"')
     network = spec.get("network", {})
+    if network.get("provider", "kuberouter") not in ("kuberouter", "calico", "custom"):
+        raise Refused(f'invalid node config: spec: network: provider: Unsupported value: "{network["provider"]}"')
     if network.get("nodeLocalLoadBalancing", {}).get("enabled") and spec.get("api", {}).get("externalAddress"):
         raise Refused(
             "invalid node config: network: nodeLocalLoadBalancing.enabled: cannot be used with externalAddress"
@@ -99,7 +105,8 @@ def read_config(places: K0sPlaces, options: K0sOptions) -> dict[str, Any]:
 def _check(document: Mapping[str, Any], path: str) -> None:
     for key, value in document.items():
         if key not in _KNOWN[path]:
-            raise Refused(f'failed to load node config: error unmarshaling JSON: json: unknown field "{key}"')
+            reason = f'while decoding JSON: json: unknown field "{key}"'
+            raise Refused(f"failed to load node config: error unmarshaling JSON: {reason}")
         below = f"{path}.{key}".lstrip(".")
         if isinstance(value, Mapping) and below in _KNOWN:
             _check(value, below)

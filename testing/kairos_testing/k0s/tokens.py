@@ -8,8 +8,11 @@ import gzip
 import secrets
 import sys
 import zlib
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
 
+from kairos_testing.k0s.bootstrap_secrets import create_secret, delete_secret, has_secret
 from kairos_testing.k0s.flags import K0sOptions
 from kairos_testing.k0s.places import K0sPlaces, Refused, read_config
 
@@ -43,6 +46,11 @@ class K0sToken:
     server: str
     authority: str
     secret: str
+    id: str = field(default="", kw_only=True)
+
+    def is_valid(self, state: Mapping[str, Any]) -> bool:
+        """Return whether the token's Secret is in the state of a cluster."""
+        return has_secret(state, self.id)
 
 
 def open_token(text: str, role: str) -> K0sToken:
@@ -57,7 +65,8 @@ def open_token(text: str, role: str) -> K0sToken:
     if user["name"] != USERS[role]:
         raise Refused(f"wrong token type {user['name']}, expected type: {USERS[role]}")
     authority = base64.b64decode(cluster["certificate-authority-data"]).decode()
-    return K0sToken(cluster["server"], authority, user["user"]["token"].partition(".")[2])
+    token_id, _, secret = user["user"]["token"].partition(".")
+    return K0sToken(cluster["server"], authority, secret, id=token_id)
 
 
 def create_token(options: K0sOptions) -> int:
@@ -70,20 +79,23 @@ def create_token(options: K0sOptions) -> int:
         authority = (places.pki / "ca.crt").read_text()
     except FileNotFoundError as error:
         raise Refused(f"failed to read cluster CA from {error.filename}; is the control plane initialized?") from None
+    token_id = secrets.token_hex(3)
+    create_secret(places, token_id)
     text = _TEMPLATE.format(
         server=api_url(read_config(places, options)),
         authority=base64.b64encode(authority.encode()).decode(),
         user=USERS[role],
-        token=f"'{secrets.token_hex(3)}.{secret}'",
+        token=f"'{token_id}.{secret}'",
     )
     sys.stdout.write(base64.b64encode(gzip.compress(text.encode())).decode() + "\n")
     return 0
 
 
 def invalidate_tokens(options: K0sOptions) -> int:
-    """Note the ids in the file `invalidated-tokens`, for tests. Unlike k0s, the stand-in still lets them join."""
-    with (K0sPlaces.of(options).inside / "invalidated-tokens").open("a") as file:
-        print(*options.words[1:], sep="\n", file=file)
+    """Delete tokens by their ids. As in k0s, an unknown id is no error."""
+    for token_id in options.words[1:]:
+        delete_secret(K0sPlaces.of(options), token_id)
+        print(f"token {token_id} deleted successfully")
     return 0
 
 

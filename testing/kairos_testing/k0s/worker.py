@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import json
+import os
+import sys
 import threading
+import time
+from typing import Any
 
-from kairos_testing.k0s.controller import inner_arguments, token_text
+from kairos_testing.k0s.controller import cluster_state, inner_arguments, is_load_balanced, token_text
 from kairos_testing.k0s.flags import K0sOptions
+from kairos_testing.k0s.kubelet import save_kubelet_config, share_node_password
 from kairos_testing.k0s.places import K0sPlaces, Refused
-from kairos_testing.k0s.tokens import open_token
-from kairos_testing.k3s.agent import join, keep_alive
+from kairos_testing.k0s.tokens import K0sToken, open_token
+from kairos_testing.k3s.access import Unreachable
+from kairos_testing.k3s.agent import BEAT, join, keep_alive
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import log
 from kairos_testing.k3s.node import Places, heartbeat_of, serve_kubelet_health
@@ -18,22 +25,41 @@ from kairos_testing.k3s.pair import write_private
 def run_worker(options: K0sOptions, stop: threading.Event) -> None:
     """Run until `stop`. Raises Refused."""
     places = K0sPlaces.of(options)
-    kept = places.data / "kubelet.conf"
-    text = token_text(options, places)
-    if kept.exists():
-        text = kept.read_text()  # a worker that has joined ignores a new token
+    kept, balanced = places.inside / "joined-token", places.inside / "load-balanced"
+    has_joined = kept.exists()  # a worker that has joined ignores a new token
+    text = kept.read_text() if has_joined else token_text(options, places)
     if not text:
-        raise Refused("neither kubelet.conf nor a join token: provide one as an argument, or via --token-file")
+        raise Refused("neither regular nor bootstrap kubeconfig files exist and no join token given")
     token = open_token(text, "worker")
-    if not (places.pki / "ca.crt").exists():  # before it has joined, and never again, as k0s does
-        write_private(places.pki / "ca.crt", token.authority)
+    if not has_joined and is_load_balanced(_bootstrap(token, stop)):
+        write_private(balanced, "")
+    share_node_password(places)
     inner = Options("agent", [f"--data-dir={places.inside}", *inner_arguments(options)], {})
-    inner_places = Places.of(inner, {"KAIROS_STAND_IN_ROOT": str(places.inside)})
-    heartbeat = heartbeat_of(inner, inner_places, ())
-    log("info", f"bootstrapping kubelet at {token.server}")
+    heartbeat = heartbeat_of(inner, Places.of(inner, {"KAIROS_STAND_IN_ROOT": str(places.inside)}), ())
     access = join(token.server, token.secret, heartbeat, stop)
-    if access is None:
+    if access is None or (client := access.client) is None:
         return
+
+    def balance(server: str) -> None:
+        """Point the kubelet to a live server. In k0s this file names a local Envoy, which does the same."""
+        if balanced.exists():
+            save_kubelet_config(places, places.run / "nllb/kubeconfig.yaml", server, token.authority, client)
+
     write_private(kept, text)
+    save_kubelet_config(places, places.data / "kubelet.conf", token.server, token.authority, client)
+    balance(token.server)
+    log("info", "Successfully bootstrapped client configuration")
     serve_kubelet_health(inner)
-    keep_alive(access, heartbeat, stop)
+    keep_alive(access, heartbeat, stop, balance)
+
+
+def _bootstrap(token: K0sToken, stop: threading.Event) -> dict[str, Any]:
+    """Return the cluster's state once the token is accepted. As in k0s, a rejected token does not end the worker."""
+    while not stop.is_set():
+        try:
+            return cluster_state(token)
+        except (Refused, Unreachable) as error:
+            head = f"I{time.strftime('%m%d %H:%M:%S')}.000000 {os.getpid():7} bootstrap.go:296]"
+            print(f'{head} "Failed to connect to apiserver" err={json.dumps(str(error))}', file=sys.stderr, flush=True)
+        stop.wait(BEAT)
+    return {"records": {}}

@@ -16,6 +16,7 @@ from kairos_testing.k0s.tokens import create_token, open_token
 def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A machine whose controller has started."""
     monkeypatch.setenv("KAIROS_STAND_IN_ROOT", str(tmp_path))
+    monkeypatch.setattr("kairos_testing.k0s.tokens.create_secret", lambda places, token_id: None)
     for name, text in (
         ("etc/k0s/k0s.yaml", "spec: {api: {address: 10.1.0.7, port: 6444}}"),
         ("var/lib/k0s/pki/ca.crt", "PEM"),
@@ -58,13 +59,13 @@ def test_without_a_controller_there_is_no_token(tmp_path: Path, monkeypatch: pyt
         create_token(parse("token", ["create"]))
 
 
-def test_two_sources_of_a_token_are_refused(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    options = parse("worker", ["--token-file=/etc/k0s/token"])
-    (root / "etc/k0s/token").write_text("a-token\n")
-    assert token_text(options, K0sPlaces.of(options)) == "a-token"
+def test_a_token_comes_from_one_argument_or_file_and_no_variable(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("K0S_TOKEN", "another")
-    with pytest.raises(Refused, match="one token source"):
-        token_text(options, K0sPlaces.of(options))
+    (root / "etc/k0s/token").write_text("a-token\n")
+    places, file = K0sPlaces.of(parse("worker", [])), "--token-file=/etc/k0s/token"
+    assert [token_text(parse("worker", argv), places) for argv in ([file], [])] == ["a-token", ""]
+    with pytest.raises(Refused, match="one token argument"):
+        token_text(parse("worker", [file, "another"]), places)
 
 
 def test_a_node_tells_its_name_and_address_to_the_stand_in_behind() -> None:

@@ -1,0 +1,93 @@
+"""The health of k0s on this machine: ready while its node is ready in Kubernetes, else the reason in one sentence."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from kairos_core import (
+    Disk,
+    ElasticIp,
+    EngineState,
+    EngineStatus,
+    OwnNode,
+    Supervisor,
+    ask_kubelet,
+    is_same_news,
+    server_health,
+)
+from kairos_engine_k0s.journal import JOURNAL
+from kairos_engine_k0s.launch import ADMIN, KUBELET_CONFIG, Launch
+
+_IN_USE = {"controller": "/run/k0s/kubelet-direct.conf", "worker": "/run/k0s/nllb/kubeconfig.yaml"}
+"""By role, the kubeconfig that the kubelet uses if it exists: for the local API server, or the local load balancer.
+kubelet.conf names only the master through which the node first joined. Source: cmd/worker of k0sproject/k0s."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Health:
+    """A status without credentials, whether the local API server is ready, and the node's pod networks if known."""
+
+    status: EngineStatus
+    is_serving: bool = False
+    pod_networks: tuple[str, ...] = ()
+
+
+class Examiner:
+    """Reports the health of the service of a launch."""
+
+    def __init__(self, supervisor: Supervisor, disk: Disk) -> None:
+        self._supervisor, self._disk = supervisor, disk
+        self._node, self._elastic_ip = OwnNode(), ElasticIp()
+        self._message = ""
+
+    async def health(self, launch: Launch, endpoint: str | None = None) -> Health:
+        """Return the health of k0s; `endpoint` is the elastic IP, if any. Raises EngineError."""
+        if not await self._supervisor.is_running(launch.service):
+            self._node.forget()
+            if await self._supervisor.is_stopped(launch.service):
+                message = "k0s was stopped here. To start it: kairos engine start"
+                return Health(status=EngineStatus(EngineState.STOPPED, message))
+            return await self._trouble(launch, "k0s has ended", EngineState.FAILED)
+        if not launch.is_controller:
+            return await self._of_node(launch, "k0s runs as a worker of the cluster")
+        kubeconfig = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/{ADMIN}")
+        if not kubeconfig:
+            return await self._trouble(launch, "k0s is starting")
+        server = await server_health(kubeconfig)
+        if server.trouble:
+            return await self._trouble(launch, server.trouble)
+        health = await self._of_node(launch, "k0s serves the cluster")
+        is_ready = health.status.state is EngineState.READY
+        if is_ready and endpoint and (trouble := await self._elastic_ip.trouble(kubeconfig, endpoint)):
+            health = replace(health, status=EngineStatus(EngineState.STARTING, trouble))
+        return replace(health, status=replace(health.status, nodes=server.nodes), is_serving=True)
+
+    async def _of_node(self, launch: Launch, message: str) -> Health:
+        """Return the health of this machine's node; `message` is for one that is ready, or that has no kubelet."""
+        ready = EngineStatus(EngineState.READY, message)
+        if not launch.runs_pods:
+            return Health(status=ready)
+        if launch.health_port and not await ask_kubelet(launch.health_port):  # port 0 turns the check off
+            self._node.forget()
+            return await self._trouble(launch, "the kubelet has not started yet")
+        node = await self._node.health(self._kubeconfig(launch))
+        if node.is_deleted:
+            message = f"{node.trouble}. To let it join again: kairos engine restart"
+            return Health(status=EngineStatus(EngineState.FAILED, message))
+        health = await self._trouble(launch, node.trouble) if node.trouble else Health(status=ready)
+        return replace(health, pod_networks=node.pod_networks)
+
+    def _kubeconfig(self, launch: Launch) -> Path:
+        in_use = self._disk.path(_IN_USE[launch.role])
+        return in_use if in_use.exists() else self._disk.path(f"{launch.data_directory}/{KUBELET_CONFIG}")
+
+    async def _trouble(self, launch: Launch, message: str, state: EngineState = EngineState.STARTING) -> Health:
+        """Return `message` with the error in k0s' log, if any. An error that waiting does not fix is a failure."""
+        secrets = [secret.get_secret_value() for secret in launch.environment.values()]
+        secrets += [launch.token.content] if launch.token else []
+        status = JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(launch.service), secrets)
+        if not is_same_news(status.message, self._message):  # each new message is sent to every node
+            self._message = status.message
+        return Health(status=replace(status, message=self._message))

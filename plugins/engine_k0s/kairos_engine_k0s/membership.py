@@ -1,0 +1,104 @@
+"""Keeps a machine in its cluster: it neither joins another one, nor starts a second one after losing its data.
+
+A controller without data and without a join token starts a new cluster, even when the init system starts it before the
+agent runs. So the first master is given a token too, as soon as it has issued one; k0s ignores it while it has data.
+Source: cmd/controller (needToJoin) and pkg/component/worker of k0sproject/k0s.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+from kairos_core import Disk, EngineError, NodePlan, argument_value
+from kairos_engine_k0s.issuer import TOKENS, saved_tokens
+from kairos_engine_k0s.launch import KUBELET_CONFIG, TOKEN, Launch
+from kairos_engine_k0s.tokens import authority_in, authority_of, token_for, with_host
+
+_CA_KEY, _ETCD = "pki/ca.key", "etcd/member/snap/db"
+
+
+def rejoin_token(disk: Disk, launch: Launch, plan: NodePlan) -> str | None:
+    """Return the token with which the first master joins another master if its data is lost; None if it has none."""
+    token = saved_tokens(disk, launch).get("controller")
+    shared = plan.cluster_token
+    if token is None and plan.rejoin and shared and shared.get_secret_value().startswith("{"):
+        with suppress(EngineError):  # once a master has replaced its tokens, the plan carries the newest
+            token = token_for("controller", shared)
+    host = urlsplit(plan.rejoin or "").hostname
+    return with_host(token, host) if token and host else token
+
+
+def check_data(disk: Disk, launch: Launch, plan: NodePlan) -> None:
+    """Refuse to start a master that has lost its data and cannot rejoin. Raises EngineError."""
+    has_joined = _has_joined(disk, launch)
+    has_served = plan.rejoin is not None or disk.path(TOKENS).exists()
+    if not (launch.is_controller and has_served) or (has_joined and _exists(disk, launch, _CA_KEY)):
+        return
+    data = launch.data_directory
+    if has_joined:
+        raise EngineError(
+            f"{data}/{_CA_KEY} is gone, and k0s would create another certificate authority. Restore {data}/pki from a "
+            f"backup. If other masters are running, you can delete {data} instead, and this master rejoins them."
+        )
+    if launch.is_first and plan.rejoin is None:
+        raise EngineError(
+            f"this master lost its data in {data} and sees no other master. Start one, or restore a backup: "
+            f"kairos engine stop; k0s restore FILE. To start an empty cluster instead, delete {TOKENS}"
+        )
+    if argument_value(launch.arguments, "token-file") is None:
+        raise EngineError(
+            f"this master lost its data in {data} and has no token to rejoin. On another master, run: k0s token create "
+            "--role=controller. Save the output in a file here, and add --token-file=FILE to k0s.args"
+        )
+
+
+def rejoin_advice(disk: Disk, launch: Launch, plan: NodePlan) -> str:
+    """Return what the operator must do while a master that lost its data tries to rejoin; empty otherwise.
+
+    etcd refuses a new member with the address of an old one, and k0s logs that only at level debug.
+    """
+    if not (launch.is_controller and launch.spec.has_etcd) or _has_joined(disk, launch):
+        return ""
+    if plan.rejoin is None and not saved_tokens(disk, launch):  # it has never served this cluster
+        return ""
+    return (
+        f"this master lost its data in {launch.data_directory}, and rejoins once its old etcd member is removed. On "
+        f"another master, run: k0s etcd leave --peer-address={launch.spec.peer_address or 'ADDRESS'}"
+    )
+
+
+def check_cluster(disk: Disk, launch: Launch) -> None:
+    """Refuse a join token of another cluster than this machine's: k0s would stay in the old one. Raises EngineError.
+
+    Before 1.33, a worker keeps the certificate authority of the first token that it tries, even if joining fails. Such
+    a leftover is removed, else k0s could not join with the right token either.
+    """
+    kept = f"{launch.data_directory}/pki/ca.crt"
+    kubelet = disk.read(f"{launch.data_directory}/{KUBELET_CONFIG}")
+    authority = disk.read(kept) or authority_in(kubelet or "")
+    if not launch.token or not authority or authority.strip() == authority_of(launch.token.content).strip():
+        return
+    if kubelet is not None or _exists(disk, launch, _CA_KEY):
+        raise EngineError(
+            "this machine is in another k0s cluster than the one that it is to join, and k0s stays in the first. "
+            "If nothing of that cluster is needed any more, run: kairos engine stop; k0s reset"
+        )
+    disk.remove(kept)
+
+
+def has_new_token(disk: Disk, launch: Launch) -> bool:
+    """Return whether k0s must be restarted because its token has changed: it reads it only until it has joined."""
+    before = disk.read(TOKEN) if TOKEN in disk.state().files else None
+    return before != (launch.token.content if launch.token else None) and not _has_joined(disk, launch)
+
+
+def _has_joined(disk: Disk, launch: Launch) -> bool:
+    """Return whether the file exists by which k0s decides to ignore its token."""
+    if not launch.is_controller:
+        return _exists(disk, launch, KUBELET_CONFIG)
+    return _exists(disk, launch, _ETCD if launch.spec.has_etcd else _CA_KEY)
+
+
+def _exists(disk: Disk, launch: Launch, name: str) -> bool:
+    return disk.path(f"{launch.data_directory}/{name}").exists()

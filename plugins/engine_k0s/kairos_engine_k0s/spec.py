@@ -1,0 +1,79 @@
+"""The values of k0s.yaml that Kairos itself needs: ports, storage and networks. Pure.
+
+Source: docs.k0sproject.io, pages configuration and networking.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import ip_network
+from typing import Any
+
+from kairos_core import API_PORT
+from kairos_engine_k0s.arguments import is_on
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Spec:
+    """A controller's configuration, with k0s' defaults filled in.
+
+    `has_etcd` is true for k0s' own etcd only. `provider` is "custom" wherever k0s deploys no pod network.
+    `routed_ranges` are the pod ranges if kube-router routes them without a tunnel, else empty.
+    """
+
+    api_port: int = API_PORT
+    join_port: int = 9443
+    konnectivity_port: int = 8132
+    has_etcd: bool = True
+    peer_address: str = ""
+    provider: str = "kuberouter"
+    vxlan_port: int = 4789
+    pod_ranges: tuple[str, ...] = ()
+    service_ranges: tuple[str, ...] = ()
+    routed_ranges: tuple[str, ...] = ()
+
+
+def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
+    """Read a parsed k0s.yaml and the controller's arguments. Invalid values count as unset: k0s reports them."""
+    usual, spec = Spec(), _at(config, "spec")
+    network, storage = _at(spec, "network"), _at(spec, "storage")
+    disabled = ",".join(each.partition("=")[2] for each in arguments if each.startswith("--disable-components="))
+    provider = "custom" if "network-provider" in disabled.split(",") else _at(network, "provider") or usual.provider
+    ipv6 = _at(network, "dualStack") if _at(network, "dualStack", "enabled") else None
+    pods = parse_ranges((_at(network, "podCIDR") or "10.244.0.0/16", _at(ipv6, "IPv6podCIDR")))
+    is_routed = provider == "kuberouter" and _at(network, "kuberouter", "extraArgs", "overlay-type") != "full"
+    kind = _at(storage, "type") or ("kine" if is_on(arguments, "single") else "etcd")
+    return Spec(
+        api_port=port_of(_at(spec, "api", "port"), usual.api_port),
+        join_port=port_of(_at(spec, "api", "k0sApiPort"), usual.join_port),
+        konnectivity_port=port_of(_at(spec, "konnectivity", "agentPort"), usual.konnectivity_port),
+        has_etcd=kind == "etcd" and not _at(storage, "etcd", "externalCluster"),
+        peer_address=str(_at(storage, "etcd", "peerAddress") or ""),
+        provider=str(provider),
+        vxlan_port=port_of(_at(network, "calico", "vxlanPort"), usual.vxlan_port),
+        pod_ranges=pods,
+        service_ranges=parse_ranges((_at(network, "serviceCIDR") or "10.96.0.0/12", _at(ipv6, "IPv6serviceCIDR"))),
+        routed_ranges=pods if is_routed else (),
+    )
+
+
+def parse_ranges(values: Iterable[Any]) -> tuple[str, ...]:
+    """Return the values that are network prefixes."""
+    ranges = []
+    for value in values:
+        with suppress(ValueError):
+            ranges.append(str(ip_network(str(value), strict=False)))
+    return tuple(ranges)
+
+
+def port_of(value: Any, usual: int) -> int:
+    """Return a value as a port number, or `usual` if it is not a number."""
+    return int(value) if str(value).isdecimal() else usual
+
+
+def _at(tree: Any, *path: str) -> Any:
+    for key in path:
+        tree = tree.get(key) if isinstance(tree, Mapping) else None
+    return tree

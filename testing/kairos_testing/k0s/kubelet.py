@@ -1,0 +1,27 @@
+"""The files of k0s' kubelet."""
+
+from __future__ import annotations
+
+import base64
+import json
+from pathlib import Path
+
+from kairos_testing.k0s.places import K0sPlaces
+from kairos_testing.k3s.pair import Pair, write_private
+
+
+def save_kubelet_config(places: K0sPlaces, file: Path, server: str, authority: str, client: Pair) -> None:
+    """Write a kubelet's kubeconfig as k0s does: the authority is embedded, and one file holds certificate and key."""
+    pem = places.data / "kubelet/pki/kubelet-client-current.pem"
+    write_private(pem, client.certificate + client.key)
+    cluster = {"certificate-authority-data": base64.b64encode(authority.encode()).decode(), "server": server}
+    document = {
+        "clusters": [{"name": "default-cluster", "cluster": cluster}],
+        "users": [{"name": "default-auth", "user": {"client-certificate": str(pem), "client-key": str(pem)}}],
+    }
+    write_private(file, json.dumps(document))
+
+
+def share_node_password(places: K0sPlaces) -> None:
+    """Give all nodes of the internal fake k3s one password: k0s has none, so a wiped machine gets its name back."""
+    write_private(places.inside / "etc/rancher/node/password", "k0s")
