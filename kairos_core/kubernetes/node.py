@@ -43,11 +43,13 @@ class NodeHealth:
     """The state of a node in Kubernetes: why it is not ready ("" if it is), and whether it has been deleted.
 
     `pod_networks` are the prefixes that Kubernetes has assigned to its pods (`spec.podCIDRs`), as last seen.
+    `has_stale_proxy` means that `trouble` is about kube-proxy and ends with the fix, so add nothing from a log to it.
     """
 
     trouble: str = ""
     is_deleted: bool = False
     pod_networks: tuple[str, ...] = field(default=(), kw_only=True)
+    has_stale_proxy: bool = field(default=False, kw_only=True)
 
 
 class OwnNode:
@@ -66,7 +68,7 @@ class OwnNode:
         self._health, self._until = NodeHealth(), float("-inf")
         self._ready_at = float("-inf")
         self._is_known = False
-        self._services, self._service_trouble = ServiceCheck(self._clock), ""
+        self._services = ServiceCheck(self._clock)
         self._missing_since: float | None = None
 
     async def health(self, kubeconfig: Path) -> NodeHealth:
@@ -86,23 +88,20 @@ class OwnNode:
             return NodeHealth("the node has not joined yet")
         except (OSError, ValueError) as error:
             is_spared = self._clock() < self._ready_at + GRACE
-            return NodeHealth(
-                self._service_trouble if is_spared else silence(error), pod_networks=self._health.pod_networks
-            )
+            if is_spared and self._health.has_stale_proxy:
+                return self._health
+            return NodeHealth("" if is_spared else silence(error), pod_networks=self._health.pod_networks)
         if status == 404:
             self._missing_since = self._clock() if missing_since is None else missing_since
             return self._missing(name, self._clock() - self._missing_since)
         trouble = _trouble(name, status, text)
         self._is_known = self._is_known or status == 200
         self._ready_at = self._ready_at if trouble else self._clock()
-        trouble = trouble or await self._check_services(credentials, name)
-        return NodeHealth(trouble, pod_networks=_pod_networks(text) if status == 200 else self._health.pod_networks)
-
-    async def _check_services(self, credentials: Credentials, name: str) -> str:
-        fix = self._restart_proxy.replace("{node}", name)
-        is_stale = await self._services.is_stale(credentials)
-        self._service_trouble = f"kube-proxy does not see new Services. Restart it: {fix}" if is_stale else ""
-        return self._service_trouble
+        pod_networks = _pod_networks(text) if status == 200 else self._health.pod_networks
+        if not trouble and await self._services.is_stale(credentials):
+            trouble = f"kube-proxy does not see new Services. Restart it: {self._restart_proxy.replace('{node}', name)}"
+            return NodeHealth(trouble, pod_networks=pod_networks, has_stale_proxy=True)
+        return NodeHealth(trouble, pod_networks=pod_networks)
 
     def _missing(self, name: str, seconds: float) -> NodeHealth:
         if self._is_known:

@@ -135,6 +135,7 @@ async def test_silence_of_the_api_servers_is_spared_for_as_long_as_kubernetes_sp
 async def test_a_node_whose_kube_proxy_misses_services_is_not_ready(watched: Watched) -> None:
     watched.is_proxy_stale = True
     health = await watched.after(0)
+    assert health.has_stale_proxy
     assert health.trouble.startswith("kube-proxy does not see new Services. Restart it: kubectl")
     assert health.trouble.endswith(f"spec.nodeName={NAME}")
     watched.answer = TimeoutError()

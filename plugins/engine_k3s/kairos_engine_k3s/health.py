@@ -107,6 +107,8 @@ class Examiner:
         node = await self._node.health(kubeconfig)
         if not node.trouble:
             return None
+        if node.has_stale_proxy:
+            return EngineStatus(EngineState.STARTING, node.trouble)
         status = await self._trouble(launch, EngineState.STARTING, node.trouble)
         if node.is_deleted and status.state is not EngineState.FAILED:  # else the log says why it cannot join
             return EngineStatus(EngineState.FAILED, f"{node.trouble}. {_JOIN_ANEW}")
