@@ -76,6 +76,21 @@ async def test_beside_a_real_k3s_each_machine_has_its_own_cgroups_and_leaves_non
     assert not branches_of(lab)
 
 
+@needs_cgroups
+async def test_a_machine_for_containers_keeps_its_files_over_a_power_cut_and_off_the_host() -> None:
+    name = secrets.token_hex(8)
+    directories = ("/etc/kubernetes", "/var/lib/etcd", "/var/lib/containerd", "/opt/cni", "/usr/local/bin", "$HOME")
+    files = " ".join(f"{directory}/{name}" for directory in directories)
+    async with Lab(1, containers=True) as lab:
+        [machine] = lab.machines
+        await machine.run("sh", "-ec", f"mkdir -p {' '.join(directories)}; touch {files}")
+        await machine.power_off()
+        await machine.power_on()
+        assert len((await machine.run("sh", "-c", f"ls {files}")).stdout.split()) == len(directories)
+        assert not [file for file in files.split() if os.path.exists(os.path.expandvars(file))]
+        assert (await machine.run("findmnt", "--noheadings", "--output=PROPAGATION", "/")).stdout == "shared\n"
+
+
 async def check_what_a_kubelet_needs_of_cgroup_v2(machine: Machine) -> None:
     """Check that the root hands the controllers down, and that each program finds its own group below the root."""
     controllers = (await machine.run("cat", f"{CGROUPS}/cgroup.subtree_control")).stdout.split()

@@ -140,7 +140,7 @@ class Lab:
         environment = {"PATH": path, "HOME": "/root", "LANG": "C.UTF-8", "TMPDIR": "/run/tmp", **ISOLATED}
         if self._kind is not Kind.PLAIN:
             # /root is the host's too, and kubectl would keep its cache there.
-            environment |= {"PATH": f"{path}:/usr/local/bin", "KUBECACHEDIR": "/run/tmp/kubectl"}
+            environment |= {"PATH": f"{path}:/usr/local/bin", "HOME": "/var/lib/home"}
         return environment
 
 
