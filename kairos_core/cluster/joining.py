@@ -47,11 +47,11 @@ def find_rejoin(view: View, decision: Decision, local: Local) -> str | None:
 
 
 def live_servers(view: View, decision: Decision) -> tuple[Address, ...]:
-    """Return the API servers of the masters that are alive, the first master's first. An elastic IP appears once."""
+    """Return the API servers of the masters that are alive, at their own addresses, the first master's first."""
     masters = roles.masters(view, decision) & (view.alive | {view.me})
     servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
     servers.sort(key=lambda s: (s.peer != decision.init, s.peer))
-    return tuple(dict.fromkeys(Address(s.endpoint, s.port) for s in servers))
+    return tuple(dict.fromkeys(Address(s.node_ip or s.endpoint, s.port) for s in servers))
 
 
 def _url(server: ApiServer) -> str:

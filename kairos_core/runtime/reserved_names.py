@@ -33,8 +33,8 @@ RESERVED: Mapping[tuple[Kind, str], Feature] = {
 Among the networks of one feature these names come first, for the reason given at DEFAULT_OFFERS.
 """
 
-IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker")
-"""The Kubernetes services of Kairos images. Their logs matter also where the engine's plugin cannot be loaded."""
+IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker", "kubelet")
+"""The Kubernetes services of the built-in engines. Their logs matter even if the plugin cannot be loaded."""
 
 STATE_FILES = ("names-used", "vpn-exit*", "vpn-*.sock")
 """The files of built-in plugins in a state directory. A purge removes them also after the plugin is uninstalled."""

@@ -139,8 +139,11 @@ def examine_drop_ins(services: Iterable[str], root: Path = Path("/")) -> Finding
 
     Kairos' own provider writes such an `override.conf`. Source: kairos-io/kairos-sdk, machine/systemd/unit.go.
     """
-    places = [root / units / f"{service}.service.d" for service in services for units in _UNITS]
-    files = [str(file) for place in places for file in sorted(place.glob("*.conf")) if _sets_command(file)]
+    effective: dict[tuple[str, str], Path] = {}  # of drop-ins with one name, the first directory's hides the others
+    for place in (root / units / f"{service}.service.d" for service in services for units in _UNITS):
+        for file in sorted(place.glob("*.conf")):
+            effective.setdefault((place.name, file.name), file)
+    files = [str(file) for file in effective.values() if _sets_command(file)]
     if not files:
         return None
     message = f"{', '.join(files)}: replaces the command of Kubernetes, which does not run as Kairos says"

@@ -46,7 +46,9 @@ def arguments(plan: NodePlan, settings: KubeadmSettings) -> tuple[str, ...]:
 def wanted_service(plan: NodePlan, settings: KubeadmSettings, supervisor: Supervisor, kubelet: str) -> WantedService:
     """Return the kubelet's service with all its files; `kubelet` is the path of the program."""
     command = ("-c", _start_script(settings), kubelet, *arguments(plan, settings))
-    files = supervisor.files(Service(SERVICE, command, {}, title="kubelet", block="kubeadm"), "/bin/sh")
+    # The kubelet needs no HTTP proxy: the container runtime pulls the images.
+    service = Service(SERVICE, command, {}, title="kubelet", block="kubeadm", no_proxy=None)
+    files = supervisor.files(service, "/bin/sh")
     if any(file.path == _UNIT for file in files):
         files += (_PACKAGED_DROP_IN,)
     static_pods = tuple(

@@ -1,0 +1,57 @@
+"""The settings, and the configuration that kubeadm gets."""
+
+from dataclasses import replace
+
+import pytest
+import yaml
+from kairos_engine_kubeadm import KubeadmSettings
+from kairos_engine_kubeadm.configuration import init_config, join_config
+from kairos_engine_kubeadm.tokens import JoinSecrets
+
+from kairos_core import Join, Role
+from kairos_core.config import parse_config
+from kairos_core.config.ranges import shared_ranges
+from kairos_core.runtime.plugins import load_plugins
+from kairos_testing.agents import Network
+from kairos_testing.plans import NETWORKS, plan_of
+
+FIRST = plan_of(Role.CLUSTER_INIT, NETWORKS["eip"])
+SECRETS = JoinSecrets.of_plan(FIRST)
+
+
+def test_the_operators_keys_are_merged_into_ours():
+    cluster = {"apiServer": {"certSANs": ["k8s.example"]}, "networking": {"dnsDomain": "edge.local"}}
+    settings = KubeadmSettings(cluster=cluster, proxy={"mode": "iptables"})
+    _, merged, _, proxy = yaml.safe_load_all(init_config(FIRST, settings, SECRETS, "v1.34.3"))
+    assert merged["networking"] == {"podSubnet": "10.244.0.0/16", "dnsDomain": "edge.local"}
+    assert {"127.0.0.1", "192.168.1.110", "k8s.example"} < set(merged["apiServer"]["certSANs"])
+    assert proxy["mode"] == "iptables"
+
+
+def test_a_worker_pins_the_certificate_authority_and_gets_no_certificate_key():
+    token = replace(SECRETS, ca_hash="c" * 64).worker_token(0)
+    plan = plan_of(Role.WORKER, NETWORKS["vpn"], Join("https://10.1.0.8:6443", token))
+    join = yaml.safe_load(join_config(plan, KubeadmSettings(), JoinSecrets.of_plan(plan)))
+    assert join["discovery"]["bootstrapToken"]["caCertHashes"] == [f"sha256:{'c' * 64}"]
+    assert "controlPlane" not in join
+
+
+@pytest.mark.parametrize(
+    ("cluster", "message"),
+    [
+        ({"controlPlaneEndpoint": "k8s.example"}, "set kubevip.eip"),
+        ({"etcd": {"external": {}}}, "not supported"),
+        ({"networking": {"podSubnet": "10.244.0.0/16,fd00::/56"}}, "cluster.networking.podSubnet must be one IPv4"),
+        ({"networking": {"serviceSubnet": "what"}}, "cluster.networking.serviceSubnet must be one IPv4"),
+    ],
+)
+def test_settings_that_cannot_work_are_refused(cluster, message):
+    with pytest.raises(ValueError, match=message):
+        KubeadmSettings(cluster=cluster)
+
+
+def test_a_vpn_inside_the_pod_range_is_reported_with_the_setting_to_change():
+    text = Network.new(1).cloud_config(plugins={"engine": "kubeadm"}, vpn={"subnet": "10.244.7.0/24"})
+    [warning] = shared_ranges(parse_config([("kairos.yaml", text)], load_plugins().sections()))
+    assert "which kubeadm gives to pods" in warning
+    assert "networking.podSubnet in kubeadm.cluster" in warning
