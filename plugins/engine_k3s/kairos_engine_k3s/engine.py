@@ -245,7 +245,9 @@ class K3sEngine(Engine):
         server = self._disk.path(f"{launch.data_directory}/server")
         begins = launch.is_server and plan.join is None and plan.datastore is None
         is_gone = not (server / "db").exists() or (server / "db/etcd/tombstone").exists()
-        if begins and is_gone and (server / "token").exists() and argument_value(launch.effective, "server") is None:
+        before = Memory.decode(self._disk.read(MEMORY))  # outside k3s' directory, so it outlives the loss of all of it
+        has_run = (server / "token").exists() or bool(before.found and before.given and before.given == token_of(plan))
+        if begins and is_gone and has_run and argument_value(launch.effective, "server") is None:
             raise EngineError(
                 f"a cluster began on this machine, and its data in {server}/db is gone: started now, k3s would begin "
                 "another one. Bring it back, or start another master, which it joins: see docs/how-to/new-address.md"

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from kairos_core import (
     Disk,
+    ElasticIp,
     EngineState,
     EngineStatus,
     OwnNode,
@@ -18,7 +19,6 @@ from kairos_core import (
     server_health,
 )
 from kairos_engine_k3s.crash_loop import CrashLoop
-from kairos_engine_k3s.elastic import ElasticIp
 from kairos_engine_k3s.journal import JOURNAL
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.membership import way_back

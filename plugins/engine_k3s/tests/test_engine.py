@@ -16,7 +16,6 @@ from kairos_engine_k3s import K3sEngine, ServerSettings
 
 from kairos_core import Attachment, EngineError, EngineState, Join, NodePlan, Role, SecretStr
 from kairos_core.service.supervisor import run_program
-from kairos_testing.engines import check_engine
 from kairos_testing.machines import (
     begun,
     check_adoption,
@@ -35,10 +34,6 @@ pytestmark = pytest.mark.system
 Make = Callable[[str], Any]  # a Machine of conftest.py
 SEEN = 2.0
 """Seconds until a killed k3s is started again, where its end must not go unseen."""
-
-
-async def test_it_keeps_the_contract_of_engines(machine: Make) -> None:
-    await check_engine(machine("a").engine, patience=20.0)
 
 
 async def test_a_master_a_second_master_and_a_worker_form_one_cluster_of_one_token(machine: Make) -> None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from kairos_engine_k3s import elastic
-from kairos_engine_k3s.elastic import GRACE, TRUSTED, ElasticIp
 
+from kairos_core.kubernetes import elastic_ip as elastic
+from kairos_core.kubernetes.elastic_ip import GRACE, TRUSTED, ElasticIp
 from kairos_core.kubernetes.health import ServerHealth
 
 KUBECONFIG = "clusters: [{cluster: {server: 'https://127.0.0.1:7443'}}]"
