@@ -50,7 +50,7 @@ PATTERNS = {
         "store", interfaces.LedgerStore, "stores.check_ledger_store", needs_directory=True, is_async=False
     ),
     "network": Pattern("net", interfaces.Network, "networks.check_network"),
-    "engine": Pattern("engine", interfaces.Engine, "engines.check_engine"),
+    "engine": Pattern("engine", interfaces.Engine, "engine_conformance.check_engine_on_machine"),
     "job": Pattern("job", Job, "jobs.check_job"),
 }
 
@@ -77,6 +77,7 @@ def _project(kind: str, name: str) -> Iterator[tuple[str, str]]:
     pattern = PATTERNS.get(kind)
     words = _words(kind, name, pattern)
     source, test = ("provider", "provider_test") if pattern else ("command", "command_test")
+    test = "engine_test" if kind == "engine" else test  # an engine changes the machine, so it runs in a lab
     yield "pyproject.toml", _filled("pyproject", words)
     yield "README.md", _filled("readme", words)
     yield f"{words['package']}/__init__.py", _filled(source, words)

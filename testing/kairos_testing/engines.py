@@ -1,18 +1,22 @@
-"""For authors of engines: a conformance check, and a fake engine that passes it.
+"""For authors of engines: a check of the interface, and a fake engine that passes it.
 
-async def test_my_engine_keeps_the_contract(tmp_path):
-    await check_engine(lambda: MyEngine(root=tmp_path))
+`check_engine` runs an engine in this process, so give it a root directory of its own. `engine_conformance` runs this
+check and more on a machine of a lab.
+
+    async def test_my_engine_keeps_the_contract(tmp_path):
+        await check_engine(lambda: MyEngine(root=tmp_path))
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine, EngineService
 from kairos_core.model import Attachment, EngineState, EngineStatus, Join, NodePlan, Role
+from kairos_core.runtime.lan import lan_attachment
 from kairos_core.settings import SecretStr
 
 CLUSTER_TOKEN = "conformance-cluster-token"
@@ -23,15 +27,23 @@ PLAN = NodePlan(
     attachment=Attachment(node_ip="127.0.0.1"),
     cluster_token=SecretStr(CLUSTER_TOKEN),
 )
-"""The plan that the check applies: a lone master."""
+"""A plan for a single master on the loopback address, which suits fakes. kubeadm, for one, refuses that address."""
 
 
-async def check_engine(make: Callable[[], Engine], plan: NodePlan = PLAN, patience: float = 60.0) -> None:
+async def check_engine(
+    make: Callable[[], Engine],
+    plan: NodePlan | None = None,
+    patience: float = 60.0,
+    *,
+    then: Callable[[], Awaitable[None]] | None = None,
+) -> None:
     """Check an engine against its contract. Raises AssertionError where it breaks it.
 
     `make` returns an engine on a machine where none has run, each time for the same machine. The check runs
-    Kubernetes for real, for up to `patience` seconds a start, and removes it again.
+    Kubernetes for real, for up to `patience` seconds a start, and removes it again. The default plan is a single master
+    on this machine's LAN address. `then` runs further checks before the removal.
     """
+    plan = plan or replace(PLAN, attachment=lan_attachment().merged(PLAN.attachment))
     engine = make()
     version = await engine.installed()
     assert version is None or version, "installed() must return None or a version, not an empty text"
@@ -47,6 +59,8 @@ async def check_engine(make: Callable[[], Engine], plan: NodePlan = PLAN, patien
         assert again.join_token == first.join_token, "applying an equal plan must not change the join token"
         await _check_restarted_agent(make(), plan, first)
         await _check_service(make(), plan, first)
+        if then is not None:
+            await then()
     finally:
         await engine.remove()
     assert (await engine.status()).state is EngineState.ABSENT, "after remove() the state must be absent"

@@ -1,0 +1,142 @@
+"""The checks that every engine must pass, run on a machine of a lab so that the developer's own is never changed.
+
+    async with Lab(1, containers=True) as lab:
+        await check_engine_on_machine(lab.machines[0], "mine", data_directory="/var/lib/mine")
+
+They are those of `engines.check_engine`, and the rules below, each of which some engine once broke.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import sys
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from kairos_core.config import parse_config
+from kairos_core.errors import EngineError
+from kairos_core.interfaces import Engine
+from kairos_core.kubernetes.credentials import parse_kubeconfig, with_server
+from kairos_core.kubernetes.health import request_server, server_health
+from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
+from kairos_core.runtime.assembly import engine_offer
+from kairos_core.runtime.lan import lan_attachment
+from kairos_core.runtime.plugins import load_plugins
+from kairos_testing.agents import CONFIG, Agent, Network
+from kairos_testing.engines import PLAN, check_engine
+from kairos_testing.lab import Machine
+from kairos_testing.lab.link import HUB_HOST, ipv4_of
+
+POLL = 0.2
+"""Seconds between two requests for an engine's status."""
+
+
+async def check_engine_on_machine(
+    machine: Machine,
+    name: str,
+    *,
+    data_directory: str,
+    sections: Mapping[str, Any] | None = None,
+    patience: float = 60.0,
+) -> None:
+    """Check the installed engine of this name on a machine that has its programs. Raises AssertionError.
+
+    `data_directory` holds a master's datastore: the check empties it. `sections` are the engine's blocks of the
+    configuration. `patience` is the number of seconds that one start may take.
+    """
+    Agent(machine).configure(Network.new(1).cloud_config(sections=sections, plugins={"engine": name}))
+    command = (sys.executable, "-m", __name__, data_directory, str(patience))
+    done = await machine.run(*command, check=False, timeout=8 * patience)
+    assert done.code == 0, f"the engine {name} fails a check:\n{done.stderr[-4000:]}"
+
+
+@dataclass(frozen=True, slots=True)
+class Conformance:
+    """The checks of a first master whose Kubernetes runs; `make` returns an engine as a restarted agent has it."""
+
+    make: Callable[[], Engine]
+    plan: NodePlan
+    data_directory: Path
+    patience: float
+
+    async def run(self) -> None:
+        """Run all checks. Raises AssertionError."""
+        engine = self.make()
+        await engine.apply(self.plan)
+        status = await self._until(engine, lambda status: status.state is EngineState.READY)
+        assert status.kubeconfig is not None, f"the engine must be ready again after a restart: {status.message}"
+        kubeconfig = status.kubeconfig.get_secret_value()
+        self._check_ports(engine, status)
+        await self._check_loopback_certificate(kubeconfig)
+        await self._check_pod_networks(engine)
+        await self._check_deleted_node(kubeconfig)
+        await self._check_lost_data(engine)
+
+    def _check_ports(self, engine: Engine, status: EngineStatus) -> None:
+        inbound = engine.preview(self.plan).inbound
+        assert f"{status.port}/tcp" in inbound.ports, f"firewall advice must have the API server's port: {inbound}"
+        assert inbound.networks, "firewall advice must have the networks of pods and services"
+
+    async def _check_loopback_certificate(self, kubeconfig: str) -> None:
+        trouble = (await server_health(with_server(kubeconfig, "127.0.0.1"))).trouble
+        assert not trouble, f"clients reach the API server through 127.0.0.1, so it must be valid for that: {trouble}"
+
+    async def _check_pod_networks(self, engine: Engine) -> None:
+        pods = (await self._until(engine, lambda status: bool(status.pods and status.pods.own))).pods
+        assert pods is not None, "the engine must report its pod networks, or the VPN drops their traffic"
+        assert pods.own, "the engine must report the pod subnet of its node"
+        assert pods.interface == self.plan.attachment.interface, f"pods must use the plan's interface: {pods}"
+        restarted = self.make()
+        await restarted.apply(self.plan)
+        again = (await restarted.status()).pods
+        assert again in (None, pods), f"a restarted agent must not withdraw the pod networks: {again}"
+
+    async def _check_deleted_node(self, kubeconfig: str) -> None:
+        request = f"DELETE /api/v1/nodes/{self.plan.node_name}"
+        code, text = await request_server(parse_kubeconfig(kubeconfig), request, {})
+        assert code == 200, f"the kubeconfig must be an administrator's: {text}"
+        status = await self._until(self.make(), lambda status: status.state is not EngineState.READY)
+        assert status.state is not EngineState.READY, "the engine must not be ready unless its node is"
+
+    async def _check_lost_data(self, engine: Engine) -> None:
+        """Check that a first master without its data creates no second cluster, alone or with a silent master."""
+        service = await engine.service()
+        assert service is not None, "the engine must have a service, for `kairos engine stop`"
+        await service.stop()
+        for path in await asyncio.to_thread(lambda: list(self.data_directory.iterdir())):
+            shutil.rmtree(path, ignore_errors=True)
+            path.unlink(missing_ok=True)
+        for rejoin in (None, f"https://{ipv4_of(HUB_HOST)}:{API_PORT}"):
+            try:
+                await engine.apply(replace(self.plan, rejoin=rejoin))
+            except EngineError:
+                continue
+            status = await self._until(engine, lambda status: status.state is not EngineState.STARTING)
+            is_down = status.state is not EngineState.READY and (rejoin or status.state is EngineState.FAILED)
+            assert is_down, f"a master that lost its data must fail or rejoin, not be {status.state} (rejoin={rejoin})"
+
+    async def _until(self, engine: Engine, holds: Callable[[EngineStatus], bool]) -> EngineStatus:
+        """Return the first status for which a condition holds, or the last one when the time is up."""
+        deadline = time.monotonic() + self.patience
+        while not holds(status := await engine.status()) and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(POLL)
+        return status
+
+
+def main(data_directory: str, patience: str) -> None:
+    """Check the engine that this machine's configuration names."""
+    plugins = load_plugins()
+    config = parse_config([(CONFIG, Path(CONFIG).read_text())], plugins.sections())
+    offer = engine_offer(config, plugins)
+    assert offer is not None, "no engine is installed"
+    plan = replace(PLAN, role=Role.CLUSTER_INIT, attachment=replace(lan_attachment(), carries_pods=True))
+    checks = Conformance(lambda: offer.create(config.settings), plan, Path(data_directory), float(patience))
+    asyncio.run(check_engine(checks.make, plan, checks.patience, then=checks.run))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
