@@ -1,0 +1,281 @@
+"""Real clusters of upstream Kubernetes, formed by real agents and used from an operator's laptop."""
+
+import asyncio
+import base64
+import shutil
+import signal
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import pytest
+import yaml
+
+from kairos_testing.agents import CONFIG, Agent, Network, until
+from kairos_testing.kubernetes import Kubectl, Workload, fetch_kubernetes
+from kairos_testing.kubernetes.images import BUSYBOX
+from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.lab import ForkServer, Lab, LabError, Machine
+from kairos_testing.lab.link import ipv4_of
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
+
+TIMEOUT = 400.0
+"""Seconds for one step. The longest takes a minute on two idle CPUs, and other tests share them."""
+
+KEY = {"KAIROS_OPERATOR_KEY": "/etc/kairos/operator.key"}
+NO_VPN = {"vpn": {"create": False, "use": False}}
+ELASTIC_IP = ipv4_of(200)
+
+
+async def kairos(machine: Machine, *words: str) -> str:
+    return (await machine.run("kairos", *words, env=KEY, timeout=TIMEOUT)).stdout
+
+
+def are_ready(seen):
+    return all(status["me"]["engine"] == "ready" for status in seen)
+
+
+@dataclass
+class Cluster:
+    """The first master comes first in `masters`. `kubectl` runs on the laptop, with the kubeconfig it got at first."""
+
+    laptop: Machine
+    masters: list[Agent]
+    workers: list[Agent]
+    kubectl: Kubectl
+    workload: Workload
+
+    @property
+    def agents(self):
+        return [*self.masters, *self.workers]
+
+    async def until_working(self, agents=None):
+        """Wait until Kairos calls these nodes ready, and their pods reach each other, a Service and its name."""
+        agents = agents or self.agents
+        await until(agents, are_ready, TIMEOUT, "Kubernetes is ready")
+        await self.workload.until_answering([agent.name for agent in agents], TIMEOUT)
+
+    async def containers(self):
+        pods = (await self.kubectl.get("pods", "--all-namespaces"))["items"]
+        return {each["containerID"] for pod in pods for each in pod["status"]["containerStatuses"]}
+
+    async def in_pod(self, agent, script):
+        pod = (await self.workload.pods())[agent.name]
+        return await self.kubectl.run("exec", pod.name, "--", "sh", "-c", script, timeout=TIMEOUT)
+
+    async def etcd_members(self, master):
+        pki = "/etc/kubernetes/pki/etcd"
+        tls = (f"--cacert={pki}/ca.crt", f"--cert={pki}/peer.crt", f"--key={pki}/peer.key")
+        listed = await self.kubectl.run(
+            "-n", "kube-system", "exec", f"etcd-{master.name}", "--", "etcdctl", *tls, "member", "list"
+        )
+        return sorted(line.split(", ")[2] for line in listed.splitlines())
+
+
+@asynccontextmanager
+async def cluster_of(
+    forks: ForkServer, nodes: int, masters: int = 1, systemd: bool = False, **blocks
+) -> AsyncIterator[Cluster]:
+    """Form a cluster from the output of `kairos create-config`, and deploy the workload; `blocks` change that file."""
+    distribution = await asyncio.to_thread(fetch_kubernetes)
+    async with Lab(nodes, forks=forks, containers=True, systemd=systemd) as lab:
+        machines, laptop = list(lab.machines), await lab.add("laptop")
+        distribution.install_kubectl(laptop)
+        await asyncio.gather(*map(distribution.install, machines))
+        p2p = yaml.safe_load(await kairos(laptop, "create-config", "--nodes", str(nodes)))["p2p"] | blocks.pop(
+            "p2p", {}
+        )
+        network = Network(nodes, masters - 1, p2p.pop("network_token"))
+        Agent(laptop).configure(network.cloud_config(**p2p))
+        await laptop.start("kairos", "bridge", "--config", CONFIG, env=KEY)
+        sections = {"kubeadm": distribution.settings(), **blocks}
+        agents = [Agent(machine) for machine in machines]
+        for agent in agents:
+            agent.configure(network.cloud_config(sections=sections, plugins={"engine": "kubeadm"}, **p2p))
+            await (install_next_to_the_kubelet_package(agent.machine) if systemd else agent.start())
+        seen = await until(agents, lambda seen: all(each["me"]["role"] for each in seen), TIMEOUT, "roles")
+        roles = {status["me"]["name"]: status["me"]["role"] for status in seen}
+        agents.sort(key=lambda agent: roles[agent.name])
+        if "kubevip" in blocks:  # kube-vip's job; its image is not available
+            await agents[0].machine.run("ip", "address", "add", f"{ELASTIC_IP}/32", "dev", "eth0")
+        await until(agents, are_ready, TIMEOUT, "Kubernetes is ready")
+        kubectl = Kubectl.with_kubeconfig(laptop, await eventually(lambda: kairos(laptop, "get-kubeconfig"), TIMEOUT))
+        cluster = Cluster(laptop, agents[:masters], agents[masters:], kubectl, Workload(kubectl))
+        await eventually(cluster.workload.deploy, TIMEOUT)
+        await cluster.until_working()
+        yield cluster
+
+
+async def install_next_to_the_kubelet_package(machine):
+    """The kubeadm package has a drop-in that replaces the command of the kubelet's unit."""
+    drop_in = machine.path("/run/systemd/system/kubelet.service.d/10-kubeadm.conf")
+    drop_in.parent.mkdir()
+    drop_in.write_text("[Service]\nExecStart=\nExecStart=/bin/false\n")
+    await kairos(machine, "install")
+
+
+async def test_three_nodes_through_restarts_a_power_cut_a_leave_and_a_revocation(forks):
+    """One cluster serves all steps, since forming it takes most of the time."""
+    async with cluster_of(forks, 3) as cluster:
+        [master], (first, second) = cluster.masters, cluster.workers
+        await check_doctor_and_kubeconfig(cluster)
+        await check_traffic_to_the_outside(cluster, first)
+        await check_agent_restart(cluster, master, first)
+        await check_power_cut(cluster, first)
+        await check_leave(cluster, first)
+        await check_revocation(cluster, second)
+        assert await cluster.kubectl.nodes() == {master.name: True}
+
+
+async def check_doctor_and_kubeconfig(cluster):
+    for agent in cluster.agents[:2]:
+        assert "container runtime" in await kairos(agent.machine, "doctor")
+    assert (await cluster.kubectl.run("config", "current-context")).strip() == "kairos"
+
+
+async def check_traffic_to_the_outside(cluster, node):
+    """The laptop has no route to pods, so it can only answer packets that have the node's address."""
+    await eventually(lambda: cluster.in_pod(node, f"ping -c 1 -W 2 {cluster.laptop.ipv4}"), 30)
+
+
+async def check_agent_restart(cluster, source, target):
+    """Pods lose no packet and no container restarts, whether an agent is stopped or killed."""
+    before, address = await cluster.containers(), (await cluster.workload.pods())[target.name].address
+    await cluster.in_pod(source, f"ping -i 0.2 {address} >/www/ping 2>&1 &")
+    await source.stop(signal.SIGTERM)
+    await target.stop(signal.SIGKILL)
+    await asyncio.gather(source.start(), target.start())
+    await cluster.until_working()
+    replies = [
+        line
+        for line in (await cluster.in_pod(source, "killall -INT ping; sleep 1; cat /www/ping")).splitlines()
+        if "seq=" in line
+    ]
+    numbers = sorted(int(line.partition("seq=")[2].split()[0]) for line in replies)
+    assert len(numbers) > 5
+    assert numbers == list(range(len(numbers)))
+    assert await cluster.containers() == before
+
+
+async def check_power_cut(cluster, worker):
+    uid = (await cluster.kubectl.get("node", worker.name))["metadata"]["uid"]
+    await worker.machine.power_off()
+    await worker.machine.power_on()
+    await worker.start()
+    await cluster.until_working()
+    assert (await cluster.kubectl.get("node", worker.name))["metadata"]["uid"] == uid
+
+
+async def check_leave(cluster, node):
+    assert "This machine has left." in await kairos(node.machine, "leave")
+    assert node.name not in await cluster.kubectl.nodes()
+    for name in ("/etc/kubernetes", "/etc/cni/net.d", "/var/lib/kubelet", "/var/lib/etcd"):
+        assert [path for path in node.machine.path(name).rglob("*") if path.is_file()] == []
+    shown = await node.machine.run("sh", "-c", "ip address; ip route; nft list tables; ps -e -o args")
+    for leftover in ("cni0", "169.254.64.43", "proto 76", "table ", "--config=/var/lib/kubelet", "httpd"):
+        assert leftover not in shown.stdout
+
+
+async def check_revocation(cluster, stolen):
+    """A machine that ignores its revocation keeps neither its Secrets nor a working join token."""
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "bank"}, "stringData": {"pin": "1234"}}
+    container = {"name": "till", "image": BUSYBOX, "imagePullPolicy": "Never", "command": ["sleep", "9999"]}
+    spec = {"nodeName": stolen.name, "containers": [container | {"envFrom": [{"secretRef": {"name": "bank"}}]}]}
+    await cluster.kubectl.apply(secret, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "till"}, "spec": spec})
+    # The credentials are tried on the master, where no firewall or VPN stands in their way.
+    master = cluster.masters[0].machine
+    shutil.copy(
+        stolen.machine.path("/var/lib/kubelet/pki") / newest_certificate(stolen), master.path("/run/stolen.pem")
+    )
+    options = ("--server=https://127.0.0.1:6443", "--certificate-authority=/etc/kubernetes/pki/ca.crt")
+    as_kubelet = Kubectl(
+        master,
+        "/dev/null",
+        ("kubectl", *options, "--client-certificate=/run/stolen.pem", "--client-key=/run/stolen.pem"),
+    )
+    read = await eventually(lambda: as_kubelet.get("secret", "bank"), 30)
+    assert base64.b64decode(read["data"]["pin"]) == b"1234"
+    join = yaml.safe_load(stolen.machine.path("/var/lib/kairos/engine_kubeadm/kubeadm.yaml").read_text())
+    token_id = join["discovery"]["bootstrapToken"]["token"].partition(".")[0]
+    tokens = ("-n", "kube-system", "secrets", "--field-selector=type=bootstrap.kubernetes.io/token")
+    assert token_id in str(await cluster.kubectl.get(*tokens))
+
+    await stolen.stop()
+    report = await kairos(cluster.laptop, "revoke", stolen.name, "--yes")
+
+    async def is_out():
+        if "drained and deleted" not in await kairos(cluster.laptop, "revoke", stolen.name, "--yes"):
+            raise LabError("the node is still there")
+
+    async def has_no_token():
+        if f"bootstrap-token-{token_id}" in str(await cluster.kubectl.get(*tokens)):
+            raise LabError("its join token is still there")
+
+    if "drained and deleted" not in report:  # the command waits for a master only for a short time
+        await eventually(is_out, TIMEOUT)
+    with pytest.raises(LabError, match="Forbidden"):
+        await as_kubelet.get("secret", "bank")
+    assert "default/bank" in await kairos(cluster.laptop, "ledger", "get", "farewells")
+    await eventually(has_no_token, TIMEOUT)
+
+
+def newest_certificate(agent):
+    return agent.machine.path("/var/lib/kubelet/pki/kubelet-client-current.pem").readlink().name
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(2400)
+async def test_three_masters_survive_a_power_cut_lost_data_and_a_leave(forks):
+    async with cluster_of(forks, 4, masters=3) as cluster:
+        (first, second, third), [worker] = cluster.masters, cluster.workers
+        namespace = (await cluster.kubectl.get("namespace", "kube-system"))["metadata"]["uid"]
+        used = worker.machine.path("/run/kairos/kubeadm-api-server")
+        assert used.read_text().startswith(f"{(await first.status())['me']['address']}:")
+
+        await first.machine.power_off()
+        began = time.monotonic()
+        address = await eventually(lambda: cluster.workload.add_service("new"), TIMEOUT)
+
+        async def answers():
+            if await cluster.workload.fetch(worker.name, address) is None:
+                raise LabError("the new Service does not answer")
+
+        await eventually(answers, TIMEOUT)
+        print(f"a new Service worked {time.monotonic() - began:.1f} s after the power cut")
+
+        await first.machine.power_on()
+        shutil.rmtree(first.machine.path("/var/lib/etcd/member"))
+        await first.start()
+        await cluster.until_working()
+        on_first = Kubectl(first.machine, "/etc/kubernetes/admin.conf")
+        assert (await on_first.get("namespace", "kube-system"))["metadata"]["uid"] == namespace
+        assert await cluster.etcd_members(first) == sorted(agent.name for agent in cluster.masters)
+
+        await kairos(cluster.laptop, "role", "spare", worker.name)
+        await check_leave(cluster, third)
+        rest = [first, second, worker]
+        await until([worker], lambda seen: seen[0]["me"]["role"] == "master/ha", TIMEOUT, "the spare becomes a master")
+        await cluster.until_working(rest)
+        assert await cluster.etcd_members(first) == sorted(agent.name for agent in rest)
+
+
+@pytest.mark.thorough
+async def test_a_cluster_forms_on_the_lan_under_systemd_and_returns_after_a_reboot(forks):
+    async with cluster_of(forks, 2, systemd=True, p2p=NO_VPN) as cluster:
+        [master], [worker] = cluster.masters, cluster.workers
+        assert f"https://{master.machine.ipv4}:6443" in await cluster.kubectl.run("config", "view")
+        await check_doctor_and_kubeconfig(cluster)
+        await check_traffic_to_the_outside(cluster, worker)
+        await master.machine.reboot()
+        await cluster.until_working()
+        await check_leave(cluster, worker)
+        assert not list(worker.machine.path("/etc/systemd/system").glob("kubelet.service*/*"))
+
+
+@pytest.mark.thorough
+async def test_clients_reach_a_cluster_at_its_elastic_ip(forks):
+    async with cluster_of(forks, 2, p2p=NO_VPN, kubevip={"eip": ELASTIC_IP}) as cluster:
+        assert f"https://{ELASTIC_IP}:6443" in await cluster.kubectl.run("config", "view")
+        assert "kube-vip" in await cluster.kubectl.run("get", "daemonsets", "-n", "kube-system")
