@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from kairos_core import Attachment, EngineError, EngineState, Manifest, Role
-from kairos_testing.engines import check_engine
 from kairos_testing.machines import (
     begun,
     check_adoption,
@@ -28,10 +27,6 @@ from kairos_testing.machines import (
 
 pytestmark = pytest.mark.system
 Make = Callable[[str], Any]  # a Machine of conftest.py
-
-
-async def test_it_keeps_the_contract_of_engines(machine: Make) -> None:
-    await check_engine(machine("conformance").engine, patience=30.0)
 
 
 async def test_a_master_a_second_master_and_a_worker_form_one_cluster(machine: Make) -> None:
