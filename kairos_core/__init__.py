@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from kairos_core.kubernetes.health import ask_kubelet, server_health
     from kairos_core.kubernetes.kernel import examine_kernel
     from kairos_core.kubernetes.kubectl import ClusterNode, Kubectl
+    from kairos_core.kubernetes.leader_election import CONTROLLER_LEASE
     from kairos_core.kubernetes.manifest_text import format_manifest
     from kairos_core.kubernetes.node import NodeHealth, OwnNode
     from kairos_core.kubernetes.objects import ClusterObjects, has_fields
@@ -95,6 +96,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "API_PORT",
+    "CONTROLLER_LEASE",
     "DEFAULT_ROUTES",
     "MAX_DATAGRAM",
     "MAX_MESSAGE",
@@ -235,6 +237,7 @@ _HOMES = (
     "kubernetes.elastic_ip",
     "kubernetes.kernel",
     "kubernetes.kubectl",
+    "kubernetes.leader_election",
     "kubernetes.node",
     "kubernetes.manifest_text",
     "ports",

@@ -32,6 +32,7 @@ from types import MappingProxyType
 
 from kairos_core import (
     API_PORT,
+    CONTROLLER_LEASE,
     Argument,
     Disk,
     EngineError,
@@ -61,6 +62,7 @@ AGENT_TOKEN = "K3S_AGENT_TOKEN"  # noqa: S105 - the name of a variable
 DATA_DIRECTORY = "/var/lib/rancher/k3s"
 KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
 _INITIALISES = "--cluster-init"
+_LEASE = tuple(Argument("kube-controller-manager-arg", f"{name}={value}") for name, value in CONTROLLER_LEASE.items())
 _LONGEST_NAME = 253
 _NAME = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 HOME = Home(state="/var/lib/kairos/engine_k3s", settings="/etc/rancher/k3s")
@@ -164,7 +166,7 @@ class Launch:
             arguments=tuple(
                 _INITIALISES if text == self.rejoins else text
                 for text in self.arguments
-                if text.partition("=")[0] not in self.passing
+                if self.passing.isdisjoint((text, text.partition("=")[0]))
             ),
             environment={name: value for name, value in self.environment.items() if name not in self.passing},
         )
@@ -215,6 +217,8 @@ def launch_of(
     secrets = _datastore(plan)
     block = block_of(plan, server, agent)
     theirs, their_secrets = take_secrets(parse_arguments(block.args))
+    if any("leader-elect" in str(argument) for argument in (*configured, *theirs)):
+        ours = [argument for argument in ours if argument not in _LEASE]
     of_masters = tuple(map(str, parse_arguments(server.in_force.args)))
     pods = _values((*map(str, configured), *of_masters), "cluster-cidr")
     merged = theirs if block.replace_args else merge_arguments(_with_families(ours, theirs, ipv6, pods), theirs)
@@ -225,11 +229,12 @@ def launch_of(
     given = argument_value((*map(str, configured), *map(str, merged)), "agent-token-file")
     if given or "K3S_AGENT_TOKEN_FILE" in environment:
         environment.pop(AGENT_TOKEN, None)  # k3s takes the token in the file, so no worker must get ours
+    lease = {str(argument) for argument in ours if argument in _LEASE}  # an upgrade must not restart every master
     launch = Launch(
         service="k3s" if plan.role.is_master else "k3s-agent",
         arguments=("server" if plan.role.is_master else "agent", *map(str, merged)),
         environment=MappingProxyType({name: SecretStr(environment[name]) for name in sorted(environment)}),
-        passing=_passing(plan, {str(argument) for argument in merged}, environment),
+        passing=_passing(plan, {str(argument) for argument in merged}, environment) | lease,
         rejoins=f"--server={plan.rejoin}" if plan.rejoin else "",
         configured=tuple(map(str, configured)),
         endpoint=plan.attachment.endpoint or "",
@@ -331,6 +336,8 @@ def _server_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
         arguments.append(Argument("server", plan.join.server))
     if plan.datastore is None and plan.role is Role.CLUSTER_INIT:
         arguments.append(Argument("server", plan.rejoin) if plan.rejoin else Argument("cluster-init"))
+    if plan.role is not Role.MASTER:
+        arguments += _LEASE
     return arguments
 
 

@@ -19,6 +19,7 @@ _ARGUMENTS = MappingProxyType(
         "node-name": "the machine's name in the network; it stays when the machine is installed anew",
         "node-ip": "the address by which other nodes reach this one; pinned, so that no elastic IP is taken for it",
         "flannel-iface": "pods reach those of other nodes through this interface",
+        "kube-controller-manager-arg": "another master's controllers take over sooner when this one is lost",
         "embedded-registry": "k3s.embedded_registry",
         "server": "the API server of the cluster that is joined",
         "cluster-init": "the first of several masters starts etcd, which the others join",

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kairos_core import API_PORT, Address, NodePlan, format_manifest
+from kairos_core import API_PORT, CONTROLLER_LEASE, Address, NodePlan, Role, format_manifest
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
@@ -24,7 +24,7 @@ def init_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets,
     tokens = (secrets.bootstrap_token, secrets.worker_bootstrap_token(plan.revocations))
     init = _node(plan, settings, "InitConfiguration") | _control_plane(plan, secrets)
     init["bootstrapTokens"] = [{"token": token, "ttl": "0s"} for token in tokens]
-    ours = {
+    ours: dict[str, Any] = {
         "apiVersion": _KUBEADM,
         "kind": "ClusterConfiguration",
         "kubernetesVersion": version,
@@ -32,6 +32,8 @@ def init_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets,
         "apiServer": {"certSANs": list(certificate_names(plan))},
         "networking": {"podSubnet": settings.pod_range},
     }
+    if plan.role is not Role.MASTER and "leader-elect" not in str(settings.cluster.get("controllerManager")):
+        ours["controllerManager"] = {"extraArgs": [{"name": k, "value": v} for k, v in CONTROLLER_LEASE.items()]}
     kubelet = {"apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration"}
     proxy = {"apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration", "mode": "nftables"}
     layers = ((ours, settings.cluster), (kubelet, settings.kubelet), (proxy, settings.proxy))
