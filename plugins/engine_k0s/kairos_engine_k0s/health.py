@@ -76,6 +76,8 @@ class Examiner:
         if node.is_deleted:
             message = f"{node.trouble}. To let it join again: kairos engine restart"
             return Health(status=EngineStatus(EngineState.FAILED, message))
+        if node.has_stale_proxy:  # the message ends with a command
+            return Health(status=EngineStatus(EngineState.STARTING, node.trouble), pod_networks=node.pod_networks)
         health = await self._trouble(launch, node.trouble) if node.trouble else Health(status=ready)
         return replace(health, pod_networks=node.pod_networks)
 

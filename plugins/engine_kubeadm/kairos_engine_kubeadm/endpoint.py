@@ -46,6 +46,7 @@ class ApiEndpoint:
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
+        self._missed = 0
 
     @property
     def current(self) -> Address | None:
@@ -64,13 +65,22 @@ class ApiEndpoint:
             await asyncio.to_thread(close_connections, API_ADDRESS)
 
     async def choose(self, servers: Sequence[Address]) -> Address | None:
-        """Return the current master while it is ready, else the first of `servers` that is."""
-        candidates = list(dict.fromkeys(filter(None, (self.current, *servers))))
-        if len(candidates) > 1:
-            for server in candidates:
-                if await self._is_ready(server):
-                    return server
-        return next(iter(candidates), None)
+        """Return the master to use; `servers` are those that are alive.
+
+        The current one stays while it is ready, even if its agent is stopped. If it is alive it may miss one probe:
+        switching makes every client list all its objects again, which a busy cluster can least afford.
+        """
+        current = self.current
+        others = [server for server in servers if server != current]
+        if current is not None:
+            self._missed = 0 if not others or await self._is_ready(current) else self._missed + 1
+            if self._missed <= (1 if current in servers else 0):
+                return current
+        for server in others:
+            if await self._is_ready(server):
+                self._missed = 0
+                return server
+        return current or next(iter(others), None)
 
     async def remove(self) -> None:
         """Remove the mapping and the address."""

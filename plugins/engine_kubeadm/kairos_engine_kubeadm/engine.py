@@ -33,6 +33,7 @@ from kairos_engine_kubeadm.endpoint import ApiEndpoint
 from kairos_engine_kubeadm.examination import examine, inbound
 from kairos_engine_kubeadm.health import Health
 from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, wanted_service
+from kairos_engine_kubeadm.membership import Action
 from kairos_engine_kubeadm.paths import HOME
 from kairos_engine_kubeadm.pod_network import PodNetwork
 from kairos_engine_kubeadm.programs import PROGRAMS, find, kubectl_command, require
@@ -70,10 +71,10 @@ class KubeadmEngine(Engine):
         work = self._work
         if work is None or _identity(work.plan, work.secrets) != _identity(plan, secrets):
             await self._stop_work()
-            self._bootstrap.next_action(plan, secrets)  # a refused plan changes nothing
             work = Reconciler(plan, secrets, self._settings, self._disk, self._supervisor)
         work.plan, work.secrets, work.servers = plan, secrets, self._servers
         if not work.activity:  # else kubeadm is running, and manages the kubelet
+            self._bootstrap.next_action(plan, secrets)  # a refused plan changes nothing
             await work.converge_kubelet()
         if work is not self._work:
             self._work, self._task = work, asyncio.create_task(work.run())
@@ -89,7 +90,12 @@ class KubeadmEngine(Engine):
         try:
             if not self._disk.state().service:
                 return EngineStatus(EngineState.ABSENT)
-            return replace(await self._health.status(self._bootstrap.record(), self._work), pods=self._pods())
+            work = self._work
+            is_joining = work is not None and (
+                bool(work.activity) or self._bootstrap.next_action(work.plan, work.secrets) is not Action.NOTHING
+            )
+            status = await self._health.status(None if is_joining else self._bootstrap.record(), work)
+            return replace(status, pods=self._pods())
         except EngineError as error:
             return EngineStatus(EngineState.FAILED, str(error))
 

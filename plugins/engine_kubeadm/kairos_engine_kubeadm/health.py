@@ -32,8 +32,11 @@ class Health:
         self._message = ""
 
     async def status(self, record: Membership | None, work: Reconciler | None) -> EngineStatus:
-        """Return the status; `work` is None in a process that has applied no plan. Raises EngineError."""
-        if record is not None and record.is_complete and not (work and work.activity):
+        """Return the status. Raises EngineError.
+
+        `record` is None while kubeadm has work to do, and `work` is None in a process that has applied no plan.
+        """
+        if record is not None and record.is_complete:
             status = await self._member_status(record, work)
         else:
             self._node.forget()
@@ -81,6 +84,8 @@ class Health:
         warning = (work.errors.get("addons") or work.pod_network.warning) if work else ""
         if node.is_deleted:
             return EngineStatus(EngineState.FAILED, f"{node.trouble}. To let it join again: kairos engine restart")
+        if node.has_stale_proxy:  # the message ends with a command
+            return EngineStatus(EngineState.STARTING, node.trouble)
         if node.trouble:
             return await self._explained(EngineState.STARTING, "; ".join(filter(None, (warning, node.trouble))))
         return EngineStatus(EngineState.READY, f"{ready}, but {warning}" if warning else ready)

@@ -154,10 +154,10 @@ class Reconciler:
         await (self._bootstrap.init if is_init else self._bootstrap.join)(self.plan, self.secrets)
 
     def _masters(self) -> list[Address]:
-        """Return the API servers of other machines, the live ones first. Peers may publish any text."""
+        """Return the other masters' API servers that are alive, else the plan's. Peers may publish any text."""
         named = urlsplit(self.plan.join.server if self.plan.join else self.plan.rejoin or "")
         masters = []
-        for server in dict.fromkeys((*self.servers, Address(named.hostname or "", named.port or API_PORT))):
+        for server in self.servers or [Address(named.hostname or "", named.port or API_PORT)]:
             with suppress(ValueError):
                 if str(IPv4Address(server.host)) != self.plan.attachment.node_ip:
                     masters.append(server)
