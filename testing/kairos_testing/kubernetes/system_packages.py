@@ -55,7 +55,13 @@ def _unpack(package: str, programs: Sequence[str], directory: Path) -> None:
         raise LabError(f"no usable {programs[0]} is on the PATH. Install it with your package manager")
     work = directory / "package"
     work.mkdir()
-    _run(package, ["apt-get", "download", "--quiet", package], work)
+    try:
+        _run(package, ["apt-get", "download", "--quiet", package], work)
+    except LabError:  # the host's package lists are missing or outdated: use private ones
+        (work / "lists/partial").mkdir(parents=True)
+        private = ["apt-get", "--quiet", "-o", f"Dir::State::Lists={work}/lists", "-o", f"Dir::Cache={work}"]
+        _run(package, [*private, "update"], work)
+        _run(package, [*private, "download", package], work)
     _run(package, ["dpkg-deb", "--extract", *map(str, work.glob("*.deb")), "."], work)
     for name in programs:
         found = next(work.glob(f"**/bin/{name}"), None)
@@ -70,4 +76,4 @@ def _run(package: str, command: Sequence[str], directory: Path) -> None:
     if result.returncode:
         lines = result.stderr.strip().splitlines() or [f"exit code {result.returncode}"]
         reason = next((line for line in lines if line.startswith("E: ")), lines[-1]).removeprefix("E: ")
-        raise LabError(f"cannot download the package {package}: {reason.rstrip('.')}. Try: apt-get update")
+        raise LabError(f"cannot download the package {package}: {reason.rstrip('.')}")
