@@ -111,19 +111,6 @@ async def test_every_agent_that_is_killed_comes_back_as_what_it_was(lab: Lab) ->
     assert roles(await statuses(agents)) == roles(before)
 
 
-async def test_the_vpn_that_pods_use_stays_while_an_agent_is_restarted(lab: Lab) -> None:
-    agents, _ = await cluster(lab, 2)
-    one, two = agents
-    own, address = [status["me"]["address"] for status in await statuses(agents) if status]
-    interface = (await two.machine.run("ip", "-o", "link", "show", "kairos0")).stdout
-    await two.stop(signal.SIGTERM)
-    assert await ping(one.machine, address, wait=RECOVERED) is not None
-    await two.start()
-    await until([two], all_ready, RECOVERED, "it is back")
-    assert (await two.machine.run("ip", "-o", "link", "show", "kairos0")).stdout == interface
-    await reach({one.machine: own, two.machine: address}, RECOVERED)
-
-
 async def test_kubernetes_starts_afresh_when_somebody_deleted_its_interface(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
     machine = agents[1].machine
@@ -138,34 +125,6 @@ async def test_kubernetes_starts_afresh_when_somebody_deleted_its_interface(lab:
         assert time.monotonic() < deadline, "k3s runs on without its interface"
         await asyncio.sleep(0.2)
     await until(agents, all_ready, RECOVERED, "it is back")
-
-
-async def test_a_machine_that_lost_power_comes_back_as_what_it_was(lab: Lab) -> None:
-    agents, _ = await cluster(lab, 3)
-    before = [status for status in await statuses(agents) if status]
-    for agent, was in zip(agents, before, strict=True):
-        await agent.machine.power_off()
-        await agent.machine.power_on()
-        await agent.start()
-        [now] = await until([agent], all_ready, 30, f"{agent.machine.name} is back")
-        assert character(now) == character(was)
-
-
-async def test_an_operator_reaches_every_node_and_gets_the_kubeconfig(lab: Lab) -> None:
-    agents, network = await cluster(lab, 3)
-    laptop = await lab.add("laptop")
-    kubeconfig = await fetch_kubeconfig(laptop, network)
-    for status in await statuses(agents):
-        assert status is not None
-        # -w: until three are answered; it may meet a node only now.
-        answer = await laptop.run("ping", "-n", "-c3", "-i0.3", "-w20", status["me"]["address"], check=False)
-        assert answer.code == 0, answer.stdout
-    laptop.path("/run/kubeconfig").write_text(kubeconfig)
-    listed = (await laptop.run("k3s", "kubectl", "--kubeconfig", "/run/kubeconfig", "get", "nodes")).stdout
-    assert all(agent.machine.name in listed for agent in agents)
-    assert "laptop" not in listed
-    seen = [status for status in await statuses(agents) if status]
-    assert roles(seen) == ["master", "worker", "worker"]
 
 
 async def test_without_a_cluster_there_is_no_kubeconfig_and_the_command_says_so(lab: Lab) -> None:

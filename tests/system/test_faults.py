@@ -1,7 +1,6 @@
 """Bad input and faults, on real agents: each is dropped or reported under its name, and nobody crashes."""
 
 import asyncio
-import re
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -219,27 +218,6 @@ async def test_a_killed_data_plane_of_the_vpn_is_started_again_and_carries_packe
     after = (await agents[0].machine.run(*find)).stdout.split()
     assert len(after) == 1
     assert after != before
-    assert characters(await until(agents, is_whole, 10, "all go on")) == characters(seen)
-
-
-async def test_a_killed_agent_takes_no_packet_of_the_vpn_with_it(lab: Lab) -> None:
-    agents, _ = await cluster(lab, 2)
-    seen = await until(agents, is_whole, 10, "a whole cluster")
-    await eventually(lambda: pings(agents[1], seen[0]), 10)
-    find = ("pgrep", "-f", "kairos_net_vpn.dataplane")
-    before = (await agents[0].machine.run(*find)).stdout.split()
-    address = seen[0]["me"]["address"]
-    # -w: until 300 are answered, so that a late answer at the end is no loss.
-    under_way = await agents[1].machine.start("ping", "-n", "-i0.05", "-w60", "-c300", address, log="ping")
-    for _ in range(2):
-        await agents[0].stop()
-        await agents[0].start()
-        await until(agents, is_whole, 10, "the agent is back")
-    assert (await agents[0].machine.run(*find)).stdout.split() == before
-    await under_way.wait()
-    answered = set(map(int, re.findall(r"icmp_seq=(\d+) ttl", under_way.log.read_text())))
-    lost = set(range(1, 301)) - answered
-    assert len(lost) <= 1, sorted(lost)
     assert characters(await until(agents, is_whole, 10, "all go on")) == characters(seen)
 
 

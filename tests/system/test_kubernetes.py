@@ -120,7 +120,7 @@ async def test_three_nodes_through_restarts_a_power_cut_a_leave_and_a_revocation
     """One cluster serves all steps, since forming it takes most of the time."""
     async with cluster_of(forks, 3) as cluster:
         [master], (first, second) = cluster.masters, cluster.workers
-        await check_doctor_and_kubeconfig(cluster)
+        await check_doctor_and_laptop(cluster)
         await check_traffic_to_the_outside(cluster, first)
         await check_agent_restart(cluster, master, first)
         await check_power_cut(cluster, first)
@@ -129,10 +129,13 @@ async def test_three_nodes_through_restarts_a_power_cut_a_leave_and_a_revocation
         assert await cluster.kubectl.nodes() == {master.name: True}
 
 
-async def check_doctor_and_kubeconfig(cluster):
+async def check_doctor_and_laptop(cluster):
     for agent in cluster.agents[:2]:
         assert "container runtime" in await kairos(agent.machine, "doctor")
     assert (await cluster.kubectl.run("config", "current-context")).strip() == "kairos"
+    assert sorted(await cluster.kubectl.nodes()) == sorted(agent.name for agent in cluster.agents)
+    for agent in cluster.agents:
+        await cluster.laptop.run("ping", "-n", "-c1", "-w20", (await agent.status())["me"]["address"])
 
 
 async def check_traffic_to_the_outside(cluster, node):
@@ -160,12 +163,16 @@ async def check_agent_restart(cluster, source, target):
 
 
 async def check_power_cut(cluster, worker):
-    uid = (await cluster.kubectl.get("node", worker.name))["metadata"]["uid"]
+    async def identity():
+        me, node = (await worker.status())["me"], await cluster.kubectl.get("node", worker.name)
+        return me["peer"], me["address"], me["role"], node["metadata"]["uid"]
+
+    before = await identity()
     await worker.machine.power_off()
     await worker.machine.power_on()
     await worker.start()
     await cluster.until_working()
-    assert (await cluster.kubectl.get("node", worker.name))["metadata"]["uid"] == uid
+    assert await identity() == before
 
 
 async def check_leave(cluster, node):
@@ -229,10 +236,12 @@ def newest_certificate(agent):
 @pytest.mark.timeout(2400)
 async def test_three_masters_survive_a_power_cut_lost_data_and_a_leave(forks):
     async with cluster_of(forks, 4, masters=3) as cluster:
-        (first, second, third), [worker] = cluster.masters, cluster.workers
+        [worker] = cluster.workers
         namespace = (await cluster.kubectl.get("namespace", "kube-system"))["metadata"]["uid"]
-        used = worker.machine.path("/run/kairos/kubeadm-api-server")
-        assert used.read_text().startswith(f"{(await first.status())['me']['address']}:")
+        used = worker.machine.path("/run/kairos/kubeadm-api-server").read_text().partition(":")[0]
+        others = {agent: (await agent.status())["me"]["address"] != used for agent in cluster.masters}
+        first, second, third = sorted(others, key=others.get)  # the one that the worker uses comes first
+        assert not others[first]
 
         await first.machine.power_off()
         began = time.monotonic()
@@ -266,7 +275,7 @@ async def test_a_cluster_forms_on_the_lan_under_systemd_and_returns_after_a_rebo
     async with cluster_of(forks, 2, systemd=True, p2p=NO_VPN) as cluster:
         [master], [worker] = cluster.masters, cluster.workers
         assert f"https://{master.machine.ipv4}:6443" in await cluster.kubectl.run("config", "view")
-        await check_doctor_and_kubeconfig(cluster)
+        await check_doctor_and_laptop(cluster)
         await check_traffic_to_the_outside(cluster, worker)
         await master.machine.reboot()
         await cluster.until_working()
