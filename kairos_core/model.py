@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import StrEnum
-from functools import lru_cache
+from functools import lru_cache, wraps
 from ipaddress import ip_address
-from typing import ClassVar
+from typing import Any, ClassVar, TypeVar
 
 from kairos_core.errors import EngineError
 from kairos_core.settings import SecretStr
 
 API_PORT = 6443
 """The port of the Kubernetes API, through which others join, unless an engine names another."""
+
+_Status = TypeVar("_Status")
 
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 # libp2p: identity multihash (0x00, 36 bytes) of the protobuf {type: Ed25519 (1), data: 32 bytes}
@@ -334,6 +336,28 @@ class AddressRange:
     setting: str
 
 
+def _with_first_argument_order(cls: type[_Status]) -> type[_Status]:
+    """Let `EngineStatus` also take `(state, message, join_token, kubeconfig, nodes)`, its first released order.
+
+    There the fifth argument is a sequence, not a secret. With only four, the fourth is the kubeconfig if it looks like
+    one, or if the status is ready and names no other: a ready master always reports its kubeconfig.
+    """
+    init = cls.__init__
+
+    @wraps(init)
+    def accept_both(self: _Status, /, *args: Any, **kwargs: Any) -> None:
+        if len(args) == 5 and isinstance(args[4], tuple | list):
+            args = (*args[:3], None, *args[3:])
+        elif len(args) == 4 and args[3] is not None and "kubeconfig" not in kwargs:
+            is_kubeconfig = args[0] == EngineState.READY or "clusters" in args[3].get_secret_value()
+            args = (*args[:3], None, args[3]) if is_kubeconfig else args
+        init(self, *args, **kwargs)
+
+    cls.__init__ = accept_both  # type: ignore[assignment,method-assign]
+    return cls
+
+
+@_with_first_argument_order
 @dataclass(frozen=True, slots=True)
 class EngineStatus:
     """The report of an engine: its state, one sentence for people, and on a ready master the secrets for other nodes.

@@ -47,12 +47,18 @@ def text_to_share(name: str, share: Share, engine: EngineStatus, masters: Collec
     if name == KUBECONFIG:
         return _text(engine.kubeconfig)
     if name == WORKER_TOKEN:
-        return _text(engine.worker_token) or ""
+        return _worker_token(engine)
     if name != JOIN_TOKEN or SERVER_TOKEN not in share:
         return token or None
     if not share[name]:
         return ""
-    return token if set(share[name]) <= set(masters) else _text(engine.worker_token) or ""
+    return token if set(share[name]) <= set(masters) else _worker_token(engine)
+
+
+def _worker_token(engine: EngineStatus) -> str:
+    """Return the workers' join token, unless a faulty engine has reported the administrator's credentials as that."""
+    text = _text(engine.worker_token) or ""
+    return "" if text == _text(engine.kubeconfig) or "client-key-data" in text else text
 
 
 def _text(secret: SecretStr | None) -> str | None:

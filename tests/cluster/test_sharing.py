@@ -76,3 +76,9 @@ def test_nothing_is_shared_before_it_is_there() -> None:
     share: Share = {JOIN_TOKEN: (WORKER,), KUBECONFIG: (SECOND,)}
     starting = EngineStatus(EngineState.STARTING)
     assert [text_to_share(name, share, starting, MASTERS, "") for name in share] == [None, None]
+
+
+def test_a_kubeconfig_is_never_shared_as_the_token_of_workers():
+    for token, kubeconfig in (("same", "same"), ("users: [{user: {client-key-data: a2V5}}]", "another")):
+        status = EngineStatus(EngineState.READY, worker_token=SecretStr(token), kubeconfig=SecretStr(kubeconfig))
+        assert text_to_share(WORKER_TOKEN, {}, status, (), "join token") == ""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
 import subprocess
 import sys
 from importlib import import_module
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
@@ -22,6 +24,18 @@ def python(*words: str) -> subprocess.CompletedProcess[str]:
 def test_every_released_name_is_public() -> None:
     assert set(NAMES) <= set(kairos_core.__all__)
     assert [name for name in NAMES if not hasattr(kairos_core, name)] == []
+
+
+def test_released_positional_arguments_keep_their_order() -> None:
+    """A new argument goes last, or is keyword-only."""
+    for name, *released in map(
+        str.split, Path(__file__).with_name("positional_arguments.txt").read_text().splitlines()
+    ):
+        parameters = inspect.signature(attrgetter(name)(kairos_core)).parameters.values()
+        positional = [
+            each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD and each.name != "self"
+        ]
+        assert positional[: len(released)] == released, name
 
 
 def test_every_old_path_gives_the_module_of_the_kit_and_no_copy() -> None:
