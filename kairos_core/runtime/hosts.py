@@ -23,6 +23,7 @@ from kairos_core.protocol.buckets import LEASES
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.otp import Keyring, NetworkKey
 from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.runtime.last_lease import LastLease
 
 if TYPE_CHECKING:
     from kairos_core.cluster.approvals import Approvals
@@ -231,6 +232,7 @@ class NodeNetworkHost(NetworkHost):
         self.identity = driver.gossip.identity
         self.state_directory = state_directory
         self._driver, self._keyring = driver, keyring
+        self._last_lease = LastLease(state_directory, driver.me)
         self._leased: list[tuple[IPv4Network, IPv4Address]] = []
         self._around, self._is_lost = around, False
         self.is_outdated = False
@@ -284,6 +286,7 @@ class NodeNetworkHost(NetworkHost):
             if self.leases(pool).get(address) == self._driver.me:
                 if not guest:
                     self._leased.append((pool, address))
+                    self._last_lease.save(address)
                 self._release_others(pool, address, guest)
                 return address
 
@@ -330,6 +333,9 @@ class NodeNetworkHost(NetworkHost):
                     "none to have one chosen"
                 )
             return wanted
+        last = None if guest else self._last_lease.load()
+        if not mine and last is not None and last not in held and pool[0] < last < pool[-1]:
+            return last
         address = min(mine, default=None) or addresses.free_address(pool, self._driver.me, held)
         if address is None:
             raise NetworkError(

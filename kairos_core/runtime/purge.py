@@ -23,12 +23,14 @@ _STATE = (
     "lock",
     "machine",
     "lan-address",
+    "leased-address",
     *STATE_FILES,
     ".identity.*",
     ".election-*",
     ".voter-*",
     ".machine.*",
     ".lan-address.*",
+    ".leased-address.*",
 )
 """The files of an agent, and of the plugins of this repository, in a state directory."""
 

@@ -55,6 +55,18 @@ async def test_a_restarted_node_gets_the_address_it_had(world, tmp_path):
         assert await host_of(peer, tmp_path).lease(pool) == before
 
 
+async def test_a_node_whose_lease_has_expired_gets_its_address_again_unless_another_holds_it(world, tmp_path):
+    pool, address = IPv4Network("10.1.0.0/16"), IPv4Address("10.1.77.7")
+    for wanted in (address, None):  # each start has an empty ledger
+        async with world.running("one", MemoryStore({})) as peer:
+            assert await host_of(peer, tmp_path).lease(pool, wanted) == address
+    one, two = await world.peer("one"), await world.peer("two")
+    await world.meet(one, two)
+    two.driver.publish(LEASES, f"{address}/{two.id}", {"renewals": 0})
+    await one.until(lambda: address in host_of(one, tmp_path).leases(pool))
+    assert await host_of(one, tmp_path).lease(pool) != address
+
+
 async def test_a_node_in_a_full_pool_is_told_so(world, tmp_path):
     peers = [await world.peer(name) for name in ("one", "two", "three")]
     await world.meet(*peers)

@@ -1,0 +1,37 @@
+"""Remembers this node's VPN address on its disk: the lease in the ledger expires when the machine is off for a day."""
+
+from __future__ import annotations
+
+import logging
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from kairos_core.model import PeerId
+from kairos_core.runtime.files import write_whole
+
+FILE = "leased-address"
+
+logger = logging.getLogger(__name__)
+
+
+class LastLease:
+    """The address that one identity last held."""
+
+    def __init__(self, state: Path, me: PeerId) -> None:
+        self._file, self._me = state / FILE, me
+
+    def load(self) -> IPv4Address | None:
+        """Return the address; None if the file is missing or damaged, or belongs to another identity."""
+        try:
+            address, peer = self._file.read_text().split()
+            return IPv4Address(address) if peer == str(self._me) else None
+        except (OSError, ValueError):
+            return None
+
+    def save(self, address: IPv4Address) -> None:
+        """Save the address. A failure is only logged, since the network works without the file."""
+        if address != self.load():
+            try:
+                write_whole(self._file, f"{address} {self._me}\n".encode())
+            except OSError as error:
+                logger.warning("cannot save this node's VPN address in %s: %s", self._file, error.strerror)
