@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from kairos_core.kubernetes.node import NodeHealth, OwnNode
     from kairos_core.kubernetes.objects import ClusterObjects, has_fields
     from kairos_core.lan import is_lan_interface
+    from kairos_core.linux import TCP_NOTSENT_LOWAT, memfd_create, pidfd_open, pidfd_send_signal, spawn_in_session
     from kairos_core.model import (
         API_PORT,
         Address,
@@ -102,6 +103,7 @@ __all__ = [
     "MAX_MESSAGE",
     "MAX_ROUTES",
     "SHORTEST_PREFIX",
+    "TCP_NOTSENT_LOWAT",
     "Address",
     "AddressRange",
     "After",
@@ -195,12 +197,16 @@ __all__ = [
     "is_same_news",
     "json_option",
     "locate_program",
+    "memfd_create",
     "node_networks",
+    "pidfd_open",
+    "pidfd_send_signal",
     "print_json",
     "route_fault",
     "run_program",
     "server_health",
     "setting",
+    "spawn_in_session",
     "with_server",
 ]
 
@@ -218,6 +224,7 @@ _HOMES = (
     "lan",
     "cards",
     "connections",
+    "linux",
     "protocol.drops",
     "protocol.identity",
     "protocol.otp",

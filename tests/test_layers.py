@@ -21,7 +21,7 @@ PACKAGES = [path.parent for path in (*CORE, *KIT, *PLUGINS) if path.match("kairo
 PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
 LAYERS = [
-    ["errors", "settings", "version"],
+    ["errors", "settings", "version", "linux"],
     ["model", "lan", "reachability", "vpn_settings"],
     ["protocol"],
     ["interfaces", "transport", "loan", "jobs", "detour", "config"],

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
+from kairos_core.linux import memfd_create
 
 HEALTH_TIMEOUT = 5.0
 """Seconds for one answer. A healthy server on this machine needs milliseconds, a busy one a second. A server whose
@@ -126,7 +126,7 @@ def _context(credentials: Credentials) -> ssl.SSLContext:
     # demands.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # load_cert_chain reads files only; the key must touch no disk.
-    descriptor = os.memfd_create("client-certificate")
+    descriptor = memfd_create("client-certificate")
     with open(descriptor, "w") as memory:
         memory.write(credentials.client)
         memory.flush()

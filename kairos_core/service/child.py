@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kairos_core.errors import EngineError
+from kairos_core.linux import pidfd_open, spawn_in_session
 from kairos_core.service.definition import LOG_LIMIT, File, Home, Service, log_file
 from kairos_core.service.environment import parse_environment
 from kairos_core.service.journal import START_MARK
@@ -146,19 +147,8 @@ class Child(Supervisor):
             try:
                 os.write(output, f"{START_MARK}{service} ---\n".encode())
                 os.truncate(pid_file, 0)  # another supervisor must not take the old pid for a service that is down
-                self._children[service] = os.posix_spawn(
-                    "/bin/sh",
-                    ["sh", "-c", _ENTRANCE, str(pid_file), *argv],
-                    kept | given,
-                    file_actions=[
-                        (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
-                        (os.POSIX_SPAWN_DUP2, output, 1),
-                        (os.POSIX_SPAWN_DUP2, output, 2),
-                    ],
-                    setsid=True,
-                    setsigmask=[],
-                    setsigdef=[signal.SIGPIPE, signal.SIGINT],
-                )
+                command = ["/bin/sh", "-c", _ENTRANCE, str(pid_file), *argv]
+                self._children[service] = spawn_in_session(command, kept | given, output)
             finally:
                 os.close(output)
             return self._children[service]
@@ -204,7 +194,7 @@ def _text(path: Path) -> str:
 async def _ends(pid: int, timeout: float) -> bool:
     """Wait for the end of a process, our child or not; False when it still runs after `timeout` seconds."""
     try:
-        descriptor = os.pidfd_open(pid)
+        descriptor = pidfd_open(pid)
     except ProcessLookupError:
         return True
     loop = asyncio.get_running_loop()

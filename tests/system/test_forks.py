@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from kairos_core import pidfd_open
 from kairos_testing.lab import ForkServer, Lab, LabError, Machine
 
 pytestmark = pytest.mark.system
@@ -89,7 +90,7 @@ with ForkServer({{"sleep": "forked_programs:sleep"}}, [], [Path({str(tmp_path)!r
 """
     with subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE, text=True) as starter:
         assert starter.stdout is not None
-        descriptor = os.pidfd_open(int(starter.stdout.readline()))
+        descriptor = pidfd_open(int(starter.stdout.readline()))
         starter.kill()
         assert select.select([descriptor], [], [], 10)[0], "it runs on"
         os.close(descriptor)

@@ -84,6 +84,16 @@ def test_sockets_and_inherited_descriptors_still_work() -> None:
     assert "b'across'" in said
 
 
+def test_a_confined_process_opens_its_own_pidfd_on_any_python() -> None:
+    said = output_of(
+        "vars(os).pop('pidfd_open', None)\n"
+        "pidfd = confinement.open_own_pidfd()\n"
+        "print(os.readlink(f'/proc/self/fd/{pidfd}'), os.get_inheritable(pidfd))\n"
+    )
+    assert "pidfd" in said
+    assert said.endswith(" False\n")
+
+
 def test_a_module_that_is_needed_late_is_still_found() -> None:
     assert output_of("print('later' if 'colorsys' not in sys.modules else 'before')\nimport colorsys\n").endswith(
         "later\n"

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from kairos_core import Drop, Identity, NetworkKey, ProtocolError, TransportHost
+from kairos_core import Drop, Identity, NetworkKey, ProtocolError, TransportHost, memfd_create
 from kairos_transport_tls.authority import Authority, leaf_pem
 from kairos_transport_tls.drops import TlsDrop
 
@@ -55,7 +55,7 @@ def _bare(side: ssl._SSLMethod) -> ssl.SSLContext:
 def _load_leaf(context: ssl.SSLContext, pem: bytes) -> None:
     # The library reads keys from files only. A memory file has no name, so the key never touches a disk and
     # is gone with the descriptor, even after kill -9.
-    descriptor = os.memfd_create("kairos-leaf")
+    descriptor = memfd_create("kairos-leaf")
     try:
         os.write(descriptor, pem)
         context.load_cert_chain(f"/proc/self/fd/{descriptor}")

@@ -13,6 +13,8 @@ import socket
 import threading
 from pathlib import Path
 
+from kairos_core.linux import pidfd_open
+
 _OWNER = "KAIROS_STAND_IN_OWNER"
 
 
@@ -26,7 +28,7 @@ def end_with_owner() -> None:
     """End this process as soon as its owner has ended, if it has one."""
     if owner := os.environ.get(_OWNER):
         try:
-            descriptor = os.pidfd_open(int(owner))
+            descriptor = pidfd_open(int(owner))
         except ProcessLookupError:
             os._exit(1)
         threading.Thread(target=_follow, args=[descriptor], daemon=True).start()

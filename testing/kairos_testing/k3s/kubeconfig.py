@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from kairos_core.linux import memfd_create
 from kairos_testing.k3s.pair import Pair
 
 _TEMPLATE = """apiVersion: v1
@@ -68,7 +69,7 @@ class Administrator:
     def ask(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> tuple[int, str]:
         """Return the status and the text of the answer. Raises OSError."""
         context = ssl.create_default_context(cadata=self.authority)
-        descriptor = os.memfd_create("client")  # load_cert_chain reads files only, and the key must touch no disk
+        descriptor = memfd_create("client")  # load_cert_chain reads files only, and the key must touch no disk
         with os.fdopen(descriptor, "w") as memory:
             memory.write(self.client)
             memory.flush()

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeAlias
 
-from kairos_core import Address, ProtocolError
+from kairos_core import TCP_NOTSENT_LOWAT, Address, ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CHALLENGE_SIZE, MAGIC, Frame, FrameReader, Kind, Purpose, encode_frame
 from kairos_discovery_relay.member.credentials import Credentials
@@ -203,5 +203,5 @@ def _any_certificate() -> ssl.SSLContext:
 
 
 def _tune(connection: socket.socket) -> None:
-    for option, value in ((socket.TCP_USER_TIMEOUT, int(UNACKNOWLEDGED * 1000)), (socket.TCP_NOTSENT_LOWAT, UNSENT)):
+    for option, value in ((socket.TCP_USER_TIMEOUT, int(UNACKNOWLEDGED * 1000)), (TCP_NOTSENT_LOWAT, UNSENT)):
         connection.setsockopt(socket.IPPROTO_TCP, option, value)

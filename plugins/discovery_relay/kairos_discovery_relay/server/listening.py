@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 
-from kairos_core import Address, ConfigError, NetworkError
+from kairos_core import TCP_NOTSENT_LOWAT, Address, ConfigError, NetworkError
 from kairos_discovery_relay.server.dht_port import DhtNode, serving_dht
 from kairos_discovery_relay.server.limits import Limits
 from kairos_discovery_relay.server.relay import Relay
@@ -131,7 +131,7 @@ def _listen(address: Address) -> socket.socket:
         raise NetworkError(_refusal(address, error)) from None
     # The connections that it accepts have the same options. Source: socket(7), tcp(7).
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in (KEEPALIVE | {socket.TCP_NOTSENT_LOWAT: UNSENT}).items():
+    for option, value in (KEEPALIVE | {TCP_NOTSENT_LOWAT: UNSENT}).items():
         listener.setsockopt(socket.IPPROTO_TCP, option, value)
     return listener
 

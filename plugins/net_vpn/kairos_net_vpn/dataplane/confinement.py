@@ -24,6 +24,7 @@ _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
 _CAPABILITY_VERSION_3 = 0x20080522
 _MAX_CAPABILITIES = 64
 # system calls with one number on all architectures
+_PIDFD_OPEN = 434
 _LANDLOCK_CREATE_RULESET, _LANDLOCK_ADD_RULE, _LANDLOCK_RESTRICT_SELF = 444, 445, 446
 _PATH_BENEATH, _READ_FILE, _READ_DIRECTORY = 1, 1 << 2, 1 << 3
 _VERSION = 1
@@ -61,6 +62,16 @@ def shut_files(sources: Sequence[str] = ()) -> list[str]:
     """
     refusal = _refusal_of("files stay open to it", lambda: _restrict_files(sources))
     return [refusal] if refusal else []
+
+
+def open_own_pidfd() -> int:
+    """Return a pidfd of this process; this works after confinement too. Raises OSError before Linux 5.3.
+
+    Some Pythons lack the call, and this process does not import `kairos_core`, which has the fallback.
+    """
+    descriptor: int = _libc.syscall(_PIDFD_OPEN, os.getpid(), 0)
+    _check(descriptor)
+    return descriptor
 
 
 def _refusal_of(what: str, step: Callable[[], None]) -> str:

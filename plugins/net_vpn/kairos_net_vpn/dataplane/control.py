@@ -25,6 +25,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from kairos_net_vpn.dataplane import messages
+from kairos_net_vpn.dataplane.confinement import open_own_pidfd
 from kairos_net_vpn.dataplane.messages import (
     Configure,
     DataPlaneReady,
@@ -251,7 +252,7 @@ class ControlChannel:
         assert self._handover_socket is not None
         ready = messages.encode(DataPlaneReady(handover.code))
         try:
-            with open(os.pidfd_open(os.getpid()), "rb", buffering=0) as process:
+            with open(open_own_pidfd(), "rb", buffering=0) as process:
                 lent = [handover.tun, handover.udp, self._handover_socket.fileno(), process.fileno()]
                 socket.send_fds(self._claimant, [ready], lent)
         except OSError:  # the client is gone, or Linux is older than 5.3

@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from kairos_core import pidfd_open
 from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.dataplane.messages import Configure, DataPlaneReady, HandoverClaim, Leave
 from kairos_net_vpn.machine.device import remove_leftover
@@ -71,7 +72,7 @@ def open_socket(directory: Path, interface: str) -> socket.socket | None:
     """
     handover_socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        os.close(os.pidfd_open(os.getpid()))  # Linux 5.3
+        os.close(pidfd_open(os.getpid()))  # Linux 5.3
         with _short_path(directory / _name(interface)) as path:
             with suppress(FileNotFoundError):
                 os.unlink(path)

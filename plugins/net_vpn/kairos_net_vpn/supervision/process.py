@@ -14,6 +14,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from kairos_core import pidfd_open, pidfd_send_signal
+
 POLL_INTERVAL = 0.05
 """Seconds between two checks whether the process has ended, on kernels without pidfd_open (before Linux 5.3)."""
 
@@ -47,7 +49,7 @@ class ChildProcess(Process):
 
     async def wait(self) -> int | None:
         try:
-            descriptor = os.pidfd_open(self._child.pid)
+            descriptor = pidfd_open(self._child.pid)
         except OSError:
             while self._child.poll() is None:  # noqa: ASYNC110 - nobody would set an event
                 await asyncio.sleep(POLL_INTERVAL)
@@ -78,7 +80,7 @@ class AdoptedProcess(Process):
     def kill(self) -> None:
         if self._descriptor >= 0:
             with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._descriptor, signal.SIGKILL)
+                pidfd_send_signal(self._descriptor, signal.SIGKILL)
 
 
 async def _ended(descriptor: int) -> None:

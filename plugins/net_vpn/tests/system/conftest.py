@@ -20,6 +20,7 @@ from typing import IO, Any
 
 import pytest
 
+from kairos_core import pidfd_open, pidfd_send_signal
 from kairos_testing.lab.forks import Fork, ForkServer
 
 HERE = Path(__file__).parent
@@ -121,9 +122,9 @@ class Machine:
 
     def cut_power(self) -> None:
         """End the agent, and the data plane that would outlive it."""
-        with open(os.pidfd_open(self.status["pid"]), "rb", buffering=0) as dataplane:
+        with open(pidfd_open(self.status["pid"]), "rb", buffering=0) as dataplane:
             self.kill()
-            signal.pidfd_send_signal(dataplane.fileno(), signal.SIGKILL)
+            pidfd_send_signal(dataplane.fileno(), signal.SIGKILL)
             assert select.select([dataplane], [], [], 20)[0], "until it has ended, it holds the device and the port"
 
     @property
