@@ -94,6 +94,7 @@ if TYPE_CHECKING:
     from kairos_core.settings import After, Before, SecretStr, Settings, Shown, setting
     from kairos_core.version import __version__
     from kairos_core.vpn_settings import DEFAULT_ROUTES, MAX_ROUTES, SHORTEST_PREFIX, VpnSettings, route_fault
+    from kairos_core.yaml_loading import load_yaml, load_yaml_documents
 
 __all__ = [
     "API_PORT",
@@ -196,6 +197,8 @@ __all__ = [
     "is_lan_interface",
     "is_same_news",
     "json_option",
+    "load_yaml",
+    "load_yaml_documents",
     "locate_program",
     "memfd_create",
     "node_networks",
@@ -239,6 +242,7 @@ _HOMES = (
     "service.proxy",
     "service.settings",
     "service.supervised",
+    "yaml_loading",
     "kubernetes.credentials",
     "kubernetes.health",
     "kubernetes.elastic_ip",

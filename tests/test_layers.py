@@ -21,7 +21,7 @@ PACKAGES = [path.parent for path in (*CORE, *KIT, *PLUGINS) if path.match("kairo
 PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
 LAYERS = [
-    ["errors", "settings", "version", "linux"],
+    ["errors", "settings", "version", "linux", "yaml_loading"],
     ["model", "lan", "reachability", "vpn_settings"],
     ["protocol"],
     ["interfaces", "transport", "loan", "jobs", "detour", "config"],
@@ -42,7 +42,7 @@ VPN_ROOMS = ["machine", "records", "wireguard", "peers", "dataplane", "routing",
 beside them use all."""
 
 PURE = {
-    *("errors", "settings", "vpn_settings", "model", "lan", "reachability", "detour"),
+    *("errors", "settings", "vpn_settings", "model", "lan", "reachability", "detour", "yaml_loading"),
     *("protocol", "cluster", "config", "node"),
 }
 IMPURE = {

@@ -1,6 +1,6 @@
 """Composes the text of a YAML file into a tree of nodes.
 
-libyaml reads the text as a stream of events (PyYAML's CSafeLoader). The tree is composed here to keep three facts that
+PyYAML reads the text as a stream of events. The tree is composed here to keep three facts that
 a plain load loses: the line of a value, a key written twice, a scalar as it was written. Words are read as in the Go
 programs that share these files: `on`, `yes` are booleans where a boolean belongs, yet every key is text, `12:30:45` is
 not a number in base 60, and a date is text.
@@ -22,6 +22,7 @@ from kairos_core.config.document import Mark, Scalar, YamlNode, show_key
 from kairos_core.config.encoding import MAX_TEXT
 from kairos_core.config.syntax import forbidden_character, syntax_error
 from kairos_core.errors import ConfigError
+from kairos_core.yaml_loading import yaml_events
 
 MAX_DEPTH = 32
 """Levels of nesting, aliases expanded; real files have six. Bounds every recursion over the tree."""
@@ -76,7 +77,7 @@ def compose(name: str, text: str, order: int = 0) -> Composed:
         )
     composer = _Composer(name, order)
     try:
-        for event in yaml.parse(text, yaml.CSafeLoader):
+        for event in yaml_events(text):
             composer.receive(event)
     except yaml.MarkedYAMLError as error:
         raise ConfigError(syntax_error(name, error, text, _TOO_DEEP)) from None

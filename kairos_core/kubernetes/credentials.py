@@ -11,6 +11,8 @@ from urllib.parse import urlsplit
 
 import yaml
 
+from kairos_core.yaml_loading import load_yaml
+
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
@@ -63,7 +65,7 @@ def with_server(text: str, host: str) -> str:
 
 def _document(text: str) -> dict[str, Any]:
     try:
-        document = yaml.load(text, yaml.CSafeLoader)
+        document = load_yaml(text)
     except yaml.YAMLError:
         raise ValueError("it is not YAML") from None
     if not isinstance(document, dict):

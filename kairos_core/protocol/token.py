@@ -23,6 +23,7 @@ import yaml
 
 from kairos_core.errors import ConfigError
 from kairos_core.model import PeerId
+from kairos_core.yaml_loading import load_yaml_strings
 
 MAX_TOKEN = 16 * 1024
 """Characters in a token; real ones have about 700. Stops a pasted file from being parsed as YAML."""
@@ -255,7 +256,7 @@ def _decode(text: str) -> dict[str, Any]:
         ) from None
     try:
         # Without YAML's guesses, as Go reads it into a string: a room named `yes` or `0123` stays one.
-        document = yaml.load(raw, yaml.CBaseLoader)  # noqa: S506 - makes strings, lists and maps only
+        document = load_yaml_strings(raw)
     except (yaml.YAMLError, ValueError, RecursionError):
         if raw.startswith((b"kairos:", b"otp:")):
             raise ConfigError(

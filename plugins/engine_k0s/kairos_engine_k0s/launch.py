@@ -31,6 +31,7 @@ from kairos_core import (
     Service,
     ServiceSettings,
     argument_value,
+    load_yaml,
 )
 from kairos_engine_k0s.arguments import KUBELET, is_on, kubelet_value, merge_arguments, parse_arguments
 from kairos_engine_k0s.configuration import cluster_config
@@ -241,7 +242,7 @@ def _check_join(plan: NodePlan, *, joins: bool) -> None:
 
 def _parsed(text: str) -> object:
     try:
-        return yaml.load(text, yaml.CSafeLoader)
+        return load_yaml(text)
     except yaml.YAMLError:
         return None  # k0s reports it
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import yaml
 
-from kairos_core import EngineError, SecretStr, with_server
+from kairos_core import EngineError, SecretStr, load_yaml, with_server
 from kairos_engine_k0s.spec import parse_ranges
 
 ROLES = ("controller", "worker")
@@ -84,7 +84,7 @@ def authority_of(token: str) -> str:
 def authority_in(kubeconfig: str) -> str:
     """Return the certificate authority (PEM) that is embedded in a kubeconfig; empty if there is none."""
     try:
-        document: Any = yaml.load(kubeconfig, yaml.CSafeLoader)
+        document: Any = load_yaml(kubeconfig)
         return base64.b64decode(document["clusters"][0]["cluster"]["certificate-authority-data"]).decode()
     except (ValueError, KeyError, IndexError, TypeError, yaml.YAMLError):
         return ""
@@ -93,7 +93,7 @@ def authority_in(kubeconfig: str) -> str:
 def id_of(token: str) -> str:
     """Return the public part of the bootstrap token ID.SECRET in a join token. Raises EngineError."""
     try:
-        document: Any = yaml.load(_kubeconfig(token), yaml.CSafeLoader)
+        document: Any = load_yaml(_kubeconfig(token))
         token_id, _ = str(document["users"][0]["user"]["token"]).split(".", 1)
     except (ValueError, KeyError, IndexError, TypeError, yaml.YAMLError):
         raise EngineError(_DAMAGED.format("it holds no bootstrap token")) from None

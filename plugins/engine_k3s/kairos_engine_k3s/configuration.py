@@ -12,7 +12,7 @@ from typing import Any
 
 import yaml
 
-from kairos_core import Argument, Disk, EngineError, ServiceSettings
+from kairos_core import Argument, Disk, EngineError, ServiceSettings, load_yaml
 from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.flags import SHORT
 
@@ -52,7 +52,7 @@ def _file_of(block: ServiceSettings) -> str:
 
 def _mapping(file: Path) -> Mapping[str, Any]:
     try:
-        document = yaml.load(file.read_text(), yaml.CSafeLoader) or {}
+        document = load_yaml(file.read_text()) or {}
     except OSError:
         return {}
     except (yaml.YAMLError, UnicodeDecodeError):

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import yaml
 
-from kairos_core import NetworkError
+from kairos_core import NetworkError, load_yaml_documents
 
 log = logging.getLogger("kairos.network.kubevip")
 
@@ -69,7 +69,7 @@ def _read(url: str) -> bytes:
 def _checked(url: str, data: bytes) -> str:
     try:
         text = data.decode()
-        documents = [one for one in yaml.load_all(text, yaml.CSafeLoader) if one is not None]
+        documents = [one for one in load_yaml_documents(text) if one is not None]
     except (UnicodeDecodeError, yaml.YAMLError, ValueError, RecursionError):
         raise NetworkError(f"what is at {url} is not YAML. {_ADVICE}") from None
     if not documents or not all(isinstance(one, dict) and "kind" in one for one in documents):

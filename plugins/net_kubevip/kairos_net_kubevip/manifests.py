@@ -9,9 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-import yaml
-
-from kairos_core import API_PORT, Manifest, format_manifest
+from kairos_core import API_PORT, Manifest, format_manifest, load_yaml_documents
 from kairos_net_kubevip.fields import FLAGS, environment_of, kubeconfig_of, lease_of
 from kairos_net_kubevip.settings import KubeVipSettings
 
@@ -187,5 +185,5 @@ def image_of(image: str, version: str) -> str:
 
 
 def _runs_a_workload(text: str) -> bool:
-    documents = yaml.load_all(text, yaml.CSafeLoader)
+    documents = load_yaml_documents(text)
     return any(isinstance(one, dict) and one.get("kind") in _WORKLOADS for one in documents)
