@@ -94,8 +94,11 @@ install() {
     local installer=("$VENV/bin/python" -m pip install --disable-pip-version-check)
     # Compiled, as pip does: else each process that may not write bytecode compiles it anew, in time and in memory.
     if has_uv; then installer=(uv pip install --python "$VENV/bin/python" --compile-bytecode); fi
+    local unpinned=(PIP_CONSTRAINT=/dev/null)
+    # Current versions of pip refuse a build constraint, even an empty one, without build isolation.
+    if [ "$1" != --no-build-isolation ]; then unpinned+=(PIP_BUILD_CONSTRAINT=/dev/null); fi
     narrate env -u UV_CONSTRAINT -u UV_BUILD_CONSTRAINT -u UV_OVERRIDE -u UV_EXCLUDE_NEWER -u UV_RESOLUTION \
-        PIP_CONSTRAINT=/dev/null PIP_BUILD_CONSTRAINT=/dev/null "${installer[@]}" -c "$CONSTRAINTS" "$@" ||
+        -u PIP_BUILD_CONSTRAINT "${unpinned[@]}" "${installer[@]}" -c "$CONSTRAINTS" "$@" ||
         fail "could not install the Python packages. See the messages above."
 }
 
