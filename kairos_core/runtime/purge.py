@@ -10,28 +10,25 @@ from pathlib import Path
 
 from kairos_core.errors import ServiceError
 from kairos_core.interfaces import Engine, Network
-from kairos_core.runtime.port_filter_job import remove_port_filter
+from kairos_core.runtime.port_filter_job import MARKER, remove_port_filter
 from kairos_core.runtime.reserved_names import STATE_FILES
 from kairos_core.runtime.state import DEFAULT_STATE, StateDirectory
 from kairos_core.service.agent.installation import Installation
 
-_STATE = (
+_NETWORK = "[0-9a-f]" * 8
+_WRITTEN_WHOLE = (
     "identity",
     "election-*.json",
     "voter-*",
-    "ledger",
-    "lock",
     "machine",
     "lan-address",
     "leased-address",
-    *STATE_FILES,
-    ".identity.*",
-    ".election-*",
-    ".voter-*",
-    ".machine.*",
-    ".lan-address.*",
-    ".leased-address.*",
+    "left",
+    f"orders-{_NETWORK}",
+    f"roll-{_NETWORK}",
 )
+_DRAFTS = tuple(f".{name}.*" for name in _WRITTEN_WHOLE)
+_STATE = (*_WRITTEN_WHOLE, *_DRAFTS, "ledger", "lock", MARKER, *STATE_FILES)
 """The files of an agent, and of the plugins of this repository, in a state directory."""
 
 _RUN = ("api.sock", "api.token")

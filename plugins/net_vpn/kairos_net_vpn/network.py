@@ -13,6 +13,7 @@ from typing import Any
 from kairos_core import Attachment, Finding, Network, NetworkError, NetworkHost, PeerId, VpnSettings
 from kairos_net_vpn import examination
 from kairos_net_vpn.dataplane.messages import Configure
+from kairos_net_vpn.machine import masquerade
 from kairos_net_vpn.machine.address_monitor import AddressMonitor
 from kairos_net_vpn.machine.device import TunDevice
 from kairos_net_vpn.machine.forwarding import ensure_forwarding
@@ -141,6 +142,7 @@ class VpnNetwork(Network):
     async def remove(self, state_directory: Path) -> None:
         remove_leftovers(state_directory)
         await handover.end_others(state_directory)
+        await masquerade.remove_orphans()
 
     async def _lease(self, host: NetworkHost) -> IPv4Address:
         settings = self._settings

@@ -9,9 +9,10 @@ import pytest
 
 from kairos_core.errors import EngineError, StoreError
 from kairos_core.interfaces import Network, NetworkHost
-from kairos_core.model import EngineState
+from kairos_core.model import EngineState, PeerId
 from kairos_core.runtime.purge import Remains, purge, remove_all, without_agent
 from kairos_core.runtime.state import StateDirectory
+from kairos_core.runtime.trust import OrderFile
 from kairos_core.service.agent.installation import Installation
 from kairos_core.service.agent.parts import AgentService
 from kairos_testing.engines import PLAN, FakeEngine
@@ -42,6 +43,16 @@ def test_all_that_an_agent_made_goes_and_is_named(state: Path, tmp_path: Path) -
     assert f"removed {state / 'identity'}" in done
     assert f"removed {state}" in done
     assert purge(state, run, (log,)) == []
+
+
+def test_orders_drafts_and_plugin_files_are_deleted_but_similar_names_stay(state: Path, tmp_path: Path) -> None:
+    assert OrderFile(state, bytes(range(32)), PeerId(bytes(32))).save([b"an order"])
+    ours = ("roll-00010203", ".orders-00010203.x1", "left", "firewall", "dht-nodes", "kubevip-manifest-ab.yaml")
+    theirs = ["orders-2025.csv", "roll-call"]
+    for name in (*ours, "shares-in-use", *theirs):
+        (state / name).touch()
+    purge(state, tmp_path / "run")
+    assert sorted(path.name for path in state.iterdir()) == theirs
 
 
 def test_files_of_others_stay(state: Path, tmp_path: Path) -> None:

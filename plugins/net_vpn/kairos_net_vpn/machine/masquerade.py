@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 from contextlib import suppress
 
 from kairos_core import KairosError, NetworkError, VpnSettings, run_program
@@ -10,10 +11,12 @@ from kairos_core import KairosError, NetworkError, VpnSettings, run_program
 NFT_TIMEOUT = 20.0
 """Seconds for one call of nft. Raising it lets a hanging one hold up the VPN's start and end for longer."""
 
+_PREFIX = "ip kairos_exit_"
+
 
 async def enable(settings: VpnSettings) -> None:
     """Masquerade packets from the VPN; pods and the networks of `routes` still see the sender. Raises NetworkError."""
-    table = _table(settings)
+    table = _table(settings.interface)
     behind = [route for route in settings.routes if route.version == 4 and route.prefixlen]
     spared = " ".join(f"ip daddr != {prefix}" for prefix in (settings.pool, *behind))
     commands = (
@@ -33,8 +36,17 @@ async def enable(settings: VpnSettings) -> None:
 async def disable(settings: VpnSettings) -> None:
     """Delete the table, if it is there."""
     with suppress(KairosError):
-        await run_program("nft", f"delete table {_table(settings)}", timeout=NFT_TIMEOUT)
+        await run_program("nft", f"delete table {_table(settings.interface)}", timeout=NFT_TIMEOUT)
 
 
-def _table(settings: VpnSettings) -> str:
-    return "ip kairos_exit_" + re.sub(r"[^A-Za-z0-9]", "_", settings.interface)
+async def remove_orphans() -> None:
+    """Delete the tables whose interface no longer exists. Those of other running agents stay."""
+    with suppress(KairosError):  # without nft, no table was created
+        _, listed = await run_program("nft", "list tables", timeout=NFT_TIMEOUT)
+        in_use = {_table(name) for _, name in socket.if_nameindex()}
+        for table in set(re.findall(rf"^table ({_PREFIX}\w+)$", listed, re.MULTILINE)) - in_use:
+            await run_program("nft", f"delete table {table}", timeout=NFT_TIMEOUT)
+
+
+def _table(interface: str) -> str:
+    return _PREFIX + re.sub(r"[^A-Za-z0-9]", "_", interface)

@@ -22,6 +22,9 @@ from kairos_net_vpn.members.roster import VPN_TOPIC, RoutePolicy, parse_entry
 CHOICE_FILE = "vpn-exit"
 """A link in the state directory whose target is the peer id of the chosen node; a link is never half written."""
 
+OFFER_FILE = "vpn-exit-offered"
+"""Exists while this node masquerades, so that the next agent can clean up after one that was killed."""
+
 _CHECK = "exit node"
 _log = logging.getLogger(__name__)
 
@@ -38,6 +41,7 @@ class Exits:
     def __init__(self, host: NetworkHost, settings: VpnSettings, node: ThisNode) -> None:
         self._host, self._settings, self._node = host, settings, node
         self._file = host.state_directory / CHOICE_FILE
+        self._offered = host.state_directory / OFFER_FILE
         self._chosen: PeerId | None = None
         self.is_offered = self._is_routed = False
         self._offer_error = self._route_error = ""
@@ -49,12 +53,21 @@ class Exits:
             self._chosen = PeerId.parse(str(self._file.readlink()))
         try:
             if self._settings.exit_node:
+                with suppress(OSError):  # a full disk must not stop the VPN
+                    self._offered.touch(0o600)
                 await self._offer()
+            elif self._offered.exists():
+                await self._withdraw()
             yield
         finally:
             self._unroute()
             if self._settings.exit_node:
-                await masquerade.disable(self._settings)
+                await self._withdraw()
+
+    async def _withdraw(self) -> None:
+        await masquerade.disable(self._settings)
+        with suppress(OSError):
+            self._offered.unlink()
 
     def choose(self, name: object) -> None:
         """Use the exit node with this name, VPN address or peer id; None: use none. Raises NetworkError."""
