@@ -35,8 +35,8 @@ class Rig:
         self.service, self.listener = (self.own(socket.create_server((host, 0))) for host in (VPN, "127.0.0.1"))
         self.port = self.service.getsockname()[1]
         node.sessions._serve_forward = target.Target(node.driver, lambda: self.address).serve
-        members = [replace(NODE, peer=node.id)]
-        self.caller = Caller(Address("node", self.port), laptop.driver, laptop.sessions, lambda: members)
+        self.members = [replace(NODE, peer=node.id)]
+        self.caller = Caller(Address("node", self.port), laptop.driver, laptop.sessions, lambda: self.members)
 
     def own(self, new: socket.socket) -> socket.socket:
         new.setblocking(False)
@@ -103,6 +103,17 @@ async def expect_refusal(rig: Rig, reason: str) -> None:
 @pytest.mark.parametrize("order", [1, -1])
 async def test_either_end_may_close_its_half_and_still_gets_the_whole_answer(rig, size, order):
     await exchange(*(await rig.pair())[::order], random.Random(1).randbytes(size))
+
+
+async def test_a_forward_stays_with_its_machine_when_another_takes_the_name(rig):
+    (original,) = rig.members
+    for absent in ([replace(original, alive=False)], []):
+        rig.members = [*absent, TWIN]
+        await expect_refusal(rig, "restart this forward")
+    rig.members = [replace(original, name="renamed"), TWIN]
+    stream = await rig.caller.reach(60)
+    await stream.close()
+    assert stream.peer == original.peer
 
 
 async def test_many_connections_at_once_keep_their_bytes_apart(rig):

@@ -64,12 +64,16 @@ def find_machine(name: str, members: Sequence[Member]) -> PeerId:
 
 
 class Caller:
-    """Forwards to `remote`, whose host is a machine's name, VPN address or peer id."""
+    """Forwards to `remote`, whose host is a machine's name, VPN address or peer id.
+
+    The first machine that answers is used permanently: any member can take its name while it is away.
+    """
 
     def __init__(
         self, remote: Address, driver: GossipDriver, sessions: Sessions, members: Callable[[], Sequence[Member]]
     ) -> None:
         self._remote, self._driver, self._sessions, self._members = remote, driver, sessions, members
+        self._peer: PeerId | None = None
         self._multiplexer: Multiplexer | None = None
         self._trouble = "the machine does not answer"
         self._warned = ("", 0.0)
@@ -99,7 +103,7 @@ class Caller:
     async def _try_dial(self) -> Stream | None:
         try:
             async with asyncio.timeout(SESSION_TIME):
-                stream = await self._sessions.open(find_machine(self._remote.host, self._members()))
+                stream = await self._sessions.open(self._find_peer())
                 try:
                     await _dial(stream)
                 except BaseException:
@@ -108,7 +112,18 @@ class Caller:
         except (TransportError, ProtocolError, TimeoutError) as error:
             self._trouble = str(error) or "the machine does not answer"
             return None
+        self._peer = stream.peer
         return stream
+
+    def _find_peer(self) -> PeerId:
+        members = self._members()
+        if self._peer is None:
+            return find_machine(self._remote.host, members)
+        if not any(each.peer == self._peer and each.alive for each in members):
+            raise TransportError(
+                f"the machine {self._peer.short} does not answer. If it was reinstalled, restart this forward"
+            )
+        return find_machine(str(self._peer), members)
 
     async def _carry(self, stream: Stream) -> None:
         self._multiplexer = Multiplexer(stream, self._driver, set())
