@@ -52,7 +52,7 @@ class RelayDiscovery(Discovery):
         """Stay connected to these relays until others are to be used."""
         from kairos_discovery_relay.member.member import Member  # noqa: PLC0415 - 1 MB in each agent
 
-        self._member = Member(relays, beacon)
+        self._member = Member(relays, beacon, is_configured=bool(self._relays))
         taking_part = asyncio.create_task(self._member.run(), name="relay: member")
         taking_part.add_done_callback(lambda _: self._wake.set())
         try:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from ipaddress import IPv6Address, ip_address
+from itertools import chain
 
 from kairos_core import Address, Beacon
 
@@ -27,13 +29,28 @@ def relays_to_use(configured: Sequence[str], beacon: Beacon) -> tuple[str, ...]:
     if own != wanted:
         beacon.publish(TOPIC, {"at": list(wanted)} if wanted else None)
     hints = beacon.relay_hints
-    hints.named = wanted or tuple(sorted({relay for relays in published.values() for relay in relays}))[:MAX_RELAYS]
-    known = list(dict.fromkeys((*hints.named, *_checked(hints.found))))
+    hints.named = wanted or tuple(sorted({*_remote(chain(*published.values()))}))[:MAX_RELAYS]
+    known = list(dict.fromkeys((*hints.named, *_remote(_checked(hints.found)))))
     return wanted or tuple(sorted(known[:MAX_RELAYS]))
 
 
+def is_local(host: str) -> bool:
+    """Return whether a host is an IP address that means something different on each machine or link."""
+    try:
+        ip = ip_address(host.partition("%")[0])
+    except ValueError:
+        return host == "localhost"
+    if isinstance(ip, IPv6Address):
+        ip = ip.ipv4_mapped or ip
+    return ip.is_loopback or ip.is_unspecified or ip.is_link_local or ip.is_multicast
+
+
+def _remote(relays: Iterable[str]) -> Iterator[str]:
+    return (relay for relay in relays if not is_local(Address.parse(relay).host))
+
+
 def _checked(named: object) -> Iterator[str]:
-    """Yield the relays in another node's list; what is no address is left out."""
+    """Yield the relays in a node's list, without invalid addresses."""
     for text in named[:MAX_RELAYS] if isinstance(named, list | tuple) else ():
         with suppress(ValueError):
             if isinstance(text, str) and len(text) <= MAX_ADDRESS:

@@ -71,3 +71,12 @@ def test_a_name_that_no_resolver_takes_is_left_out(text):
     node = Publishing({PeerId(bytes(32)): {"at": [text]}}, 7001)
     node.relay_hints.report((text, ONE))
     assert relays_to_use((), node) == (ONE,)
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0", "[::1]", "[::ffff:127.0.0.1]", "[fe80::1%eth0]"])
+def test_a_local_address_is_used_only_by_the_node_that_configures_it(host):
+    ledger, local = {}, f"{host}:9100"
+    configuring, other = Publishing(ledger, 7001), Publishing(ledger, 7002)
+    assert relays_to_use((local, ONE), configuring) == (local, ONE)
+    other.relay_hints.report((local,))
+    assert (relays_to_use((), other), other.relay_hints.named) == ((ONE,), (ONE,))

@@ -191,6 +191,13 @@ async def test_the_doctor_says_which_relay_answers_and_how_many_are_reached_by_i
         assert "127.0.0.1:9 is not reached" in down.message
 
 
+async def test_a_learned_relay_that_resolves_to_loopback_is_not_contacted(running):
+    async with running() as site, member() as one:
+        one.relay_hints.report((f"127.1:{site.port}",))  # only the resolver reads this as 127.0.0.1
+        await until(lambda: "resolves to a local address" in one.discovery.examine()[0].message)
+        assert not site.relay.connections
+
+
 async def test_without_relays_nothing_runs():
     async with member() as one:
         await asyncio.sleep(0)

@@ -16,6 +16,7 @@ from typing import TypeAlias
 from kairos_core import TCP_NOTSENT_LOWAT, Address, ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CHALLENGE_SIZE, MAGIC, Frame, FrameReader, Kind, Purpose, encode_frame
+from kairos_discovery_relay.known import is_local
 from kairos_discovery_relay.member.credentials import Credentials
 from kairos_discovery_relay.member.hosts import MAX_MEMBERS
 
@@ -57,9 +58,19 @@ CHUNK = 1 << 18
 
 
 class Link:
-    """The connection to one relay. `receive` takes its frames, and may raise ProtocolError."""
+    """The connection to one relay. `receive` takes its frames, and may raise ProtocolError.
 
-    def __init__(self, relay: str, credentials: Credentials, receive: Callable[[Link, Frame], None]) -> None:
+    Only a relay that `is_configured` on this machine may resolve to a local address.
+    """
+
+    def __init__(
+        self,
+        relay: str,
+        credentials: Credentials,
+        receive: Callable[[Link, Frame], None],
+        *,
+        is_configured: bool = True,
+    ) -> None:
         self.relay = relay
         self.members: set[bytes] = set()
         """The other members that are at this relay now."""
@@ -68,7 +79,7 @@ class Link:
         self.error = "it has not answered yet"
         self.heard_from: dict[bytes, float] = {}
         """When the last datagrams of each member came from here."""
-        self._address = Address.parse(relay)
+        self._address, self._is_configured = Address.parse(relay), is_configured
         self._credentials, self._receive = credentials, receive
         self._transport: asyncio.WriteTransport | None = None
         self._pinged = self._heard = 0.0
@@ -140,6 +151,8 @@ class Link:
         host, port = self._address.host, self._address.port
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         addresses = list(dict.fromkeys(str(name[0]) for *_, name in found))[:MAX_ADDRESSES]
+        if not self._is_configured and any(map(is_local, addresses)):
+            raise PermissionError(errno.EACCES, "it resolves to a local address. To allow that, add it to p2p.relays")
         failure: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "its name has no address")
         for address in addresses:
             try:

@@ -43,13 +43,13 @@ _ATTEMPTS = 32  # ports to try until one is free for UDP and TCP
 class Member:
     """Gives detours to the services of this machine, and runs the connections behind them."""
 
-    def __init__(self, relays: Sequence[str], beacon: Beacon) -> None:
+    def __init__(self, relays: Sequence[str], beacon: Beacon, *, is_configured: bool = True) -> None:
         """Make the parts. Raises NetworkError when the beacon lends no secret or no peer ID."""
         if beacon.me is None:
             raise NetworkError("no peer ID is lent: this beacon is not that of a running node")
         self._beacon = beacon
         self._credentials = Credentials(beacon.secret, beacon.me)
-        self._links = [Link(relay, self._credentials, self._receive) for relay in relays]
+        self._links = [Link(relay, self._credentials, self._receive, is_configured=is_configured) for relay in relays]
         self._hosts = DetourHosts()
         self._echoes: defaultdict[bytes, Echoes] = defaultdict(Echoes)  # of members with a host, so bounded
         self._sockets: dict[int, DatagramDetours] = {}
