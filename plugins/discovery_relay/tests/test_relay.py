@@ -146,6 +146,23 @@ async def test_memory_is_limited_over_all_members(running: Any) -> None:
             await asyncio.sleep(0)
 
 
+async def test_at_the_memory_limit_the_room_that_holds_most_gives_way(running: Any) -> None:
+    async with running(memory=100_000) as site:
+        a, slow = await site.meet("a", "slow")
+        other = await site.enter("other", Ed25519PrivateKey.generate())
+        await other.receive()
+        slow.writer.transport.pause_reading()
+        while not site.relay.drops[RelayDrop.MEMORY]:
+            a.send("slow", bytes(10_000))
+            await asyncio.sleep(0)
+        ping = encode_frame(Frame(Kind.PING, data=b"in two parts"))
+        other.writer.write(ping[:-1])
+        await until(lambda: site.relay.memory < 100_000)
+        other.writer.write(ping[-1:])
+        assert (await other.receive()).data == b"in two parts"
+        await until(lambda: not site.relay.memory)
+
+
 async def test_a_sender_over_its_rate_is_read_later_and_loses_nothing(running: Any) -> None:
     async with running(rate=100_000.0) as site:
         a, b = await site.meet("a", "b")

@@ -20,14 +20,15 @@ class Connection(asyncio.BufferedProtocol):
     to the next connection. So thousands of idle ones need no memory for it.
     """
 
-    def __init__(self, relay: Relay, transport: asyncio.Transport, host: str) -> None:
-        self.relay, self.transport = relay, transport
+    def __init__(self, relay: Relay, transport: asyncio.Transport, host: str, room: bytes) -> None:
+        self.relay, self.transport, self.room = relay, transport, room
         self._host = host
         self._throttle = Throttle(relay.limits.rate)
         self._is_throttled = False
         self._is_held = False
         self.is_behind = False  # whether anything waits to be sent
         self.waiting = 0  # bytes, when it was last looked at
+        self._rest = b""  # the beginning of a frame
         # So asyncio says when bytes begin to wait, and when none do any more. With `high` 0 its TLS says both in turns.
         transport.set_write_buffer_limits(high=1, low=0)
         relay.connections.add(self)
@@ -43,18 +44,19 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Give back what this connection took."""
-        self.weigh(0)
+        self.relay.buffered.record(self.room, self, 0)
         self.relay.connections.discard(self)
         self.relay.hosts.leave(self._host)
 
     def weigh(self, size: int) -> None:
         """Set the bytes that this connection keeps waiting."""
-        self.relay.memory += size - self.waiting
         self.waiting = size
+        self.relay.buffered.record(self.room, self, size + len(self._rest))
 
     def end(self, drop: RelayDrop) -> None:
         """End the connection at once, and count why."""
         self.relay.drops[drop] += 1
+        self.relay.buffered.record(self.room, self, 0)
         self.transport.abort()
 
     def pace(self, count: int) -> None:

@@ -16,6 +16,7 @@ from kairos_discovery_relay.server.connection import Connection
 from kairos_discovery_relay.server.greeting import Greeting
 from kairos_discovery_relay.server.hosts import Hosts
 from kairos_discovery_relay.server.limits import Limits
+from kairos_discovery_relay.server.memory import Memory
 from kairos_discovery_relay.server.rooms import Rooms
 from kairos_discovery_relay.server.session import Session
 from kairos_discovery_relay.server.stream import Stream
@@ -38,13 +39,22 @@ class Relay:
         self.buffer = memoryview(bytearray(BUFFER))
         self.drops: Counter[str] = Counter()
         self.ports: list[int] = []  # where it listens
-        self.memory = self.bytes = self.frames = self.dht_replies = 0
+        self.buffered: Memory[Connection] = Memory()
+        self.bytes = self.frames = self.dht_replies = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
-    def is_out_of_memory(self) -> bool:
-        """Whether as much waits as may."""
-        return self.memory >= self.limits.memory
+    def memory(self) -> int:
+        """The bytes that all connections buffer."""
+        return self.buffered.total
+
+    def reclaim_memory(self, room: bytes) -> bool:
+        """Return whether a room may buffer more. At the limit, end connections of rooms that exceed their share."""
+        while self.memory >= self.limits.memory:
+            if (largest := self.buffered.to_evict(room)) is None:
+                return False
+            largest.end(RelayDrop.MEMORY)
+        return True
 
     def accept(self) -> Greeting:
         """Return the protocol of a new connection."""
@@ -64,7 +74,7 @@ class Relay:
             self._call(hello, transport, host)
         else:
             caller = self.calls.answer(hello)
-            stream = Stream(self, transport, host)
+            stream = Stream(self, transport, host, hello.room)
             transport.set_protocol(stream)
             stream.join(caller)
 
@@ -72,7 +82,7 @@ class Relay:
         receiver = self.rooms.find(hello.room, hello.receiver)
         if receiver is None:
             raise ProtocolError(RelayDrop.ABSENT, "call")
-        stream = Stream(self, transport, host, hello)
+        stream = Stream(self, transport, host, hello.room, hello)
         transport.set_protocol(stream)
         self.loop.call_later(self.limits.answer, stream.give_up)
         receiver.tell(encode_frame(Frame(Kind.CALLED, hello.member, hello.call)))

@@ -23,10 +23,9 @@ class Session(Connection):
     def __init__(self, relay: Relay, transport: asyncio.Transport, host: str, hello: Hello) -> None:
         """Enter the room. Raises ProtocolError (relay_no_room, relay_room_full)."""
         self._hello = hello
-        self._rest = b""  # the beginning of a frame
         self.heard = relay.loop.time()
         self._others, replaced = relay.rooms.enter(hello.room, hello.member, self)
-        super().__init__(relay, transport, host)
+        super().__init__(relay, transport, host, hello.room)
         if replaced is not None:
             replaced.end(RelayDrop.REPLACED)
         self._introduce(is_new=replaced is None)
@@ -62,9 +61,10 @@ class Session(Connection):
 
     def _keep(self, rest: bytes) -> None:
         """Keep the beginning of a frame for the next time."""
-        self.relay.memory += len(rest) - len(self._rest)
-        self._rest = rest
-        if rest and self.relay.is_out_of_memory:
+        if rest or self._rest:
+            self._rest = rest
+            self.weigh(self.waiting)
+        if rest and not self.relay.reclaim_memory(self.room):
             self.end(RelayDrop.MEMORY)
 
     def _take(self, run: Run) -> None:
@@ -82,8 +82,9 @@ class Session(Connection):
         relay, transport = self.relay, self.transport
         if self.is_behind:
             self.weigh(transport.get_write_buffer_size())
-            if self.waiting + len(data) > relay.limits.waiting or relay.is_out_of_memory:
-                relay.drops[RelayDrop.MEMORY if relay.is_out_of_memory else RelayDrop.SLOW] += frames
+            is_slow = self.waiting + len(data) > relay.limits.waiting
+            if is_slow or not relay.reclaim_memory(self.room):
+                relay.drops[RelayDrop.SLOW if is_slow else RelayDrop.MEMORY] += frames
                 return
         relay.frames += frames
         relay.bytes += len(data)
@@ -111,8 +112,6 @@ class Session(Connection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Leave the room, and tell the others, unless the member has connected again."""
-        self.relay.memory -= len(self._rest)
-        self._rest = b""
         if self.relay.rooms.leave(self._hello.room, self._hello.member, self):
             gone = encode_frame(Frame(Kind.GONE, self._hello.member))
             for link in list(self._others.values()):

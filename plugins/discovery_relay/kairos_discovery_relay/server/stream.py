@@ -19,11 +19,13 @@ CHUNK = 1 << 16
 class Stream(Connection):
     """An end of a stream. It reads nothing until it is joined to the other, and then as fast as the other can take."""
 
-    def __init__(self, relay: Relay, transport: asyncio.Transport, host: str, call: Hello | None = None) -> None:
+    def __init__(
+        self, relay: Relay, transport: asyncio.Transport, host: str, room: bytes, call: Hello | None = None
+    ) -> None:
         """Take the caller's hello at its end. Raises ProtocolError (relay_busy)."""
         if call is not None:
             relay.calls.open(call, self)
-        super().__init__(relay, transport, host)
+        super().__init__(relay, transport, host, room)
         self._call = call
         self._other: Stream | None = None
         self._has_ended = False
@@ -56,7 +58,7 @@ class Stream(Connection):
         self.transport.write(data)
         if self.is_behind:
             self.weigh(self.transport.get_write_buffer_size())
-            if self.relay.is_out_of_memory:
+            if not self.relay.reclaim_memory(self.room):
                 self.end(RelayDrop.MEMORY)
 
     def pause_writing(self) -> None:
