@@ -51,7 +51,7 @@ class ClusterDraft:
 
 @shape(title="Subject")
 class SubjectShape:
-    """A node that an order is to name; `node` is its name in Kubernetes."""
+    """A node that an order is to name; `node` is its name in Kubernetes, `values` the keys that it wrote last."""
 
     peer: str
     name: str
@@ -61,6 +61,7 @@ class SubjectShape:
     alive: bool
     cluster: ClusterDraft | None
     expulsion: dict[str, Any] | None
+    values: list[str]
 
 
 async def _subject(call: Call) -> Response:

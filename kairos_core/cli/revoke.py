@@ -105,6 +105,9 @@ def _announcement(subject: Subject, plan: RotationPlan | None) -> Iterator[str]:
     role = "a master" if subject["is_master"] else "no master"
     yield f"{_label(subject)} is {role}, and {'answers' if subject['alive'] else 'does not answer'}."
     yield "It is out for good, and erases its Kubernetes with all data if it hears of that."
+    if keys := subject.get("values"):  # older agents do not report them
+        yield "It wrote these names and values, which will be ignored. Set those that you need again:"
+        yield from (f"  {printable(key)}" for key in keys)
     yield from plan.lines if plan else ()
 
 

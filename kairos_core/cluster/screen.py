@@ -11,8 +11,9 @@ from typing import TypeVar
 
 from kairos_core.cluster.view import View
 from kairos_core.model import PeerId, Role
-from kairos_core.protocol.buckets import Policy, policy_of
+from kairos_core.protocol.buckets import VALUES, Policy, policy_of
 from kairos_core.protocol.entry import Entry
+from kairos_core.protocol.orders import REVOKE
 
 _Row = TypeVar("_Row")
 
@@ -33,10 +34,19 @@ class Screen:
         return self.hidden != before
 
     def entries(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Leave out the entries of hidden peers, but for the values that they wrote for all."""
+        """Leave out the entries of hidden peers, except what they wrote for all; see also `is_revoked_value`."""
         if not self.hidden:
             return entries
-        return (each for each in entries if each.author not in self.hidden or policy_of(each.bucket) is Policy.LWW)
+        return (
+            each
+            for each in entries
+            if each.author not in self.hidden
+            or (policy_of(each.bucket) is Policy.LWW and not self.is_revoked_value(each))
+        )
+
+    def is_revoked_value(self, entry: Entry) -> bool:
+        """Return whether an entry is a value, such as a DNS record, that a revoked machine wrote."""
+        return entry.bucket == VALUES and entry.author in self._by_reason.get(REVOKE, ())
 
     def view(self, view: View) -> View:
         """Return a view without the hidden peers. They still count among those that may have voted.

@@ -95,7 +95,8 @@ class Replica:
 
     def get(self, bucket: str, key: str) -> Entry | None:
         """Return the entry that readers see under a key."""
-        return self.ledger.get(bucket, key, self.unix_now)
+        entry = self.ledger.get(bucket, key, self.unix_now)
+        return None if entry is None or self.screen.is_revoked_value(entry) else entry
 
     def publish(self, bucket: str, key: str, value: Any, *, epoch: int = 0) -> bool:
         """Write an entry of this node, unless the ledger has its value already. None deletes it.
@@ -105,8 +106,9 @@ class Replica:
         packed = b"" if value is None else pack(value)
         if policy_of(bucket) is Policy.OWN and bucket != LEASES:  # a lease changes when it is renewed
             self._said[bucket, key] = value
-        current = self.get(bucket, key)
-        if (current.value if current else b"") == packed:
+        current = self.ledger.get(bucket, key, self.unix_now)
+        is_hidden = current is not None and self.screen.is_revoked_value(current)
+        if (current.value if current else b"") == packed and not is_hidden:
             return False
         self.gossip.write(draft(self.me, bucket, key, value, epoch=epoch), self.now, self.unix_now)
         if policy_of(bucket) is Policy.LWW:

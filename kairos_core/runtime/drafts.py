@@ -13,7 +13,7 @@ from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
-from kairos_core.protocol.buckets import DECISIONS
+from kairos_core.protocol.buckets import DECISIONS, VALUES
 from kairos_core.protocol.entry import pack
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.orders import check_is_lost
@@ -43,6 +43,7 @@ class Drafts:
             "alive": peer in view.alive,
             "cluster": self._described(view, claim) if claim else None,
             "expulsion": dict(farewell.content) if farewell else None,
+            "values": sorted(entry.key for entry in self._driver.entries(VALUES) if entry.author == peer),
         }
 
     def undisputed(self) -> dict[str, Any] | None:
