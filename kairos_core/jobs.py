@@ -65,6 +65,10 @@ class JobHost(ABC):
     def values(self, prefix: str) -> Mapping[str, Any]:
         """Return the entries of the bucket `values` whose keys begin with a prefix, by the rest of their keys."""
 
+    def signed_values(self, prefix: str) -> Mapping[str, Any]:
+        """Return the values that the operator has signed, keyed as in `values`. No member can change these."""
+        return {}
+
     @abstractmethod
     def changes(self) -> AsyncIterator[None]:
         """Yield at once, and then whenever anything above may have changed; changes in between are merged into one."""

@@ -14,7 +14,7 @@ from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
 from kairos_core.protocol.entry import unpack
 from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.orders import GENERATION, Order, OrderBook, sign_order
+from kairos_core.protocol.orders import GENERATION, VALUE, Order, OrderBook, sign_order
 
 AT_ONCE = 3
 """Orders in one request: so many of the largest fit its body."""
@@ -97,6 +97,16 @@ class Signer:
             self.client.put({"orders": texts[at : at + AT_ONCE]}, "orders")
         for order in orders:
             self.book.take(order.raw)
+
+    @staticmethod
+    def signed_values(client: ApiClient, prefix: str) -> Mapping[str, Any]:
+        """Return the operator's values, as `JobHost.signed_values` does. Needs no key. Raises KairosError."""
+        book = read_book(client)
+        return book.signed_values(prefix) if book is not None else {}
+
+    def set_value(self, key: str, value: Any) -> None:
+        """Sign a value and send it; None withdraws it. Raises ControlError."""
+        self.send(self.sign(VALUE, key, {} if value is None else {"value": value}))
 
     def subject(self, node: str) -> Mapping[str, Any]:
         """Describe the node with this name or peer id, as `api.orders.SubjectShape` does. Raises ControlError."""

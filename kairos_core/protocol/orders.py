@@ -30,6 +30,7 @@ GENERATION = "generation"  # <network id>/<generation> {a decision}: this is the
 OPERATOR = "operator"  # <peer id> {until}: this bridge gets the kubeconfig
 GUEST = "guest"  # <public key> {name, routes}: this stock WireGuard peer may use the VPN
 ROUTES = "routes"  # <peer id> {routes}: this node may offer these subnets
+VALUE = "value"  # <key> {value}: the operator's own entry of `values`; an empty body withdraws it
 
 FORMAT = 1
 MAX_ORDER = 16_000
@@ -99,6 +100,11 @@ class OrderBook:
     def get(self, kind: str, subject: str) -> Order | None:
         """Return the order that holds for a subject."""
         return self.of(kind).get(subject)
+
+    def signed_values(self, prefix: str = "") -> dict[str, Any]:
+        """Return the operator's values whose keys begin with a prefix, by the rest of their keys."""
+        found = (order for key, order in self.of(VALUE).items() if key.startswith(prefix) and "value" in order.body)
+        return {order.subject.removeprefix(prefix): order.body["value"] for order in found}
 
     def check(self, raw: bytes) -> Order | None:
         """Verify an order and return it; None, at no cost, if the book has it or a later one. Raises ProtocolError."""

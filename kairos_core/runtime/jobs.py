@@ -17,6 +17,7 @@ from kairos_core.jobs import Job, JobHost, Member
 from kairos_core.model import EngineState, PeerId, Role
 from kairos_core.node.steering import RESTS
 from kairos_core.protocol.buckets import LEASES, PEERS, REPORTS, VALUES
+from kairos_core.protocol.orders import OrderBook
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.hosts import publish_topic, read_topic
 from kairos_core.runtime.reconciler import Reconciler
@@ -37,8 +38,16 @@ _ROLES = {role.value: role for role in Role}
 class NodeJobHost(JobHost):
     """The jobs' window on a running node."""
 
-    def __init__(self, driver: GossipDriver, reconciler: Reconciler, state: Path, goes_on: Callable[[], bool]) -> None:
-        self.state_directory = state
+    def __init__(
+        self,
+        driver: GossipDriver,
+        reconciler: Reconciler,
+        state: Path,
+        goes_on: Callable[[], bool],
+        *,
+        book: OrderBook | None = None,
+    ) -> None:
+        self.state_directory, self._book = state, book
         self._driver, self._reconciler, self._goes_on = driver, reconciler, goes_on
 
     @property
@@ -73,6 +82,9 @@ class NodeJobHost(JobHost):
     def values(self, prefix: str) -> Mapping[str, Any]:
         found = (entry for entry in self._driver.entries(VALUES) if entry.key.startswith(prefix))
         return {entry.key.removeprefix(prefix): entry.content for entry in found}
+
+    def signed_values(self, prefix: str) -> Mapping[str, Any]:
+        return self._book.signed_values(prefix) if self._book is not None else {}
 
     async def changes(self) -> AsyncIterator[None]:
         async for _ in self._driver.changes():

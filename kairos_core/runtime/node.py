@@ -117,7 +117,8 @@ class Node:
             self.driver, self._pure.steering, election.save, self._networks.attachments, self.parts.engine
         )
         self.twins = Twins(self.driver, FingerprintFile(state), self._introduce)
-        self.job_host = NodeJobHost(self.driver, self.reconciler, self._state.path, self._kubernetes_goes_on)
+        book = self.trust.book if self.trust else None
+        self.job_host = NodeJobHost(self.driver, self.reconciler, self._state.path, self._kubernetes_goes_on, book=book)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         self.failover = Failover(
             lambda: (self.reconciler.view, self.reconciler.actions.decision),

@@ -6,7 +6,17 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, ControlError, Member, PeerId, api_option, format_columns, json_option, print_json
+from kairos_core import (
+    ApiClient,
+    ControlError,
+    Member,
+    PeerId,
+    Signer,
+    api_option,
+    format_columns,
+    json_option,
+    print_json,
+)
 from kairos_names.patterns import PATTERNS
 from kairos_names.zone import DOMAIN, MAX_RECORDS, RECORDS, make_zone, parse_record
 
@@ -23,7 +33,9 @@ def list_names(api: str | None, as_json: bool) -> None:
     """List this cluster's machines, the records, and EdgeVPN's patterns."""
     client = ApiClient(api)
     members = _members(client)
-    machines, zone = make_zone(members, {}, "").names, make_zone(members, _stored(client, RECORDS), "")
+    signed = Signer.signed_values(client, RECORDS)
+    machines = make_zone(members, {}, "").names.keys() - signed.keys()
+    zone = make_zone(members, _stored(client, RECORDS), "", signed=signed)
     rows = [(f"{name}.{DOMAIN}", "machine" if name in machines else "record", at) for name, at in zone.names.items()]
     for pattern, record in _stored(client, PATTERNS).items():
         if isinstance(record, dict):
@@ -47,11 +59,21 @@ def add_name(name: str, addresses: tuple[str, ...], api: str | None) -> None:
         addresses = parse_record(name, addresses)
     except ValueError as error:
         raise ControlError(f"cannot add {name!a}: {error}.") from None
-    if any(member.name.lower() == name for member in _members(client)):
+    is_signed = name in Signer.signed_values(client, RECORDS)
+    if not is_signed and any(member.name.lower() == name for member in _members(client)):
         raise ControlError(f"cannot add {name!a}: a machine has this name. Choose another.")
-    if len(_stored(client, RECORDS).keys() - {name}) >= MAX_RECORDS:
+    if not is_signed and len(_stored(client, RECORDS).keys() - {name}) >= MAX_RECORDS:
         raise ControlError(f"cannot add {name!a}: there are {MAX_RECORDS} records. Remove one, or use a wildcard.")
-    client.put(addresses, "ledger", "values", RECORDS + name)
+    try:
+        signer = Signer.find(client, f"change {name}.{DOMAIN}")
+    except ControlError:
+        if is_signed:
+            raise
+        signer = None
+        click.echo("Note: the operator's key is not on this machine, so any member can change this record.", err=True)
+    if signer is not None:
+        signer.set_value(RECORDS + name, addresses)
+    client.put(addresses, "ledger", "values", RECORDS + name)  # older versions read only this
     click.echo(f"{name}.{DOMAIN} is {', '.join(addresses)} on every machine with p2p.dns: true")
 
 
@@ -61,10 +83,13 @@ def add_name(name: str, addresses: tuple[str, ...], api: str | None) -> None:
 def remove_name(name: str, api: str | None) -> None:
     """Remove the record or pattern NAME."""
     client = ApiClient(api)
-    stored = _stored(client, "")
+    signed = Signer.signed_values(client, "")
+    stored = {*_stored(client, ""), *signed}
     key = next((key for key in (RECORDS + name, PATTERNS + name, RECORDS + _relative(name)) if key in stored), None)
     if key is None:
         raise ControlError(f"no record is called {name!a}. See: kairos name list")
+    if key in signed:
+        Signer.require(client, f"remove {name!a}").set_value(key, None)
     client.delete("ledger", "values", key)
 
 

@@ -87,7 +87,7 @@ class Publisher:
                 if each.is_in_vpn and each.cluster == me.cluster and each.role and each.role.is_master
                 if type(port := ports.get(each.peer)) is int and 0 < port < 65536
             ]
-            self._zone = make_zone(members, host.values(RECORDS), me.cluster)
+            self._zone = make_zone(members, host.values(RECORDS), me.cluster, signed=host.signed_values(RECORDS))
             self._patterns.update(host.values(PATTERNS))
             self._report_faults()
             if (state := (self._zone, self._servers, me, host.kubeconfig is None)) != before:

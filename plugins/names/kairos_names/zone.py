@@ -48,10 +48,27 @@ class Zone:
         return [f"{address} {name}.{DOMAIN}" for name in plain for address in self.names[name]]
 
 
-def make_zone(members: Iterable[Member], records: Mapping[str, object], cluster: str) -> Zone:
-    """Return the zone as the machines of a cluster see it. A machine's name goes before a record's."""
-    zone = Zone()
+def make_zone(
+    members: Iterable[Member],
+    records: Mapping[str, object],
+    cluster: str,
+    *,
+    signed: Mapping[str, object] | None = None,
+) -> Zone:
+    """Return the zone as a cluster sees it. The operator's `signed` records come first, then machines, then records."""
+    zone, signed = Zone(), signed or {}
     _add_machines(zone, members, cluster)
+    _add_records(zone, {name: record for name, record in records.items() if name not in signed})
+    protected = Zone(faults=zone.faults)
+    _add_records(protected, signed)
+    for name in list(filter(protected.find, zone.names)) if signed else ():
+        del zone.names[name]
+        zone.faults.append(f"{name!a} is left out: a record of the operator covers this name")
+    zone.names |= protected.names
+    return zone
+
+
+def _add_records(zone: Zone, records: Mapping[str, object]) -> None:
     if len(records) > MAX_RECORDS:
         zone.faults.append(f"only the first {MAX_RECORDS} of {len(records)} records are used")
     for name in sorted(records)[:MAX_RECORDS]:
@@ -61,7 +78,6 @@ def make_zone(members: Iterable[Member], records: Mapping[str, object], cluster:
             zone.names[name] = parse_record(name, records[name])
         except ValueError as error:
             zone.faults.append(f"the record {name!a} is left out: {error}")
-    return zone
 
 
 def parse_record(name: str, addresses: object) -> tuple[str, ...]:

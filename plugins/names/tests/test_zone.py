@@ -57,3 +57,11 @@ def test_only_addresses_and_host_names_get_into_a_line(name: str, addresses: obj
     zone = make_zone([member(1, name)], {f"r{name}": addresses}, "home")
     assert all(re.fullmatch(r"[0-9a-f.:]+ [a-z0-9.-]+\.kairos", line) for line in zone.host_lines())
     assert all(fault.isprintable() for fault in zone.faults)
+
+
+def test_no_machine_or_record_replaces_a_signed_record() -> None:
+    signed = {"db": ["10.1.0.50"], "*.apps": ["10.1.0.7"]}
+    records = {name: ["192.0.2.66"] for name in ("db", "*.apps", "shop.apps", "*.eu.apps", "free")}
+    zone = make_zone([member(1, "db"), member(2, "web.apps")], records, "home", signed=signed)
+    assert zone.names == {"db": ("10.1.0.50",), "*.apps": ("10.1.0.7",), "free": ("192.0.2.66",)}
+    assert "'shop.apps' is left out: a record of the operator covers this name" in zone.faults
