@@ -9,6 +9,7 @@ reading.py                   the repeated lookup and update of one page
 storage.py  contacts.py      the items that this node stores for the DHT, and the nodes that have replied
 policy.py  node_id.py        what differs in the public DHT: who is served, how often others are asked, which ID fits
 nat.py  mirror.py            where others see this node's socket, and another socket of this machine
+family.py                    what a node keeps twice, since IPv4 and IPv6 are separate DHTs
 rendezvous.py                the whole DHT node as one state machine without IO
 participant.py               the driver: runs that state machine on the real socket, clock and disk
 bootstrap.py                 a node that only answers, without a token: `kairos relay` runs it

@@ -11,46 +11,54 @@ from kairos_discovery_dht.krpc import ID, Contact
 from kairos_discovery_dht.lookup import CLOSEST
 
 MAX_CONTACTS = 64
-"""Nodes remembered: those that replied last. Raising it finds the DHT after a longer absence, at 100 bytes a node."""
+"""Nodes remembered of each family: those that replied last. Raising it finds the DHT after a longer absence."""
 
 MAX_FILE = 16_384
-"""Greatest size of the file in bytes; a full one has 6,000. Kairos did not write a larger one."""
+"""Greatest size of the file in bytes; a full one has 11,000. Kairos did not write a larger one."""
 
 
 class Contacts:
-    """DHT nodes that have replied, the latest last."""
+    """DHT nodes that have replied, in one table for each address family."""
 
     def __init__(self) -> None:
-        self._nodes: dict[Address, bytes] = {}
+        self._tables: tuple[dict[Address, bytes], ...] = ({}, {})  # IPv4, IPv6; the latest last
 
     def __len__(self) -> int:
-        return len(self._nodes)
+        return sum(map(len, self._tables))
+
+    def count(self, *, is_ipv6: bool) -> int:
+        """Return the number of nodes of one family."""
+        return len(self._tables[is_ipv6])
 
     def heard(self, node: Contact) -> None:
         """Note that a node has replied."""
-        self._nodes.pop(node.address, None)
-        self._nodes[node.address] = node.id
-        if len(self._nodes) > MAX_CONTACTS:
-            del self._nodes[next(iter(self._nodes))]
+        table = self._tables[node.address.is_ipv6]
+        table.pop(node.address, None)
+        table[node.address] = node.id
+        if len(table) > MAX_CONTACTS:
+            del table[next(iter(table))]
 
     def silent(self, address: Address) -> None:
         """Forget a node that does not reply."""
-        self._nodes.pop(address, None)
+        self._tables[address.is_ipv6].pop(address, None)
 
     @property
     def latest(self) -> Sequence[Address]:
-        """The addresses of all nodes, those that replied last first."""
-        return [*reversed(self._nodes)]
+        """The addresses of all nodes: IPv4 first, and in each family those that replied last first."""
+        return [address for table in self._tables for address in reversed(table)]
 
-    def closest(self, target: bytes, count: int = CLOSEST) -> Sequence[Contact]:
-        """Return the nodes closest to a target."""
+    def closest(self, target: bytes, count: int = CLOSEST, *, is_ipv6: bool | None = None) -> Sequence[Contact]:
+        """Return the `count` nodes closest to a target, of one family or of each."""
         goal = int.from_bytes(target)
-        near = sorted(self._nodes.items(), key=lambda item: int.from_bytes(item[1]) ^ goal)
-        return [Contact(node, address) for address, node in near[:count]]
+        return [
+            Contact(node, address)
+            for table in (self._tables if is_ipv6 is None else [self._tables[is_ipv6]])
+            for address, node in sorted(table.items(), key=lambda item: int.from_bytes(item[1]) ^ goal)[:count]
+        ]
 
     def saved(self, bootstrap: Iterable[str]) -> str:
         """Return the nodes as JSON, with the bootstrap addresses: these tell to which DHT the nodes belong."""
-        nodes = [[node.hex(), str(address)] for address, node in self._nodes.items()]
+        nodes = [[node.hex(), str(address)] for table in self._tables for address, node in table.items()]
         return json.dumps({"bootstrap": sorted(bootstrap), "nodes": nodes})
 
 
@@ -64,7 +72,7 @@ def restored(text: str, bootstrap: Iterable[str]) -> Contacts:
         saved = json.loads(text) if len(text) <= MAX_FILE else None
         if isinstance(saved, dict) and saved.get("bootstrap") == sorted(bootstrap):
             nodes = saved.get("nodes")
-            for pair in nodes[:MAX_CONTACTS] if isinstance(nodes, list) else ():
+            for pair in nodes[: 2 * MAX_CONTACTS] if isinstance(nodes, list) else ():
                 with suppress(ValueError, TypeError):
                     name, address = pair
                     node = bytes.fromhex(name)

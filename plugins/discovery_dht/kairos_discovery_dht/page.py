@@ -124,11 +124,11 @@ class Page:
     def _newest(self) -> int:
         return max((record.since for record in self.records.values()), default=0)
 
-    def others(self, who: bytes) -> int:
+    def others(self, who: bytes, *aliases: bytes) -> int:
         """Count the other members with a current record: a record that is not renewed falls behind the newest."""
         newest = self._newest
         living = (record for record in self.records.values() if record.address and record.since >= newest - RECENT)
-        return sum(record.who != who for record in living)
+        return sum(record.who not in (who, *aliases) for record in living)
 
     def write(self, nonce: bytes, chance: int) -> None:
         """Make `item` the next version. `nonce` is 12 random bytes, `chance` a random number."""

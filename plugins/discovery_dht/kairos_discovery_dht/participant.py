@@ -14,6 +14,7 @@ from random import SystemRandom
 
 from kairos_core import Address, Beacon, Finding, Reachability, Verdict, card_addresses
 from kairos_discovery_dht.contacts import MAX_FILE, Contacts, restored
+from kairos_discovery_dht.family import BLOCKED_AFTER
 from kairos_discovery_dht.mirror import ask_mirrors
 from kairos_discovery_dht.nat import REACHABILITY
 from kairos_discovery_dht.policy import Policy
@@ -42,9 +43,6 @@ machines that stand side by side; each machine far from the others finds them so
 FAREWELL = 0.5
 """Seconds that an agent may spend at its end on marking its records as left. Raising it delays the end of an agent
 whose DHT is far away; lowering it leaves records of members that are gone, and peers knock there in vain."""
-
-BLOCKED_AFTER = 2
-"""Lookups in a row without any reply, after which UDP counts as blocked. Raising it says so later, and errs less."""
 
 LOOK = 1.0
 """Seconds between checks whether the node looks for peers."""
@@ -108,6 +106,13 @@ class Participant:
     def _is_lonely(self) -> bool:
         return self._beacon.is_waiting or self._beacon.is_alone
 
+    @property
+    def _needs_bootstrap(self) -> bool:
+        """Whether to resolve the bootstrap hosts. For IPv6 once is enough: many machines never reach a node there."""
+        if not self._policy.is_public or self._contacts.count(is_ipv6=False) < FEW:
+            return True
+        return self._contacts.count(is_ipv6=True) < FEW and len(self._addresses) < len(self._bootstrap)
+
     async def _let_the_lan_be_first(self) -> None:
         """Return when the node has found the peers that it needs, or LAN_FIRST has passed."""
         until = self._now() + LAN_FIRST
@@ -116,8 +121,9 @@ class Participant:
 
     async def outside_of(self, udp: socket.socket) -> Address | None:
         """Return the external address of another socket of this machine, as DHT nodes see it."""
-        is_sole = not self._policy.is_public and len(self._contacts) == 1  # the operator has chosen that node
-        return await ask_mirrors(udp, self._contacts.latest, agreeing=1 if is_sole else 2)
+        mirrors = self._part.mirrors
+        is_sole = not self._policy.is_public and len(mirrors) == 1  # the operator has chosen that node
+        return await ask_mirrors(udp, mirrors, agreeing=1 if is_sole else 2)
 
     def _now(self) -> float:
         return time.monotonic() * self._haste
@@ -177,7 +183,7 @@ class Participant:
     async def _follow_hosts(self) -> None:
         pause = RETRY
         while True:
-            if not self._policy.is_public or len(self._contacts) < FEW:
+            if self._needs_bootstrap:
                 await asyncio.gather(*map(self._resolve, self._bootstrap))  # a name that hangs holds up no other
             if len(self._addresses) == len(self._bootstrap):
                 pause = RESOLVE

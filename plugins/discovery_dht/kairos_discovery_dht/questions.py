@@ -16,7 +16,7 @@ from kairos_discovery_dht.lookup import LOST
 from kairos_discovery_dht.nat import Reports
 
 TO_ALL = 150
-"""Queries in ten seconds, to all hosts. Raising it lets lookups end sooner in a DHT with many dead nodes."""
+"""Queries in ten seconds, to all hosts of a family. Raising it ends lookups sooner where many nodes are dead."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,22 @@ def test_what_was_saved_comes_back() -> None:
     assert again.closest(bytes(20)) == contacts.closest(bytes(20)) == [node(MAX_CONTACTS + n) for n in range(8)]
 
 
+def test_each_family_has_its_own_table() -> None:
+    contacts = Contacts()
+    contacts.heard(node(1))
+    for number in range(2 * MAX_CONTACTS):
+        contacts.heard(Contact(number.to_bytes(20), Address(f"2001:db8::{number + 1:x}", 6881)))
+    again = restored(contacts.saved(HERE), HERE)
+    assert again.closest(bytes(20), is_ipv6=False) == [node(1)]
+    assert [each.address.is_ipv6 for each in again.closest(bytes(20), is_ipv6=True)] == [True] * 8
+
+
+def test_a_file_with_both_families_in_any_order_loads() -> None:
+    nodes = [["01" * 20, "[2001:db8::1]:6881"], ["02" * 20, "198.51.100.1:6881"], ["03" * 20, "[2001:db8::3]:6881"]]
+    contacts = restored(json.dumps({"bootstrap": [*HERE], "nodes": nodes}), HERE)
+    assert (contacts.count(is_ipv6=False), contacts.count(is_ipv6=True)) == (1, 2)
+
+
 def test_nodes_of_another_dht_are_never_asked() -> None:
     contacts = Contacts()
     contacts.heard(node(1))

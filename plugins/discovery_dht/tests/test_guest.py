@@ -29,7 +29,7 @@ def public(internet):
         for n in range(STRANGERS):
             host = net.add(200 - n, f"stranger {n}", [])
             host.rendezvous.use(BeaconNames((), frozenset()), 0.0)  # it looks for nobody
-        ids = {address: net.hosts[address].rendezvous._questions.me for address in addresses}
+        ids = {address: net.hosts[address].rendezvous._families[0].questions.me for address in addresses}
         for n, address in enumerate(addresses):
             contacts = net.hosts[address].rendezvous.contacts
             for step in (0, 1, 2, 3, 5, 8, 13, 21, 34):
@@ -129,9 +129,9 @@ def test_a_stranger_cannot_make_a_guest_send_into_its_own_lan(public):
 def test_the_node_id_fits_the_external_address_once_that_is_known(public):
     net, entries = public(1)
     host = net.add(1, "token", entries, policy=PUBLIC)
-    before = host.rendezvous._questions.me
+    before = host.rendezvous._families[0].questions.me
     net.run(1)
-    assert host.rendezvous._questions.me != before
+    assert host.rendezvous._families[0].questions.me != before
     assert host.rendezvous.outside == host.address
 
 
@@ -175,7 +175,7 @@ def test_rubbish_under_the_key_is_not_even_read(public):
     net, entries = public(1)
     one, two = (net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2))
     net.run(10)
-    place = one.rendezvous._readings["e0"].page.announcement
+    place = one.rendezvous._families[0].readings["e0"].page.announcement
     for storage in strangers_of(net):
         given = {Address(f"203.0.{n % 200}.{n // 200 + 1}", 7373): _Stored("", net.now + 900, {}) for n in range(400)}
         storage._places[place] = given
@@ -196,7 +196,7 @@ def test_where_no_node_takes_pages_hundreds_of_hostile_addresses_are_tried_so_of
         storage._answered = old
     one, two = (net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2))
     assert net.run(30, lambda: know(one, two)) < 15, "by announcements"
-    place = one.rendezvous._readings["e0"].page.announcement
+    place = one.rendezvous._families[0].readings["e0"].page.announcement
     for storage in strangers_of(net):
         given = {Address(f"203.0.{n % 200}.{n // 200 + 1}", 7373): _Stored("", net.now + 900, {}) for n in range(400)}
         storage._places.setdefault(place, {}).update(given)
@@ -209,7 +209,7 @@ def test_a_page_that_is_replayed_hides_a_member_for_a_minute_at_most(public):
     net, entries = public(1)
     one = net.add(1, "token", entries, nat=True, policy=PUBLIC)
     net.run(10)
-    target = one.rendezvous._readings["e0"].page.target
+    target = one.rendezvous._families[0].readings["e0"].page.target
     before = {storage: dict(storage._places[target]) for storage in strangers_of(net) if target in storage._places}
     two = net.add(2, "token", entries, nat=True, policy=PUBLIC)
     assert net.run(30, lambda: know(one, two)) < 20

@@ -175,7 +175,7 @@ def test_rubbish_under_the_key_is_tried_so_often_and_no_more(internet):
     server._storage._answered = old
     one, two = (net.add(n, "token", bootstrap, nat=True) for n in (1, 2))
     assert net.run(20, lambda: know(one, two)) < 4, "by announcements"
-    reading = one.rendezvous._readings["e0"]
+    reading = one.rendezvous._families[0].readings["e0"]
     place = server._storage._places[reading.page.announcement]
     chance = random.Random(1)
     for _ in range(400):
