@@ -22,7 +22,7 @@ pytestmark = pytest.mark.system
 pytest.importorskip("libtorrent", reason="no libtorrent for this processor or this Python")
 
 NODES = 30
-ENTRIES = {"dht.libtorrent.org": 1, "dht.transmissionbt.com": 2, "router.bittorrent.com": 3}
+ENTRIES = {"dht.libtorrent.org": 1, "dht.transmissionbt.com": 2, "router.bt.ouinet.work": 3}
 """The hosts that the plugin enters by, and the nodes that stand for them here."""
 
 ROUND_TRIP = 0.1

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from ipaddress import ip_address
 
 from kairos_core import Address
 from kairos_discovery_dht.krpc import ID, Contact
 from kairos_discovery_dht.lookup import CLOSEST
+from kairos_discovery_dht.public import ENTRIES, FORMER_ENTRIES
 
 MAX_CONTACTS = 64
 """Nodes remembered of each family: those that replied last. Raising it finds the DHT after a longer absence."""
@@ -67,15 +69,18 @@ def restored(text: str, bootstrap: Iterable[str]) -> Contacts:
 
     Nodes of another DHT (saved with other bootstrap addresses) are left out: the operator does not want them queried.
     """
-    contacts = Contacts()
+    contacts, accepted = Contacts(), [sorted(bootstrap)]
+    if accepted == [sorted(ENTRIES)]:
+        accepted.append(sorted(FORMER_ENTRIES))
     with suppress(ValueError, RecursionError):
         saved = json.loads(text) if len(text) <= MAX_FILE else None
-        if isinstance(saved, dict) and saved.get("bootstrap") == sorted(bootstrap):
+        if isinstance(saved, dict) and saved.get("bootstrap") in accepted:
             nodes = saved.get("nodes")
             for pair in nodes[: 2 * MAX_CONTACTS] if isinstance(nodes, list) else ():
                 with suppress(ValueError, TypeError):
                     name, address = pair
-                    node = bytes.fromhex(name)
-                    if len(node) == ID:
-                        contacts.heard(Contact(node, Address.parse(address)))
+                    node = Contact(bytes.fromhex(name), Address.parse(str(address)))
+                    ip_address(node.address.host)  # a host name raises ValueError: node IDs are checked against IPs
+                    if len(node.id) == ID:
+                        contacts.heard(node)
     return contacts

@@ -3,19 +3,24 @@
 It has no rounds, so a slow node delays nothing: once it is later than the others, the next node is queried in its
 place, and a late reply still counts. The lookup is over when the CLOSEST nodes that reply have replied. Source:
 Maymounkov, Mazieres 2002, "Kademlia", section 2.3; BEP 5.
+
+A node can claim any ID, so a few hosts could pose as all the nodes near a target. A lookup therefore also follows the
+CLOSEST nodes whose IDs match their addresses (BEP 42). The others still count: many honest nodes have such IDs, as do
+all nodes of a private DHT, and older versions of Kairos write to the closest nodes of any kind.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from heapq import nlargest
 from ipaddress import ip_address, ip_network
 from itertools import islice
 
 from kairos_core import Address
 from kairos_discovery_dht.krpc import Contact
+from kairos_discovery_dht.node_id import has_valid_id
 
 CLOSEST = 8
 """Nodes whose replies end a lookup, and which store what is written (K in BEP 5). Raising it finds an item that fewer
@@ -39,7 +44,7 @@ LOST = 3.0
 queries the nodes again that it began with."""
 
 MAX_KNOWN = 200
-"""Nodes kept in a lookup: those closest to the target. Stops nodes that lie from filling our memory."""
+"""Nodes kept in a lookup, with valid IDs and without: the closest. Stops nodes that lie from filling our memory."""
 
 MAX_ASKED = 60
 """Nodes queried in a lookup; an honest DHT needs 10 to 30. Stops nodes that always name another, closer one."""
@@ -55,6 +60,10 @@ class _Candidate:
     asked: float | None = None
     token: bytes | None = None
     has_answered: bool = False
+    is_verified: bool = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.is_verified = has_valid_id(self.contact)
 
     @property
     def is_awaited(self) -> bool:
@@ -73,10 +82,13 @@ class Lookup:
         first: Iterable[Contact],
         entries: Collection[Address] = (),
         doubted: Collection[Address] = (),
+        *,
+        needs_token: bool = False,
     ) -> None:
         """`first` are the nodes to begin with. PER_NETWORK does not limit them: we know them, and no stranger named
         them. `entries` are those of them that only name other nodes: they are never among the closest. `doubted` nodes
-        were silent before: they are queried, but hold up no other query, and the end only until they are late."""
+        were silent before: they are queried, but hold up no other query, and the end only until they are late.
+        With `needs_token`, a node that gives no write token is not among the closest: it stores nothing."""
         self.target, self.asked, self.entries = target, 0, entries
         self.has_item = False
         """Whether a node has the item that is looked for. Then the end waits for no node that is late: those that reply
@@ -84,7 +96,7 @@ class Lookup:
         self._goal = int.from_bytes(target)
         self._known = {contact.address: _Candidate(contact) for contact in first}
         self._networks: Counter[str] = Counter()
-        self._doubted = doubted
+        self._doubted, self._needs_token = doubted, needs_token
         self._slowest: list[float] = []  # the two longest reply times, the longest first
         self._end = float("inf")  # when to give up if nobody replies
 
@@ -104,12 +116,15 @@ class Lookup:
         if candidate is None or candidate.asked is None or candidate.has_answered:
             return
         candidate.contact, candidate.has_answered, candidate.token = node, True, token
+        candidate.is_verified = has_valid_id(node)
         self._slowest = nlargest(2, [*self._slowest, now - candidate.asked])
         for contact in found:
             self._learn(contact)
-        for each in self._by_distance()[MAX_KNOWN:]:
-            if each.asked is None:
-                del self._known[each.contact.address]
+        nearest = self._by_distance()
+        for is_verified in (True, False):
+            for each in [each for each in nearest if each.is_verified is is_verified][MAX_KNOWN:]:
+                if each.asked is None:
+                    del self._known[each.contact.address]
 
     def is_done(self, now: float) -> bool:
         """Say whether all close nodes that reply have replied."""
@@ -124,6 +139,11 @@ class Lookup:
     def has_answers(self) -> bool:
         """Whether a node has replied."""
         return any(each.has_answered for each in self._known.values())
+
+    @property
+    def has_node_answers(self) -> bool:
+        """Whether a node other than the entries has replied."""
+        return any(each.has_answered and address not in self.entries for address, each in self._known.items())
 
     def add(self, first: Iterable[Contact], entries: Collection[Address]) -> None:
         """Take further nodes to begin with, and all entries."""
@@ -141,8 +161,8 @@ class Lookup:
 
     def closest(self) -> Sequence[tuple[Contact, bytes | None]]:
         """Return the closest nodes that have replied, each with its write token."""
-        found = [(each.contact, each.token) for each in self._by_distance() if each.has_answered]
-        return [(node, token) for node, token in found if node.address not in self.entries][:CLOSEST]
+        found = self._select([each for each in self._by_distance() if each.has_answered])
+        return [(each.contact, each.token) for each in found]
 
     def silent(self) -> set[Address]:
         """Return the nodes that were queried and have not replied."""
@@ -174,7 +194,19 @@ class Lookup:
     def _candidates(self, now: float, patience: Callable[[Address], float]) -> list[_Candidate]:
         """Return the closest nodes that have replied or still may: `patience` says for how many seconds."""
         hopeful = [each for each in self._by_distance() if not each.is_silent(now, patience(each.contact.address))]
-        return [each for each in hopeful if not (each.has_answered and each.contact.address in self.entries)][:CLOSEST]
+        return self._select(hopeful)
+
+    def _select(self, nearest: Iterable[_Candidate]) -> list[_Candidate]:
+        """Return the CLOSEST nodes with valid IDs, then those of the CLOSEST of all that have none.
+
+        Queries go out in this order, so that nodes with invented IDs cannot use up MAX_ASKED.
+        """
+        useful = [each for each in nearest if not each.has_answered or self._can_store(each)]
+        verified = [each for each in useful if each.is_verified][:CLOSEST]
+        return verified + [each for each in useful[:CLOSEST] if not each.is_verified]
+
+    def _can_store(self, node: _Candidate) -> bool:
+        return node.contact.address not in self.entries and (node.token is not None or not self._needs_token)
 
     @property
     def _late(self) -> float:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from random import Random
 
-from kairos_discovery_dht.krpc import ID
+from kairos_discovery_dht.krpc import ID, Contact
 
 _MASKS = {4: bytes.fromhex("030f3fff"), 6: bytes.fromhex("0103070f1f3f7fff")}
 
@@ -15,13 +15,22 @@ _CASTAGNOLI = 0x82F63B78
 
 def make_node_id(host: str, random: Random) -> bytes:
     """Return a node ID for the external address of a node: its first 21 bits follow from the address."""
-    ip = ip_address(host.partition("%")[0])
     chance = random.getrandbits(8)
+    free = int.from_bytes(random.randbytes(3)) & 0x7
+    return (_prefix(host, chance) << 3 | free).to_bytes(3) + random.randbytes(ID - 4) + bytes([chance])
+
+
+def has_valid_id(node: Contact) -> bool:
+    """Return whether a node's ID follows from its address, so that the node cannot have chosen its place."""
+    return int.from_bytes(node.id[:3]) >> 3 == _prefix(node.address.host, node.id[-1])
+
+
+def _prefix(host: str, chance: int) -> int:
+    """Return the first 21 bits of the ID whose last byte is `chance`."""
+    ip = ip_address(host.partition("%")[0])
     masked = bytearray(byte & mask for byte, mask in zip(ip.packed, _MASKS[ip.version], strict=False))
     masked[0] |= (chance & 7) << 5
-    prefix = _crc32c(bytes(masked)) >> 8
-    free = int.from_bytes(random.randbytes(3)) & 0x7
-    return (prefix & ~0x7 | free).to_bytes(3) + random.randbytes(ID - 4) + bytes([chance])
+    return _crc32c(bytes(masked)) >> 11
 
 
 def _crc32c(data: bytes) -> int:

@@ -16,6 +16,10 @@ from kairos_discovery_dht.questions import Questions
 ANNOUNCED = 1500.0
 """Seconds until an announcement is repeated: nodes keep it for 45 minutes, some for 30."""
 
+FALLBACK, MAX_FALLBACK = 5.0, 300.0
+"""Seconds for which announcements (BEP 5) replace a page that no node stores; the time doubles at each failure. Then
+the page is tried again: the lookup may only have been unlucky, and the other members still use the page."""
+
 
 class Reading:
     """Looks a page up from time to time. `found` is called with each address on the page, as soon as it is known."""
@@ -33,6 +37,7 @@ class Reading:
         self._announced = float("-inf")
         self._versions: dict[Address, int] = {}  # the sequence number that each node holds
         self._takes_no_page = False  # whether nodes replied, and none gave us a write token
+        self._fallback, self._fallback_end = FALLBACK, 0.0
 
     @property
     def is_running(self) -> bool:
@@ -41,7 +46,8 @@ class Reading:
     def begin(self, known: Iterable[Contact], now: float, entries: Collection[Address] = ()) -> None:
         """Begin a lookup at these nodes and those that the last one found. `entries` as in `Lookup`."""
         target = self.page.announcement if self._takes_no_page else self.page.target
-        self._lookup = Lookup(target, [*known, *(contact for contact, _ in self._closest)], entries, self._silent)
+        first = [*known, *(contact for contact, _ in self._closest)]
+        self._lookup = Lookup(target, first, entries, self._silent, needs_token=True)
         self._versions.clear()
         self.proceed(now)
 
@@ -68,14 +74,19 @@ class Reading:
     def end(self, now: float, random: Random) -> None:
         """Write the page to nodes with an older version or none; if no node stores it, announce this node (BEP 5)."""
         assert self._lookup is not None
-        closest, self._silent, self._lookup = self._lookup.closest(), self._lookup.silent(), None
-        self.rounds, self.is_answered = self.rounds + 1, bool(closest)
+        lookup, self._lookup = self._lookup, None
+        closest, self._silent = lookup.closest(), lookup.silent()
+        self.rounds, self.is_answered = self.rounds + 1, lookup.has_node_answers
         self._closest = [*closest] or self._closest
         if self._takes_no_page:
             self._announce(now)
-        elif closest and all(token is None for _, token in closest):
+            if now >= self._fallback_end:
+                self._takes_no_page, self._closest = False, []
+        elif self.is_answered and not closest:
             self._takes_no_page, self._closest = True, []
+            self._fallback_end, self._fallback = now + self._fallback, min(2 * self._fallback, MAX_FALLBACK)
         else:
+            self._fallback = FALLBACK
             self.write(now, random)
 
     def write(self, now: float, random: Random) -> None:

@@ -4,6 +4,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from kairos_discovery_dht.contacts import MAX_CONTACTS, Contacts, restored
 from kairos_discovery_dht.krpc import Contact
+from kairos_discovery_dht.public import ENTRIES
 
 from kairos_core import Address
 
@@ -45,6 +46,12 @@ def test_nodes_of_another_dht_are_never_asked() -> None:
     assert len(restored(contacts.saved(("other.example:1",)), HERE)) == 0
 
 
+def test_public_nodes_saved_with_the_former_bootstrap_hosts_load() -> None:
+    former = ["dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bittorrent.com:6881"]
+    text = json.dumps({"bootstrap": former, "nodes": [["01" * 20, "198.51.100.1:6881"]]})
+    assert (len(restored(text, ENTRIES)), len(restored(text, HERE))) == (1, 0)
+
+
 def test_who_is_silent_is_forgotten() -> None:
     contacts = Contacts()
     contacts.heard(node(1))
@@ -58,6 +65,6 @@ JSON = st.recursive(st.none() | st.integers() | st.text(max_size=5), lambda inne
 
 @given(st.text(max_size=40) | JSON.map(lambda nodes: json.dumps({"bootstrap": [*HERE], "nodes": nodes})))
 @example("[" * 5000)
-@example(json.dumps({"bootstrap": [*HERE], "nodes": [["00" * 20, "host:1"], ["zz", "host:1"], 7, [[], {}]]}))
+@example(json.dumps({"bootstrap": [*HERE], "nodes": [["00" * 20, "host:1"], ["zz", "host:1"], 7, ["", None]]}))
 def test_a_damaged_file_costs_the_nodes_in_it_and_nothing_else(text: str) -> None:
-    assert len(restored(text, HERE)) <= 1
+    assert len(restored(text, HERE)) == 0

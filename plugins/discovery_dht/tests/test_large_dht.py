@@ -37,6 +37,7 @@ class LargeDht:
         self.now, self._seed = 0.0, seed
         self._events, self._order = [], itertools.count()
         self._numbers, self._items = {}, {}
+        self.gives_tokens = True
 
     def add(self, number: int, families: tuple[int, ...]) -> Site:
         hosts = {4: f"198.51.{number}.2", 6: f"2001:db8:{number}::2"}
@@ -88,7 +89,7 @@ class LargeDht:
                 self._items[address] = {key: given[key] for key in (b"k", b"seq", b"sig", b"v")}
         elif target := given.get(b"target") or given.get(b"info_hash"):
             values = pack_contacts([self._contact(family, each) for each in self._bucket(family, number, target)])
-            if percentile >= 40:
+            if percentile >= 40 and self.gives_tokens:
                 values |= {b"token": b"token", **self._items.get(address, {})}
         return self._contact(family, number).id, values
 
@@ -126,6 +127,16 @@ def test_two_sites_meet_in_every_family_that_they_share(seed, first, second):
     two = dht.add(2, second)
     assert dht.run(60, lambda: have_met(one, two))
     assert not one.found & {*one.addresses.values()}
+
+
+def test_a_site_that_fell_back_to_announcements_returns_to_the_page():
+    dht = LargeDht(0)
+    dht.gives_tokens = False
+    one = dht.add(1, (4,))
+    assert dht.run(30, lambda: one.rendezvous._families[0].readings["now"]._takes_no_page)
+    dht.gives_tokens = True
+    two = dht.add(2, (4,))
+    assert dht.run(60, lambda: have_met(one, two))
 
 
 @pytest.mark.parametrize(("families", "reported"), [((4,), 4), ((6,), 6), ((4, 6), 4)], ids=str)

@@ -13,6 +13,7 @@ from kairos_discovery_dht.lookup import (
     Lookup,
     network_of,
 )
+from kairos_discovery_dht.node_id import make_node_id
 
 from kairos_core import Address
 
@@ -147,6 +148,30 @@ def test_liars_who_always_know_somebody_closer_are_asked_so_often_and_no_more() 
             lookup.answered(Contact(bytes(20), address), lies, None, now)
     assert lookup.asked <= MAX_ASKED
     assert len(lookup._known) <= MAX_KNOWN + MAX_ASKED
+
+
+def test_nodes_with_invented_ids_do_not_displace_nodes_with_valid_ids() -> None:
+    addresses = [Address(f"198.18.{n}.{n}", 6881) for n in range(1, 13)]
+    honest = {each: Contact(make_node_id(each.host, random.Random(each.host)), each) for each in addresses}
+    invented = (node(n, 10_000 - n) for n in range(1, 5000))
+    known = {each.address: each for each in [node(0, 10_000), honest[addresses[0]]]}
+    lookup, now = Lookup(TARGET, list(known.values())), 0.0
+    while not lookup.is_done(now):
+        now += 0.01
+        for address in lookup.next(now):
+            named = list(honest.values()) if address in honest else [next(invented) for _ in range(16)]
+            known |= {each.address: each for each in named}
+            lookup.answered(known[address], named, b"token", now)
+    assert {contact for contact, _ in lookup.closest()} >= {*sorted(honest.values(), key=distance)[:CLOSEST]}
+
+
+def test_nodes_without_a_write_token_are_not_among_the_closest() -> None:
+    nodes = {node(n).address: node(n) for n in range(1, 17)}
+    lookup = Lookup(TARGET, nodes.values(), needs_token=True)
+    while not lookup.is_done(0.0):
+        for address in lookup.next(0.0):
+            lookup.answered(nodes[address], (), b"token" if distance(nodes[address]) > 8 else None, 0.0)
+    assert [contact for contact, _ in lookup.closest()] == [node(n) for n in range(9, 17)]
 
 
 def test_one_network_does_not_fill_the_neighbourhood_of_a_target() -> None:

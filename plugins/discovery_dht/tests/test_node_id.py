@@ -1,7 +1,10 @@
 import random
 
 import pytest
-from kairos_discovery_dht.node_id import _crc32c, make_node_id
+from kairos_discovery_dht.krpc import Contact
+from kairos_discovery_dht.node_id import _crc32c, has_valid_id, make_node_id
+
+from kairos_core import Address
 
 
 def test_the_checksum_is_that_of_rfc_3720():
@@ -28,6 +31,9 @@ def test_an_id_begins_as_bep_42_shows(host, last, first):
     found = make_node_id(host, Chance(1))
     assert (len(found), found[-1]) == (20, last)
     assert int.from_bytes(found[:3]) >> 3 == first >> 3
+    example = first.to_bytes(3) + bytes(16) + bytes([last])
+    assert has_valid_id(Contact(example, Address(host, 6881)))
+    assert not has_valid_id(Contact(example, Address("198.51.100.7", 6881)))
 
 
 def test_an_ipv6_address_gives_an_id_too():
