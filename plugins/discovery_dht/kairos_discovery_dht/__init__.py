@@ -7,6 +7,7 @@ relay_list.py                the relays that a page names beside its members
 questions.py  allowance.py   queries that wait for a reply, and the rate limit on datagrams
 reading.py                   the repeated lookup and update of one page
 storage.py  contacts.py      the items that this node stores for the DHT, and the nodes that have replied
+routing_table.py             the k-buckets that hold those nodes, from the `kademlia` package
 policy.py  node_id.py        what differs in the public DHT: who is served, how often others are asked, which ID fits
 nat.py  mirror.py            where others see this node's socket, and another socket of this machine
 family.py                    what a node keeps twice, since IPv4 and IPv6 are separate DHTs

@@ -11,9 +11,10 @@ from kairos_core import Address
 from kairos_discovery_dht.krpc import ID, Contact
 from kairos_discovery_dht.lookup import CLOSEST
 from kairos_discovery_dht.public import ENTRIES, FORMER_ENTRIES
+from kairos_discovery_dht.routing_table import MAX_BUCKETS, RoutingTable
 
-MAX_CONTACTS = 64
-"""Nodes remembered of each family: those that replied last. Raising it finds the DHT after a longer absence."""
+MAX_CONTACTS = MAX_BUCKETS * CLOSEST
+"""Nodes in a full routing table of one family."""
 
 MAX_FILE = 16_384
 """Greatest size of the file in bytes; a full one has 11,000. Kairos did not write a larger one."""
@@ -23,44 +24,44 @@ class Contacts:
     """DHT nodes that have replied, in one table for each address family."""
 
     def __init__(self) -> None:
-        self._tables: tuple[dict[Address, bytes], ...] = ({}, {})  # IPv4, IPv6; the latest last
+        self._tables = (RoutingTable(), RoutingTable())  # IPv4, IPv6
 
     def __len__(self) -> int:
-        return sum(map(len, self._tables))
+        return sum(len(table.contacts) for table in self._tables)
 
     def count(self, *, is_ipv6: bool) -> int:
         """Return the number of nodes of one family."""
-        return len(self._tables[is_ipv6])
+        return len(self._tables[is_ipv6].contacts)
+
+    def set_own_id(self, me: bytes, *, is_ipv6: bool) -> None:
+        """Set this node's ID in one family; the table knows more nodes near it than elsewhere."""
+        self._tables[is_ipv6].set_own_id(me)
 
     def heard(self, node: Contact) -> None:
         """Note that a node has replied."""
-        table = self._tables[node.address.is_ipv6]
-        table.pop(node.address, None)
-        table[node.address] = node.id
-        if len(table) > MAX_CONTACTS:
-            del table[next(iter(table))]
+        self._tables[node.address.is_ipv6].add(node)
 
     def silent(self, address: Address) -> None:
         """Forget a node that does not reply."""
-        self._tables[address.is_ipv6].pop(address, None)
+        self._tables[address.is_ipv6].remove(address)
 
     @property
     def latest(self) -> Sequence[Address]:
         """The addresses of all nodes: IPv4 first, and in each family those that replied last first."""
-        return [address for table in self._tables for address in reversed(table)]
+        return [address for table in self._tables for address in table.latest]
 
     def closest(self, target: bytes, count: int = CLOSEST, *, is_ipv6: bool | None = None) -> Sequence[Contact]:
         """Return the `count` nodes closest to a target, of one family or of each."""
         goal = int.from_bytes(target)
         return [
-            Contact(node, address)
+            node
             for table in (self._tables if is_ipv6 is None else [self._tables[is_ipv6]])
-            for address, node in sorted(table.items(), key=lambda item: int.from_bytes(item[1]) ^ goal)[:count]
+            for node in sorted(table.contacts, key=lambda node: int.from_bytes(node.id) ^ goal)[:count]
         ]
 
     def saved(self, bootstrap: Iterable[str]) -> str:
         """Return the nodes as JSON, with the bootstrap addresses: these tell to which DHT the nodes belong."""
-        nodes = [[node.hex(), str(address)] for table in self._tables for address, node in table.items()]
+        nodes = [[node.id.hex(), str(node.address)] for table in self._tables for node in table.contacts]
         return json.dumps({"bootstrap": sorted(bootstrap), "nodes": nodes})
 
 

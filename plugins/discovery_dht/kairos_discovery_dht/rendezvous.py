@@ -93,6 +93,8 @@ class Rendezvous:
             Family(is_ipv6=is_ipv6, who=random.randbytes(WHO), questions=Questions(me, random, policy.to_one))
             for is_ipv6 in (False, True)
         ]
+        for family in self._families:
+            contacts.set_own_id(me, is_ipv6=family.is_ipv6)
         self._storage = Storage(me, random.randbytes(32), contacts.closest)
         self._storage.written = self._written
         self._answers = Allowance(ANSWERS_TO_ONE, ANSWERS)
@@ -194,6 +196,7 @@ class Rendezvous:
             self.contacts.heard(Contact(message.id, source))
         if self._policy.is_public and outside is not None and (before is None or before.host != outside.host):
             family.questions.me = make_node_id(outside.host, self._random)
+            self.contacts.set_own_id(family.questions.me, is_ipv6=family.is_ipv6)
         if before not in (None, outside):  # peers would look for us at the old address
             for reading in family.readings.values():
                 reading.rounds, reading.due = 0, now

@@ -19,9 +19,8 @@ def test_what_was_saved_comes_back() -> None:
     contacts = Contacts()
     for number in range(2 * MAX_CONTACTS):
         contacts.heard(node(number))
-    assert len(contacts) == MAX_CONTACTS
     again = restored(contacts.saved(HERE), HERE)
-    assert again.closest(bytes(20)) == contacts.closest(bytes(20)) == [node(MAX_CONTACTS + n) for n in range(8)]
+    assert again.closest(bytes(20)) == contacts.closest(bytes(20)) == [node(n) for n in range(8)]
 
 
 def test_each_family_has_its_own_table() -> None:

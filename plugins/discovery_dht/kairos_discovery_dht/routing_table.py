@@ -1,0 +1,80 @@
+"""The routing table of one address family: the k-buckets of the `kademlia` package, without its networking. No IO.
+
+A full bucket keeps its nodes until one of them fails to reply; newer nodes wait as replacements. So the table holds
+long-lived nodes from all over the ID space (Maymounkov, Mazieres 2002, "Kademlia", sections 2.2 and 4.1).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kademlia import routing
+from kademlia.node import Node
+
+from kairos_core import Address
+from kairos_discovery_dht.krpc import ID, Contact
+from kairos_discovery_dht.lookup import CLOSEST
+
+MAX_BUCKETS = 8
+"""Buckets of CLOSEST nodes each. Stops nodes that claim IDs near ours from growing the table to 160 buckets."""
+
+
+class RoutingTable:
+    """The nodes of one family that have replied."""
+
+    def __init__(self) -> None:
+        self._table = routing.RoutingTable(None, CLOSEST, Node(bytes(ID)))
+        self._known: dict[Address, Node] = {}  # with the replacements; the latest reply last
+
+    @property
+    def contacts(self) -> Sequence[Contact]:
+        """The nodes in the buckets, without the replacements."""
+        nodes = (node for bucket in self._table.buckets for node in bucket.get_nodes())
+        return [Contact(node.id, Address(node.ip, node.port)) for node in nodes]
+
+    @property
+    def latest(self) -> Sequence[Address]:
+        """The addresses of all nodes and replacements, those that replied last first."""
+        return [*reversed(self._known)]
+
+    def add(self, contact: Contact) -> None:
+        """Add or refresh a node that has replied. It is ignored if another address has its ID."""
+        if contact.address in self._known and self._known[contact.address].id != contact.id:
+            self.remove(contact.address)
+        node = Node(contact.id, contact.address.host, contact.address.port)
+        bucket = self._bucket(node)
+        holder = bucket[node.id] or bucket.replacement_nodes.get(node.id)
+        if holder is None or holder.same_home_as(node):
+            self._known.pop(contact.address, None)
+            self._known[contact.address] = node
+            self._insert(node)
+
+    def remove(self, address: Address) -> None:
+        """Remove a node; the newest replacement takes its place."""
+        if (node := self._known.pop(address, None)) is not None:
+            self._bucket(node).remove_node(node)
+
+    def set_own_id(self, me: bytes) -> None:
+        """Rebuild the buckets around this node's ID. Nodes that were in a bucket go before replacements."""
+        nodes = sorted(self._known.values(), key=lambda node: self._bucket(node).is_new_node(node))
+        self._table = routing.RoutingTable(None, CLOSEST, Node(me))
+        for node in nodes:
+            self._insert(node)
+
+    def _insert(self, node: Node) -> None:
+        # Not `add_contact`: at a full bucket it starts an asyncio task, to ping by the package's own protocol.
+        buckets = self._table.buckets
+        while True:
+            bucket = self._bucket(node)
+            oldest = next(iter(bucket.replacement_nodes.values()), None)
+            if bucket.add_node(node):
+                return
+            if oldest is not None and oldest.id not in bucket.replacement_nodes:
+                del self._known[Address(oldest.ip, oldest.port)]
+            if len(buckets) >= MAX_BUCKETS or not bucket.has_in_range(self._table.node):
+                return
+            self._table.split_bucket(buckets.index(bucket))
+
+    def _bucket(self, node: Node) -> routing.KBucket:
+        # Not `get_bucket_for`: it puts the last ID of each bucket into the next one.
+        return next(bucket for bucket in self._table.buckets if bucket.has_in_range(node))
