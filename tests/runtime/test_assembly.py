@@ -53,7 +53,7 @@ def test_a_node_enters_one_vpn_and_the_kernels_only_if_asked_or_alone(tmp_path, 
         (("net-kubevip",), "kubevip:\n  eip: 192.0.2.99\n", "the elastic IP is not used"),
         (("discovery-mdns", "discovery-dht", "discovery-relay", "discovery-portmap"), "", "waits until others dial it"),
         (("store-sqlite", "store-files"), "", "forgotten at restart"),
-        (("engine-k3s", "engine-k0s"), "", "only coordinates"),
+        (("engine-k3s", "engine-k0s", "engine-kubeadm"), "", "only coordinates"),
     ],
 )
 def test_what_is_missing_turns_its_feature_off_and_is_said(tmp_path, missing, more, warning):

@@ -332,12 +332,12 @@ def _server_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
     arguments += [Argument("tls-san", name) for name in dict.fromkeys(names) if name]
     if server.embedded_registry and server.enabled is not False:
         arguments.append(Argument("embedded-registry"))
+    if plan.role is not Role.MASTER:
+        arguments += _LEASE
     if plan.datastore is None and plan.join is not None:
         arguments.append(Argument("server", plan.join.server))
     if plan.datastore is None and plan.role is Role.CLUSTER_INIT:
         arguments.append(Argument("server", plan.rejoin) if plan.rejoin else Argument("cluster-init"))
-    if plan.role is not Role.MASTER:
-        arguments += _LEASE
     return arguments
 
 

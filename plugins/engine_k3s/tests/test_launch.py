@@ -67,6 +67,17 @@ def test_what_an_earlier_version_has_written_is_looked_for_where_it_is() -> None
     assert Home("/var/lib/kairos/engine_k3s", "/etc/rancher/k3s") == HOME
 
 
+def test_the_shorter_lease_restarts_no_master_and_yields_to_the_operators() -> None:
+    plan = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("t"))
+    launch = launch_of(plan, ServerSettings(), AgentSettings())
+    assert "--kube-controller-manager-arg=leader-elect-lease-duration=12s" in launch.arguments
+    assert "leader-elect" not in " ".join(launch.lasting.arguments)
+    theirs = "--kube-controller-manager-arg=leader-elect-renew-deadline=40s"
+    launch = launch_of(plan, ServerSettings(args=(theirs,)), AgentSettings())
+    for arguments in (launch.arguments, launch.lasting.arguments):
+        assert [each for each in arguments if "leader-elect" in each] == [theirs]
+
+
 def test_a_first_master_that_may_join_another_runs_on_as_it_is() -> None:
     first = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("t"))
     alone, safe, elsewhere = (
