@@ -32,6 +32,7 @@ async def start(world: Any, tmp_path: Path) -> AsyncIterator[Callable[..., Await
     FingerprintFile(tmp_path, ORIGINAL)
 
     async def add(marks: Fingerprint, *, has_kubernetes: bool = False) -> tuple[Any, Twins]:
+        await asyncio.sleep(0.002)  # entries of one identity from the same millisecond tie, until either is renewed
         peer = await world.peer("one")
 
         def introduce() -> None:

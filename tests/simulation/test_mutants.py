@@ -298,7 +298,7 @@ def nobody_carries(patch: Patch) -> None:
     patch.setattr(Carrier, "plan", lambda *_: {})
 
 
-FIRST_SEEDS = {nobody_carries: 44, signing_again_is_writing: 49}
+FIRST_SEEDS = {nobody_carries: 78, the_larger_claim_stays: 18, signing_again_is_writing: 49}
 """Where the search begins for a mistake that few seeds show."""
 
 
@@ -350,9 +350,9 @@ def test_what_operators_and_liars_do_is_caught(
 
 
 MUTANTS: list[tuple[Callable[[Patch], None], Scenario, int]] = [
-    (naive_recovery, SCENARIOS["wiped_disk"], 372),
-    (copy_without_barrier, SCENARIOS["wiped_disk"], 372),
-    (no_fence, SCENARIOS["wiped_disk"], 0),
+    (naive_recovery, SCENARIOS["wiped_disk"], 85),
+    (copy_without_barrier, SCENARIOS["wiped_disk"], 85),
+    (no_fence, SCENARIOS["wiped_disk"], 14),
     (learner_counts_too_few, SCENARIOS["partition_during_start"], 27),
     (proposer_ignores_votes, SCENARIOS["partition_during_start"], 54),
     (reads_only_the_quorum, TOO_MANY, 16),
