@@ -4,7 +4,6 @@ import asyncio
 import base64
 import shutil
 import signal
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -244,7 +243,6 @@ async def test_three_masters_survive_a_power_cut_lost_data_and_a_leave(forks):
         assert not others[first]
 
         await first.machine.power_off()
-        began = time.monotonic()
         address = await eventually(lambda: cluster.workload.add_service("new"), TIMEOUT)
 
         async def answers():
@@ -252,7 +250,6 @@ async def test_three_masters_survive_a_power_cut_lost_data_and_a_leave(forks):
                 raise LabError("the new Service does not answer")
 
         await eventually(answers, TIMEOUT)
-        print(f"a new Service worked {time.monotonic() - began:.1f} s after the power cut")
 
         await first.machine.power_on()
         shutil.rmtree(first.machine.path("/var/lib/etcd/member"))
