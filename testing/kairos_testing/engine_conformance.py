@@ -96,10 +96,18 @@ class Conformance:
         assert again in (None, pods), f"a restarted agent must not withdraw the pod networks: {again}"
 
     async def _check_deleted_node(self, kubeconfig: str) -> None:
-        request = f"DELETE /api/v1/nodes/{self.plan.node_name}"
-        code, text = await request_server(parse_kubeconfig(kubeconfig), request, {})
-        assert code == 200, f"the kubeconfig must be an administrator's: {text}"
-        status = await self._until(self.make(), lambda status: status.state is not EngineState.READY)
+        async def request(method: str) -> int:
+            line = f"{method} /api/v1/nodes/{self.plan.node_name}"
+            return (await request_server(parse_kubeconfig(kubeconfig), line, {}))[0]
+
+        for _ in range(2):  # a kubelet that has just started registers its node, but only once
+            assert await request("DELETE") == 200, "the kubeconfig must be an administrator's"
+            status = await self.make().status()
+            try:
+                if await request("GET") != 200:
+                    break
+            except OSError:  # k3s exits when its node, and with it its etcd member, is deleted
+                break
         assert status.state is not EngineState.READY, "the engine must not be ready unless its node is"
 
     async def _check_lost_data(self, engine: Engine) -> None:
