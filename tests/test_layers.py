@@ -22,7 +22,7 @@ PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
 LAYERS = [
     ["errors", "settings", "version", "linux", "yaml_loading"],
-    ["model", "lan", "reachability", "vpn_settings"],
+    ["model", "lan", "reachability", "vpn_settings", "port_ranges", "guest_access"],
     ["protocol"],
     ["interfaces", "transport", "loan", "jobs", "detour", "config"],
     ["hookspecs", "cluster"],
@@ -43,7 +43,7 @@ beside them use all."""
 
 PURE = {
     *("errors", "settings", "vpn_settings", "model", "lan", "reachability", "detour", "yaml_loading"),
-    *("protocol", "cluster", "config", "node"),
+    *("port_ranges", "guest_access", "protocol", "cluster", "config", "node"),
 }
 IMPURE = {
     *("asyncio", "socket", "subprocess", "threading", "time", "random", "os", "pathlib", "logging", "pluggy"),

@@ -16,6 +16,7 @@ from kairos_core.config.values import (
     ElasticIp,
     Environment,
     HostnameTemplate,
+    IncomingForwards,
     LogLevel,
     NetworkId,
     NetworkToken,
@@ -28,6 +29,7 @@ from kairos_core.config.values import (
     Subnet,
     TunnelName,
 )
+from kairos_core.port_ranges import ALL_PORTS, PortRanges
 from kairos_core.settings import Settings, setting
 
 DEFAULT_NODES_TO_START = 2
@@ -160,6 +162,15 @@ class P2P(Settings):
     dynamic_roles: bool = setting(default=False, description="Give the roles of dead nodes to others.")
     peers: tuple[Seed, ...] = setting(default=(), description="Addresses to try besides discovery: HOST:PORT (ours).")
     plugins: Plugins = setting(default_factory=Plugins, description="Which installed plugins are used (ours).")
+    incoming_forwards: IncomingForwards = setting(
+        default="all", description="Ports of this node that kairos forward may reach: all, none, or a list (ours)."
+    )
+
+    @property
+    def forwarded_ports(self) -> PortRanges:
+        """The ports to which this node accepts forwards."""
+        ports = self.incoming_forwards
+        return ALL_PORTS if ports == "all" else PortRanges.parse(() if ports == "none" else ports)
 
     @property
     def nodes_to_start(self) -> int:

@@ -10,11 +10,12 @@ from collections.abc import Mapping
 from difflib import get_close_matches
 from hashlib import sha256
 from ipaddress import IPv4Network, ip_address
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any, Literal, TypeAlias
 
 from kairos_core.config.hostname import render_hostname
 from kairos_core.errors import ConfigError
 from kairos_core.model import Address, PeerId, Role
+from kairos_core.port_ranges import PortRanges
 from kairos_core.protocol.token import compact, parse_token
 from kairos_core.settings import After, Before, SecretStr, Shown
 
@@ -47,6 +48,15 @@ def _role(value: Any) -> Any:
 
 def _address(value: Any) -> Any:
     return Address.parse(value) if isinstance(value, str) else value
+
+
+def _incoming_forwards(value: Any) -> Any:
+    if value in ("all", "none"):
+        return value
+    if not isinstance(value, list | tuple):
+        raise ValueError("expected all, none, or a list of ports such as [5432, 8000-8100]")
+    PortRanges.parse(value)
+    return tuple(map(str, value))
 
 
 def _elastic_ip(value: Any) -> Any:
@@ -148,6 +158,11 @@ OptionalRole: TypeAlias = Annotated[Role | None, Before(_role), _text(enum=["", 
 LogLevel: TypeAlias = Annotated[str, After(_log_level)]
 Seed: TypeAlias = Annotated[Address, Before(_address), _text(examples=["192.168.1.10:7373"])]
 Subnet: TypeAlias = Annotated[IPv4Network, Before(_subnet), After(_roomy), _text(format="ipv4network")]
+IncomingForwards: TypeAlias = Annotated[
+    tuple[str, ...] | Literal["all", "none"],
+    Before(_incoming_forwards),
+    Shown({"anyOf": [{"enum": ["all", "none"]}, {"type": "array", "items": {"type": ["integer", "string"]}}]}),
+]
 TunnelName: TypeAlias = Annotated[str, After(lambda value: _interface(value) or DEFAULT_TUNNEL)]
 OptionalInterface: TypeAlias = Annotated[str | None, After(_interface), _text()]
 ElasticIp: TypeAlias = Annotated[

@@ -50,6 +50,8 @@ class Reason(IntEnum):
     NO_VPN = 3
     BUSY = 4
     NOT_ADMITTED = 5
+    DISABLED = 6
+    PORT_NOT_ALLOWED = 7
 
 
 class Frame(NamedTuple):

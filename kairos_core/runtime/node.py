@@ -257,7 +257,8 @@ class Node:
     def _forward_target(self) -> Target:
         from kairos_core.runtime.forward.target import Target  # noqa: PLC0415 - most nodes are never dialled
 
-        return Target(self.driver, lambda: me.address if (me := self.job_host.me).is_in_vpn else None)
+        ports = assembly.network_block(self.config).forwarded_ports
+        return Target(self.driver, lambda: me.address if (me := self.job_host.me).is_in_vpn else None, ports)
 
     async def _has_kubernetes(self) -> bool:
         """Say whether a new identity would lose a Kubernetes here; True for an operator, and where unknown."""

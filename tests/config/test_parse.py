@@ -22,6 +22,19 @@ def read(*texts: str) -> Config:
     return parse_config([(f"{name}.yaml", text) for name, text in zip("abcdef", texts, strict=False)])
 
 
+@pytest.mark.parametrize(
+    ("written", "ports"), [("", "1-65535"), ("all", "1-65535"), ("none", ""), ("[5432, 80-90]", "80-90,5432")]
+)
+def test_incoming_forwards_are_all_none_or_a_list_of_ports(token: str, written: str, ports: str) -> None:
+    assert str(p2p(token, f"incoming_forwards: {written}").forwarded_ports) == ports
+
+
+@pytest.mark.parametrize("written", ["false", "5432", "[0]", "[ssh]", "[90-80]"])
+def test_invalid_incoming_forwards_are_refused(token: str, written: str) -> None:
+    with pytest.raises(ConfigError, match=r"p2p\.incoming_forwards.*port"):
+        p2p(token, f"incoming_forwards: {written}")
+
+
 def test_nothing_at_all_is_a_configuration_that_joins_no_network() -> None:
     config = parse_config([])
     assert config.p2p is None

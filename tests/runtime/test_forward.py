@@ -14,10 +14,11 @@ import pytest
 from kairos_core.errors import TransportError
 from kairos_core.jobs import Member
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.forwarding import HEADER, MAX_WINDOW, FrameKind, encode_control
+from kairos_core.port_ranges import PortRanges
+from kairos_core.protocol.forwarding import HEADER, MAX_WINDOW, FrameKind, Reason, encode_control
 from kairos_core.protocol.wire import DIAL
 from kairos_core.runtime import sessions
-from kairos_core.runtime.forward import caller, multiplexer, target
+from kairos_core.runtime.forward import access_log, caller, multiplexer, target
 from kairos_core.runtime.forward.caller import Caller, find_machine
 from kairos_core.runtime.forward.channel import refuse
 
@@ -34,7 +35,8 @@ class Rig:
         self.address: str | None = VPN
         self.service, self.listener = (self.own(socket.create_server((host, 0))) for host in (VPN, "127.0.0.1"))
         self.port = self.service.getsockname()[1]
-        node.sessions._serve_forward = target.Target(node.driver, lambda: self.address).serve
+        self.target = target.Target(node.driver, lambda: self.address)
+        node.sessions._serve_forward = self.target.serve
         self.members = [replace(NODE, peer=node.id)]
         self.caller = Caller(Address("node", self.port), laptop.driver, laptop.sessions, lambda: self.members)
 
@@ -103,6 +105,48 @@ async def expect_refusal(rig: Rig, reason: str) -> None:
 @pytest.mark.parametrize("order", [1, -1])
 async def test_either_end_may_close_its_half_and_still_gets_the_whole_answer(rig, size, order):
     await exchange(*(await rig.pair())[::order], random.Random(1).randbytes(size))
+
+
+async def test_only_the_listed_ports_are_forwarded_and_both_outcomes_are_logged_once(rig, caplog):
+    caplog.set_level("INFO", access_log.logger.name)
+    rig.target._ports = PortRanges.parse([f"1-{rig.port - 1}"])
+    await expect_reset(rig.connect(), rig.connect())
+    assert "Add it to p2p.incoming_forwards there" in caplog.text
+    rig.target._ports = PortRanges.parse([rig.port])
+    for _ in range(2):
+        await exchange(*await rig.pair())
+    logged = [each.getMessage() for each in caplog.records if each.name == access_log.logger.name]
+    assert [line.partition(f"({rig.laptop.id}) ")[2] for line in logged] == [
+        f"to port {rig.port}: refused (port not allowed)",
+        f"to port {rig.port}: allowed",
+    ]
+
+
+async def test_a_node_that_accepts_no_forwards_refuses_the_caller_at_the_start(rig, caplog):
+    rig.target._ports = PortRanges()
+    await expect_refusal(rig, "accepts no forwards. Set p2p.incoming_forwards")
+    assert caplog.text.count(f"({rig.laptop.id}): refused (disabled)") == 1
+
+
+async def test_a_caller_that_does_not_know_the_new_refusals_still_sees_them_as_refusals(rig, monkeypatch):
+    known = {reason: text for reason, text in caller._REFUSALS.items() if reason <= Reason.NOT_ADMITTED}
+    monkeypatch.setattr(caller, "_REFUSALS", known)
+    rig.target._ports = PortRanges.parse([1])
+    await expect_reset(rig.connect())
+    rig.target._ports = PortRanges()
+    await expect_refusal(rig, "the machine refuses to forward")
+
+
+def test_the_log_of_forwards_is_bounded_for_each_caller_and_for_all(caplog):
+    log = access_log.AccessLog()
+    for number in range(30):
+        for port in range(1, 50):
+            log.record(PeerId(bytes([number]) * 32), "a\nb", port, Reason.PORT_NOT_ALLOWED, 0.0)
+    assert len(caplog.messages) == len(caplog.text.splitlines()) == access_log.MAX_LINES
+    assert caplog.messages[access_log.MAX_LINES_PER_CALLER - 1].endswith("of this caller are logged for 600 s")
+    assert "of any caller" in caplog.messages[-1]
+    log.record(NODE.peer, "laptop", 22, Reason.BUSY, access_log.INTERVAL)
+    assert caplog.messages[-1] == f"forward from 'laptop' ({NODE.peer}) to port 22: refused (busy)"
 
 
 async def test_a_forward_stays_with_its_machine_when_another_takes_the_name(rig):

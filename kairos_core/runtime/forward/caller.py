@@ -38,6 +38,8 @@ _REFUSALS: dict[int, str] = {
     Reason.NO_VPN: "the machine has no VPN address, and a forward reaches no other. See kairos status there",
     Reason.BUSY: "too many forwarded connections are open. Close some, or use the VPN: kairos bridge",
     Reason.NOT_ADMITTED: "the machine does not count this one as a member. See kairos status there",
+    Reason.DISABLED: "the machine accepts no forwards. Set p2p.incoming_forwards there, or use the VPN",
+    Reason.PORT_NOT_ALLOWED: "the machine accepts no forwards to this port. Add it to p2p.incoming_forwards there",
 }
 
 

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Callable
 from functools import partial
 
 from kairos_core.errors import ProtocolError
 from kairos_core.interfaces import Stream
 from kairos_core.model import PeerId
+from kairos_core.port_ranges import ALL_PORTS, PortRanges
+from kairos_core.protocol.buckets import PEERS
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.forwarding import Frame, FrameKind, Reason, encode_control
 from kairos_core.protocol.wire import DIAL
+from kairos_core.runtime.forward.access_log import AccessLog
 from kairos_core.runtime.forward.channel import Channel
 from kairos_core.runtime.forward.multiplexer import MAX_CHANNELS, Multiplexer, is_admitted
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -24,16 +28,20 @@ MAX_CONNECTIONS = 512
 
 
 class Target:
-    """Serves the forwards that end at this node. `vpn_address` returns None while the node has none."""
+    """Serves the forwards to `ports` of this node. `vpn_address` returns None while the node has none."""
 
-    def __init__(self, driver: GossipDriver, vpn_address: Callable[[], str | None]) -> None:
+    def __init__(
+        self, driver: GossipDriver, vpn_address: Callable[[], str | None], ports: PortRanges = ALL_PORTS
+    ) -> None:
         self._driver, self._vpn_address = driver, vpn_address
         self._channels: set[Channel] = set()
         self._callers = 0
+        self._ports, self._access_log = ports, AccessLog()
 
     async def serve(self, stream: Stream) -> None:
         """Serve a stream whose DIAL has been read, until it ends. Raises TransportError or ProtocolError."""
         if (refusal := self._refusal(stream.peer, is_full=self._callers >= MAX_CALLERS)) is not None:
+            self._log(stream.peer, None, refusal)
             await stream.send(encode_control(FrameKind.RESET, 0, refusal))
             return
         multiplexer = Multiplexer(stream, self._driver, self._channels)
@@ -47,14 +55,24 @@ class Target:
     def _refusal(self, peer: PeerId, *, is_full: bool) -> Reason | None:
         if not is_admitted(self._driver, peer):
             return Reason.NOT_ADMITTED
+        if not self._ports.ranges:
+            return Reason.DISABLED
         if is_full:
             self._driver.gossip.drops[Drop.TOO_MANY_SESSIONS] += 1
             return Reason.BUSY
         return Reason.NO_VPN if self._vpn_address() is None else None
 
     def _notice(self, multiplexer: Multiplexer, frame: Frame) -> None:
-        if frame.kind is FrameKind.OPEN and (refusal := self._open(multiplexer, frame)) is not None:
-            multiplexer.enqueue(encode_control(FrameKind.RESET, frame.channel, refusal))
+        if frame.kind is FrameKind.OPEN:
+            refusal = self._open(multiplexer, frame)
+            self._log(multiplexer.peer, frame.number, refusal)
+            if refusal is not None:
+                multiplexer.enqueue(encode_control(FrameKind.RESET, frame.channel, refusal))
+
+    def _log(self, peer: PeerId, port: int | None, refusal: Reason | None) -> None:
+        entry = self._driver.get(PEERS, str(peer))
+        name = entry.content.get("name") if entry is not None and isinstance(entry.content, dict) else None
+        self._access_log.record(peer, name if isinstance(name, str) else "", port, refusal, time.monotonic())
 
     def _open(self, multiplexer: Multiplexer, frame: Frame) -> Reason | None:
         """Begin to connect a new channel; return the reason if it is refused."""
@@ -64,6 +82,8 @@ class Target:
         refusal, address = self._refusal(multiplexer.peer, is_full=is_full), self._vpn_address()
         if refusal is not None or address is None:
             return refusal
+        if frame.number not in self._ports:
+            return Reason.PORT_NOT_ALLOWED
         try:
             connection = socket.socket()
         except OSError:  # no file descriptor is left
