@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         StoreError,
         TransportError,
     )
+    from kairos_core.guest_access import GuestAccess, read_guests, write_guests
     from kairos_core.hookspecs import Register, hookimpl
     from kairos_core.interfaces import (
         MAX_DATAGRAM,
@@ -80,6 +81,7 @@ if TYPE_CHECKING:
     from kairos_core.protocol.identity import Identity
     from kairos_core.protocol.otp import NetworkKey
     from kairos_core.reachability import Reachability
+    from kairos_core.runtime.guest_filter import FilteredGuest, GuestFilter
     from kairos_core.service.arguments import Argument, CommandLine, argument_value
     from kairos_core.service.convergence import WantedService, converge_service
     from kairos_core.service.definition import File, Home, Service
@@ -131,7 +133,10 @@ __all__ = [
     "EngineState",
     "EngineStatus",
     "File",
+    "FilteredGuest",
     "Finding",
+    "GuestAccess",
+    "GuestFilter",
     "Home",
     "Identity",
     "Inbound",
@@ -205,12 +210,14 @@ __all__ = [
     "pidfd_open",
     "pidfd_send_signal",
     "print_json",
+    "read_guests",
     "route_fault",
     "run_program",
     "server_health",
     "setting",
     "spawn_in_session",
     "with_server",
+    "write_guests",
 ]
 
 # Where the names live, what is cheap to import first.
@@ -219,6 +226,7 @@ _HOMES = (
     "errors",
     "settings",
     "vpn_settings",
+    "guest_access",
     "hookspecs",
     "model",
     "jobs",
@@ -253,6 +261,7 @@ _HOMES = (
     "kubernetes.manifest_text",
     "ports",
     "kubernetes.objects",
+    "runtime.guest_filter",
     "api.client",
     "cli.options",
     "cli.columns",

@@ -119,4 +119,4 @@ def _counts(status: NodeStatus, nodes: Sequence[MachineStatus], tunnels: Sequenc
 def _guests(members: Sequence[Mapping[str, Any]]) -> Iterator[Document]:
     for member in members:
         if member.get("kind") == "guest":
-            yield {name: member.get(name) for name in ("name", "addresses", "admitted_by")}
+            yield {name: member.get(name) for name in ("name", "addresses", "admitted_by", "allow")}

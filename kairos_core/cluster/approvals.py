@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from kairos_core.guest_access import read_guests, write_guests
 from kairos_core.model import PeerId
 from kairos_core.protocol.buckets import VPN_PEERS
 from kairos_core.protocol.orders import GUEST, ROUTES, Order, OrderBook
@@ -30,7 +31,7 @@ class Approvals:
     def filter(self, topic: str, entries: Topic) -> Topic:
         """Return the entries of a topic with their approved parts only."""
         if topic == VPN_PEERS:
-            return {peer: {**value, "peers": self._guests(value.get("peers"))} for peer, value in entries.items()}
+            return {peer: self._with_guests(value) for peer, value in entries.items()}
         if topic == VPN and self.guards_routes:
             return {peer: _with_routes(value, self.book.get(ROUTES, str(peer))) for peer, value in entries.items()}
         return entries
@@ -40,12 +41,14 @@ class Approvals:
         order = self.book.get(GUEST, b64encode(key).decode() if isinstance(key, bytes) else str(key))
         return order if order is not None and name and order.body.get("name") == name else None
 
-    def _guests(self, guests: object) -> dict[str, Any]:
-        return {
-            name: _with_routes(guest, order)
-            for name, guest in (guests.items() if isinstance(guests, dict) else ())
+    def _with_guests(self, entry: Mapping[str, Any]) -> dict[str, Any]:
+        """Return an entry with only approved guests. An order's `allow` replaces that of the admitting node."""
+        guests = {
+            name: {**_with_routes(guest, order), **({"allow": order.body["allow"]} if "allow" in order.body else {})}
+            for name, guest in read_guests(entry).items()
             if isinstance(guest, dict) and (order := self.guest(name, guest.get("key")))
         }
+        return {field: value for field, value in entry.items() if field != "restricted"} | write_guests(guests)
 
 
 def _with_routes(value: Mapping[str, Any], order: Order | None) -> Mapping[str, Any]:

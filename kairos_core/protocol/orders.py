@@ -28,7 +28,7 @@ ROLE = "role"  # <peer id> {role}: the role of a node; "" lets the network decid
 LEAD = "lead"  # <peer id> {may}: this node may take the place of a lost master
 GENERATION = "generation"  # <network id>/<generation> {a decision}: this is the cluster of that generation
 OPERATOR = "operator"  # <peer id> {until}: this bridge gets the kubeconfig
-GUEST = "guest"  # <public key> {name, routes}: this stock WireGuard peer may use the VPN
+GUEST = "guest"  # <public key> {name, routes, allow}: this stock WireGuard peer may use the VPN
 ROUTES = "routes"  # <peer id> {routes}: this node may offer these subnets
 VALUE = "value"  # <key> {value}: the operator's own entry of `values`; an empty body withdraws it
 

@@ -77,6 +77,18 @@ def test_listed_secrets_outlast_their_pods_and_fit_an_entry():
     assert len(pack(kept.content)) < MAX_VALUE
 
 
+def test_a_node_cannot_give_a_guest_more_than_the_order_allows():
+    key = bytes(32)
+    book = book_of((GUEST, b64encode(key).decode(), {"name": "phone", "allow": ["nodes:443"]}))
+    entries = {
+        A: {"peers": {"phone": {"key": key}}},
+        B: {"peers": {}, "restricted": {"phone": {"key": key, "allow": ["nodes"]}}},
+        C: {"peers": {}, "restricted": {"unapproved": {"key": b"1" * 32, "allow": ["nodes"]}}},
+    }
+    ordered = {"peers": {}, "restricted": {"phone": {"key": key, "routes": [], "allow": ["nodes:443"]}}}
+    assert Approvals(book).filter("vpn-peers", entries) == {A: ordered, B: ordered, C: {"peers": {}}}
+
+
 def test_networks_see_approved_guests_and_routes_only():
     key, good = bytes(32), ["192.168.5.0/24"]
     offered = {"routes": [*good, "10.0.0.0/8"]}

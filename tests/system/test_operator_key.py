@@ -97,8 +97,9 @@ async def test_a_worker_with_all_its_files_gets_no_role_no_generation_and_no_kub
 async def test_the_operator_orders_guests_routes_roles_and_a_new_generation(fleet: Fleet) -> None:
     laptop, worker, other = fleet.laptop, fleet.worker, fleet.stolen
     await kairos(worker, "vpn peer add phone --generate-key", 1)
+    await kairos(laptop, "vpn peer add phone --generate-key --allow nodes:22")
     await kairos(laptop, "vpn peer add phone --generate-key")
-    await eventually(worker, "kairos vpn peers", "phone")
+    await eventually(worker, "kairos vpn peers", "phone may reach: nodes:22")
     await kairos(laptop, "vpn peer remove phone")
     await eventually(worker, "kairos vpn peers", "phone", is_there=False)
 

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
+import re
 import signal
+import sys
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from kairos_testing.agents import Agent, Network, Status, agree, install_engine, launch, until
 from kairos_testing.lab import Lab, LabError, Machine
@@ -136,3 +140,98 @@ async def test_a_peer_survives_the_restart_of_who_admitted_it(lab: Lab, end: sig
     again = (await machine.run("kairos", "vpn", "peer", "show", "phone")).stdout
     assert f"Address = {own}/" in again
     assert "PUT-THE-PRIVATE-KEY-HERE" in again
+
+
+SERVE = """
+import socket, sys, time
+ports = map(int, sys.argv[1:])
+listeners = [socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True) for port in ports]
+time.sleep(600)
+"""
+CONNECT = """
+import socket, sys
+from concurrent.futures import ThreadPoolExecutor
+def connect(target):
+    host, _, port = target.rpartition(":")
+    try:
+        socket.create_connection((host, int(port)), 2).close()
+    except OSError:
+        return ""
+    return target
+print(*ThreadPoolExecutor(32).map(connect, sys.argv[1:]))
+"""
+BEHIND = """
+ip link add behind type veth peer name eth0 netns $1
+for network in 172.20.0 198.51.100; do
+    ip address add $network.1/24 dev behind
+    nsenter -n -t $1 ip address add $network.2/24 dev eth0
+done
+ip link set behind up
+nsenter -n -t $1 sh -c 'ip link set eth0 up; ip address add 203.0.113.9/32 dev eth0'
+nsenter -n -t $1 ip route add default via 172.20.0.1
+ip route add 203.0.113.9 via 172.20.0.2
+nft 'add table ip service; add chain ip service in { type nat hook prerouting priority dstnat; }
+     add rule ip service in tcp dport 30080 dnat to 172.20.0.2:8000'
+"""
+"""Connects a namespace that acts as a pod behind a NodePort, as a LAN with public addresses, and as the Internet."""
+
+
+async def test_a_guest_reaches_only_what_its_admission_allows(lab: Lab) -> None:
+    node, phone = await lab.add("node-1"), await lab.add("phone")
+    (agent,) = await launch([node], Network.new(1), role="none", vpn={"exit_node": True})
+    await until([agent], lambda seen: bool(seen[0]["networks"].get("vpn")), FORMED, "the VPN")
+    await node.start(sys.executable, "-c", SERVE, "443", "6443", "22")
+    script = f'echo $$ >/run/behind.pid; exec {sys.executable} -c "$0" 8000'
+    await node.start("unshare", "-n", "sh", "-c", script, SERVE)
+    await node.run("sh", "-ec", "until [ -s /run/behind.pid ]; do sleep 0.1; done; set $(cat /run/behind.pid)" + BEHIND)
+
+    key = base64.b64encode(X25519PrivateKey.from_private_bytes(bytes([7]) * 32).public_key().public_bytes_raw())
+    add = ("kairos", "vpn", "peer", "add", "phone", "--public-key", key.decode())
+    text = (await node.run(*add)).stdout.replace("PUT-THE-PRIVATE-KEY-HERE", base64.b64encode(bytes([7]) * 32).decode())
+    ipv4, ipv6 = re.findall(r"AllowedIPs = (.*)/32, (.*)/128", text)[0]
+    own = await join(phone, text.replace("AllowedIPs = ", "AllowedIPs = 0.0.0.0/0, "))
+    pod, lan, internet = "172.20.0.2:8000", "198.51.100.2:8000", "203.0.113.9:8000"
+    for target in (pod, lan, internet):
+        await phone.run("ip", "route", "add", target.partition(":")[0], "dev", f"wg{phone.machine_id[:8]}")
+    https, api, ssh = ({f"{ipv4}:{port}", f"{ipv6}:{port}"} for port in (443, 6443, 22))
+    default = {*https, f"{ipv4}:30080"}
+    everything = {*default, *api, *ssh, pod, lan, internet}
+
+    async def expect(wanted: set[str]) -> None:
+        async def holds() -> bool:
+            return set((await phone.run(sys.executable, "-c", CONNECT, *everything)).stdout.split()) == wanted
+
+        await eventually(holds, 30, f"the phone reaches exactly {sorted(wanted)}")
+
+    await expect(default)
+    assert await pings(phone, ipv4)
+    assert await pings(phone, ipv6)
+    assert await pings(node, own), "replies pass"
+    assert "phone may reach: nodes:53,80,443,30000-32767\n" in (await node.run("kairos", "vpn", "peers")).stdout
+
+    await node.run(*add, "--allow", "all")
+    await expect(everything)
+    assert "kairos_guests" not in (await node.run("nft", "list", "tables")).stdout
+    await node.run(*add, "--allow", "node-1:22/tcp", "--allow", "internet")
+    await expect({*ssh, internet})
+    await node.run(*add, "--allow", "172.20.0.0/24:8000", "--allow", "nodes:443/udp")
+    await expect({pod})
+
+    await agent.stop(signal.SIGKILL)
+    await agent.start()
+    await until([agent], lambda seen: bool(seen[0]["networks"].get("vpn")), FORMED, "the VPN again")
+    await expect({pod})
+    await node.run("nft", "delete table inet kairos_guests_kairos0")
+    await expect({pod})
+
+    # A directory in place of the script: the rules cannot be loaded.
+    await node.run("sh", "-ec", "cd /var/lib/kairos; rm kairos_guests_kairos0; mkdir kairos_guests_kairos0")
+    await node.run("nft", "delete table inet kairos_guests_kairos0")
+    await expect(set())
+    assert (await members(agent))["phone"]["blocked"]
+    assert "restricted guests are blocked" in (await node.run("kairos", "doctor", check=False)).stdout
+    await node.run("rmdir", "/var/lib/kairos/kairos_guests_kairos0")
+    await expect({pod})
+
+    await agent.stop(signal.SIGTERM)
+    assert "kairos_guests" not in (await node.run("nft", "list", "tables")).stdout

@@ -8,7 +8,8 @@ export function showDetails(seen, openGuest) {
   const { guests } = seen, events = seen.history.slice(-EVENTS).reverse(), pairs = facts(seen);
   $("guest-box").hidden = !guests.length;
   fill($("guests"), guests, () => guests.map((guest) => h("li", null,
-    h("button", { type: "button", onclick: () => openGuest(guest) }, guest.name, " ", h("code", null, guest.addresses[0])))));
+    h("button", { type: "button", onclick: () => openGuest(guest) }, guest.name, " ", h("code", null, guest.addresses[0]),
+      guest.allow && [" may reach ", h("code", null, guest.allow.join(" ") || "nothing")]))));
   fill($("news"), events, () => (events.length ? events.map(event) : [h("li", { class: "none" }, "Nothing since Kairos started here.")]));
   fill($("facts"), pairs, () => definitions(pairs));
 }

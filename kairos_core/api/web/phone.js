@@ -43,8 +43,12 @@ export async function openPhone(seen) {
     pattern: "[a-z0-9]([a-z0-9.\\-]*[a-z0-9])?", title: "Small letters, digits, dots and hyphens",
     oninput: () => name.setCustomValidity(taken.has(name.value) ? "Another guest has this name." : "") });
   const via = h("select", null, hosts.map(({ peer, label }) => h("option", { value: peer }, label)), h("option", { value: "" }, "this bridge, until it ends"));
-  const fields = [h("label", null, "Name", name), hosts.length > 0 && h("label", null, "Admitted by", via)];
-  open("Add a phone", about, form(fields, "Make the code", () => attempt(() => admit(seen, name.value, via.value))));
+  const allow = h("input", { required: true, value: "default", autocomplete: "off", autocapitalize: "none",
+    pattern: "[a-z0-9.:,\\/ \\[\\]\\-]+", title: "Rules separated by spaces" }); // no quote: they go into a command
+  const fields = [h("label", null, "Name", name), h("label", null, "May reach", allow),
+    hint("“default” is ping, DNS, HTTP, HTTPS and NodePorts on every node. Add rules such as nodes:22, 192.168.1.0/24 or internet, separated by spaces."),
+    hosts.length > 0 && h("label", null, "Admitted by", via)];
+  open("Add a phone", about, form(fields, "Make the code", () => attempt(() => admit(seen, name.value, via.value, allow.value.split(" ").filter(Boolean)))));
   name.select();
 }
 
@@ -58,12 +62,12 @@ export async function openGuest(seen, { name, admitted_by }) {
     () => send("POST", "networks/vpn", { peer_remove: { name }, via }).then(close));
 }
 
-async function admit(seen, name, via) {
+async function admit(seen, name, via, allow) {
   const [secret, key] = await keyPair();
   const ask = (request) => send("POST", "networks/vpn", { ...request, via: via || undefined });
-  if (!await needsSignature()) return showCode(seen, await ask({ peer_add: { name, key, keepalive: 25 } }), secret);
+  if (!await needsSignature()) return showCode(seen, await ask({ peer_add: { name, key, keepalive: 25, allow } }), secret);
   const sign = (warning) => open(`Sign for ${name}`, hint(SIGNED),
-    command(`kairos vpn peer add ${name} --public-key ${key} --keepalive 25${via && ` --via ${via}`} >/dev/null`),
+    command(`kairos vpn peer add ${name} --public-key ${key} --keepalive 25${allow.map((rule) => ` --allow '${rule}'`).join("")}${via && ` --via ${via}`} >/dev/null`),
     h("p", { class: "buttons" }, button("Done: show the code", () => attempt(async () => {
       const answer = await ask({ peer_show: { name } }).catch((error) => { if (error.status !== 409) throw error; });
       if (answer?.key === key) showCode(seen, answer, secret);

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from ipaddress import ip_network
 from typing import Any
 
 import click
 
-from kairos_core import ApiClient, ConfigError, ControlError, Signer, api_option
+from kairos_core import ApiClient, ConfigError, ControlError, GuestAccess, Signer, api_option
 
 GUEST, ROUTES = "guest", "routes"
 
 
 @contextmanager
-def approving(client: ApiClient, name: str, guest: Mapping[str, Any] | None) -> Iterator[None]:
+def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Iterator[None]:
     """Approve a guest before a request, and after it withdraw other keys of that name; None approves none.
 
-    Does nothing in a network without a key. Raises KairosError.
+    Sets the guest's `allow` to what was signed. Does nothing in a network without a key. Raises KairosError.
     """
     signer = Signer.find(client, "admit or remove a guest")
     if signer is None:
@@ -29,7 +29,16 @@ def approving(client: ApiClient, name: str, guest: Mapping[str, Any] | None) -> 
         held = signer.book.get(GUEST, guest["key"])
         if held is not None and (other := held.body.get("name", name)) != name:
             raise ConfigError(f"the public key is that of the peer {other!r}. Make one for the new peer.")
-        signer.send(signer.sign(GUEST, guest["key"], {"name": name, "routes": _networks(guest["routes"])}))
+        body = {"name": name, "routes": _networks(guest["routes"])}
+        before = next((each.body for each in signer.book.of(GUEST).values() if each.body.get("name") == name), None)
+        if before is None or "allow" in before:
+            guest.setdefault("allow", ["default"] if before is None else GuestAccess.of(before).texts)
+        try:
+            access = GuestAccess.parse(guest.get("allow", ["all"]))
+            access.check_routes(body["routes"])
+        except ValueError as error:
+            raise ConfigError(str(error)) from None
+        signer.send(signer.sign(GUEST, guest["key"], body | access.document))
     try:
         yield
     except ControlError:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
 
-from kairos_core import ApiClient, ControlError, api_option, format_columns, json_option, print_json
+from kairos_core import ApiClient, ControlError, GuestAccess, api_option, format_columns, json_option, print_json
 from kairos_net_vpn.approval import approve_routes, approving
 from kairos_net_vpn.members import wgquick
 
@@ -70,6 +71,9 @@ def show_peers(api: str | None, as_json: bool) -> None:
             ("PEER", "ADDRESS", "STATE", "ENDPOINT", "PATH", "HANDSHAKE", "SENT", "RECEIVED", "DROPPED", "PODS"), rows
         )
     )
+    for each in (each for each in state["members"] if "allow" in each):
+        blocked = " (blocked on this node; see: kairos doctor)" if each["blocked"] else ""
+        click.echo(f"{each['name']} may reach: {' '.join(each['allow']) or 'nothing'}{blocked}")
     click.echo(f"dropped: {_pairs(state['drops']) or 'nothing'}")
 
 
@@ -103,6 +107,14 @@ def peer() -> None:
 @click.option("--address", metavar="ADDRESS", help="Its address in the VPN. Without: a free one.")
 @click.option("--routes", metavar="CIDR,…", help="Networks behind it, for nodes that accept them.")
 @click.option(
+    "--allow",
+    metavar="TARGET[:PORTS]",
+    multiple=True,
+    help="What it may reach; repeatable. TARGET is nodes, a node's name, an address, a network or internet. "
+    "`default` is DNS, HTTP, HTTPS and NodePorts on all nodes, `all` is everything. "
+    "Without: `default`, or the rules that the peer already has.",
+)
+@click.option(
     "--keepalive", type=click.IntRange(0, 3600), default=0, help="Seconds between signs of life; 25 behind NAT."
 )
 @click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write the file there (mode 0600).")
@@ -121,6 +133,7 @@ def add_peer(  # noqa: PLR0913, PLR0917 - one for each option
     via: str | None,
     api: str | None,
     as_json: bool,
+    allow: tuple[str, ...] = (),
 ) -> None:
     """Admit the peer NAME and print its wg-quick file. Again with another key or endpoint: changes it."""
     if bool(public_key) is generate_key:
@@ -130,6 +143,8 @@ def add_peer(  # noqa: PLR0913, PLR0917 - one for each option
     private_key, key = wgquick.generate_key() if generate_key else (None, public_key)
     wish: dict[str, Any] = {"name": name, "key": key, "endpoint": endpoint, "address": address, "keepalive": keepalive}
     wish["routes"] = [route.strip() for route in routes.split(",")] if routes else []
+    if allow:
+        wish["allow"] = [_with_address(rule, api) for rule in allow]
     with approving(ApiClient(api), name, wish):
         answer = ApiClient(api).post({"peer_add": wish, **_via(via)}, "networks", "vpn")
     _give(answer, private_key, output, as_json)
@@ -153,6 +168,18 @@ def remove_peer(name: str, via: str | None, api: str | None) -> None:
     """Let the peer NAME go: no node talks with it any more."""
     with approving(ApiClient(api), name, None):
         ApiClient(api).post({"peer_remove": {"name": name}, **_via(via)}, "networks", "vpn")
+
+
+def _with_address(rule: str, api: str | None) -> str:
+    """Replace a node's name in a rule by its VPN address: any member could take the name later."""
+    name, colon, ports = rule.partition(":")
+    with suppress(ValueError):
+        GuestAccess.parse([rule])
+        return rule
+    found = [each["address"] for each in ApiClient(api).get("machines") if each["name"] == name and each["address"]]
+    if len(found) > 1:
+        raise ControlError(f"{len(found)} nodes are called {name!a}. Use the address from: kairos vpn peers")
+    return f"{found[0]}{colon}{ports}" if found else rule
 
 
 def _via(node: str | None) -> dict[str, str]:

@@ -6,11 +6,12 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
 from pathlib import Path
 from typing import Any
 
-from kairos_core import Attachment, Finding, Network, NetworkError, NetworkHost, PeerId, VpnSettings
+from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkError, NetworkHost, PeerId, VpnSettings
 from kairos_net_vpn import examination
 from kairos_net_vpn.dataplane.messages import Configure
 from kairos_net_vpn.machine import masquerade
@@ -23,6 +24,7 @@ from kairos_net_vpn.members import stock_peers
 from kairos_net_vpn.members.admin_requests import AdminRequests, ThisNode
 from kairos_net_vpn.members.diagnosis import DROP_WINDOW, Condition, diagnose
 from kairos_net_vpn.members.exits import Exits, remove_leftovers
+from kairos_net_vpn.members.guest_rules import GuestRules
 from kairos_net_vpn.members.outside import OutsideEndpoints
 from kairos_net_vpn.members.report import DataPlaneState, report
 from kairos_net_vpn.members.roster import RECORD_VERSION, VPN_TOPIC, RosterView, RoutePolicy, make_roster
@@ -101,6 +103,7 @@ class VpnNetwork(Network):
         remove_leftovers(host.state_directory)
         await handover.end_others(host.state_directory, settings.interface if settings.create else "")
         if not settings.create:
+            await GuestFilter.remove(host.state_directory)
             yield Attachment()
             return
         lan = read_lan(settings.interface)
@@ -138,11 +141,13 @@ class VpnNetwork(Network):
                     await supervisor.close()
                     device.remove()
                     handover.remove_socket(host.state_directory, settings.interface)
+                    await GuestFilter.remove(host.state_directory)
 
     async def remove(self, state_directory: Path) -> None:
         remove_leftovers(state_directory)
         await handover.end_others(state_directory)
         await masquerade.remove_orphans()
+        await GuestFilter.remove(state_directory)
 
     async def _lease(self, host: NetworkHost) -> IPv4Address:
         settings = self._settings
@@ -218,6 +223,7 @@ class _AttachedNode:
         self._node = ThisNode(device.name, device.address.ip, settings.pool, port, mtu, host.secret(_PSK_PURPOSE), ula)
         self.admin_requests = AdminRequests(host, self._node)
         self.exits = Exits(host, settings, self._node)
+        self._guests = GuestRules(GuestFilter(settings, host.state_directory, address=device.address.ip, ula=ula))
         self.outside = OutsideEndpoints()
         self._awaited: dict[bytes, float] = {}  # living peers, and since when they are known
         self._dead_peers, self._drops = DeadPeerDetection(), RecentDrops(DROP_WINDOW)
@@ -226,10 +232,12 @@ class _AttachedNode:
     async def running(self) -> AsyncIterator[None]:
         """Publish this node's entry and follow the ledger until the exit, which withdraws the node's endpoints."""
         self._address_monitor = AddressMonitor()
+        filtering = partial(self._guests.maintain, self._refresh, self._supervisor.stats)
         tasks = [
             asyncio.create_task(_persist("following the ledger", self._follow)),
             asyncio.create_task(_persist("upkeep", self._maintain)),
             asyncio.create_task(_persist("answering bridges", self.admin_requests.delegation.serve)),
+            asyncio.create_task(_persist("filtering guests", filtering)),
         ]
         self._publish()
         try:
@@ -250,6 +258,7 @@ class _AttachedNode:
         entry |= {"ipv6": self._device.ipv6 is not None, "routes": list(map(str, self._settings.offered))}
         entry |= {"pods": self._pods.pods.document} if self._pods.pods.own else {}
         entry |= {"exit": True} if self.exits.is_offered else {}
+        entry |= {"guest_rules": True}
         self._host.publish(VPN_TOPIC, entry)
 
     async def _follow(self) -> None:
@@ -322,7 +331,10 @@ class _AttachedNode:
             host.dropped(f"vpn_{VpnDrop.BAD_TOPIC}")
         self._unusable = unusable
         peers = stock_peers.configure_stock_peers(roster.peers, self._stock_peers, self._node.secret)
-        self._supervisor.set_peers(peers)
+        peers = self._guests.restrict(peers, self._stock_peers)
+        # A guest that the previous agent served must not stay in the data plane while its rules are replaced.
+        nodes = (key for key in node_keys if isinstance(key, bytes))
+        self._supervisor.set_peers(peers, may_keep=nodes if self._guests.filter.is_in_use else None)
         self._routes.update(roster.subnets, self._pods.routes(roster.pods), self._pods.fallback_ranges)
         self.exits.repair()
         if has_other_pods:  # only now: the data plane already accepts packets from the others' pods
@@ -343,7 +355,7 @@ class _AttachedNode:
         way = "flannel" if self._pods.pods.has_fallback else "unreachable"
         unrouted = dict.fromkeys(map(str, self._pods.pod_nodes().values()), way)
         data_plane = DataPlaneState(supervisor.peers, supervisor.last_stats, age, self._timing, unrouted)
-        return report(self._host, self._node, self._stock_peers, data_plane) | self.exits.state()
+        return report(self._host, self._node, self._stock_peers, data_plane, self._guests.filter) | self.exits.state()
 
     def examine(self) -> Iterator[Finding]:
         """Yield the findings of `diagnose` on the running VPN."""
@@ -361,6 +373,7 @@ class _AttachedNode:
         )
         yield from diagnose(condition)
         yield from self.exits.examine()
+        yield from self._guests.filter.examine()
 
 
 async def _persist(what: str, work: Callable[[], Awaitable[None]]) -> None:

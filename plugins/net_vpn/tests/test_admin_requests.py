@@ -28,7 +28,7 @@ def make_requests(ledger: SharedLedger, number: int) -> tuple[AdminRequests, Fak
     host, address = ledger.host(number), IPv4Address(f"10.1.0.{number}")
     ledger.lease(POOL, address, host.identity.peer_id)
     hosts = ["bad\nPostUp = true", f"192.0.2.{number}"]
-    said = {"key": bytes([number]) * 32, "port": 7000, "address": str(address), "hosts": hosts}
+    said = {"key": bytes([number]) * 32, "port": 7000, "address": str(address), "hosts": hosts, "guest_rules": True}
     host.publish("vpn", said)
     host.publish("peers", {"name": f"node-{number}\nPostUp = reboot"})
     return AdminRequests(host, ThisNode("kairos0", address, POOL, 7000, 1420, host.secret("vpn psk"))), host
@@ -83,6 +83,19 @@ async def test_the_same_name_again_changes_the_peer_and_keeps_its_address(reques
     assert (await requests.handle({"peer_show": {"name": "phone"}})) == again
 
 
+async def test_a_new_peer_gets_the_default_rules_and_keeps_its_rules_until_others_are_given(
+    requests: AdminRequests, ledger: SharedLedger
+) -> None:
+    assert (await add(requests))["allow"] == ["nodes:53,80,443,30000-32767"]
+    (entry,) = ledger.topics[stock_peers.STOCK_PEERS_TOPIC].values()
+    assert entry["peers"] == {}, "older versions read only this field, and cannot enforce rules"
+    for rules in (["nodes:22"], ["all"]):
+        assert (await add(requests, allow=rules))["allow"] == rules
+        assert (await add(requests, keepalive=25))["allow"] == rules
+    (entry,) = ledger.topics[stock_peers.STOCK_PEERS_TOPIC].values()
+    assert entry == {"peers": {"phone": {"key": bytes([9]) * 32, "address": "10.1.0.3", "keepalive": 25}}}
+
+
 async def test_a_wanted_address_is_taken_or_refused(requests: AdminRequests) -> None:
     assert (await add(requests, address="10.1.0.5"))["addresses"] == ["10.1.0.5/29"]
     for address in ("10.1.0.0", "10.1.0.7", "10.2.0.1", "five"):
@@ -135,6 +148,9 @@ async def test_only_who_admitted_a_peer_removes_it_unless_he_is_off(
         ({"key": base64.b64encode(bytes([2]) * 32).decode()}, "belongs to the node"),
         ({"endpoint": "router.example:51820"}, "IP address"),
         ({"keepalive": 9999}, "keepalive 9999"),
+        ({"allow": ["nodes:0"]}, "invalid rule 'nodes:0'"),
+        ({"allow": "all"}, "must be a list"),
+        ({"routes": ["0.0.0.0/0"]}, "Add --allow all"),
         ({"psk": "mine"}, "a peer has no 'psk'"),
     ],
 )
@@ -234,9 +250,20 @@ async def test_a_bridge_tells_why_a_node_does_not_admit(bridge: AdminRequests, m
             await bridge.handle({"via": via, "peer_add": {"name": "Bad Name", "key": KEY}})
 
 
+async def test_a_bridge_does_not_ask_an_older_node_to_admit_a_restricted_peer(
+    bridge: AdminRequests, ledger: SharedLedger
+) -> None:
+    ledger.host(3).publish("vpn", {"key": bytes([3]) * 32})
+    with pytest.raises(NetworkError, match="cannot admit a restricted peer"):
+        await bridge.handle({"via": "old", "peer_add": {"name": "phone", "key": KEY}})
+    for rules in (["nodes:22"], ["all"]):
+        answer = await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY, "allow": rules}})
+        assert answer["allow"] == rules
+
+
 async def test_a_node_does_not_act_for_another_node(bridge: AdminRequests, ledger: SharedLedger) -> None:
     await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY}})
     other, to = ledger.host(3), ledger.host(2).identity.peer_id
     other.publish("vpn-requests", {"to": str(to), "id": "0" * 16, "request": {"peer_remove": {"name": "phone"}}})
     await bridge.handle({"via": "stays", "peer_add": {"name": "tablet", "key": OTHER_KEY}})
-    assert set(other.published("vpn-peers")[to]["peers"]) == {"phone", "tablet"}
+    assert set(other.published("vpn-peers")[to]["restricted"]) == {"phone", "tablet"}

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Interface, IPv6Network
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import Attachment, Finding, Network, NetworkError, NetworkHost, Verdict, VpnSettings
+from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkError, NetworkHost, Verdict, VpnSettings
 from kairos_net_wireguard.entries import VPN_TOPIC
 from kairos_net_wireguard.examination import examine
 from kairos_net_wireguard.machine import Lan, ensure_forwarding, has_ipv6, read_lan
@@ -62,6 +62,7 @@ class WireGuardNetwork(Network):
 
     async def remove(self, state_directory: Path) -> None:
         await asyncio.to_thread(lambda: _kernel().remove_interfaces(_kernel().owner_of(state_directory)))
+        await GuestFilter.remove(state_directory)
 
     @asynccontextmanager
     async def _attach(self, host: NetworkHost) -> AsyncIterator[Attachment]:
@@ -90,6 +91,7 @@ class WireGuardNetwork(Network):
                 self._node = None
                 if not host.is_needed:
                     await in_thread(thread, interface.remove)
+                    await GuestFilter.remove(host.state_directory)
 
 
 def _kernel() -> Any:

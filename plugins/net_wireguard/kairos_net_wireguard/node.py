@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv6Network
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kairos_core import Finding, KairosError, NetworkHost, VpnSettings
+from kairos_core import Finding, GuestFilter, KairosError, NetworkHost, VpnSettings
 from kairos_net_wireguard.entries import VPN_TOPIC
 from kairos_net_wireguard.kernel_state import EndpointSelection, KernelState, changes
 from kairos_net_wireguard.machine import boot_id, read_lan
@@ -20,7 +20,14 @@ from kairos_net_wireguard.own_pods import OwnPods
 from kairos_net_wireguard.prefixes import Prefix
 from kairos_net_wireguard.report import Condition, diagnose, report
 from kairos_net_wireguard.roster import Roster, RosterView, WantedPeer, make_roster
-from kairos_net_wireguard.stock_peers import STOCK_PEERS_TOPIC, StockPeer, add_to_view, admitted_peers, configure
+from kairos_net_wireguard.stock_peers import (
+    STOCK_PEERS_TOPIC,
+    StockPeer,
+    add_to_view,
+    admitted_peers,
+    configure,
+    restricted,
+)
 
 if TYPE_CHECKING:
     from kairos_net_wireguard.interface import Interface
@@ -68,6 +75,7 @@ class AttachedNode:
         self._state = KernelState(0, 0)
         self._roster = Roster()
         self._stock_peers: Mapping[bytes, StockPeer] = {}
+        self._filter = GuestFilter(settings, host.state_directory, address=place.address, ula=place.ula)
         self._pod_routes: frozenset[Prefix] = frozenset()
         self._gateways: Mapping[Prefix, IPv4Address] = {}
         self._since: dict[bytes, float] = {}  # living peers, and since when they are known
@@ -138,9 +146,13 @@ class AttachedNode:
         now = asyncio.get_running_loop().time()
         living = (key for key, peer in peers.items() if peer.keepalive and key not in self._stock_peers)
         self._since = {key: self._since.get(key, now) for key in living}
+        guests = restricted(peers, self._stock_peers)
+        peers = {**peers, **{key: replace(peers[key], allowed=frozenset()) for key in self._filter.blocked(guests)}}
         wanted = tuple(changes(peers, self._endpoints.choose(peers, state, now), state))
         if wanted:
             await self._in_thread(lambda: self._interface.apply(wanted))
+        if await self._filter.load(guests):
+            self._changed.set()
         pods = self._pods.routes(self._roster.pods, self._lan)
         routes = {**dict.fromkeys(self._roster.subnets), **pods}
         failed = await self._in_thread(lambda: self._interface.set_routes(routes))
@@ -209,6 +221,7 @@ class AttachedNode:
             wanted=self._roster.peers,
             names={entry["key"]: names.get(peer) or peer.short for peer, entry in entries if _has_key(entry)},
             guests={key: peer.name for key, peer in self._stock_peers.items()},
+            access={key: self._filter.describe(peer.access) for key, peer in self._stock_peers.items()},
             since={key: now - since for key, since in self._since.items()},
             pods=self._pod_routes,
             trouble=self._trouble or self._pods.trouble,
@@ -221,7 +234,7 @@ class AttachedNode:
 
     def examine(self) -> tuple[Finding, ...]:
         """Return the findings on the running VPN."""
-        return tuple(diagnose(self._condition(), time.time()))
+        return (*diagnose(self._condition(), time.time()), *self._filter.examine())
 
 
 def _has_key(entry: Mapping[str, Any]) -> bool:

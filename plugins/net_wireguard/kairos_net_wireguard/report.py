@@ -38,6 +38,8 @@ class Condition:
     """What is wrong with routing pods, or why the kernel refused a change; empty when all is well."""
     has_fallback: bool = True
     """Whether flannel carries the pod traffic that the VPN does not."""
+    access: Mapping[bytes, Mapping[str, Any]] = field(default_factory=dict, kw_only=True)
+    """What each stock peer may reach, as fields of the report."""
 
 
 def report(condition: Condition, unix_now: float) -> dict[str, Any]:
@@ -76,6 +78,7 @@ def _describe(key: bytes, wanted: WantedPeer, condition: Condition, unix_now: fl
         "handshake": None if age is None else round(age, 1),
         "sent": peer.sent,
         "received": peer.received,
+        **condition.access.get(key, {}),
     }
 
 

@@ -4,21 +4,22 @@ A node's entry of the topic `vpn-peers`: `{"peers": {NAME: {"key": 32 bytes, "ad
 "192.0.2.9:51820", "routes": ["192.168.7.0/24"], "keepalive": 25}}, "dismissed": […]}`; only key and address are needed.
 A stock peer is admitted while the node that let it in leases its address. `dismissed` has the stock peers that a node
 has removed in place of another one, which was off: 32 bytes of that node's peer id, then the stock peer's key.
+Peers that have rules (`"allow": ["nodes:443"]`) are listed under `restricted`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address
 from typing import Any
 
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from kairos_core import Address, PeerId, PeerLink
-from kairos_net_wireguard.entries import KEY_SIZE
+from kairos_core import Address, FilteredGuest, GuestAccess, PeerId, PeerLink, read_guests
+from kairos_net_wireguard.entries import KEY_SIZE, read_prefixes
 from kairos_net_wireguard.roster import RosterView, WantedPeer
 
 STOCK_PEERS_TOPIC = "vpn-peers"
@@ -39,6 +40,7 @@ class StockPeer:
     endpoint: Address | None = None
     routes: tuple[str, ...] = ()
     keepalive: int = 0
+    access: GuestAccess = field(default_factory=GuestAccess, kw_only=True)
 
 
 def admitted_peers(
@@ -82,6 +84,15 @@ def configure(peers: Mapping[bytes, WantedPeer], admitted: Mapping[bytes, StockP
     return configured
 
 
+def restricted(peers: Mapping[bytes, WantedPeer], admitted: Mapping[bytes, StockPeer]) -> dict[bytes, FilteredGuest]:
+    """Return the stock peers whose packets must be filtered."""
+    return {
+        key: FilteredGuest(access=guest.access, sources=peers[key].allowed)
+        for key, guest in admitted.items()
+        if guest.access.is_restricted and key in peers
+    }
+
+
 def stock_peer_psk(secret: bytes, key: bytes) -> bytes:
     """Derive a stock peer's pre-shared key from the network's, as every node does."""
     return HKDF(SHA256(), length=32, salt=None, info=b"kairos vpn peer " + key).derive(secret)
@@ -94,8 +105,7 @@ def _dismissed(entry: Mapping[str, Any]) -> Iterator[bytes]:
 
 def _parse_all(entry: Mapping[str, Any]) -> Iterator[StockPeer]:
     """Yield the stock peers of a node's entry; skip what is malformed."""
-    peers = entry.get("peers")
-    for name, value in list(peers.items())[:MAX_STOCK_PEERS] if isinstance(peers, Mapping) else ():
+    for name, value in list(read_guests(entry).items())[:MAX_STOCK_PEERS]:
         with suppress(ValueError):
             if isinstance(name, str) and isinstance(value, Mapping):
                 yield _parse(name, value)
@@ -111,4 +121,6 @@ def _parse(name: str, value: Mapping[str, Any]) -> StockPeer:
     if not isinstance(routes, list | tuple) or not all(isinstance(route, str) for route in routes):
         raise ValueError("routes are a list of networks")
     endpoint = Address.parse(str(value["endpoint"])) if value.get("endpoint") else None
-    return StockPeer(name, key, IPv4Address(str(value.get("address"))), endpoint, tuple(routes[:MAX_ROUTES]), keepalive)
+    address, access, routes = IPv4Address(str(value.get("address"))), GuestAccess.of(value), tuple(routes[:MAX_ROUTES])
+    access.check_routes(map(str, read_prefixes(routes)))
+    return StockPeer(name, key, address, endpoint, routes, keepalive, access=access)

@@ -258,3 +258,30 @@ async def test_the_pre_shared_key_of_nodes_follows_a_rotation(
         monkeypatch.setattr(FakeNetworkHost, "current_secret", lambda _host, _purpose: b"n" * 32)
         peer.publish("peers", {"proof": b"new"})
         await until(lambda: [known.psk for known in interface.state.peers.values()] == [b"n" * 32])
+
+
+@pytest.mark.system
+async def test_a_restricted_guest_has_an_allowed_address_only_once_its_rules_are_loaded(
+    ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nft = tmp_path / "nft"  # the real one, in a network namespace of its own
+    monkeypatch.setattr("shutil.which", lambda *_, **__: str(nft) if nft.exists() else None)
+    admitting, old, new = other(ledger), bytes([8]) * 32, bytes([9]) * 32
+    for address in ("10.1.0.8", "10.1.0.9"):
+        ledger.lease(POOL, IPv4Address(address), admitting.identity.peer_id)
+    restricted = {"new": {"key": new, "address": "10.1.0.9", "allow": ["nodes:443"]}}
+    admitting.publish("vpn-peers", {"peers": {"old": {"key": old, "address": "10.1.0.8"}}, "restricted": restricted})
+    made = WireGuardNetwork()
+    async with made.attach(ledger.host(1, directory=tmp_path)):
+        await until(lambda: any("nft is missing" in finding.message for finding in made.examine()))
+        peers = interfaces[0].state.peers
+        assert IPv4Network("10.1.0.8/32") in peers[old].allowed
+        assert not peers[new].allowed
+        shown = {each["name"]: (each["allow"], each["blocked"]) for each in made.state()["members"] if "allow" in each}
+        assert shown == {"old": (["all"], False), "new": (["nodes:443"], True)}
+        nft.write_text('#!/bin/sh\nexec unshare -n /usr/sbin/nft "$@"\n')
+        nft.chmod(0o700)
+        await until(lambda: IPv4Network("10.1.0.9/32") in interfaces[0].state.peers[new].allowed)
+        script = tmp_path / "kairos_guests_kairos0"
+        assert "ip saddr { 10.1.0.9/32 } jump" in script.read_text()
+    assert not script.exists()

@@ -12,14 +12,14 @@ from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
 from typing import Any
 
-from kairos_core import NetworkError, NetworkHost, PeerId
+from kairos_core import GuestAccess, NetworkError, NetworkHost, PeerId, write_guests
 from kairos_net_vpn.members import stock_peers
 from kairos_net_vpn.members.delegation import Delegation
 from kairos_net_vpn.members.roster import VPN_TOPIC, VpnEntry, parse_entry
 from kairos_net_vpn.members.stock_peers import MAX_STOCK_PEERS, NAME, STOCK_PEERS_TOPIC, StockPeer
 from kairos_net_vpn.members.ula import ula_address
 
-_FIELDS = frozenset({"name", "key", "address", "endpoint", "routes", "keepalive"})
+_FIELDS = frozenset({"name", "key", "address", "endpoint", "routes", "keepalive", "allow"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +71,21 @@ class AdminRequests:
 
         match request:
             case {"peer_add": {"name": str(name)} as fields}:
-                key = self._parse(fields, self._node.address).key
-                await self.delegation.ask(node, request, lambda: name in admitted() and admitted()[name].key == key)
+                peer = self._parse(fields, self._node.address, admitted().get(name))
+                asked = {field: value for field, value in fields.items() if field != "allow"}
+                if self._host.published(VPN_TOPIC).get(node, {}).get("guest_rules") is True:
+                    asked["allow"] = peer.access.texts
+                elif peer.access.is_restricted:
+                    raise NetworkError(
+                        f"{node.short} cannot admit a restricted peer: it runs an older Kairos, or another VPN. "
+                        "Choose another node, or use --allow all"
+                    )
+
+                def is_done() -> bool:
+                    found = admitted().get(name)
+                    return found is not None and (found.key, found.access) == (peer.key, peer.access)
+
+                await self.delegation.ask(node, {**request, "peer_add": asked}, is_done)
                 return self._answer(name, admitted()[name])
             case {"peer_show": {"name": str(name)}}:
                 return self._answer(name, admitted().get(name) or self._find(name))
@@ -98,7 +111,7 @@ class AdminRequests:
         own = self.own_peers()
         self._check(name, fields, own)
         wanted = self._wanted(fields.get("address")) or (own[name].address if name in own else None)
-        peer = self._parse(fields, wanted or self._node.address)
+        peer = self._parse(fields, wanted or self._node.address, own.get(name))
         self._check_key(name, peer.key)
         address = await self._host.lease(self._node.pool, wanted, guest=name)
         peer = replace(peer, address=address)
@@ -134,13 +147,16 @@ class AdminRequests:
             raise NetworkError(f"the address {address} is not one that a peer of {pool} can have")
         return address
 
-    def _parse(self, fields: Mapping[str, Any], address: IPv4Address) -> StockPeer:
+    def _parse(self, fields: Mapping[str, Any], address: IPv4Address, before: StockPeer | None) -> StockPeer:
+        """Parse a request. Without `allow`, a peer that exists keeps its rules, and a new one gets the default."""
         try:
             key = base64.b64decode(str(fields.get("key", "")), validate=True)
         except binascii.Error:
             key = b""
         try:
-            return stock_peers.parse_stock_peer({**fields, "key": key, "address": str(address)})
+            rest = {**fields, "key": key, "address": str(address)}
+            access = GuestAccess.parse(rest.pop("allow", before.access.texts if before else ["default"]))
+            return stock_peers.parse_stock_peer(rest | access.document)
         except ValueError as error:
             raise NetworkError(str(error)) from None
 
@@ -178,7 +194,7 @@ class AdminRequests:
         before = self._host.published(STOCK_PEERS_TOPIC).get(self._host.identity.peer_id, {})
         gone = [*([removed] if removed else []), *before.get("dismissed", ())][: stock_peers.MAX_DISMISSED]
         value = {
-            "peers": {name: peer.document for name, peer in own.items()},
+            **write_guests({name: peer.document for name, peer in own.items()}),
             **({"dismissed": gone} if gone else {}),
         }
         self._host.publish(STOCK_PEERS_TOPIC, value if own or gone else None)
@@ -204,6 +220,7 @@ class AdminRequests:
             ],
             "mtu": self._node.mtu,
             "keepalive": peer.keepalive,
+            "allow": peer.access.texts,
             "psk": base64.b64encode(stock_peers.stock_peer_psk(self._node.secret, peer.key)).decode(),
             "nodes": self._nodes(),
         }

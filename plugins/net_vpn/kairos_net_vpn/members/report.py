@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from kairos_core import NetworkHost
+from kairos_core import GuestFilter, NetworkHost
 from kairos_net_vpn.dataplane.messages import PeerStats, SetPeer, Stats
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
 from kairos_net_vpn.members.roster import VPN_TOPIC
@@ -28,7 +28,11 @@ class DataPlaneState:
 
 
 def report(
-    host: NetworkHost, node: ThisNode, admitted: Mapping[bytes, AdmittedPeer], state: DataPlaneState
+    host: NetworkHost,
+    node: ThisNode,
+    admitted: Mapping[bytes, AdmittedPeer],
+    state: DataPlaneState,
+    guests: GuestFilter,
 ) -> dict[str, Any]:
     """Return this node's settings and counters, and under `members` the state of each peer."""
     stats = state.stats
@@ -40,6 +44,7 @@ def report(
             **describe_peer(peer, found.get(key), state.age, state.timing),
             **_path_to(found.get(key), owners),
             "pods": _pods(peer, state.unrouted),
+            **(guests.describe(admitted[key].peer.access) if key in admitted else {}),
         }
         for key, peer in state.peers.items()
     ]

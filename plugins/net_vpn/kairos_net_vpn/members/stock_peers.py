@@ -5,21 +5,21 @@ A node's entry of the topic `vpn-peers`: `{"peers": {NAME: {"key": 32 bytes, "ad
 admitted the peer signs the entry, which stays until the node removes it, and leases the peer's address. So every node
 knows who admitted a stock peer, and the peer is out as soon as its entry or its lease is gone. While the admitting node
 is off, other nodes may remove its stock peers: `dismissed` in their own entries lists the admitting node's peer id and
-the stock peer's key, 64 bytes each.
+the stock peer's key, 64 bytes each. Peers that have rules (`"allow": ["nodes:443"]`) are listed under `restricted`.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, ip_address, ip_network
 from typing import Any
 
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from kairos_core import PeerId, PeerLink
+from kairos_core import GuestAccess, PeerId, PeerLink, read_guests
 from kairos_net_vpn.dataplane.messages import SetPeer
 from kairos_net_vpn.members.roster import KEY_SIZE, RosterView
 
@@ -44,11 +44,12 @@ class StockPeer:
     endpoint: str | None = None
     routes: tuple[str, ...] = ()
     keepalive: int = 0
+    access: GuestAccess = field(default_factory=GuestAccess, kw_only=True)
 
     @property
     def document(self) -> dict[str, Any]:
         """The peer as the ledger entry has it, without empty fields."""
-        fields: dict[str, Any] = {"key": self.key, "address": str(self.address)}
+        fields: dict[str, Any] = {"key": self.key, "address": str(self.address), **self.access.document}
         fields |= {"endpoint": self.endpoint} if self.endpoint else {}
         fields |= {"routes": list(self.routes)} if self.routes else {}
         return fields | ({"keepalive": self.keepalive} if self.keepalive else {})
@@ -76,13 +77,15 @@ def parse_stock_peer(value: object) -> StockPeer:
     if type(keepalive) is not int or not 0 <= keepalive <= MAX_KEEPALIVE:
         raise ValueError(f"keepalive {keepalive!r} is not 0 to {MAX_KEEPALIVE} seconds")
     address = _parse(IPv4Address, value.get("address"), "address", "like 10.1.0.9")
-    return StockPeer(key, address, _endpoint(value.get("endpoint")), _routes(value.get("routes", ())), keepalive)
+    routes, access = _routes(value.get("routes", ())), GuestAccess.of(value)
+    access.check_routes(routes)
+    return StockPeer(key, address, _endpoint(value.get("endpoint")), routes, keepalive, access=access)
 
 
 def parse_stock_peers(value: Mapping[str, Any]) -> dict[str, StockPeer]:
     """Parse a node's entry. Raises ValueError when any part is malformed: then none of its peers is admitted."""
-    peers = value.get("peers")
-    if not isinstance(peers, Mapping) or len(peers) > MAX_STOCK_PEERS:
+    peers = read_guests(value)
+    if not isinstance(value.get("peers"), Mapping) or len(peers) > MAX_STOCK_PEERS:
         raise ValueError(f"an entry has an object of up to {MAX_STOCK_PEERS} peers")
     if not all(isinstance(name, str) and NAME.fullmatch(name) for name in peers):
         raise ValueError("a name has lower-case letters, digits, dots and hyphens")

@@ -21,6 +21,7 @@ def format_file(answer: Mapping[str, Any], private_key: str | None = None) -> st
     """Return the file's text. It contains the pre-shared key, and the private key or else a placeholder for it."""
     lines = [
         f"# {_comment(answer['name'])}: a peer of this Kairos network",
+        *([f"# It may reach: {' '.join(answer['allow']) or 'nothing'}"] if "allow" in answer else []),
         "[Interface]",
         f"PrivateKey = {private_key or PLACEHOLDER}",
         f"Address = {', '.join(answer['addresses'])}",

@@ -125,9 +125,12 @@ class DataPlaneSupervisor:
             self._watcher.cancel()
             await asyncio.gather(self._watcher, return_exceptions=True)
 
-    def set_peers(self, peers: Mapping[bytes, SetPeer]) -> None:
-        """Send the data plane the peers that are new, changed or gone since the last call."""
-        kept = self._kept_peers()
+    def set_peers(self, peers: Mapping[bytes, SetPeer], *, may_keep: Iterable[bytes] | None = None) -> None:
+        """Send the data plane the peers that are new, changed or gone since the last call.
+
+        `may_keep` limits which of the previous agent's peers stay unchanged for a while.
+        """
+        kept = self._kept_peers() if may_keep is None else self._kept_peers().intersection(may_keep)
         known = {key: peer for key, peer in peers.items() if peer.eager or key not in kept}
         changed = [peer for key, peer in known.items() if self._peers.get(key) != peer]
         self._previous_peers -= known.keys()

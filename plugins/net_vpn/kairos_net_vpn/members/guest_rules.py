@@ -1,0 +1,55 @@
+"""Gives the data plane a restricted stock peer's addresses only while the kernel filters its packets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import ip_network
+
+from kairos_core import FilteredGuest, GuestFilter
+from kairos_net_vpn.dataplane.messages import SetPeer
+from kairos_net_vpn.members.stock_peers import AdmittedPeer
+
+CHECK_INTERVAL = 5.0
+"""Seconds between two checks that the rules are still loaded."""
+
+
+class GuestRules:
+    """Drives a `GuestFilter` from the roster."""
+
+    def __init__(self, guest_filter: GuestFilter) -> None:
+        self.filter = guest_filter
+        self._guests: dict[bytes, FilteredGuest] = {}
+        self._changed = asyncio.Event()
+
+    def restrict(self, peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedPeer]) -> dict[bytes, SetPeer]:
+        """Return the peers for the data plane. A guest without loaded rules keeps its session, but has no address."""
+        guests = {
+            key: FilteredGuest(
+                access=admission.peer.access,
+                sources=frozenset(map(ip_network, (*peer.addresses, *peer.routes, *peer.standby))),
+            )
+            for key, admission in admitted.items()
+            if admission.peer.access.is_restricted and (peer := peers.get(key))
+        }
+        if guests != self._guests:
+            self._guests = guests
+            self._changed.set()
+        blocked = self.filter.blocked(guests)
+        return {**peers, **{key: replace(peers[key], addresses=(), routes=(), standby=()) for key in blocked}}
+
+    async def maintain(self, refresh: Callable[[], None], flush: Callable[[], Awaitable[object]]) -> None:
+        """Keep the rules loaded until cancelled.
+
+        `refresh` calls `restrict` and sends the result; `flush` returns when the data plane has read all that was sent.
+        """
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL if self.filter.is_in_use else None):
+                    await self._changed.wait()
+            self._changed.clear()
+            await flush()  # a removed guest must be gone before its rules are
+            if not self._changed.is_set() and await self.filter.load(self._guests):
+                refresh()

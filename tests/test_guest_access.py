@@ -1,0 +1,40 @@
+"""The rules of guests as the operator writes them, and as the ledger stores them."""
+
+from __future__ import annotations
+
+import pytest
+
+from kairos_core import GuestAccess
+
+
+@pytest.mark.parametrize(
+    ("written", "stored"),
+    [
+        ("default", "nodes:53,80,443,30000-32767"),
+        ("all", "all"),
+        ("internet", "internet"),
+        ("10.1.0.5/32:90-100,22,95-110/udp", "10.1.0.5:22,90-110/udp"),
+        ("192.168.1.0/24", "192.168.1.0/24"),
+        ("fd00::1", "fd00::1"),
+        ("[fd00::/64]:22/tcp", "[fd00::/64]:22/tcp"),
+    ],
+)
+def test_a_rule_is_stored_in_a_form_that_reads_back_the_same(written: str, stored: str) -> None:
+    access = GuestAccess.parse([written])
+    assert access.texts == [stored]
+    assert GuestAccess.of(access.document) == access
+
+
+@pytest.mark.parametrize(
+    "rule", ["", "node", "nodes:", "nodes:65536", "nodes:9-1", "nodes:1/icmp", "10.0.0.1/8", "fe80::%eth0/64", 22]
+)
+def test_an_invalid_rule_is_refused_and_allows_nothing_in_the_ledger(rule: object) -> None:
+    with pytest.raises(ValueError, match="rule"):
+        GuestAccess.parse([rule, "all"])
+    assert GuestAccess.of({"allow": [rule, "nodes:22"]}).texts == ["nodes:22"]
+
+
+@pytest.mark.parametrize("allow", [None, "all", ["all"], {}, []])
+def test_only_a_guest_without_the_field_is_unrestricted(allow: object) -> None:
+    assert GuestAccess.of({"allow": allow}).rules == ()
+    assert not GuestAccess.of({}).is_restricted
