@@ -51,6 +51,10 @@ class NetworkError(KairosError):
     """An interface, an address or a route cannot be made."""
 
 
+class AddressTakenError(NetworkError):
+    """The requested VPN address belongs to another machine, so trying again will not help."""
+
+
 class EngineError(KairosError):
     """Kubernetes cannot be installed, started or asked."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,8 +12,6 @@ import click
 from kairos_core.cli.output import print_json
 from kairos_core.model import PeerId
 from kairos_core.protocol.token import WITH_ERAS, Terms, Token, format_token, new_token
-
-_FIREWALL = "  vpn:\n    firewall: true  # close Kubernetes' ports to everything but the VPN"
 
 _interval = click.argument("interval", type=click.IntRange(1, 2**63 - 1), default=3600)
 _nodes = click.option(
@@ -57,6 +56,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
 
     The keys of the token rotate every INTERVAL seconds (default 3600). The token names the operator's key,
     which is made unless this machine has one. The file closes Kubernetes' ports to everything but the VPN.
+    With --nodes it also names larger networks for the VPN and for pods if the defaults are too small.
     """
     from kairos_core.cli.operator_key import ensure_key
 
@@ -68,7 +68,22 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     token = _token(interval, nodes, None if no_operator_key else ensure_key().peer_id)
     if approve:
         token = replace(token, kairos=replace(token.kairos or Terms(), version=WITH_ERAS, approve=True))
-    click.echo(f"#cloud-config\n\np2p:\n  network_token: {format_token(token)}\n{_FIREWALL}")
+    click.echo("\n".join(_config_lines(token, nodes or 1)))
+
+
+def _config_lines(token: Token, nodes: int) -> Iterator[str]:
+    from kairos_core.cluster.address_pool import pod_network_for, pool_for
+    from kairos_core.vpn_settings import DEFAULT_SUBNET
+
+    yield "#cloud-config\n"
+    if pods := pod_network_for(nodes):
+        yield "# Each node takes a /24 for its pods, so the default /16 ends at 256 nodes."
+        yield "# With kubeadm or k0s, set this network as podSubnet or podCIDR instead."
+        yield f"k3s:\n  args:\n    - --cluster-cidr={pods}\n"
+    yield f"p2p:\n  network_token: {format_token(token)}\n  vpn:"
+    yield "    firewall: true  # close Kubernetes' ports to everything but the VPN"
+    if (pool := pool_for(nodes)) != DEFAULT_SUBNET:
+        yield f"    subnet: {pool}  # VPN addresses for {nodes} nodes, and for bridges and guests"
 
 
 def _print_renewed(file: Path) -> None:

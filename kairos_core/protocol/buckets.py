@@ -36,6 +36,7 @@ PEERS = "peers"  # who is a member, where it listens, what it wishes to be
 REPORTS = "reports"  # how far each node has come
 REACH = "reach"  # <peer id>: the machines to which this node has no tunnel, or only a relayed one
 LEASES = "leases"  # <address>/<peer id>: who holds which VPN address
+HOLDERS = "holders"  # <peer id>: holders of VPN addresses that this node remembers; see `cluster.addresses`
 PREPARES = "prepares"  # the election: see kairos_core.cluster.paxos
 REGISTERS = "registers"
 PROPOSALS = "proposals"

@@ -8,7 +8,7 @@ import logging
 import socket
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -24,6 +24,7 @@ from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.otp import Keyring, NetworkKey
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.last_lease import LastLease
+from kairos_core.runtime.leases import Leases
 
 if TYPE_CHECKING:
     from kairos_core.cluster.approvals import Approvals
@@ -38,6 +39,9 @@ ALONE = 30.0
 
 LEASE_PAUSE = 0.15
 """Seconds between claiming an address and using it: time for a simultaneous claim of the same to arrive."""
+
+LONGEST_LEASE_PAUSE = 2.0
+"""Seconds to which that pause grows while claims keep losing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +78,8 @@ class Surroundings:
     approvals: Approvals | None = None
     wanted_addresses: tuple[str, ...] = ()
     """The node addresses in the operator's arguments."""
+    leases: Leases | None = field(default=None, kw_only=True)
+    """The node's knowledge of VPN addresses. None: only the ledger is read."""
 
 
 BARE = Surroundings()
@@ -233,6 +239,7 @@ class NodeNetworkHost(NetworkHost):
         self.state_directory = state_directory
         self._driver, self._keyring = driver, keyring
         self._last_lease = LastLease(state_directory, driver.me)
+        self._leases = around.leases or Leases(driver)
         self._leased: list[tuple[IPv4Network, IPv4Address]] = []
         self._around, self._is_lost = around, False
         self.is_outdated = False
@@ -273,16 +280,19 @@ class NodeNetworkHost(NetworkHost):
         return tuple(PeerLink(member.peer, member.address, member.alive) for member in members)
 
     def leases(self, pool: IPv4Network) -> Mapping[IPv4Address, PeerId]:
-        return addresses.holders(addresses.read_claims(self._driver.entries(LEASES)), pool)
+        return self._leases.holders(pool)
 
     async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None, *, guest: str = "") -> IPv4Address:
+        self._leases.pool = pool
         await self._introduction()
         if not guest and not self._claimed(pool, guest):  # at the door we cannot see which addresses are free
             await self._driver.admitted.wait()
+        pause = LEASE_PAUSE
         while True:
             address = self._candidate(pool, wanted, guest)
-            if self._claim(address, guest):
-                await asyncio.sleep(LEASE_PAUSE)
+            if self._claim(pool, address, guest):
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, LONGEST_LEASE_PAUSE)
             if self.leases(pool).get(address) == self._driver.me:
                 if not guest:
                     self._leased.append((pool, address))
@@ -322,38 +332,41 @@ class NodeNetworkHost(NetworkHost):
                 await self._driver.introduced.wait()
 
     def _candidate(self, pool: IPv4Network, wanted: IPv4Address | None, guest: str) -> IPv4Address:
-        held = self.leases(pool)
-        mine = [address for address in self._claimed(pool, guest) if held.get(address) == self._driver.me]
+        """Withdraw the claims that we have lost, and return the address to claim. Raises NetworkError."""
+        me, held = self._driver.me, self.leases(pool)
+        for address in self._claimed(pool, guest):
+            if held.get(address) != me:
+                self._driver.publish(LEASES, f"{address}/{me}", None)
+        mine = self._claimed(pool, guest)
         if wanted is not None and wanted not in pool:
             raise NetworkError(f"the address {wanted} is not one of {pool}. Choose one of the pool, or another pool")
-        if wanted is not None:
-            if wanted in held and wanted not in mine:
-                raise NetworkError(
-                    f"the address {wanted} is held by the node {held[wanted]}. Choose another static address, or "
-                    "none to have one chosen"
-                )
-            return wanted
+        if mine and wanted in (None, *mine):
+            return wanted or min(mine)
         last = None if guest else self._last_lease.load()
-        if not mine and last is not None and last not in held and pool[0] < last < pool[-1]:
+        if last and wanted in (None, last) and pool[0] < last < pool[-1] and self._leases.would_regain(last):
             return last
-        address = min(mine, default=None) or addresses.free_address(pool, self._driver.me, held)
-        if address is None:
-            raise NetworkError(
-                f"all {len(held)} addresses of {pool} are taken. Set a larger p2p.vpn.subnet on all nodes"
-            )
-        return address
+        if wanted is not None:
+            self._leases.require_available(pool, wanted, guest)
+            return wanted
+        reserved = self._leases.reserved(pool)
+        own = None if guest else addresses.held_by(me, reserved)
+        return own or addresses.free_address(pool, me, {**reserved, **held}) or self._leases.last_resort(pool)
 
-    def _claim(self, address: IPv4Address, guest: str) -> bool:
-        key = f"{address}/{self._driver.me}"
-        current = self._driver.get(LEASES, key)
-        renewals = current.content.get("renewals", 0) if current and isinstance(current.content, dict) else 0
-        whose = {"guest": guest} if guest else {}
-        return self._driver.publish(LEASES, key, {"renewals": renewals, **whose})
+    def _claim(self, pool: IPv4Network, address: IPv4Address, guest: str) -> bool:
+        """Publish a claim unless we have one; return whether it is new."""
+        if address in self._claimed(pool, guest):
+            return False
+        # Older versions compare only weights. This keeps them from giving a node's address to a bridge.
+        claim = addresses.Claim(address, self._driver.me, 0, -1 if self._leases.is_bridge else 0, guest)
+        if address in self._leases.abandoned(pool):
+            self._leases.outweigh(claim, (each for each in self._leases.claims() if each.address == address))
+        else:
+            self._driver.publish(LEASES, claim.holding.key, claim.value)
+        return True
 
     def _claimed(self, pool: IPv4Network, guest: str) -> list[IPv4Address]:
         """Return what this node claims for a guest; for the empty name, what it claims for itself."""
-        claims = addresses.read_claims(self._driver.entries(LEASES))
-        mine = (claim for claim in claims if claim.peer == self._driver.me and claim.guest == guest)
+        mine = (claim for claim in self._leases.claims() if claim.peer == self._driver.me and claim.guest == guest)
         return [claim.address for claim in mine if claim.address in pool]
 
     def _release_others(self, pool: IPv4Network, kept: IPv4Address | None, guest: str) -> None:

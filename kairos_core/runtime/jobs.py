@@ -6,11 +6,10 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from ipaddress import IPv4Network, ip_address
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from kairos_core.cluster import addresses
 from kairos_core.cluster.view_builder import MAX_NAME
 from kairos_core.errors import KairosError
 from kairos_core.jobs import Job, JobHost, Member
@@ -20,6 +19,7 @@ from kairos_core.protocol.buckets import LEASES, PEERS, REPORTS, VALUES
 from kairos_core.protocol.orders import OrderBook
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.hosts import publish_topic, read_topic
+from kairos_core.runtime.leases import Leases
 from kairos_core.runtime.reconciler import Reconciler
 from kairos_core.settings import SecretStr
 
@@ -38,7 +38,7 @@ _ROLES = {role.value: role for role in Role}
 class NodeJobHost(JobHost):
     """The jobs' window on a running node."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the last two are optional
         self,
         driver: GossipDriver,
         reconciler: Reconciler,
@@ -46,7 +46,9 @@ class NodeJobHost(JobHost):
         goes_on: Callable[[], bool],
         *,
         book: OrderBook | None = None,
+        leases: Leases | None = None,
     ) -> None:
+        self._leases = leases or Leases(driver)
         self.state_directory, self._book = state, book
         self._driver, self._reconciler, self._goes_on = driver, reconciler, goes_on
 
@@ -67,8 +69,7 @@ class NodeJobHost(JobHost):
         return self._goes_on()
 
     def members(self) -> Sequence[Member]:
-        claims = addresses.read_claims(self._driver.entries(LEASES))
-        held = addresses.without_guests(addresses.holders(claims, IPv4Network("0.0.0.0/0")), claims)
+        held = self._leases.node_addresses()
         leases = {peer: str(address) for address, peer in sorted(held.items(), reverse=True)}
         peers = sorted({entry.author for entry in self._driver.entries(PEERS)})
         return [self.me if peer == self._driver.me else self._member(peer, leases.get(peer)) for peer in peers]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from ipaddress import IPv4Network
 
 from kairos_core.cluster import addresses, roles
 from kairos_core.cluster.paths import PeerPath
@@ -11,12 +10,9 @@ from kairos_core.cluster.reach import Reach
 from kairos_core.cluster.verdict import MachineState, Situation, machine_states
 from kairos_core.cluster.view import NodeEntry, Report
 from kairos_core.model import PeerId, Role
-from kairos_core.protocol.buckets import LEASES
 from kairos_core.runtime.control import MachineStatus
 from kairos_core.runtime.node import Node
 from kairos_core.runtime.reach import read_reaches
-
-_EVERYWHERE = IPv4Network("0.0.0.0/0")
 
 
 class MachineTable:
@@ -26,8 +22,7 @@ class MachineTable:
         driver, self._paths = node.driver, paths
         self._reconciler, self._view, self._decision = node.reconciler, situation.view, situation.decision
         self._members = driver.gossip.membership.members
-        claims = addresses.read_claims(driver.entries(LEASES))
-        self._leases = addresses.without_guests(addresses.holders(claims, _EVERYWHERE), claims)
+        self._leases = node.leases.node_addresses()
         self._states, self._reaches = machine_states(situation), read_reaches(driver, situation.view)
 
     def rows(self) -> tuple[MachineStatus, ...]:

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kairos_core.errors import KairosError
+from kairos_core.errors import AddressTakenError, KairosError
 from kairos_core.interfaces import Network
 from kairos_core.model import Attachment
 from kairos_core.protocol.otp import Keyring
@@ -37,7 +37,7 @@ class Attachments:
 
 
 class NetworkRunner:
-    """Keeps the networks up until cancelled."""
+    """Keeps the networks up until cancelled. On a bridge, `run` raises AddressTakenError instead of retrying."""
 
     def __init__(
         self,
@@ -63,9 +63,11 @@ class NetworkRunner:
                     await host.guard()
                 if host.is_outdated:
                     continue
-                logger.warning("another node holds our address now: taking a new one")
+                logger.warning("another node holds our VPN address now")
                 self._set(None, None, None)
             except KairosError as error:
+                if isinstance(error, AddressTakenError) and self._around.leases and self._around.leases.is_bridge:
+                    raise
                 if str(error) != self.attachments.error:
                     logger.error("%s", error)
                 self._set(None, None, str(error))

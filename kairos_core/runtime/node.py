@@ -21,6 +21,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from kairos_core.cluster import roles
 from kairos_core.config import Config
 from kairos_core.errors import KairosError
 from kairos_core.interfaces import Discovery, Stream
@@ -41,6 +42,7 @@ from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.hosts import Loan, NodeBeacon, NodeTransportHost, Surroundings
 from kairos_core.runtime.jobs import JobRunner, NodeJobHost
 from kairos_core.runtime.lan import lan_addresses
+from kairos_core.runtime.leases import Leases
 from kairos_core.runtime.memory import keep_small
 from kairos_core.runtime.networks import NetworkRunner
 from kairos_core.runtime.node_address import wanted_addresses
@@ -111,6 +113,7 @@ class Node:
         self.sessions = Sessions(self.driver, self.parts.transport, self._serve_forward)
         self._host = NodeTransportHost(self.driver, keyring, self._receive, self.sessions.accept)
         self.trust, self.doorkeeper = self._govern(orders, guards_routes=guards_routes)
+        self.leases = self._make_leases()
         self._around = self._make_surroundings()
         self._networks = NetworkRunner(self.driver, keyring, self.parts.networks, self._state.path, self._around)
         self.reconciler: Reconciler = Reconciler(
@@ -118,7 +121,9 @@ class Node:
         )
         self.twins = Twins(self.driver, FingerprintFile(state), self._introduce)
         book = self.trust.book if self.trust else None
-        self.job_host = NodeJobHost(self.driver, self.reconciler, self._state.path, self._kubernetes_goes_on, book=book)
+        self.job_host = NodeJobHost(
+            self.driver, self.reconciler, self._state.path, self._kubernetes_goes_on, book=book, leases=self.leases
+        )
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         self.failover = Failover(
             lambda: (self.reconciler.view, self.reconciler.actions.decision),
@@ -149,6 +154,22 @@ class Node:
         trust = Trust(governance, orders, self.driver, guards_routes=guards_routes)
         return trust, Doorkeeper(gate, self.driver, self._state.path)
 
+    def _make_leases(self) -> Leases:
+        is_bridge = self.kind == "operator"
+        return Leases(
+            self.driver,
+            None if is_bridge else self._state.path / f"holders-{self._keyring.network.hex()[:8]}",
+            is_bridge=is_bridge,
+            masters=self._masters,
+            revoked=lambda: self.trust.book.revoked if self.trust else (),
+        )
+
+    def _masters(self) -> set[PeerId]:
+        """Return the masters of the cluster; of two clusters that were decided apart, those of the one that stays."""
+        actions = self.reconciler.actions
+        decision = actions.fenced_by or actions.decision or actions.local.durable.ballots.decided
+        return roles.masters(self.reconciler.look(), decision) if decision else set()
+
     def _make_surroundings(self) -> Surroundings:
         return Surroundings(
             waits=lambda: self.reconciler.is_waiting,
@@ -159,6 +180,7 @@ class Node:
             discoveries=self.parts.discoveries.values(),
             approvals=self.trust.approvals if self.trust else None,
             wanted_addresses=wanted_addresses(self.config),
+            leases=self.leases,
         )
 
     async def run(self, serve: Callable[[Node], Work]) -> None:
@@ -198,10 +220,10 @@ class Node:
                     self.driver.retire()
                     await asyncio.sleep(FAREWELL)
                 server.cancel()
+        finally:
             if self.kind == "operator":
                 self.driver.retire()
                 await asyncio.sleep(0.05)  # lets the last datagrams leave
-        finally:
             driver.cancel()
             await asyncio.gather(driver, return_exceptions=True)
         if driver.done() and not driver.cancelled() and (error := driver.exception()):
@@ -210,6 +232,7 @@ class Node:
     def _works(self, sessions: Sessions) -> list[Work]:
         works: list[Work] = [self._act(self.reconciler.run), self._act(self._networks.run), self._follow_addresses()]
         works += [self.twins.run(self._has_kubernetes), keep_small(), self._act(self.jobs.run)]
+        works.append(self._act(self.leases.run))
         if self.trust is not None:
             works.append(self.trust.sweep(self.reconciler))
             works.append(self.trust.run())

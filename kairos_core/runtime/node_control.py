@@ -145,14 +145,14 @@ class NodeControl(Control):
         return [*self._node.parts.warnings, *([clock] if clock else []), *found, *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
-        """Return the findings on copied machines, far masters, host networks, and a full ledger."""
+        """Return the findings on copied machines, far masters, host networks, a full ledger and a full pool."""
         view, node, quota = self._reconciler.look(), self._node, self._quota_warning()
         around = examine_host_networks(node.config, node.plugins) if node.kind == "node" else ()
         members, decision = self._driver.gossip.membership.members.values(), self._reconciler.actions.decision
         round_trips = {member.peer: member.round_trip for member in members if member.round_trip is not None}
         among = (*examine_copies(view), *examine_addresses(view), *examine_distance(view, decision, round_trips))
         eras = node.doorkeeper.examine() if node.doorkeeper else ()
-        return (*eras, *among, *around, *([quota] if quota else ()))
+        return (*eras, *among, *around, *([quota] if quota else ()), *node.leases.examine())
 
     def _of_discoveries(self) -> Iterator[Finding]:
         return (each for name, way in self._node.parts.discoveries.items() for each in _examined(name, way))

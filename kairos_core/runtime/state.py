@@ -8,6 +8,8 @@ ledger/              the ledger store's own
 orders-<network>     the operator's signed orders; see `trust`. They hold the current secret, sealed
 roll-<network>       the machines that this node remembers; see `cluster.roll`
 machine              the fingerprint of the machine with this identity; see `fingerprint`
+leased-address       this machine's VPN address; see `last_lease`
+holders-<network>    the VPN addresses of all machines that this node has seen; see `leases`
 lan-address          the LAN address that Kubernetes uses; see `node_address`
 left                 unix seconds, and `revoked` if it was: this machine has left for good; then there is nothing else
 """

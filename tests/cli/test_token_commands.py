@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 
 from kairos_core.cli import kairos
 from kairos_core.config import parse_config
+from kairos_core.config.ranges import kubernetes_ranges
 from kairos_core.protocol.token import parse_token
 
 
@@ -71,6 +72,23 @@ def test_create_config_prints_a_configuration_that_is_valid_as_it_is() -> None:
     assert token.kairos.quorum == 3
     assert list(yaml.safe_load(text)) == ["p2p"]
     assert config.p2p.vpn.firewall
+
+
+@pytest.mark.parametrize(
+    ("nodes", "subnet", "pods"),
+    [
+        (127, "10.1.0.0/24", "10.42.0.0/16"),
+        (128, "10.1.0.0/23", "10.42.0.0/16"),
+        (300, "10.1.0.0/22", "10.48.0.0/15"),
+        (1999, "10.1.0.0/20", "10.48.0.0/12"),
+    ],
+)
+def test_create_config_chooses_networks_that_fit_the_nodes(nodes: int, subnet: str, pods: str) -> None:
+    config = parse_config([("created", run("create-config", "--nodes", str(nodes)).stdout)])
+    assert config.p2p is not None
+    assert str(config.p2p.vpn.subnet) == subnet
+    assert str(kubernetes_ranges(config)[0].network) == pods
+    assert not config.warnings
 
 
 def test_help_says_what_the_number_of_nodes_is_for() -> None:

@@ -3,7 +3,16 @@ from ipaddress import IPv4Address, IPv4Network
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core.cluster.addresses import Claim, free_address, held_by, holders, read_claims, renewed, without_guests
+from kairos_core.cluster.addresses import (
+    Claim,
+    free_address,
+    held_by,
+    holders,
+    read_claims,
+    renewed,
+    standings,
+    without_guests,
+)
 from kairos_core.model import PeerId
 from kairos_core.protocol.entry import Entry, pack
 
@@ -83,3 +92,19 @@ def test_what_is_held_for_a_guest_is_not_the_nodes_own() -> None:
     claims = [Claim(guest, PEERS[0], 0, 0, "phone"), Claim(own, PEERS[0], 0, 0), Claim(guest, PEERS[1], 0, 9)]
     assert without_guests({guest: PEERS[0], own: PEERS[0]}, claims) == {own: PEERS[0]}
     assert without_guests({guest: PEERS[1]}, claims) == {guest: PEERS[1]}
+
+
+def test_a_master_outranks_other_witnesses_only_within_its_cluster() -> None:
+    address = IPv4Address("10.1.0.1")
+    one, two, master, *others = (PeerId(bytes([number]) * 32) for number in range(5))
+    rivals = [Claim(address, one, 0, 0), Claim(address, two, 0, 0)]
+    lists = {master: [rivals[0].holding], **{peer: [rivals[1].holding] for peer in others}}
+    assert holders(rivals, POOL, standings(rivals, lists, {master})) == {address: one}
+    assert holders(rivals, POOL, standings(rivals, lists, {master}, is_within_cluster=False)) == {address: two}
+
+
+def test_a_claimant_is_not_its_own_witness_and_a_bridge_yields_to_a_node() -> None:
+    address = IPv4Address("10.1.0.1")
+    light, heavy = rivals = [Claim(address, PEERS[0], 0, 0), Claim(address, PEERS[1], 9, 9)]
+    assert holders(rivals, POOL, standings(rivals, {light.peer: [light.holding]}, ())) == {address: heavy.peer}
+    assert holders(rivals, POOL, standings(rivals, {}, (), bridges={heavy.peer})) == {address: light.peer}

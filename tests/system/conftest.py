@@ -18,7 +18,7 @@ from kairos_testing.lab import ForkServer, Lab
 
 ROOT = Path(__file__).parents[2]
 OUTSIDE_PLUGIN = Path(__file__).parent / "outside_plugin"
-
+LAST_RELEASE = "a69363a0"
 
 BUILD = """
 import os, sys
@@ -68,7 +68,24 @@ def libraries(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def outside_venv(tmp_path: Path, wheels: Path, libraries: Path) -> Path:
     """Make a virtual environment in which plain pip has installed the core, the test kit and all built-in plugins."""
-    venv = tmp_path / "venv"
+    return make_venv(tmp_path / "venv", wheels, libraries)
+
+
+@pytest.fixture
+def released_kairos(tmp_path: Path, libraries: Path) -> Path:
+    """Build and install the last release from this repository's history, and return its `kairos` program."""
+    source, wheels = tmp_path / "release", tmp_path / "release-wheels"
+    source.mkdir()
+    archive = subprocess.run(["git", "archive", LAST_RELEASE], cwd=ROOT, capture_output=True, check=False)
+    assert archive.returncode == 0, f"this clone lacks the commit {LAST_RELEASE}; run: git fetch --unshallow"
+    subprocess.run(["tar", "-x", "-C", str(source)], input=archive.stdout, check=True)
+    projects = (source, *sorted(source.glob("plugins/*/")))
+    subprocess.run([sys.executable, "-c", BUILD, str(wheels), *map(str, projects)], check=True, capture_output=True)
+    return make_venv(tmp_path / "release-venv", wheels, libraries) / "bin/kairos"
+
+
+def make_venv(venv: Path, wheels: Path, libraries: Path) -> Path:
+    """Make a virtual environment with the Kairos wheels of a directory."""
     options = ["--without-pip"] if (libraries / "pip").exists() else []  # an environment of uv has none to lend
     subprocess.run([sys.executable, "-m", "venv", *options, str(venv)], check=True, capture_output=True)
     (site,) = venv.glob("lib/python*/site-packages")
