@@ -52,6 +52,8 @@ class Replica:
     def tick(self, now: float, unix_now: float) -> None:
         """Set the time of the next input, for all parts of the node; `unix_now` comes from `NetworkTime.read`."""
         self.now, self.unix_now = now, unix_now
+        if self.clock.take_jump():
+            self._ask_the_time()
 
     # -- output ---------------------------------------------------------------------------------------------------
 
@@ -159,7 +161,7 @@ class Replica:
     def greeted(self, peer: PeerId, unix_ms: int, address: Address | None) -> None:
         """Count a peer that has greeted as alive; if its clock changes network time, renew entries written before."""
         before, self.dialler.has_greeted = self.clock.offset, True
-        is_news = self.clock.heard(peer, unix_ms)
+        is_news = self.clock.heard(peer, unix_ms, self.gossip.membership.alive_peers)
         self.unix_now = self.clock.unix_now
         if is_news:
             self.log(Level.WARNING, self.clock.warning or "the clock of this machine agrees with the network's again")
@@ -224,6 +226,8 @@ class Replica:
         self._late = {}
         self._carry()
         self._renew()
+        if self.clock.recheck():
+            self._ask_the_time()
 
     def _carry(self) -> None:
         """Publish the originals of absent authors that this node is to carry, and delete those without need."""

@@ -1,7 +1,7 @@
 import pytest
 
 from kairos_core.model import PeerId
-from kairos_core.node.clock import MAX_CLOCKS, MORE_CLOCKS, TOLERANCE, NetworkTime
+from kairos_core.node.clock import LAST_RECHECK, MAX_CLOCKS, MORE_CLOCKS, TOLERANCE, NetworkTime
 
 DAY = 86_400.0
 NOW = 1_800_000_000.0
@@ -108,3 +108,37 @@ def test_no_more_are_asked_for_than_decide() -> None:
     for peer in everybody[:MORE_CLOCKS]:
         clocks.time.heard(peer, int(NOW * 1000))
     assert list(clocks.time.unheard(everybody)) == []
+
+
+def test_all_peers_are_asked_again_after_the_own_clock_jumps() -> None:
+    clocks = Clocks(NOW - DAY)
+    for peer in peers(2):
+        clocks.time.heard(peer, int(clocks.wall * 1000))
+    assert not clocks.time.take_jump()
+    clocks.wall = NOW
+    assert [clocks.time.take_jump() for _ in range(2)] == [True, False]
+    assert clocks.time.unix_now == NOW - DAY, "one clock that jumps is still outvoted"
+    assert list(clocks.time.unheard(peers(2))) == peers(2)
+    for peer in peers(2):
+        clocks.time.heard(peer, int(NOW * 1000))
+    assert (clocks.time.unix_now, list(clocks.time.unheard(peers(2)))) == (NOW, [])
+
+
+@pytest.mark.parametrize(("own", "expected"), [(NOW, []), (NOW + DAY, [0, 1, 2, 4, 8, 16, 32, 64, 124])])
+def test_only_an_outvoted_node_rechecks_and_ever_less_often(own: float, expected: list[int]) -> None:
+    clocks, minutes = Clocks(own), []
+    clocks.hear(NOW, NOW)
+    for minute in range(int(3 * LAST_RECHECK / 60)):
+        minutes += [minute] * clocks.time.recheck()
+        clocks.wall += 60
+        clocks.steady += 60
+    assert minutes == expected
+
+
+@pytest.mark.parametrize(("absent", "used"), [(NOW - DAY, NOW), (NOW + DAY, NOW + DAY)])
+def test_absent_peers_outvote_live_ones_that_agree_only_with_a_later_time(absent: float, used: float) -> None:
+    clocks, (live, *others) = Clocks(NOW), peers(4)
+    for peer in others:
+        clocks.time.heard(peer, int(absent * 1000))
+    clocks.time.heard(live, int(NOW * 1000), {live})
+    assert clocks.time.unix_now == used
