@@ -51,7 +51,10 @@ class ClusterDraft:
 
 @shape(title="Subject")
 class SubjectShape:
-    """A node that an order is to name; `node` is its name in Kubernetes, `values` the keys that it wrote last."""
+    """A node that an order is to name; `node` is its name in Kubernetes, `values` the keys that it wrote last.
+
+    `time` is the agent's network time in Unix seconds.
+    """
 
     peer: str
     name: str
@@ -62,6 +65,7 @@ class SubjectShape:
     cluster: ClusterDraft | None
     expulsion: dict[str, Any] | None
     values: list[str]
+    time: int
 
 
 async def _subject(call: Call) -> Response:

@@ -16,7 +16,7 @@ from kairos_core.cli.signing import Signer
 from kairos_core.cluster.naming import kubernetes_name
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
-from kairos_core.protocol.orders import REVOKE
+from kairos_core.protocol.orders import REVOKE, revoked_at
 
 Subject = Mapping[str, Any]
 """A node, as `api.orders.SubjectShape` describes it."""
@@ -56,7 +56,7 @@ def revoke(node: str, without: tuple[str, ...], force: bool, yes: bool, api: str
     click.echo("\n".join(_announcement(subject, plan)))
     if not yes and not click.confirm("Revoke it? Say no if a machine above is not yours", default=False, err=True):
         raise ControlError("nothing was changed. To leave a stranger out too, add: --without NODE")
-    signer.send(signer.sign(REVOKE, subject["peer"], {"name": subject["name"], "node": subject["node"]}))
+    signer.send(signer.sign(REVOKE, subject["peer"], _body(signer, subject)))
     click.echo(f"{_label(subject)} is revoked.")
     if plan is not None:
         rotate(signer, plan)
@@ -80,6 +80,14 @@ def _find(signer: Signer, text: str) -> Subject:
     if subject["node"] or not (row := known.get(subject["peer"])):
         return subject
     return {**subject, "node": row["name"] and kubernetes_name(row["name"]), **row}
+
+
+def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
+    """Return the body of the order. Its time is the agent's, and a repeated revocation keeps the first."""
+    at = subject.get("time", time.time())  # older agents do not report it
+    if held := signer.book.get(REVOKE, subject["peer"]):
+        at = min(at, revoked_at(held))
+    return {"name": subject["name"], "node": subject["node"], "at": int(at)}
 
 
 def _check(subject: Subject, *, force: bool) -> None:

@@ -20,7 +20,7 @@ from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.entry import SIGNATURE, pack, unpack
 from kairos_core.protocol.identity import Identity, is_signed_by
 
-REVOKE = "revoke"  # <peer id> {name, node}: this machine is no member any more
+REVOKE = "revoke"  # <peer id> {name, node, at}: this machine is no member any more
 ERA = "era"  # the network has a new secret
 SEAL = "seal"  # that secret, sealed to machines
 ADMIT = "admit"  # a machine at the door may come in
@@ -77,6 +77,12 @@ def decode_order(raw: bytes) -> Order:
 def era_of(order: Order) -> str:
     """Return the name of the era that an order of the kind ERA, SEAL or ADMIT belongs to."""
     return order.subject.partition(".")[0]
+
+
+def revoked_at(order: Order) -> float:
+    """Return the network time of a revocation. Older ones have only their serial, from the clock of the signer."""
+    at = order.body.get("at")
+    return at if isinstance(at, int) else order.serial / 1000
 
 
 class OrderBook:

@@ -44,6 +44,7 @@ class Drafts:
             "cluster": self._described(view, claim) if claim else None,
             "expulsion": dict(farewell.content) if farewell else None,
             "values": sorted(entry.key for entry in self._driver.entries(VALUES) if entry.author == peer),
+            "time": int(self._driver.clock.now()),
         }
 
     def undisputed(self) -> dict[str, Any] | None:

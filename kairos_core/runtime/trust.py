@@ -101,4 +101,4 @@ class Trust:
                 break
         from kairos_core.runtime.sweeping import sweep_strangers  # noqa: PLC0415 - few networks ever need it
 
-        await sweep_strangers(reconciler, self.book)
+        await sweep_strangers(reconciler, self.book, self._driver.clock)
