@@ -7,6 +7,7 @@ import json
 import re
 import shutil
 import signal
+import sys
 import time
 from collections.abc import Awaitable, Callable
 from itertools import pairwise, permutations
@@ -15,7 +16,7 @@ from pathlib import Path
 import kairos_net_vpn
 import pytest
 
-from kairos_testing.agents import Agent, Network, Status, install_engine, launch, until
+from kairos_testing.agents import CONFIG, Agent, Network, Status, install_engine, launch, until
 from kairos_testing.k3s.flannel import POD, TUNNEL, Node
 from kairos_testing.lab import Lab, Machine, Process
 from kairos_testing.repeats import is_thorough
@@ -291,3 +292,25 @@ async def test_a_master_that_is_unplugged_for_six_minutes_is_replaced_and_no_oth
     async with Talk(*lab.machines) as talk:
         pass
     assert talk.outage <= OUTAGE
+
+
+WITHOUT_PERSISTENCE = """
+from kairos_core.cli import main
+from kairos_net_vpn.machine import device
+from kairos_net_vpn.supervision import supervisor
+
+device._TUNSETPERSIST = 0x400454C8  # TUNSETNOCSUM, which the kernel ignores
+supervisor.DataPlaneSupervisor.can_detach = False
+main()
+"""
+"""An agent that treats its device like commit abccd5d: it never changes persistence, and ends the data plane."""
+
+
+async def test_a_version_without_persistent_devices_can_restart_after_a_rollback(lab: Lab) -> None:
+    [agent] = await cluster(lab, Network.new(1), 1)
+    await agent.stop(signal.SIGTERM)
+    for _ in range(2):
+        agent.process = await agent.machine.start(sys.executable, "-c", WITHOUT_PERSISTENCE, "start", "-c", CONFIG)
+        await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", FORMED, "the older agent is ready")
+        await agent.stop(signal.SIGTERM)
+        assert "kairos0" not in (await agent.machine.run("ip", "link")).stdout

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import select
 import socket
 import tempfile
@@ -17,6 +19,7 @@ from kairos_net_vpn.dataplane.control import MAX_CLAIM, ControlChannel, Handover
 from kairos_net_vpn.dataplane.messages import Ask, Configure, DataPlaneReady, ForgetPeer, HandoverClaim, Leave, Message
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.records.timers import NEVER
+from kairos_net_vpn.supervision import handover
 
 KEY, PSK = b"a private key, 32 bytes as it is", b"a shared secret, 32 bytes as it i"[:32]
 CONFIGURE = Configure(KEY, PSK, "10.1.0.7", "10.1.0.0/24", 1420)
@@ -302,3 +305,19 @@ def test_a_digest_tells_configurations_apart_and_nothing_of_the_keys() -> None:
     assert len({each.digest() for each in (same, *others)}) == 5
     assert KEY not in CLAIM
     assert PSK not in CLAIM
+
+
+async def test_child_processes_do_not_inherit_the_descriptors_of_a_handover(plane: Plane) -> None:
+    directory = Path(plane.path).parent
+    (directory / f"vpn-{CONFIGURE.interface}.sock").symlink_to(plane.path)
+    plane.agent.close()
+    plane.turn()
+    claim = asyncio.create_task(handover.claim(directory, CONFIGURE))
+    while not claim.done():
+        plane.turn()
+        await asyncio.wait([claim], timeout=0.01)
+    running = claim.result()
+    assert running is not None
+    with running.control, running.udp, running.handover_socket, open(running.tun), open(running.process):
+        descriptors = (running.tun, running.process, running.udp.fileno(), running.handover_socket.fileno())
+        assert not any(map(os.get_inheritable, descriptors))

@@ -16,12 +16,14 @@ Bytes that are no message are counted and change nothing.
 
 from __future__ import annotations
 
+import fcntl
 import hmac
 import os
 import select
 import socket
 import struct
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 
 from kairos_net_vpn.dataplane import messages
@@ -40,6 +42,7 @@ from kairos_net_vpn.records.timers import NEVER
 
 MAX_CLAIM = 1024
 """Bytes that a client of the handover socket may send without a complete line. A claim has about 100."""
+_TUNSETPERSIST = 0x400454CB  # linux/if_tun.h
 _CREDENTIALS = struct.Struct("3i")  # struct ucred of unix(7): process, user, group
 
 
@@ -247,10 +250,16 @@ class ControlChannel:
             self._disconnect_claimant()
 
     def _hand_over(self, handover: Handover) -> None:
-        """Send the descriptors to the claiming agent, which is our agent from now on."""
+        """Send the descriptors to the claiming agent, which is our agent from now on.
+
+        The device is handed over as not persistent, and the agent makes it persistent again. Versions that do not know
+        persistence would otherwise leave it behind when they stop, and then fail to create it.
+        """
         assert self._claimant is not None
         assert self._handover_socket is not None
         ready = messages.encode(DataPlaneReady(handover.code))
+        with suppress(OSError):  # somebody deleted the device
+            fcntl.ioctl(handover.tun, _TUNSETPERSIST, 0)
         try:
             with open(open_own_pidfd(), "rb", buffering=0) as process:
                 lent = [handover.tun, handover.udp, self._handover_socket.fileno(), process.fileno()]

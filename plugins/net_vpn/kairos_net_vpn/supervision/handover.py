@@ -108,6 +108,8 @@ def _claim(directory: Path, configure: Configure) -> RunningDataPlane | None:
         if _is_answered(directory / _name(configure.interface)):  # else the data plane was just ending
             _log.warning("the VPN's data plane of the agent before does not answer: %s", error)
         return None
+    for descriptor in descriptors:  # otherwise a Kubernetes that the agent starts would keep the device and port in use
+        os.set_inheritable(descriptor, False)
     running = None if flags & socket.MSG_CTRUNC else _parse_ready(connection, answer, descriptors)
     if running is None:
         connection.close()
