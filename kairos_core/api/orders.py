@@ -24,11 +24,16 @@ class OrderShape:
 
 @shape(title="Orders")
 class OrdersShape:
-    """The network's id in hexadecimal, its operator's public key and the orders; null and none without a key."""
+    """The network's id in hexadecimal, its operator's public key and the orders; null and none without a key.
+
+    `inherited` are the orders that hold on this node from the keys in `former`.
+    """
 
     network: str | None
     operator: str | None
     orders: list[OrderShape]
+    former: list[str]
+    inherited: list[OrderShape]
 
 
 @shape(title="SignedOrders", extra="forbid")
@@ -87,12 +92,14 @@ async def _next_generation(call: Call) -> Response:
 async def _orders(call: Call) -> Response:
     book = call.control.order_book()
     if book is None:
-        return json_response({"network": None, "operator": None, "orders": []})
-    orders = [
-        {"kind": each.kind, "subject": each.subject, "serial": each.serial, "signed": b64encode(each.raw).decode()}
-        for each in book
-    ]
-    return json_response({"network": book.network.hex(), "operator": str(book.operator), "orders": orders})
+        return json_response({"network": None, "operator": None, "orders": [], "former": [], "inherited": []})
+    lists: dict[str, list[Any]] = {"orders": [], "former": list(map(str, book.former)), "inherited": []}
+    for each in book:
+        row = {"kind": each.kind, "subject": each.subject, "serial": each.serial}
+        lists["inherited" if book.is_inherited(each) else "orders"].append(
+            row | {"signed": b64encode(each.raw).decode()}
+        )
+    return json_response({"network": book.network.hex(), "operator": str(book.operator), **lists})
 
 
 async def _give(call: Call) -> Response:

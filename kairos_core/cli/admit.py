@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Sequence
 
 import click
@@ -14,7 +13,7 @@ from kairos_core.cli.rotate import Row, await_secret, find_row, labels
 from kairos_core.cli.signing import Signer
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
-from kairos_core.protocol.eras import EraSigner, can_seal_to
+from kairos_core.protocol.eras import can_seal_to
 
 CAUTION = (
     "Anybody with a copy of the file can knock under any name. Compare the peer id with `kairos uuid` on the machine."
@@ -37,7 +36,7 @@ def admit(nodes: tuple[str, ...], yes: bool, api: str | None) -> None:
         click.echo(_table(waiting) if waiting else "No machine waits at this agent's door.")
         return
     signer = Signer.require(client, "admit a machine")
-    eras = EraSigner(signer.key, signer.book, secrets.token_bytes)
+    eras = signer.current_eras()
     if not eras.lineage.heads and not state["needs_approval"]:
         raise ControlError(
             "this agent knows of no rotation, so every machine with the file is a member already. If one is missing, "

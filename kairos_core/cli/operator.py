@@ -1,18 +1,24 @@
-"""`kairos operator`: makes, shows and recovers the operator's key, and lists the orders that it has signed."""
+"""`kairos operator`: makes, shows and recovers the operator's key, lists its orders, and adopts a former key's."""
 
 from __future__ import annotations
 
 import sys
+import time
+from dataclasses import replace
 
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.columns import format_columns
+from kairos_core.cli.columns import format_columns, printable
 from kairos_core.cli.operator_key import MAX_PHRASE, ensure_key, key_files, parse_phrase, read_keys, save_key
 from kairos_core.cli.options import api_option
-from kairos_core.cli.signing import read_book
+from kairos_core.cli.rotate import find_row, plan_rotation, rotate
+from kairos_core.cli.signing import Signer, read_book
 from kairos_core.errors import ConfigError, ControlError
+from kairos_core.model import PeerId
+from kairos_core.protocol.eras import has_inherited_secret, orders_to_adopt
 from kairos_core.protocol.identity import Identity
+from kairos_core.protocol.orders import sign_order
 
 
 @click.group()
@@ -57,3 +63,37 @@ def orders(api: str | None) -> None:
         raise ControlError("this network names no operator's key, so it has no orders. See: kairos operator create")
     rows = sorted([order.kind, order.subject, str(order.serial)] for order in book)
     click.echo(format_columns(("KIND", "SUBJECT", "SERIAL"), rows))
+
+
+@operator.command()
+@click.option("--without", multiple=True, metavar="NODE", help="Do not give this machine the new secret.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@api_option
+def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
+    """Sign the orders of a lost key again with a new key.
+
+    First run `kairos operator create`, add its output to the file of every machine, and restart the agents, masters
+    first. Then run this command against the agent of a master that you trust. If the former key ever rotated the
+    network's secret, it is rotated again. Revoked machines stay out, and the cluster keeps running.
+    """
+    signer = Signer.require(ApiClient(api), "adopt the orders of a former key")
+    inherited, rotates = orders_to_adopt(signer.book), bool(without) or has_inherited_secret(signer.book)
+    if not inherited and not rotates:
+        click.echo("This agent has no orders of a former key. If it is a bridge, name a master's agent with --api.")
+        return
+    members = signer.client.get("members")["members"]
+    left_out = {PeerId.parse(find_row(members, name, "is a member")["peer"]) for name in without}
+    plan = plan_rotation(signer, left_out) if rotates else None
+    click.echo(f"Orders of {', '.join(key.short for key in signer.book.former)} to sign again: {len(inherited)}.")
+    for line in sorted(f"{order.kind} {order.subject} {dict(order.body)}" for order in inherited):
+        click.echo(f"  {printable(line)}")
+    for line in plan.lines if plan else ():
+        click.echo(line)
+    if not yes and not click.confirm("Are these orders and machines yours?", default=False, err=True):
+        raise ControlError("nothing was changed. To leave a machine out, add: --without NODE")
+    latest = int(time.time() * 1000)  # a stolen key may have signed a serial that no later order could exceed
+    copies = (replace(order, serial=min(order.serial, latest)) for order in inherited)
+    signer.send(*(sign_order(order, signer.key, signer.network) for order in copies))
+    if plan is not None:
+        rotate(signer, plan)
+    click.echo("The orders are now signed by the new key.")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,7 +9,6 @@ from kairos_core.api.client import ApiClient
 from kairos_core.cli.signing import Signer
 from kairos_core.config import parse_config
 from kairos_core.errors import ConfigError
-from kairos_core.protocol.eras import EraSigner
 from kairos_core.protocol.otp import Keyring
 from kairos_core.protocol.token import WITH_ERAS, Terms, format_token, parse_token
 from kairos_core.runtime.assembly import network_block
@@ -35,7 +33,7 @@ def _renewed_token(old: str, file: Path, signer: Signer) -> str:
         raise ConfigError(f"{file} is of another network than this agent. Name a file of this network's machines")
     if terms.approve:
         raise ConfigError(f"{file} asks for approval, so it holds no secret and stays valid. Use: kairos admit NODE")
-    current = EraSigner(signer.key, signer.book, secrets.token_bytes).secrets()
+    current = signer.current_eras().secrets()
     if not current:
         raise ConfigError(f"this agent knows of no rotation, so {file} is still valid. Give it to new machines")
     terms = replace(terms, version=WITH_ERAS, operator=signer.book.operator, secrets=current)

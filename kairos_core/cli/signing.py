@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
@@ -13,6 +14,7 @@ from kairos_core.cli.operator_key import VARIABLE, key_files, read_keys
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
 from kairos_core.protocol.entry import unpack
+from kairos_core.protocol.eras import EraSigner, has_inherited_secret
 from kairos_core.protocol.identity import Identity
 from kairos_core.protocol.orders import GENERATION, VALUE, Order, OrderBook, sign_order
 
@@ -28,9 +30,10 @@ def read_book(client: ApiClient) -> OrderBook | None:
         return None
     if answer["operator"] is None:
         return None
-    book = OrderBook(PeerId.parse(answer["operator"]), bytes.fromhex(answer["network"]))
-    for order in answer["orders"]:
-        book.take(b64decode(order["signed"]))
+    former = map(PeerId.parse, answer.get("former", ()))  # older agents inherit nothing
+    book = OrderBook(PeerId.parse(answer["operator"]), bytes.fromhex(answer["network"]), former)
+    for order in (*answer["orders"], *answer.get("inherited", ())):
+        book.restore(b64decode(order["signed"]))
     return book
 
 
@@ -59,7 +62,7 @@ class Signer:
         raise ControlError(
             f"the operator's key {book.operator.short} is needed to {purpose}, and {found}. Run the command beside a "
             f"bridge on the machine where kairos create-config ran, name the key's file in ${VARIABLE}, or type its "
-            "recovery phrase into: kairos operator recover"
+            "recovery phrase into: kairos operator recover. If both are lost, see: kairos operator adopt --help"
         )
 
     @classmethod
@@ -78,13 +81,19 @@ class Signer:
     def network(self) -> bytes:
         return self.book.network
 
+    def current_eras(self) -> EraSigner:
+        """Return a signer that can derive the current secret. Raises ControlError if a former key made it."""
+        if has_inherited_secret(self.book):
+            raise ControlError("a former operator's key made the network's secret. First run: kairos operator adopt")
+        return EraSigner(self.key, self.book, secrets.token_bytes)
+
     def sign(self, kind: str, subject: str, body: Mapping[str, Any]) -> Order:
         """Sign an order that replaces the one for its subject. Raises ControlError when it is too large.
 
         The serial is the time in milliseconds, so the later order holds even if the agent missed the earlier one.
         """
         held = self.book.get(kind, subject)
-        serial = max(int(time.time() * 1000), held.serial + 1 if held else 0)
+        serial = max(int(time.time() * 1000), held.serial + 1 if held and not self.book.is_inherited(held) else 0)
         try:
             return sign_order(Order(kind, subject, serial, body), self.key, self.network)
         except ValueError as error:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from kairos_core.model import Finding, PeerId, Verdict
 from kairos_core.protocol.door import Visitor
+from kairos_core.protocol.eras import orders_to_adopt
 from kairos_core.protocol.key_holder import KeyHolder
 
 DOOR, SECRET = "door", "network secret"
@@ -37,6 +38,9 @@ def examine_eras(holder: KeyHolder, visitors: Sequence[Visitor]) -> Iterator[Fin
             "get in by pooling their secrets"
         )
         yield Finding(SECRET, Verdict.NOTE, message, "kairos rotate")
+    if holder.is_inherited or orders_to_adopt(holder.book):
+        message = "the operator's key was replaced, and new machines cannot verify the orders of the former key"
+        yield Finding(SECRET, Verdict.NOTE, message, "with the new key, against this agent: kairos operator adopt")
     if visitors:
         names = ", ".join(f"{each.name} ({each.peer.short})" for each in visitors[:MAX_NAMED])
         more = f" and {len(visitors) - MAX_NAMED} more" if len(visitors) > MAX_NAMED else ""

@@ -60,7 +60,7 @@ class OrderCarrier:
     def plan(self, living: int, now: float, unix_now: float) -> dict[str, bytes | None]:
         """Return the values to publish in `orders` by key; None deletes. `living` is the number of living peers."""
         self.book.expire(unix_now)
-        valid = dict.fromkeys(order.raw for order in self.book)
+        valid = dict.fromkeys(order.raw for order in self.book if not self.book.is_inherited(order))
         missing = (raw for raw in valid if not self._carriers(raw, unix_now))
         self._due = {raw: self._due[raw] if raw in self._due else now + self._wait(raw, living) for raw in missing}
         changes: dict[str, bytes | None] = {self._key(raw): raw for raw, due in self._due.items() if due <= now}

@@ -80,7 +80,8 @@ class Roll:
 
     def _read(self, entry: Entry, *, is_alive: bool) -> RollEntry:
         has_secret, is_new = self._holder.is_proven(entry), entry.author not in self._holder.lineage.recipients
-        can_follow = has_secret or (not is_new and PROOF in entry.content)
+        has_former_key = any(self._holder.is_proven(entry, key) for key in self._holder.book.former)
+        can_follow = has_secret or (not is_new and PROOF in entry.content and not has_former_key)
         return RollEntry(entry.author, _name(entry), _is_bridge(entry), is_alive, is_new, can_follow, has_secret)
 
     def _remembered(self) -> dict[PeerId, str]:

@@ -23,7 +23,7 @@ from typing import Any
 from kairos_core.errors import ProtocolError
 from kairos_core.model import PeerId
 from kairos_core.protocol.identity import Identity, recipient_key_of
-from kairos_core.protocol.orders import ADMIT, ERA, SEAL, Order, OrderBook, era_of, sign_order
+from kairos_core.protocol.orders import ADMIT, ERA, OF_ERAS, SEAL, Order, OrderBook, era_of, sign_order
 from kairos_core.protocol.seal import is_exchange_key, open_sealed, seal_to
 
 ERA_ID = 8
@@ -108,6 +108,16 @@ def read_lineage(book: OrderBook) -> Lineage:
     eras = [era for _, order in sorted(book.of(ERA).items()) if (era := _read_era(order, book))]
     past = frozenset(name for era in eras for name in era.follows)
     return Lineage(tuple(era for era in eras if era.id not in past), past)
+
+
+def has_inherited_secret(book: OrderBook) -> bool:
+    """Return True if a former operator's key made the current secret, so that the present key cannot derive it."""
+    return bool(book.former) and any(book.is_inherited(book.of(ERA)[era.id]) for era in read_lineage(book).heads)
+
+
+def orders_to_adopt(book: OrderBook) -> list[Order]:
+    """Return the inherited orders that the present key can sign again. A secret is replaced by a rotation instead."""
+    return [order for order in book if book.is_inherited(order) and order.kind not in OF_ERAS]
 
 
 def _read_era(order: Order, book: OrderBook) -> Era | None:

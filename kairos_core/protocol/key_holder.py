@@ -12,7 +12,7 @@ from kairos_core.errors import ProtocolError
 from kairos_core.model import PeerId
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.entry import Entry, pack, unpack
-from kairos_core.protocol.eras import Lineage, era_id, read_lineage
+from kairos_core.protocol.eras import Lineage, era_id, has_inherited_secret, read_lineage
 from kairos_core.protocol.identity import Identity
 from kairos_core.protocol.orders import ERA, REVOKE, OrderBook
 from kairos_core.protocol.otp import Keyring
@@ -30,6 +30,8 @@ class KeyHolder:
         self.book, self.lineage, self.is_waiting = book, Lineage(), False
         self.eras: tuple[str, ...] = ()
         """The names of the eras whose secrets make the current one; none while the first token holds."""
+        self.is_inherited = False
+        """Whether a former operator's key made the current secret."""
         self.needs_approval = terms.approve
         self.keyring, self._identities = keyring, identities
         self._of_token = {era_id(secret): secret for secret in terms.secrets}
@@ -38,7 +40,7 @@ class KeyHolder:
         """Read the orders again; return whether the keyring has switched to another secret."""
         before = self.keyring.switches
         secrets = self._secrets()
-        self.eras = tuple(sorted(secrets))
+        self.eras, self.is_inherited = tuple(sorted(secrets)), has_inherited_secret(self.book)
         self.is_waiting = None in secrets.values() or (self.needs_approval and not secrets)
         if self.is_waiting:
             self.keyring.switch(self._identities[0].secret("waiting", self.book.network))
@@ -57,31 +59,37 @@ class KeyHolder:
             for era in lineage.heads
         }
 
-    def proof(self, peer: PeerId) -> bytes:
-        """Return the proof that a peer has the current secret, and heeds the same operator's key as this node."""
-        subject = self.book.operator.public_key + peer.public_key
+    def proof(self, peer: PeerId, operator: PeerId | None = None) -> bytes:
+        """Return the proof that a peer has the current secret, and trusts `operator` (default: this node's key)."""
+        subject = (operator or self.book.operator).public_key + peer.public_key
         return hmac.digest(self.keyring.current_secret("membership"), subject, "sha256")[:16]
 
-    def is_proven(self, introduction: Entry | None) -> bool:
+    def is_proven(self, introduction: Entry | None, operator: PeerId | None = None) -> bool:
         """Say whether a `peers` entry shows that its author has the current secret."""
         if introduction is None or not isinstance(introduction.content, dict):
             return False
         proof = introduction.content.get(PROOF)
-        return isinstance(proof, bytes) and hmac.compare_digest(proof, self.proof(introduction.author))
+        return isinstance(proof, bytes) and hmac.compare_digest(proof, self.proof(introduction.author, operator))
 
     def counts(self, peer: PeerId, introduction: Entry | None) -> bool:
         """Say whether a peer is a member: it shows the current secret, or gets it when it returns.
 
         A machine that was cut off during a rotation may bring entries of identities that a thief made with the old
-        token. Those have neither.
+        token. Those have neither. A member may still trust a former operator's key.
         """
-        return not self.eras or peer in self.lineage.recipients or self.is_proven(introduction)
+        keys = (self.book.operator, *self.book.former)
+        return not self.eras or peer in self.lineage.recipients or any(self.is_proven(introduction, k) for k in keys)
 
     def bundle(self) -> bytes:
-        """Encode the orders that the door hands out: those of the heads, and the revocations."""
+        """Encode the orders that the door hands out: those of the heads, and the revocations.
+
+        A reader stops at the first order of another key, so inherited orders and others are never mixed.
+        """
         heads = self.lineage.heads
         orders = [order for era in heads for order in (self.book.of(ERA)[era.id], *era.seals)]
-        return pack(sorted(order.raw for order in (*orders, *self.book.of(REVOKE).values()))) if heads else b""
+        orders += self.book.of(REVOKE).values()
+        raws = sorted(order.raw for order in orders if self.book.is_inherited(order) == self.is_inherited)
+        return pack(raws) if heads else b""
 
 
 def decode_bundle(bundle: bytes) -> list[bytes]:

@@ -5,11 +5,15 @@
 
 An order proves itself, so any member may pass it on, and none can change it. Of two orders with one kind and subject
 the higher serial holds. No order undoes a revocation. Kinds that this version does not know are kept and passed on.
+
+After the operator's key is replaced, the orders that a node has saved stay in force there as *inherited* ones.
+Otherwise it would forget its revocations and fall back to the first secret. A former key may be stolen, so its orders
+are never accepted from the network, and any order of the current key replaces an inherited one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -35,6 +39,9 @@ VALUE = "value"  # <key> {value}: the operator's own entry of `values`; an empty
 FORMAT = 1
 MAX_ORDER = 16_000
 """Bytes of a signed order: it must fit the value of one ledger entry."""
+
+OF_ERAS = (ERA, SEAL, ADMIT)
+"""The kinds that describe a secret. It is derived from the key that signed them."""
 
 _CONTEXT = b"kairos order 1"
 
@@ -88,8 +95,11 @@ def revoked_at(order: Order) -> float:
 class OrderBook:
     """The verified orders of one network. Its content does not depend on the sequence in which they came."""
 
-    def __init__(self, operator: PeerId, network: bytes) -> None:
+    def __init__(self, operator: PeerId, network: bytes, former: Iterable[PeerId] = ()) -> None:
+        """`former` are the keys that this node trusted before `operator`."""
         self.operator, self.network = operator, network
+        self.former = tuple(key for key in former if key != operator)
+        self._inherited: set[bytes] = set()
         self.revoked: frozenset[PeerId] = frozenset()
         self.version = 0
         """Grows with each change, so that readers know when to look again."""
@@ -112,26 +122,37 @@ class OrderBook:
         found = (order for key, order in self.of(VALUE).items() if key.startswith(prefix) and "value" in order.body)
         return {order.subject.removeprefix(prefix): order.body["value"] for order in found}
 
+    def is_inherited(self, order: Order) -> bool:
+        """Return True if a former key signed this order of the book."""
+        return order.raw in self._inherited
+
+    def restore(self, raw: bytes) -> None:
+        """Take a saved order, which a former key may have signed. Never for a peer's bytes. Raises ProtocolError."""
+        if not any(self._is_signed(key, raw) for key in self.former):
+            self.take(raw)
+            return
+        order = decode_order(raw)
+        if order.kind != OPERATOR and self.get(order.kind, order.subject) is None:  # a grant ends with its key
+            self._inherited.add(raw)
+            self._keep(order)
+
     def check(self, raw: bytes) -> Order | None:
         """Verify an order and return it; None, at no cost, if the book has it or a later one. Raises ProtocolError."""
         order = decode_order(raw)
         held = self.get(order.kind, order.subject)
-        if held is not None and (held.serial, held.raw) >= (order.serial, raw):
+        if held is not None and held.raw == raw:
             return None
-        if not is_signed_by(self.operator, _CONTEXT + self.network + raw[:-SIGNATURE], raw[-SIGNATURE:]):
+        if held is not None and not self.is_inherited(held) and (held.serial, held.raw) > (order.serial, raw):
+            return None
+        if not self._is_signed(self.operator, raw):
             raise ProtocolError(Drop.BAD_ORDER)
         return None if self._is_obsolete(order) else order
 
     def take(self, raw: bytes) -> Order | None:
         """Verify an order and keep it; return it if it is news. Raises ProtocolError."""
         order = self.check(raw)
-        if order is None:
-            return None
-        self._orders.setdefault(order.kind, {})[order.subject] = order
-        if order.kind == REVOKE:
-            with suppress(ValueError):
-                self.revoked |= {PeerId.parse(order.subject)}
-        self.version += 1
+        if order is not None:
+            self._keep(order)
         return order
 
     def retire(self, past_eras: frozenset[str]) -> None:
@@ -144,5 +165,15 @@ class OrderBook:
             del self._orders[order.kind][order.subject]
             self.version += 1
 
+    def _is_signed(self, key: PeerId, raw: bytes) -> bool:
+        return is_signed_by(key, _CONTEXT + self.network + raw[:-SIGNATURE], raw[-SIGNATURE:])
+
+    def _keep(self, order: Order) -> None:
+        self._orders.setdefault(order.kind, {})[order.subject] = order
+        if order.kind == REVOKE:
+            with suppress(ValueError):
+                self.revoked |= {PeerId.parse(order.subject)}
+        self.version += 1
+
     def _is_obsolete(self, order: Order) -> bool:
-        return order.kind in (ERA, SEAL, ADMIT) and era_of(order) in self._past_eras
+        return order.kind in OF_ERAS and era_of(order) in self._past_eras

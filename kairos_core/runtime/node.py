@@ -93,7 +93,7 @@ class Node:
         p2p = assembly.network_block(config)
         token = parse_token(p2p.network_token.get_secret_value())
         keyring = Keyring(token)
-        orders = _load_orders(state, keyring.network, assembly.operator_of(p2p))
+        orders = _load_orders(state, keyring.network, assembly.operator_of(p2p), token.kairos or Terms())
         guards_routes = assembly.guards_routes(config)
         election = self._state.election(keyring.network, p2p.network_id)
         durable = election.load()
@@ -368,10 +368,10 @@ class Node:
         return self.reconciler.milestones.get("started", time.time())
 
 
-def _load_orders(state: Path, network: bytes, operator: PeerId | None) -> OrderFile | None:
+def _load_orders(state: Path, network: bytes, operator: PeerId | None, terms: Terms) -> OrderFile | None:
     """Load the operator's orders; None in a network that names no key. Raises StoreError."""
     if operator is None:
         return None
-    from kairos_core.runtime.trust import OrderFile  # noqa: PLC0415 - only networks with a key pay for it
+    from kairos_core.runtime.trust import OrderFile, record_operator  # noqa: PLC0415 - only networks with a key
 
-    return OrderFile(state, network, operator)
+    return OrderFile(state, network, operator, record_operator(state, network, operator, terms.operator))

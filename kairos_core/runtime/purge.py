@@ -25,6 +25,7 @@ _WRITTEN_WHOLE = (
     "leased-address",
     "left",
     f"orders-{_NETWORK}",
+    f"operators-{_NETWORK}",
     f"roll-{_NETWORK}",
 )
 _DRAFTS = tuple(f".{name}.*" for name in _WRITTEN_WHOLE)

@@ -6,6 +6,7 @@ election-<cluster>   incarnation, promises, votes, intent; replaced atomically, 
 voter-<cluster>      empty: this machine has taken part in that election, so a missing file of it is a lost memory
 ledger/              the ledger store's own
 orders-<network>     the operator's signed orders; see `trust`. They hold the current secret, sealed
+operators-<network>  the operator's keys that this machine has trusted, where `p2p.operator` has named one
 roll-<network>       the machines that this node remembers; see `cluster.roll`
 machine              the fingerprint of the machine with this identity; see `fingerprint`
 leased-address       this machine's VPN address; see `last_lease`

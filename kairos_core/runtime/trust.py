@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from kairos_core.cluster.approvals import Approvals
@@ -22,9 +23,9 @@ logger = logging.getLogger(__name__)
 class OrderFile:
     """The saved orders of a machine: one in each line, so a damaged line costs no other."""
 
-    def __init__(self, state: Path, network: bytes, operator: PeerId) -> None:
+    def __init__(self, state: Path, network: bytes, operator: PeerId, former: Iterable[PeerId] = ()) -> None:
         """Load the orders into `book`. Raises StoreError when their file is there and cannot be read."""
-        self.book = OrderBook(operator, network)
+        self.book = OrderBook(operator, network, former)
         self.error: str | None = None  # of the last save
         self._file = state / f"orders-{network.hex()[:8]}"
         self._load()
@@ -49,9 +50,30 @@ class OrderFile:
             raise StoreError(f"cannot read {self._file}: {error.strerror}. Check its owner and the disk") from error
         for number, line in enumerate(lines, 1):
             try:
-                self.book.take(bytes.fromhex(line.decode()))
+                self.book.restore(bytes.fromhex(line.decode()))
             except (ValueError, ProtocolError):
                 logger.error("line %d of %s is damaged or signed by another key, and is left out", number, self._file)
+
+
+def record_operator(state: Path, network: bytes, operator: PeerId, of_token: PeerId | None) -> list[PeerId]:
+    """Return all operator's keys that this machine has trusted, and save `operator` among them. Raises StoreError.
+
+    The token's key needs no record.
+    """
+    file, keys = state / f"operators-{network.hex()[:8]}", [of_token] if of_token else []
+    try:
+        for word in file.read_text(errors="replace").split() if file.exists() else ():
+            with suppress(ValueError):  # the orders of a damaged key are logged as left out
+                keys.append(PeerId.parse(word))
+    except OSError as error:
+        raise StoreError(f"cannot read {file}: {error.strerror}. Check its owner and the disk") from error
+    if operator not in keys:
+        keys.append(operator)
+        try:
+            write_whole(file, "".join(f"{key}\n" for key in dict.fromkeys(keys)).encode())
+        except OSError as error:  # a full disk must not stop the agent; the next start tries again
+            logger.error("cannot save %s: %s. Free some space, or check the disk", file, error.strerror)
+    return list(dict.fromkeys(keys))
 
 
 class Trust:

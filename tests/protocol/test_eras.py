@@ -198,3 +198,52 @@ def test_a_fleet_that_was_installed_anew_from_a_renewed_file_can_rotate() -> Non
     new = Machine("new", secrets=(bytes(32),))
     assert new.hear([]) != new.hear(new.signer.rotate([new.peer], after=new.holder.eras))
     assert not new.holder.is_waiting
+
+
+NEW_KEY = Identity(b"n" * 32)
+
+
+def replace_key(machine: Machine) -> None:
+    """Restart a machine with its saved orders and another operator's key."""
+    saved, machine.keyring = list(machine.book), Keyring(TOKEN)
+    machine.book = OrderBook(NEW_KEY.peer_id, FIRST.network, [OPERATOR.peer_id])
+    for order in saved:
+        machine.book.restore(order.raw)
+    machine.holder = KeyHolder(machine.keyring, machine.book, Terms(), machine.identity)
+    machine.roll = Roll(machine.holder, machine.ledger, machine.peer)
+    machine.holder.update()
+
+
+def test_a_new_key_keeps_the_secret_and_the_revocations_until_it_rotates() -> None:
+    member, absent, stolen = map(Machine, ("member", "absent", "stolen"))
+    old = [sign_order(Order(REVOKE, str(stolen.peer), 1), OPERATOR, FIRST.network), *member.rotate(absent)]
+    secret = member.hear(old)
+    for machine in (member, absent, stolen):
+        replace_key(machine)
+    assert (member.hear([]), member.book.revoked) == (secret, {stolen.peer})
+    assert [finding.remedy.endswith("adopt") for finding in examine_eras(member.holder, ())] == [True]
+    rotation = EraSigner(NEW_KEY, member.book, RANDOM.randbytes).rotate(member.members)
+    assert member.hear(rotation) == absent.hear(rotation) not in (secret, stolen.hear(rotation))
+    assert sorted(decode_bundle(member.holder.bundle())) == sorted(order.raw for order in rotation)
+
+
+def test_a_member_with_the_former_key_still_counts_but_blocks_a_rotation() -> None:
+    member, recipient = Machine("member"), Machine("recipient")
+    recipient.hear(member.rotate(recipient))
+    renewed = Machine("renewed", secrets=member.signer.secrets())
+    member.meet(recipient, renewed)
+    replace_key(member)
+    rows = {each.name: each.can_follow for each in member.roll.members(()) if each.peer != member.peer}
+    assert rows == {"recipient": False, "renewed": False}
+
+
+def test_a_former_key_can_give_no_further_order_and_outranks_none_of_the_new_key() -> None:
+    member = Machine("member")
+    member.hear([sign_order(Order(kind, "a", 2**64 - 1), OPERATOR, FIRST.network) for kind in ("role", "operator")])
+    replace_key(member)
+    assert [order.kind for order in member.book] == ["role"]
+    with pytest.raises(ProtocolError):
+        member.book.take(sign_order(Order("role", "b", 1), OPERATOR, FIRST.network).raw)
+    order = sign_order(Order("role", "a", 1), NEW_KEY, FIRST.network)
+    member.hear([order])
+    assert list(member.book) == [order]

@@ -4,7 +4,7 @@ from kairos_core.errors import StoreError
 from kairos_core.node.governance import Governance
 from kairos_core.protocol.identity import Identity
 from kairos_core.protocol.orders import ROLE, Order, sign_order
-from kairos_core.runtime.trust import OrderFile, Trust
+from kairos_core.runtime.trust import OrderFile, Trust, record_operator
 
 KEY, NETWORK = Identity(b"k" * 32), bytes(16)
 RAWS = [sign_order(Order(ROLE, subject, 1), KEY, NETWORK).raw for subject in "ab"]
@@ -56,3 +56,16 @@ async def test_orders_hold_while_the_disk_fails_and_are_saved_later(world, tmp_p
     (tmp_path / "state").mkdir()
     take([])
     assert (trust.save_error, raws(opened(tmp_path / "state"))) == (None, RAWS)
+
+
+def test_saved_orders_survive_two_changes_of_the_key(tmp_path):
+    second, third = Identity(b"2" * 32), Identity(b"3" * 32)
+
+    def start(key):
+        return OrderFile(tmp_path, NETWORK, key.peer_id, record_operator(tmp_path, NETWORK, key.peer_id, KEY.peer_id))
+
+    start(KEY).save(RAWS)
+    file, later = start(second), sign_order(Order(ROLE, "c", 1), second, NETWORK).raw
+    unknown = sign_order(Order(ROLE, "d", 1), Identity(b"4" * 32), NETWORK).raw
+    file.save([*raws(file), later, unknown])
+    assert raws(start(third)) == [*RAWS, later]

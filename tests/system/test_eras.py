@@ -283,3 +283,53 @@ async def test_one_of_five_is_revoked_under_load_and_stays_out_while_the_others_
     await at_the_door(copy)
     await is_out(copy)
     print(f"out after a restart, with a new identity, and on another machine; the four have era {await era_of(others)}")
+
+
+@pytest.mark.thorough
+async def test_a_lost_key_is_replaced_with_the_cluster_running_and_the_revoked_machine_out(lab: Lab) -> None:
+    install_engine(lab)
+    network, machines = new_network(1), await add_machines(lab, 4)
+    [master] = await launch(machines[:1], network)
+    [before] = await until([master], all_ready, STEP, "a cluster")
+    worker, stolen = await launch(machines[1:3], network)
+    await until([worker, stolen], all_ready, STEP, "two workers")
+    await stolen.machine.power_off()
+    await operate(master, "revoke", stolen.name, "--yes")
+    await operate(master, "role", "spare", worker.name)
+    await together([master, worker], "both have the orders")
+    era, orders = await era_of([master, worker]), (await ask(master, "orders"))["orders"]
+
+    laptop, key = machines[3], {"KAIROS_OPERATOR_KEY": "/run/new.key"}
+    public = (await laptop.run("kairos", "operator", "create", env=key)).stdout.split()[-1]
+    master.machine.path("/run/new.key").write_text(laptop.path("/run/new.key").read_text())
+    file, adopt = network.cloud_config(operator=public), ("kairos", "operator", "adopt", "--yes")
+
+    async def restart(agent: Agent) -> None:
+        await agent.stop(signal.SIGTERM)
+        agent.configure(file)
+        await agent.start()
+        await until([agent], all_ready, STEP, "ready with the new key")
+        await together([master, worker], "still one network")
+
+    await restart(master)
+    assert "would lock out node-2" in (await master.machine.run(*adopt, env=key, check=False)).stderr
+    await restart(worker)
+    assert await era_of([master, worker]) == era
+    renewal = await master.machine.run("kairos", "create-config", "--renew", CONFIG, env=key, check=False)
+    assert "kairos operator adopt" in renewal.stderr
+    await master.machine.run(*adopt, env=key, timeout=STEP)
+    assert "no orders of a former key" in (await master.machine.run(*adopt, env=key)).stdout
+
+    bridge = Agent(laptop)
+    bridge.configure(file)
+    bridge.process = await laptop.start("kairos", "bridge", "--config", CONFIG, env=key)
+    await stolen.machine.power_on()
+    stolen.configure(file)
+    await stolen.start()
+    seen = await together([master, worker, bridge], "the new key opens the network")
+    assert {status["cluster_id"] for status in seen} == {before["cluster_id"]}
+    assert await era_of([master, worker, bridge]) != era
+    kept = {(each["kind"], each["subject"]) for each in orders if each["kind"] not in ("era", "seal")}
+    assert {kind for kind, _ in kept} >= {"revoke", "lead"}
+    assert kept <= {(each["kind"], each["subject"]) for each in (await ask(bridge, "orders"))["orders"]}
+    assert (await stolen.machine.run("ping", "-c1", "-w3", before["me"]["address"], check=False)).code
