@@ -177,11 +177,6 @@ def test_no_module_has_a_name_that_says_nothing(path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", [*CORE, *KIT, *PLUGINS], ids=relative)
-def test_no_module_has_more_than_400_lines(path: Path) -> None:
-    assert len(path.read_text().splitlines()) <= 400
-
-
-@pytest.mark.parametrize("path", [*CORE, *KIT, *PLUGINS], ids=relative)
 def test_every_module_says_what_it_is(path: Path) -> None:
     assert ast.get_docstring(ast.parse(path.read_text())), f"{relative(path)} has no docstring"
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from kairos_core.cluster import paxos, roles
 from kairos_core.cluster.frozen import replace
-from kairos_core.cluster.paxos import Ballots, Decision, Recovery, Round
+from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, Round
 from kairos_core.cluster.recovery import is_outranked, recover
 from kairos_core.cluster.view import View
 from kairos_core.model import PeerId
@@ -26,8 +26,14 @@ SETTLE_ALL_HERE = 0.3
 """Seconds without a newcomer before a leader proposes when all expected nodes are here: no node is left to wait for."""
 
 ROUND_TIMEOUT = 1.0
-"""Seconds (up to twice as many, by chance) until a leader opens another round. Raising it slows the recovery from
-loss; lowering it makes two leaders overtake each other."""
+"""Seconds (up to twice as many, at random) after which a leader whose ballot was superseded opens another round. It
+doubles with each round, up to MAX_ROUND_TIMEOUT, so that two leaders on slow machines stop superseding each other."""
+
+MAX_ROUND_TIMEOUT = 8.0
+
+STALLED = 120.0
+"""Seconds after which a leader replaces a round that nobody has superseded, in case the ledger refused its entries.
+The ledger delivers every promise eventually, and a new round discards those that are on their way."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,17 +166,28 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     if moment.now < starts:
         return replace(election, message=f"{here} nodes are here; waiting for more to come", wake_at=starts)
     round = election.candidacy.round
-    if round is None or moment.now > round.started + round.patience:
+    if round is None or moment.now >= _ends_at(view, round):
         return _open_round(view, rules, election, moment)
     return _propose(view, rules, election, round, moment)
 
 
+def _ends_at(view: View, round: Round) -> float:
+    """Return when the leader gives up a round."""
+    is_superseded = any(paxos.supersedes(ballot, round.ballot) for ballot in _ballots(view))
+    return round.started + (round.patience if is_superseded else STALLED)
+
+
+def _ballots(view: View) -> list[Ballot]:
+    return [*(register.promised for register in view.registers.values()), *view.prepares.values()]
+
+
 def _open_round(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
-    seen = [r.promised for r in view.registers.values()] + list(view.prepares.values())
-    ballot = paxos.next_ballot(view.me, election.ballots, seen)
+    ballot = paxos.next_ballot(view.me, election.ballots, _ballots(view))
     if ballot.round > paxos.LAST_ROUND:
         return replace(election, message="all rounds of this election are used up: kairos cluster new-generation")
-    round = Round(ballot, moment.now, ROUND_TIMEOUT * (1 + moment.draw()))
+    last = election.candidacy.round
+    timeout = min(MAX_ROUND_TIMEOUT, 2 * last.patience) if last else ROUND_TIMEOUT
+    round = Round(ballot, moment.now, timeout * (1 + moment.draw()))
     # Our own promise belongs to the same save.
     ballots = paxos.vote(replace(election.ballots, max_round=ballot.round), [ballot], [])
     prepare = (buckets.PREPARES, _key(view, rules), [ballot.encode(), None])
@@ -185,7 +202,7 @@ def _open_round(view: View, rules: Rules, election: Election, moment: Moment) ->
 
 
 def _propose(view: View, rules: Rules, election: Election, round: Round, moment: Moment) -> Election:
-    election = replace(election, wake_at=round.started + round.patience, message="waiting for promises and votes")
+    election = replace(election, wake_at=_ends_at(view, round), message="waiting for promises and votes")
     if round.proposed:
         return election
     enough = _enough(view, rules)

@@ -144,7 +144,7 @@ class Round:
 
     ballot: Ballot
     started: float  # monotonic seconds
-    patience: float  # seconds after which another round is opened
+    patience: float  # seconds after which another round is opened, if this one was superseded
     proposed: bool = False
 
 
@@ -171,6 +171,11 @@ def next_ballot(me: PeerId, state: Ballots, seen: Iterable[Ballot]) -> Ballot:
     """Return a ballot above all within reach that this node has seen or opened. Its round may be beyond LAST_ROUND."""
     last = state.max_round + MAX_ROUND_LEAP
     return Ballot(max([state.max_round, *(ballot.round for ballot in seen if ballot.round <= last)]) + 1, me)
+
+
+def supersedes(ballot: Ballot, ours: Ballot) -> bool:
+    """Return whether a ballot is above ours, and near enough to count."""
+    return ballot > ours and ballot.round <= ours.round + MAX_ROUND_LEAP
 
 
 def propose(round: Round, registers: Mapping[PeerId, VoterRegister], quorum: int, wanted: Decision) -> Decision | None:

@@ -8,6 +8,7 @@ from typing import TypeVar
 from kairos_core.model import Address, PeerId
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.gossip import Gossip
+from kairos_core.protocol.rate_limiter import RateLimiter
 
 MAX_WAITING = 128
 """Addresses that are dialled or wait for it. Stops a flood of invented announcements from filling our memory."""
@@ -21,6 +22,11 @@ MAX_REMEMBERED = 1024
 ENOUGH = 10
 """Living peers from which on members that the ledger names are left to its probes. Without this bound a thousand nodes
 that discover each other would open a million streams; lowering it meets a network in more hops."""
+
+DISCOVERY_RATE = 0.1
+"""Discovered addresses that are dialed each second once ENOUGH peers are known. The others get only a datagram, which
+introduces two nodes just as well. Most are further addresses of known peers, and a TLS handshake costs ten times
+more."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,15 +56,30 @@ class Dialler:
         self.has_greeted = False
         self.dials: tuple[Dial, ...] = ()  # for the next `Ready`
         self._gossip = gossip
-        self._dialling: set[tuple[Address, bool]] = set()
+        self._dialling: dict[tuple[Address, bool], None] = {}  # oldest first
         self._waiting: dict[Address, Errand] = {}  # for when the errand that is run there is done
         self._not_before: dict[Address, float] = {}
         self._leads_to: dict[Address, PeerId] = {}
+        self._limit = RateLimiter(DISCOVERY_RATE, 1.0)
+        self._within_limit: Address | None = None  # the last address that the limit let through
 
     def found(self, address: Address, now: float) -> bool:
-        """Dial a discovered address, unless it leads to a peer that we know or will know without; say whether."""
-        is_due = self._is_needed(address) and now >= self.not_before(address)
-        return is_due and self._begin(address, None, is_heard=False)
+        """Dial a discovered address, unless it leads to a peer that we know or will know without.
+
+        Returns whether to send it a hello.
+        """
+        if not self._is_needed(address) or now < self.not_before(address):
+            return False
+        if self._has_enough:
+            if not self._limit.has(None, 1.0, now):
+                return True
+            self._limit.spend(None, 1.0, now)
+            self._within_limit = address
+        return self._begin(address, None, is_heard=False)
+
+    @property
+    def _has_enough(self) -> bool:
+        return self.has_greeted and len(self._gossip.membership.members) > ENOUGH
 
     def reconcile(self, address: Address, errand: Errand = WHOLE) -> None:
         """Open a session to an address; while an errand is run there, further ones wait for its end.
@@ -78,7 +99,14 @@ class Dialler:
 
     def is_wanted(self, dial: Dial) -> bool:
         """Say whether a dial that had to wait for a socket is still of use: the ledger may have been faster."""
-        return dial.errand is not None or self._is_needed(dial.address)
+        if dial.errand is not None:
+            return True
+        if len(self._gossip.membership.members) > ENOUGH and dial.address != self._within_limit:
+            return not self.has_greeted and dial.address == self._first_discovered()
+        return self._is_needed(dial.address)
+
+    def _first_discovered(self) -> Address | None:
+        return next((address for address, is_heard in self._dialling if not is_heard), None)
 
     def connected(self, dial: Dial, peer: PeerId) -> None:
         """Remember the peer that has answered a dial."""
@@ -90,7 +118,7 @@ class Dialler:
 
     def ended(self, dial: Dial) -> None:
         """End a dial, whatever its outcome, and begin the errand that has waited for that."""
-        self._dialling.discard((dial.address, dial.is_heard))
+        self._dialling.pop((dial.address, dial.is_heard), None)
         if dial.is_heard and dial.address in self._waiting:
             self._begin(dial.address, self._waiting.pop(dial.address), is_heard=True)
 
@@ -114,7 +142,7 @@ class Dialler:
         if len(self._dialling) >= MAX_WAITING:
             self._gossip.drops[Drop.TOO_MANY_SESSIONS] += 1
             return False
-        self._dialling.add((address, is_heard))
+        self._dialling[address, is_heard] = None
         self.dials += (Dial(address, errand, is_heard),)
         return True
 

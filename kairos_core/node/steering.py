@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from math import inf
 from random import Random
 from typing import Any
 
@@ -26,7 +27,7 @@ from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.sharing import SERVER_TOKEN
 from kairos_core.cluster.view import GENERATION_BYTES, MAX_OWN, Farewell, Mandate, Report, View, shortened
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder
-from kairos_core.model import Attachment, EngineStatus
+from kairos_core.model import Attachment, EngineState, EngineStatus, Role
 from kairos_core.node.join_tokens import JoinTokens
 from kairos_core.node.ready import Level
 from kairos_core.node.replica import Replica
@@ -41,6 +42,11 @@ RESTS = 9
 """The pause after a run of the controller, as a multiple of its duration: so the controller takes a tenth of a
 processor at most. Raising it saves time in large networks, whose ledgers take long to read and change often; lowering
 it lets their nodes act sooner."""
+
+SMALL_NETWORK, REPORT_PAUSE, MAX_REPORT_PAUSE = 10, 0.5, 60.0
+"""A report that only describes progress follows the last one after a pause: REPORT_PAUSE seconds for each peer beyond
+SMALL_NETWORK. Every node verifies every report, and "14 of 50 nodes are here" changes once for each node that joins:
+without the pause, the work of the whole network would grow with the cube of its size."""
 
 SAVE_AGAIN = 5.0
 """Seconds until a failed save of the durable state (a full disk) is tried again."""
@@ -88,6 +94,7 @@ class Steering:
         self._replica, self._sources = replica, sources
         self._withheld: Callable[[], None] | None = None  # the effects of the state that is being saved
         self._complaints: set[str] = set()
+        self._reported_at = -inf
         self._views = ViewBuilder(spec.rules.network_id)
         replica.ledger.follow(self._views.note)
 
@@ -217,8 +224,9 @@ class Steering:
             self.introduce()
         self.refusal = None
         self._publish(actions, tokens)
-        self._report(actions, seen)
-        self._replica.output.actions = actions
+        if (report_at := self._report(actions, seen)) < actions.wake_at:
+            self.actions = replace(actions, wake_at=report_at)
+        self._replica.output.actions = self.actions
 
     def _publish(self, actions: Actions, tokens: JoinTokens) -> None:
         for publication in actions.publish:
@@ -246,8 +254,11 @@ class Steering:
             self._complaints.add(str(error))
             self._replica.log(Level.ERROR, str(error))
 
-    def _report(self, actions: Actions, seen: Observation) -> None:
-        """Publish this node's report, for the status tables of others and for the assignment of masters."""
+    def _report(self, actions: Actions, seen: Observation) -> float:
+        """Publish this node's report, for the status tables of others and for the assignment of masters.
+
+        Returns when to run again for a report that has to wait.
+        """
         said, phase = (seen.network_error or actions.message)[:MAX_OWN], actions.phase
         content = {
             "role": actions.role.value if actions.role else "",
@@ -255,12 +266,28 @@ class Steering:
             "phase": phase,
             "address": seen.address or "",
         }
-        self.report = Report(**content, message=said)
+        before, self.report = self.report, Report(**content, message=said)
+        if (before.phase, shortened(before.message)) != (phase, shortened(said)):
+            self._replica.log(Level.INFO, said if said.startswith(phase) else f"{phase}: {said}")
         content["message"] = shortened(said)
         current = self._replica.get(REPORTS, str(self._replica.me))
-        if current is None or current.content != content:
-            self._replica.log(Level.INFO, said if said.startswith(phase) else f"{phase}: {said}")
-            self._say(REPORTS, str(self._replica.me), content)
+        if current is not None and current.content == content:
+            return inf
+        peers = len(self._replica.gossip.membership.members)
+        due = self._reported_at + min(MAX_REPORT_PAUSE, REPORT_PAUSE * (peers - SMALL_NETWORK))
+        if self._replica.now < due and current is not None and _essentials(current.content) == _essentials(content):
+            return due
+        self._reported_at = self._replica.now
+        self._say(REPORTS, str(self._replica.me), content)
+        return inf
+
+
+def _essentials(report: Any) -> tuple[object, ...]:
+    """Return the parts of a report that never wait: whether the node is ready or has failed, and a master's role."""
+    if not isinstance(report, dict):
+        return ()
+    role, engine = report.get("role"), report.get("engine")
+    return role if role != Role.WORKER else "", engine if engine in (EngineState.READY, EngineState.FAILED) else ""
 
 
 def _introduction(durable: Durable) -> tuple[str, str, str | None]:

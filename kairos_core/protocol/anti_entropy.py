@@ -65,7 +65,7 @@ class Comparison:
 
     member: MemberState
     address: Address
-    deadline: float
+    deadline: float = inf
     size: int = FIRST_CELLS
     digest: bytes = b""
     tries: int = 1
@@ -129,8 +129,8 @@ class AntiEntropy:
         is_loss = self._is_new or now - self._last_change > QUIET_TIME or now - self._differed > LOSS_TIMEOUT
         if is_loss and self._is_free(now) and self._fruitless.get(member.peer, (0, now))[1] <= now:
             self._note_try(member.peer, now)
-            self._current = Comparison(member, address, now + CELLS_TIMEOUT)
-            self._ask(self._current)
+            self._current = Comparison(member, address)
+            self._ask(self._current, now)
 
     def may_stream(self, now: float) -> bool:
         """Say whether a stream may be opened now, and count it as under way if so."""
@@ -187,8 +187,8 @@ class AntiEntropy:
             self._current = None
             self._stream(current, (), (), now)
         else:
-            current.size, current.tries, current.deadline = 2 * current.size, 1, now + CELLS_TIMEOUT
-            self._ask(current)
+            current.size, current.tries = 2 * current.size, 1
+            self._ask(current, now)
 
     def _settle(self, current: Comparison, difference: set[bytes], now: float) -> None:
         """Send the entries that the peer lacks and ask for those that we lack: by datagrams if they are few."""
@@ -217,8 +217,8 @@ class AntiEntropy:
         if current is None or now < current.deadline:
             return
         if current.tries < MAX_TRIES:
-            current.tries, current.deadline = current.tries + 1, now + CELLS_TIMEOUT
-            self._ask(current)
+            current.tries += 1
+            self._ask(current, now)
         else:
             self._current = None
             self._stream(current, (), (), now)
@@ -234,7 +234,8 @@ class AntiEntropy:
         times, _ = self._fruitless.get(peer, (0, 0.0))
         self._fruitless[peer] = (times + 1, now + min(MAX_RETRY_AFTER, RETRY_AFTER * 2.0**times))
 
-    def _ask(self, current: Comparison) -> None:
+    def _ask(self, current: Comparison, now: float) -> None:
+        current.deadline = now + CELLS_TIMEOUT * current.member.timeout_scale
         for start, count in current.missing():
             self._send(Compare(start, count), current.address)
 

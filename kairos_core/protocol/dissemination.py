@@ -23,7 +23,6 @@ from kairos_core.protocol.probing import Prober
 from kairos_core.protocol.rate_limiter import RateLimiter
 from kairos_core.protocol.welcome import Welcome
 from kairos_core.protocol.wire import MAX_BODY, MAX_PUSH, Bulk, Have, Pull, in_datagrams
-from kairos_core.protocol.wire import Push as PushMessage
 
 PUSH_FANOUT = 3
 """Peers that a new entry is pushed to at once: our successor in the ring, the others at random. Raising it spreads
@@ -59,6 +58,8 @@ that lacks more entries fetches them over a stream."""
 
 _IDS = MAX_BODY // SHORT_ID
 
+_Target = tuple[PeerId, Address]
+
 WantStream = Callable[[MemberState, Address, tuple[bytes, ...], tuple[bytes, ...]], None]
 """Asks for a stream to a member: the ids of entries to give and of those to fetch, or none to compare whole ledgers."""
 
@@ -74,21 +75,37 @@ class Disseminator:
         self._announced = RateLimiter(ANNOUNCED_RATE, ANNOUNCED_BURST)
         self._ledger, self._membership, self._prober = ledger, membership, prober
         self._send, self._want_stream = send, want_stream
+        self._new: list[tuple[Entry, set[PeerId | None], float]] = []  # with its holders, and when it came
         self._late: deque[tuple[float, Address, bytes]] = deque()
         self._asked: dict[bytes, float] = {}  # by datagram: id, and until when not to ask again
         self._fetched: dict[bytes, float] = {}  # over a stream: id, and until when not to ask again
 
     def disseminate(self, entry: Entry, sender: PeerId | None, now: float) -> None:
-        """Push a new entry that was written here, or came in a datagram, and announce its id."""
+        """Queue a new entry that was written here, or came in a datagram, for `push_new`."""
         holders = {sender, entry.author}
         self.newcomers.note(entry.short_id, holders, now)
-        push, announce = self._targets(holders)
-        if len(entry.raw) > EAGER_BYTES:
-            self._announce([entry], (*push, *announce))
+        self._new.append((entry, holders, now))
+
+    def push_new(self) -> None:
+        """Push the queued entries and announce their ids.
+
+        All go to the same peers and share datagrams, so the busier a node is, the less each entry costs it.
+        """
+        new, self._new = self._new, []
+        new = [each for each in new if self._ledger.find(each[0].short_id) is not None]  # not replaced meanwhile
+        if not new:
             return
-        for address in push:
-            self._send(PushMessage((entry.raw,)), address)
-        self._late.extend((now + ANNOUNCE_DELAY, address, entry.short_id) for address in announce)
+        push, announce = self._targets(set.intersection(*(holders for _, holders, _ in new)))
+        due = new[-1][2] + ANNOUNCE_DELAY
+        for peer, address in (*push, *announce):
+            entries = [entry for entry, holders, _ in new if peer not in holders]
+            self._announce([entry for entry in entries if len(entry.raw) > EAGER_BYTES], [address])
+            small = [entry for entry in entries if len(entry.raw) <= EAGER_BYTES]
+            if (peer, address) in push:
+                for message in in_datagrams(entry.raw for entry in small):
+                    self._send(message, address)
+            else:
+                self._late.extend((due, address, entry.short_id) for entry in small)
 
     def announce(self, entries: list[Entry], sender: PeerId, now: float) -> None:
         """Announce the ids of entries that came over a stream: there may be thousands, and most peers hold them."""
@@ -97,7 +114,7 @@ class Disseminator:
         if self._announced.has(None, len(entries), now):
             self._announced.spend(None, len(entries), now)
             push, _ = self._targets({sender})
-            self._announce(entries, push)
+            self._announce(entries, [address for _, address in push])
 
     def is_asked(self, short_id: bytes, now: float) -> bool:
         """Say whether we asked for an entry by datagram in the last PULL_AGAIN seconds."""
@@ -176,18 +193,18 @@ class Disseminator:
         for at in range(0, len(ids), _IDS):
             self._send(kind(tuple(ids[at : at + _IDS])), address)
 
-    def _targets(self, without: set[PeerId | None]) -> tuple[list[Address], list[Address]]:
+    def _targets(self, without: set[PeerId | None]) -> tuple[list[_Target], list[_Target]]:
         """Return the peers to push a new entry to, and those to announce it to; in small networks that is everybody."""
         before, after = self._membership.neighbours()
         picked = {m.peer: m for m in (after, before) if m is not None and m.peer not in without}
         wanted = PUSH_FANOUT + ANNOUNCE_FANOUT - len(picked)
         drawn = self._prober.some_living(wanted, without=without.union(picked))
-        others = [address for m in drawn if (address := m.address)]
+        others = [(m.peer, address) for m in drawn if (address := m.address)]
         push, announce = [], []
         if after is not None and after.peer in picked and after.address:
-            push.append(after.address)
+            push.append((after.peer, after.address))
         if before is not None and before is not after and before.peer in picked and before.address:
-            announce.append(before.address)
+            announce.append((before.peer, before.address))
         rest = PUSH_FANOUT - len(push)
         push += others[:rest]
         announce += others[rest : rest + ANNOUNCE_FANOUT - len(announce)]

@@ -337,6 +337,7 @@ class Gossip:
 
     def datagrams_to_send(self) -> Iterable[tuple[bytes, Address]]:
         """Yield each sealed datagram that waits to be sent, once, with its destination."""
+        self._disseminator.push_new()
         while self._out:
             yield self._out.popleft()
 

@@ -73,6 +73,9 @@ class MemberState:
     next_probe: float = float("inf")
     due: float = float("inf")  # when `probing` has to look at it next
     probe: tuple[int, float, bool] | None = None  # nonce, deadline, whether no second try follows
+    probed_at: float = -1e9  # when that probe began
+    overdue: tuple[tuple[int, float], ...] = ()  # nonce and start of the last probes without a direct answer
+    timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
     search: int | None = None  # nonce of the ping that looks for a direct path, while a detour is in use
     direct_at: float = -1e9  # when an address that is no detour last worked
     round_trip: float | None = None  # seconds, by probes
@@ -82,6 +85,11 @@ class MemberState:
         """Take the time of an answered probe. A slow answer counts little: it may have waited for a busy machine."""
         known = self.round_trip
         self.round_trip = seconds if known is None else min(seconds, known * MAX_ROUND_TRIP_GROWTH)
+
+    def end_probe(self) -> None:
+        """End the current probe, and remember it in case its answer still comes."""
+        if self.probe is not None:
+            self.probe, self.overdue = None, (*self.overdue[-3:], (self.probe[0], self.probed_at))
 
     @property
     def alive(self) -> bool:

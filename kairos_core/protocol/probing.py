@@ -4,7 +4,8 @@ Source: Das, Gupta, Motivala 2002, "SWIM", sections 3.1 and 4.2. Each second thi
 the order of `probe_order`. A member that does not answer is pinged again, also by HELPERS other members for us. When
 the second is over it is a suspect, and dead if it has not refuted that in time. Two ideas are of Dadgar, Phillips,
 Currey 2018, "Lifeguard" (arXiv:1707.00788): a suspect is the first to be told; and a node that was slow itself suspects
-nobody for that.
+nobody for that. An answer that comes after its probe has timed out still counts, and lengthens the timeouts
+(`late_answers`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from kairos_core.model import Address, PeerId
 from kairos_core.protocol.detours import DetourProber
 from kairos_core.protocol.drops import Drop
 from kairos_core.protocol.indirect_probes import HELPERS, MAX_RELAYS, ask_for_help, review_witness
+from kairos_core.protocol.late_answers import MAX_DELAY, LateAnswers
 from kairos_core.protocol.membership import Membership, MemberState
 from kairos_core.protocol.membership_updates import UpdateQueue
 from kairos_core.protocol.probe_callbacks import ProbeCallbacks
@@ -84,12 +86,13 @@ class Prober:
         self._order = count()
         self._relays: dict[int, tuple[MemberState, int, Address, float]] = {}
         self._calls = RateLimiter(STREAM_RATE, STREAM_BURST)
+        self._late = LateAnswers()
 
     # -- what comes in ------------------------------------------------------------------------------------------
 
     def begin(self, member: MemberState, now: float) -> None:
         """Probe a member that the ledger has just named."""
-        member.next_probe = now
+        member.next_probe, member.timeout_scale = now, max(member.timeout_scale, self._late.shared_scale)
         self._schedule(member)
 
     def saw(self, member: MemberState, address: Address | None, now: float, incarnation: int | None = None) -> None:
@@ -98,7 +101,8 @@ class Prober:
         if self._table.saw(member, now, incarnation):
             self._tell(member.update, now)
         # The rounds look at it from here on, once we know its incarnation: without it our suspicion says nothing.
-        member.probe, member.next_probe = None, inf if member.incarnation else now
+        member.end_probe()
+        member.next_probe = inf if member.incarnation else now
         self._schedule(member)
         if address is not None:
             member.prefer(address, now)
@@ -138,13 +142,22 @@ class Prober:
             self._send(Reached(relay[1], ack.incarnation, member.tag), relay[2])
         elif ack.nonce == member.search:
             member.search = None
-        elif member.probe is None or member.probe[0] != ack.nonce:
-            raise ProtocolError(Drop.REPLAYED, "ack")
+        elif member.probe is not None and member.probe[0] == ack.nonce:
+            member.took(now - member.probed_at)
+            self._late.record(member, (now - member.probed_at) / PROBE_INTERVAL, now)
+            member.probe, member.overdue = None, ()
         else:
-            _, deadline, is_last = member.probe
-            member.took(now - deadline + (PROBE_INTERVAL if is_last else DIRECT_TIMEOUT))
+            self._accept_late(member, ack, now)
         self.saw(member, source, now, ack.incarnation)
         self.receive_updates(ack.updates, now)
+
+    def _accept_late(self, member: MemberState, ack: Ack, now: float) -> None:
+        """Accept the answer to a probe that has ended, once. Raises ProtocolError (replayed)."""
+        delay = now - dict(member.overdue).get(ack.nonce, -inf)
+        if delay > MAX_DELAY or ack.incarnation < member.incarnation:
+            raise ProtocolError(Drop.REPLAYED, "ack")
+        member.overdue = ()
+        self._late.record(member, delay / PROBE_INTERVAL, now)
 
     def receive_probe(self, asking: Probe, source: Address, now: float) -> None:
         """Ping a member for another member that gets no answer from it."""
@@ -152,7 +165,7 @@ class Prober:
         if member is None or member.address is None or len(self._relays) >= MAX_RELAYS:
             return
         nonce = self._random.getrandbits(32)
-        self._relays[nonce] = (member, asking.nonce, source, now + PROBE_INTERVAL)
+        self._relays[nonce] = (member, asking.nonce, source, now + PROBE_INTERVAL * member.timeout_scale)
         self._ping(member, nonce, member.address)
         if self._table.size > SUSPECT_PROBERS:  # our own round may not come to the member for minutes
             self._probe_later(member, now)
@@ -260,6 +273,7 @@ class Prober:
         if now >= self._next_round and self._table.size > 1:
             self._next_round = now + PROBE_INTERVAL
             self._relays = {nonce: relay for nonce, relay in self._relays.items() if relay[3] > now}
+            self._late.update(self._table.members.values(), now)
             living = self._next_living(now, unix_now)
             if living is not None:
                 self._start(living, now)
@@ -302,7 +316,7 @@ class Prober:
                 member.probe = (member.probe[0], now + patience, member.probe[2])
         if member.probe and member.probe[1] <= now:
             self._unanswered(member, now)
-        if member.life is Life.SUSPECT and member.suspected + self._table.suspicion <= now:
+        if member.life is Life.SUSPECT and self._dead_at(member) <= now:
             self._table.become(member, Life.DEAD)
             self._tell(member.update, now)
             self._lost(member, now)
@@ -325,8 +339,8 @@ class Prober:
             return
         nonce = self._random.getrandbits(32)
         is_last = member.life is Life.DEAD  # a dead member is pinged once, without a second try
-        member.probe = (nonce, now + (PROBE_INTERVAL if is_last else DIRECT_TIMEOUT), is_last)
-        member.next_probe = inf
+        member.probe = (nonce, now + (PROBE_INTERVAL if is_last else DIRECT_TIMEOUT) * member.timeout_scale, is_last)
+        member.next_probe, member.probed_at = inf, now
         self._ping(member, nonce, address)
         if is_last:
             self._detours.ping(member, nonce)
@@ -341,7 +355,7 @@ class Prober:
         member.candidates.append(member.candidates.pop(0))
         if not is_last:
             self._detours.ping(member, nonce)
-            member.probe = (nonce, now + PROBE_INTERVAL - DIRECT_TIMEOUT, True)
+            member.probe = (nonce, now + (PROBE_INTERVAL - DIRECT_TIMEOUT) * member.timeout_scale, True)
             if member.alive:
                 self._ping(member, nonce, member.candidates[0])
                 ask_for_help(member, nonce, self._send, self.some_living(HELPERS, without=(member.peer,)))
@@ -349,7 +363,7 @@ class Prober:
                 self._ping(member, nonce, member.candidates[0])
                 ask_for_help(member, nonce, self._send)
             return
-        member.probe = None
+        member.end_probe()
         member.misses += 1
         review_witness(member, self._table)
         if member.alive:
@@ -374,8 +388,11 @@ class Prober:
         self._next_dead = max(self._next_dead, now + PROBE_INTERVAL)
         self._callbacks.died(member)
 
+    def _dead_at(self, suspect: MemberState) -> float:
+        return suspect.suspected + self._table.suspicion * suspect.timeout_scale
+
     def _schedule(self, member: MemberState) -> None:
-        suspicion = member.suspected + self._table.suspicion if member.life is Life.SUSPECT else inf
+        suspicion = self._dead_at(member) if member.life is Life.SUSPECT else inf
         due = min(member.probe[1] if member.probe else member.next_probe, suspicion)
         if due != member.due and due < inf:
             heapq.heappush(self._agenda, (due, next(self._order), member))

@@ -29,6 +29,10 @@ logger = logging.getLogger(__name__)
 SAVE_AGAIN = 5.0
 """Seconds until a failed save (a full disk) is tried again; unsaved entries stay in memory."""
 
+REST, MAX_REST = 20, 3.0
+"""After handling a change, a reader rests for REST times the CPU time that it took plus the event loop's lag, MAX_REST
+seconds at most. So an overloaded node spends its time on gossip and the election, and readers catch up in one run."""
+
 
 class Streams(Protocol):
     """The part of the sessions that the driver uses."""
@@ -66,6 +70,8 @@ class GossipDriver:
         self._saving = asyncio.Lock()
         self._dirty, self._timer = asyncio.Event(), asyncio.Event()
         self._listeners: set[asyncio.Event] = set()
+        self._timer_due = 0.0
+        self._lag = 0.0  # seconds by which timers have recently been late
         self._queues: set[asyncio.Queue[Entry]] = set()
         self.tick()
 
@@ -134,7 +140,8 @@ class GossipDriver:
             self._dirty.set()
         self._send(ready)
         self._tell(ready)
-        self._timer.set()
+        if self.replica.next_timer() < self._timer_due:
+            self._timer.set()
         return ready
 
     def _send(self, ready: Ready) -> None:
@@ -168,13 +175,20 @@ class GossipDriver:
         for listener in self._listeners:
             listener.set()
 
-    async def changes(self) -> AsyncIterator[None]:
-        """Yield at once, and then whenever something may have changed; changes in between are merged into one."""
+    async def changes(self, *, urgent: bool = False) -> AsyncIterator[None]:
+        """Yield immediately, and then whenever something may have changed; changes in between are merged into one.
+
+        A reader that is not `urgent` rests between two changes (see REST).
+        """
         with self._listening() as listener:
             while True:
                 listener.clear()
+                began = time.thread_time()
                 yield
+                rest_until = time.monotonic() + min(MAX_REST, REST * (time.thread_time() - began + self._lag))
                 await listener.wait()
+                if not urgent and (rest := rest_until - time.monotonic()) > 0.0:
+                    await asyncio.sleep(rest)
 
     async def until(self, next_timer: Callable[[], float]) -> None:
         """Wait for a timer of the node, which each change may move; for one turn of the event loop at least."""
@@ -259,7 +273,8 @@ class GossipDriver:
     async def _run_timers(self) -> None:
         while True:
             self._timer.clear()
-            delay = self.replica.next_timer() - time.monotonic()
+            due = self._timer_due = max(self.replica.next_timer(), time.monotonic())
+            delay = due - time.monotonic()
             try:
                 # At least one turn of the event loop, whatever the timers say: nothing else may starve.
                 # Not wait_for: in Python 3.11 it loses a cancellation that comes together with a change, and then
@@ -269,6 +284,7 @@ class GossipDriver:
                 continue
             except TimeoutError:
                 pass
+            self._lag += (max(0.0, time.monotonic() - due) - self._lag) / 4
             self.tick()
             self.replica.handle_timer()
             self.flush()

@@ -110,6 +110,7 @@ class Node:
         sources = Sources(random.SystemRandom(), self._marks)
         self.driver = self._make_driver(identity)
         self._pure = PureNode(self.driver.replica, spec, durable, sources, charter)
+        self._flush: asyncio.Handle | None = None
         self.sessions = Sessions(self.driver, self.parts.transport, self._serve_forward)
         self._host = NodeTransportHost(self.driver, keyring, self._receive, self.sessions.accept)
         self.trust, self.doorkeeper = self._govern(orders, guards_routes=guards_routes)
@@ -257,7 +258,14 @@ class Node:
     def _receive(self, data: bytes, source: Address) -> None:
         self.driver.tick()
         self._pure.receive_datagram(data, source)
-        (self.trust or self.driver).flush()
+        if self.trust is not None and self.driver.replica.output.orders is not None:  # only this flush saves them
+            self.trust.flush()
+        elif self._flush is None:  # once for all datagrams of this turn of the event loop
+            self._flush = asyncio.get_running_loop().call_soon(self._flush_received)
+
+    def _flush_received(self) -> None:
+        self._flush = None
+        self.driver.flush()
 
     async def _serve_forward(self, stream: Stream) -> None:
         await self._forward_target.serve(stream)

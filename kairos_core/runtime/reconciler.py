@@ -78,7 +78,7 @@ class Reconciler:
     async def run(self) -> None:
         """Run until cancelled."""
         took = 0.0
-        async for _ in self._driver.changes():
+        async for _ in self._driver.changes(urgent=True):
             await asyncio.sleep(pause_after(took))
             began = time.thread_time()
             try:

@@ -29,6 +29,10 @@ MAX_SESSIONS = 32
 MAX_DIALS = 8
 """Dials under way at once. Raising it meets a large network sooner, at a burst of handshakes."""
 
+DIAL_DELAY = 0.25
+"""Seconds between the dials of addresses that were discovered together, as in RFC 8305. The first answer usually brings
+the whole ledger, and makes the other handshakes unnecessary."""
+
 KNOCKS = (0.2, 0.3, 0.5, 1.0, 1.0, 1.5, 1.5, 2.0, 2.0)
 """Seconds between the datagrams that are sent to an address which may be a peer's: both sides of two NATs must have
 sent before either hears the other, and either may begin late. Each has 400 bytes or so."""
@@ -64,7 +68,7 @@ class Sessions:
         self._knocking: set[Address] = set()
         self._knocked: dict[Address, bool] = {}
         self._slots = {is_heard: asyncio.Semaphore(MAX_DIALS) for is_heard in (False, True)}
-        self._inbound = 0
+        self._inbound, self._next_dial = 0, 0.0
         self._open: set[Stream] = set()
         self._offering = asyncio.Lock()
         self._joining: Stream | None = None  # the one that brings us most of the ledger, if any
@@ -160,6 +164,8 @@ class Sessions:
 
     async def _dial(self, dial: Dial) -> None:
         try:
+            if dial.errand is None:
+                await self._stagger()
             async with self._slots[dial.is_heard]:
                 if self._dialler.is_wanted(dial):
                     stream = await self._transport.connect(dial.address)
@@ -171,6 +177,11 @@ class Sessions:
         finally:
             self._dialler.ended(dial)
             self._driver.flush()
+
+    async def _stagger(self) -> None:
+        now = time.monotonic()
+        self._next_dial = min(max(self._next_dial + DIAL_DELAY, now - DIAL_DELAY), now + MAX_DIALS * DIAL_DELAY)
+        await asyncio.sleep(self._next_dial - now)
 
     async def _answer(self, stream: Stream) -> None:
         try:

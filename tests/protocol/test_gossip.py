@@ -88,7 +88,6 @@ def test_random_bytes_and_strangers_are_counted(pair: tuple[Gossip, Gossip]) -> 
     stranger = Gossip(Identity(b"s" * 32), KEYRING, Ledger(KEYRING.network), Random(9))
     stranger.write(draft(stranger.identity.peer_id, "values", "of a stranger", 1), 0.0, UNIX)
     stranger.met(one.identity.peer_id, HERE, 0.0)
-    stranger._disseminator._announce(list(stranger.ledger.read(UNIX)), [HERE])
     for datagram, _ in stranger.datagrams_to_send():
         one.receive_datagram(datagram, THERE, 1.0, UNIX)
     one.receive_datagram(b"noise", THERE, 1.0, UNIX)

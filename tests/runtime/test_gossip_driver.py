@@ -308,3 +308,25 @@ async def test_a_topic_is_read_without_a_look_at_the_values(world, monkeypatch):
     with monkeypatch.context() as patched:
         patched.setattr(one.driver.ledger, "standing", lambda: pytest.fail("the whole ledger is read"))
         assert read_topic(one.driver, "reports") == {one.id: {"role": "master"}}
+
+
+async def test_an_expensive_reader_gets_a_burst_of_changes_merged_and_an_urgent_one_does_not(world):
+    peer = await world.peer("one")
+    seen = {True: [], False: []}
+
+    async def read(urgent):
+        async for _ in peer.driver.changes(urgent=urgent):
+            entry = peer.driver.get("values", "count")
+            seen[urgent].append(entry and entry.content)
+            busy_until = time.thread_time() + 0.01
+            while time.thread_time() < busy_until:
+                pass
+
+    readers = [asyncio.create_task(read(urgent)) for urgent in seen]
+    for count in range(10):
+        peer.driver.publish("values", "count", count)
+        await asyncio.sleep(0.001)
+    await world.until(lambda: all(values[-1] == 9 for values in seen.values()))
+    for reader in readers:
+        reader.cancel()
+    assert len(seen[False]) < len(seen[True])

@@ -21,6 +21,9 @@ EARLY = (0.3, 0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 30.0)
 Each costs about 700 bytes, and a response of each node not known yet. RFC 6762 asks for doubling intervals.
 """
 
+FOUND_ENOUGH = 8
+"""New peers after which the early pulses stop: this node has reached its network, and learns the rest by gossip."""
+
 STEADY = 60.0
 """Seconds between pulses later on: the time after which two halves of a LAN that were apart know each other.
 
@@ -32,6 +35,10 @@ WAITING = 2.0
 when the LAN is whole again. Raising it lets the halves of a network meet later; lowering it costs 260 bytes each time
 and more, from the waiting nodes only.
 """
+
+PEERS_PER_WAIT = 4
+"""A node that knows more peers than this waits proportionally longer, so that a large LAN has as many announcements
+each second as a small one: every node has to read all of them."""
 
 OVERLAP = 30.0
 """Seconds for which an old name stays announced after a change, for nodes whose clocks are behind."""
@@ -77,7 +84,7 @@ class MdnsDiscovery(Discovery):
                 async with asyncio.TaskGroup() as tasks:
                     tasks.create_task(self._rotate(beacon, responder), name="mdns: rotate names")
                     tasks.create_task(self._follow(watch, responder), name="mdns: follow interfaces")
-                    tasks.create_task(self._pulse(responder), name="mdns: pulse")
+                    tasks.create_task(self._pulse(beacon, responder), name="mdns: pulse")
                     tasks.create_task(self._call(beacon, responder), name="mdns: call")
             finally:
                 await responder.close()
@@ -122,21 +129,25 @@ class MdnsDiscovery(Discovery):
             except (NetworkError, OSError, RuntimeError) as error:
                 log.warning("cannot follow the network interfaces: %s; trying again in %.0f s", error, RELOOK)
 
-    async def _pulse(self, responder: Responder) -> None:
+    async def _pulse(self, beacon: Beacon, responder: Responder) -> None:
         while True:
             self._restart.clear()
+            known = len(beacon.peers)
             for delay in chain(EARLY, repeat(STEADY)):
                 if await self._is_restarted(delay):
                     break
+                if delay != STEADY and len(beacon.peers) > known + FOUND_ENOUGH:
+                    continue
                 responder.repeat()
-                if delay != STEADY:
+                if delay == STEADY:
+                    responder.report_known()
+                else:
                     await responder.ask()
-                responder.report_known()
 
     async def _call(self, beacon: Beacon, responder: Responder) -> None:
         """While the node waits for peers, repeat its announcement so that they dial it, and report the known peers."""
         while True:
-            await asyncio.sleep(WAITING)
+            await asyncio.sleep(min(STEADY, WAITING * max(1.0, len(beacon.peers) / PEERS_PER_WAIT)))
             if beacon.is_waiting:
                 responder.repeat()
                 responder.report_known()

@@ -115,7 +115,7 @@ class Responder:
             self._engine.async_send(self._engine.generate_service_broadcast(info, None))
 
     async def ask(self) -> None:
-        """Query for instances again; those that we know need not respond (RFC 6762, section 7.1)."""
+        """Report the known instances, and query for others; known ones need not respond (RFC 6762, section 7.1)."""
         if self._browser is not None:
             await self._browser.async_cancel()
         # By multicast: with two nodes on one machine, a unicast answer reaches either of them.

@@ -27,7 +27,7 @@ from kairos_net_vpn.members.exits import Exits, remove_leftovers
 from kairos_net_vpn.members.guest_rules import GuestRules
 from kairos_net_vpn.members.outside import OutsideEndpoints
 from kairos_net_vpn.members.report import DataPlaneState, report
-from kairos_net_vpn.members.roster import RECORD_VERSION, VPN_TOPIC, RosterView, RoutePolicy, make_roster
+from kairos_net_vpn.members.roster import RECORD_VERSION, VPN_TOPIC, Roster, RosterView, RoutePolicy, make_roster
 from kairos_net_vpn.members.statistics import DeadPeerDetection, RecentDrops
 from kairos_net_vpn.members.stock_peers import STOCK_PEERS_TOPIC, AdmittedPeer, admitted_peers
 from kairos_net_vpn.members.ula import ULA_PURPOSE, ula_address, ula_subnet
@@ -216,6 +216,7 @@ class _AttachedNode:
         self._lan = lan
         self._key = host.identity.exchange_key("vpn").public_key().public_bytes_raw()
         self._timing = timing
+        self._roster: tuple[RosterView, Roster] | None = None
         self._unusable: frozenset[PeerId] = frozenset()
         self._stock_peers: Mapping[bytes, AdmittedPeer] = {}
         mtu = settings.inner_mtu(lan.mtu)
@@ -324,7 +325,10 @@ class _AttachedNode:
         )
         node_keys = [value.get("key") for value in view.entries.values()]
         self._stock_peers, malformed = admitted_peers(host.published(STOCK_PEERS_TOPIC), view.leases, node_keys)
-        roster = make_roster(stock_peers.add_to_view(view, self._stock_peers))
+        view = stock_peers.add_to_view(view, self._stock_peers)
+        if self._roster is None or self._roster[0] != view:  # most changes of the ledger do not concern the VPN
+            self._roster = view, make_roster(view)
+        roster = self._roster[1]
         unusable = roster.unusable | malformed
         for peer in sorted(unusable - self._unusable):
             _log.warning("peer %s published something that is not a VPN entry", peer)
@@ -334,13 +338,13 @@ class _AttachedNode:
         peers = self._guests.restrict(peers, self._stock_peers)
         # A guest that the previous agent served must not stay in the data plane while its rules are replaced.
         nodes = (key for key in node_keys if isinstance(key, bytes))
-        self._supervisor.set_peers(peers, may_keep=nodes if self._guests.filter.is_in_use else None)
+        self._supervisor.set_peers(peers, live=roster.live, may_keep=nodes if self._guests.filter.is_in_use else None)
         self._routes.update(roster.subnets, self._pods.routes(roster.pods), self._pods.fallback_ranges)
         self.exits.repair()
         if has_other_pods:  # only now: the data plane already accepts packets from the others' pods
             self._publish()
         now = asyncio.get_running_loop().time()
-        self._awaited = {key: self._awaited.get(key, now) for key, peer in roster.peers.items() if peer.eager}
+        self._awaited = {key: self._awaited.get(key, now) for key in roster.live}
 
     def choose_exit(self, name: object) -> dict[str, Any]:
         """Use an exit node, or none; return the new state of exits. Raises NetworkError."""

@@ -347,3 +347,39 @@ def test_malformed_control_frames_are_counted(mesh: Any, plain: bytes) -> None:
     alice, bob = net.hosts
     send_control_frame(net, alice, bob, plain)
     assert bob.drops(VpnDrop.MALFORMED) == 1
+
+
+def test_a_relay_opens_its_tunnel_to_the_target_on_demand(mesh):
+    net = mesh(3)
+    sender, relay, target = net.hosts
+    net.part(sender, target)
+    for one, other, is_eager in ((sender, relay, True), (sender, target, False), (relay, target, False)):
+        one.node.meet(other.node, records=True, is_eager=is_eager)
+        other.node.meet(one.node, records=True, is_eager=is_eager)
+    net.wire.run(2.0)
+    assert relay.way_to(target) is None
+    assert net.talks(sender, target, seconds=5.0)
+
+
+def test_pings_to_a_silent_peer_back_off(mesh):
+    net = mesh(4)
+    net.meet()
+    sender, silent = net.hosts[:2]
+    assert net.talks(sender, silent)
+    net.dead.add(silent.node.number)
+    net.talks(sender, silent, seconds=20.0)
+    assert sender.node.knows(silent.node).peer.path.rounds <= 10
+
+
+def test_probes_through_a_relay_do_not_start_checks_of_the_relay(mesh):
+    net = mesh(3)
+    net.meet()
+    sender, relay, silent = net.hosts
+    assert net.talks(sender, silent)
+    net.dead |= {relay.node.number, silent.node.number}
+    sender.node.knows(relay.node).peer.sent = 0
+    for _ in range(5):
+        net.talks(sender, silent, seconds=0.0)
+    to_relay = sender.node.knows(relay.node).peer
+    assert to_relay.sent > 0
+    assert to_relay.path.rounds == 0

@@ -298,3 +298,13 @@ def test_small_constants_renew_in_seconds(wire: Any) -> None:
         wire.run(0.1)
     assert len(alice.arrived) == len(bob.arrived) == 100
     assert wire.count(spec.INITIATION) >= 4
+
+
+def test_a_handshake_succeeds_with_a_peer_that_answers_slower_than_the_retry_interval(wire):
+    alice, bob = wire.add(), wire.add()
+    wire.delay = 4.0
+    bob.meet(alice, is_eager=False)
+    alice.meet(bob)
+    wire.run(60.0)
+    assert alice.knows(bob).current is not None
+    assert bob.knows(alice).current is not None

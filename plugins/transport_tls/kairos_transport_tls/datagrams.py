@@ -90,12 +90,12 @@ class DatagramLane:
 
 def _send_from(sender: socket.socket, datagram: bytes, ip: IPv4Address | IPv6Address, port: int) -> str | None:
     """Send one datagram; return the drop reason if it was lost, else None."""
-    if sender.family == socket.AF_INET6 and isinstance(ip, IPv4Address):
-        ip = IPv6Address(f"::ffff:{ip}")
-    elif sender.family == socket.AF_INET and isinstance(ip, IPv6Address):
+    family = sender.family
+    if family == socket.AF_INET and isinstance(ip, IPv6Address):
         return TlsDrop.UNREACHABLE
+    is_mapped = family == socket.AF_INET6 and isinstance(ip, IPv4Address)
     try:
-        sender.sendto(datagram, to_kernel(ip, port))
+        sender.sendto(datagram, (f"::ffff:{ip}", port) if is_mapped else to_kernel(ip, port))
     except (OSError, OverflowError, ValueError) as error:  # the latter: a port, or an interface name, that is none
         return _REASONS.get(getattr(error, "errno", None) or 0, TlsDrop.UNREACHABLE)
     return None

@@ -29,6 +29,7 @@ from kairos_core.protocol.gossip import Gossip
 from kairos_core.protocol.identity import Identity
 from kairos_core.settings import SecretStr
 from kairos_testing.simulator.alarm import NEVER, Alarm
+from kairos_testing.simulator.cpu import BATCH, INPUT_COST, SOCKET_BUFFER, Cpu
 from kairos_testing.simulator.disk import SimulatedDisk
 from kairos_testing.simulator.kubernetes import SimulatedKubernetes
 from kairos_testing.simulator.verifier import VouchingLedger
@@ -57,6 +58,8 @@ class SimulatedNode:
         self.disk = SimulatedDisk(identity, Durable(world.random.randbytes(8).hex()))
         self.fragility = 0.0
         """The chance of a crash in a run of the controller, and of each fault of a save: slow, failed, cut short."""
+        self.cpu: Cpu | None = None
+        """The CPU budget; without one, work takes no time."""
         self.is_up, self.lives = False, 0
         self.skew = skew
         """Seconds by which the machine's own clock is ahead."""
@@ -69,6 +72,7 @@ class SimulatedNode:
         """Start the node, or restart it from its disk."""
         self.is_up, self.has_left, self.identity = True, False, self.disk.identity
         self.lives += 1
+        self.cpu = self.cpu and Cpu(self.cpu.share)
         self.pure = self._make_node()
         self.steering = self.pure.steering
         self.gossip, self.ledger, self.vault = self.replica.gossip, self.replica.ledger, self.steering.vault
@@ -193,10 +197,29 @@ class SimulatedNode:
 
     def receive(self, data: bytes, source: Address) -> None:
         """Take a datagram."""
-        if self.is_up:
+        if not self.is_up:
+            return
+        if self.cpu is None:
             self.tick()
             self.pure.receive_datagram(data, source)
             self.flush()
+        elif len(self.cpu.socket) < SOCKET_BUFFER:
+            self.cpu.socket.append((data, source))
+            if len(self.cpu.socket) == 1:
+                self.later(0.0, partial(self._read_socket, self.cpu))
+
+    def _read_socket(self, cpu: Cpu) -> None:
+        for _ in range(min(BATCH, len(cpu.socket))):
+            self.pure.receive_datagram(*cpu.socket.popleft())
+            cpu.spend(INPUT_COST, self.world.now)
+        self.flush()
+        if cpu.socket:
+            self.later(0.0, partial(self._read_socket, cpu))
+
+    @property
+    def busy_until(self) -> float:
+        """The time until which the node's CPU is busy with earlier inputs."""
+        return self.cpu.busy_until if self.cpu else 0.0
 
     def take(self, raws: Iterable[bytes], sender: PeerId) -> None:
         """Take entries that came over a stream."""
@@ -238,7 +261,11 @@ class SimulatedNode:
         self.world.at(when, partial(self._resume, self.lives, act))
 
     def _resume(self, life: int, act: Callable[[], None]) -> None:
-        if self.is_up and self.lives == life:
+        if not self.is_up or self.lives != life:
+            return
+        if self.world.now < self.busy_until:
+            self.at(self.busy_until, act)
+        else:
             self.tick()
             act()
 
@@ -279,6 +306,8 @@ class SimulatedNode:
         if self._is_unlucky():
             self._break_down()
             return
+        if self.cpu is not None:
+            self.cpu.spend(len(self.ledger) * LOOK_COST, self.world.now)
         self.steering.step(self._observe())
         if (durable := self.flush().durable) is None:
             return
@@ -328,6 +357,8 @@ class SimulatedNode:
     def flush(self) -> Ready:
         """Carry out the node's `Ready`, and return it: the save of promises is left to the caller of the steering."""
         world, ready = self.world, self.replica.ready()
+        if self.cpu is not None:
+            self.cpu.spend_on(ready, world.now)
         if ready.durable is not None:
             world.watch.saving(self, ready.durable, ready.changes)
         if ready.entries:

@@ -11,6 +11,7 @@ from dataclasses import replace
 from kairos_core.cluster.election import Rules
 from kairos_core.model import Role
 from kairos_testing.simulator import absent, departing, hostile, operated, rotating, stolen
+from kairos_testing.simulator.cpu import Cpu
 from kairos_testing.simulator.invariants import unsettled
 from kairos_testing.simulator.network import Conditions
 from kairos_testing.simulator.scenario import (
@@ -253,6 +254,15 @@ def big_network(world: World, count: int = 200) -> None:
     world.settle(2 * AGREE, pause=2.0, complaints=unmourned)
 
 
+def overloaded_boot(world: World) -> None:
+    """Twenty machines start together, each with a 250th of a server's core."""
+    rules = Rules("kairos", quorum=11, nodes_to_start=20, expected=20, ha_masters=world.random.choice((None, 2)))
+    for _ in range(20):
+        world.add(rules).cpu = Cpu(world.random.uniform(0.003, 0.005))
+    world.meet_all(within=5.0)
+    world.settle(4 * AGREE, pause=2.0)
+
+
 def unmourned(world: World) -> Iterator[str]:
     """Yield the reasons why a world with lost machines has not settled: all must know that these are dead."""
     gone = {node.peer for node in world.nodes if not node.is_up}
@@ -267,5 +277,6 @@ def thousand_machines(world: World) -> None:
     big_network(world, 1000)
 
 
+scenario(overloaded_boot, weight=200)
 scenario(big_network, weight=400)
 scenario(thousand_machines, weight=15_000, is_for_all=False)

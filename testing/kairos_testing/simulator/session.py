@@ -35,7 +35,8 @@ class Session:
     def _after(self, round_trips: float, step: Callable[[], None]) -> None:
         one, other = self._caller.address, self._listener.address
         delay = round_trips * self._world.network.round_trip(one, other)
-        self._world.at(self._world.now + delay, lambda: self._go_on(step))
+        start = max(self._world.now, self._caller.busy_until, self._listener.busy_until)
+        self._world.at(start + delay, lambda: self._go_on(step))
 
     def _go_on(self, step: Callable[[], None]) -> None:
         caller, listener = self._caller, self._listener

@@ -186,7 +186,7 @@ class World:
             return
         for delay in self.network.arrivals(sender.address, destination):
             arrive: Callable[[], None] = partial(receiver.receive, datagram, sender.address)
-            heapq.heappush(self._queue, (self.now + delay, next(self._order), arrive))
+            heapq.heappush(self._queue, (max(self.now, sender.busy_until) + delay, next(self._order), arrive))
 
     def reconcile(self, node: SimulatedNode, address: Address) -> None:
         """Let a node open a session to an address."""

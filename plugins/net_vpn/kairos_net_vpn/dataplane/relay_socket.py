@@ -15,6 +15,10 @@ from kairos_net_vpn.peers.session import Session
 from kairos_net_vpn.records.control_frames import RelayFrame
 from kairos_net_vpn.records.drops import Refused
 
+MAX_PROBE_FRAME = 256
+"""Bytes up to which a relayed frame may be a mere PING or handshake. Such a frame does not start a check of the path
+that carries it: that check would send further PINGs through relays, and so spread to all nodes of a slow network."""
+
 
 class RelaySocket(Underlay):
     """Sends datagrams to endpoints and through relays, and relays for other peers."""
@@ -79,4 +83,5 @@ class RelaySocket(Underlay):
     def _send_control_frame(self, session: Session, frame: bytes, now: float) -> None:
         peer = session.peer
         datagrams = session.sealer.seal_control_frame(frame, peer.datagram_size)
-        self._tunnel.count_sent(session, self.send_datagrams(datagrams, peer.endpoint), now)
+        size = self.send_datagrams(datagrams, peer.endpoint)
+        self._tunnel.count_sent(session, size, now, awaits_answer=len(frame) > MAX_PROBE_FRAME)

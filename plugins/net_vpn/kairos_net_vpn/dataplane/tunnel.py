@@ -69,7 +69,7 @@ class Tunnel:
         self._chacha = chacha
         self._facts = facts or UnderlayFacts()
         self.paths = PathSelection(self.table, self._facts, environment.entropy, self._handshakes.has_session)
-        self.relaying = Relaying(self.table, self.paths.can_relay)
+        self.relaying = Relaying(self.table, self.paths.can_relay, self._connect)
         self._handshakes.relays = self.paths.relays
         self.outboxes = (self._handshakes.outbox, self.paths.outbox)
         """The lists that `take_outbox` empties. The loop checks them directly, which is quicker than a call."""
@@ -84,7 +84,8 @@ class Tunnel:
         has_moved = bool(peer.candidates) and is_elsewhere
         peer.candidates, peer.is_eager, peer.uses_records = state.candidates, state.is_eager, state.records
         self.table.set_routes(peer, state.addresses, state.routes, state.standby, state.pods)
-        if has_moved and peer.is_eager and peer.endpoint not in peer.candidates:
+        is_in_use = peer.is_eager or (peer.uses_records and self._handshakes.has_session(peer, now))
+        if has_moved and is_in_use and peer.endpoint not in peer.candidates:
             self._handshakes.start(peer, now, everywhere=True)
         if is_elsewhere:
             self.paths.try_candidates(peer, now)
@@ -99,6 +100,11 @@ class Tunnel:
         peer.chacha, peer.drops, peer.buffers = self._chacha, self.drops, self._buffers
         self.table.add(peer)
         return peer
+
+    def _connect(self, peer: Peer, now: float) -> None:
+        if peer.uses_records and not self._handshakes.has_session(peer, now):
+            self._handshakes.start(peer, now)
+            self._wake_for(peer)
 
     def forget_peer(self, public: bytes) -> None:
         self.table.remove(public)
@@ -159,10 +165,13 @@ class Tunnel:
             raise Refused(VpnDrop.NO_ENDPOINT)
         return session
 
-    def count_sent(self, session: Session, size: int, now: float) -> None:
+    def count_sent(self, session: Session, size: int, now: float, *, awaits_answer: bool = True) -> None:
         """Count bytes sent under a session, and begin a new handshake if one is due."""
         peer = session.peer
-        self.count_sent_on_flow(peer, size, now)
+        if awaits_answer:
+            self.count_sent_on_flow(peer, size, now)
+        else:
+            peer.count_sent(size)
         is_due = session.is_initiator and now >= session.born + self._rekey_after
         if is_due or session.sent >= spec.REKEY_AFTER_MESSAGES:
             self._handshakes.start(peer, now)

@@ -100,6 +100,9 @@ def _peers(condition: Condition) -> Finding:
     if not awaited:
         message = "other nodes have only just come" if condition.awaited else "no other node is here to reach"
         return Finding("VPN peers", Verdict.OK, message)
+    if not missing and (unused := sum(member.get("handshake", 0) is None for member in awaited)):
+        message = f"{len(awaited) - unused} other nodes are reached; tunnels to {unused} more open on demand"
+        return Finding("VPN peers", Verdict.OK, message)
     if not missing:
         return Finding("VPN peers", Verdict.OK, f"all {len(awaited)} other nodes that live are reached")
     who = "none of the others" if len(missing) == len(awaited) > 1 else ", ".join(missing)

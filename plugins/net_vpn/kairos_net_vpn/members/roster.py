@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import Any
 
@@ -45,6 +46,10 @@ ROUTED_KEEPALIVE = 15.0
 """Seconds between two keepalives to a peer beyond a router, each 60 bytes with its headers. A router with NAT or a
 firewall forgets a mapping that is not used: some after 20 s, though RFC 4787 wants two minutes. Raising it loses the
 first packets behind more of them."""
+NEIGHBORS = 4
+"""Peers on each side of this node, in the order of public keys, to which it opens tunnels in advance; they show whether
+the VPN works, and can relay. Other tunnels within a LAN open on demand, which delays their first packet by one round
+trip. Tunnels across a router always open in advance, because both ends must send to get through a NAT."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +106,8 @@ class Roster:
     """The nodes whose entries are malformed."""
     subnets: SubnetAssignment
     pods: PodAssignment
+    live: frozenset[bytes] = field(default=frozenset(), kw_only=True)
+    """The public keys of the peers that are alive."""
 
 
 def make_roster(view: RosterView) -> Roster:
@@ -120,7 +127,16 @@ def make_roster(view: RosterView) -> Roster:
     for peer, entry in usable.items():
         found = _make_peer(peer, entry, inputs)
         peers[entry.key] = _merge(peers[entry.key], found) if entry.key in peers else found
-    return Roster(peers, frozenset(parsed.keys() - usable.keys()), subnets, pods)
+    live = frozenset(key for key, peer in peers.items() if peer.eager)
+    for key in _on_demand(view.own_key, [key for key in live if peers[key].records and not peers[key].keepalive]):
+        peers[key] = replace(peers[key], eager=False)
+    return Roster(peers, frozenset(parsed.keys() - usable.keys()), subnets, pods, live=live)
+
+
+def _on_demand(own_key: bytes, local_keys: Iterable[bytes]) -> list[bytes]:
+    """Return the peers in this LAN that are not among this node's NEIGHBORS."""
+    ring = sorted(local_keys, key=lambda key: (key < own_key, key))
+    return ring[NEIGHBORS:-NEIGHBORS]
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,6 +310,7 @@ def _is_underlay(host: str, inside: Prefixes[bool]) -> bool:
     return not inside.find(address.packed)
 
 
+@lru_cache(maxsize=4096)
 def _parse_address(host: str) -> IPv4Address | IPv6Address | None:
     try:
         return ip_address(host)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TypeVar
 
 from kairos_net_vpn.peers.path import Via
 from kairos_net_vpn.peers.path_selection import check_relay_target
@@ -21,9 +22,20 @@ RELAY_AFTER_ATTEMPTS = 2
 """Initiations without a response after which they go through relays too. The second is 0.25 s after the first, the
 third 0.5 s later: so this is after 0.75 s."""
 
+FEW_PEERS, UNUSED_RELAY_AFTER_ATTEMPTS = 8, 7
+"""With more than FEW_PEERS, a tunnel within the LAN that no packet waits for tries relays only after 20 s. When many
+machines start together, responses are late and not blocked, and relaying would multiply the load."""
+
+RECENT_INITIATIONS = 256
+"""Initiations that are remembered in each direction: to time a late response, and so that copies on other paths cost no
+key exchange."""
+
 PEER_HOSTS_LIFETIME = 1.0
 """Seconds between two updates of the peers' hosts in the cookie checker. A peer that is added in a flood waits so long
 for its cookies."""
+
+_Key = TypeVar("_Key")
+_Value = TypeVar("_Value")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +62,8 @@ class Handshakes:
         self._environment = environment
         self._cookie_checker = CookieChecker(local.public, environment.entropy)
         self._last_stamp = b""
+        self._sent: dict[int, tuple[Peer, float]] = {}  # our recent initiations by index, with their times
+        self._accepted: dict[bytes, Peer] = {}  # recent initiations, without mac2
         self._hosts_expire_at = float("-inf")
         self.relays: Callable[[Peer, int, float], list[Endpoint]] = lambda peer, turn, now: []
         """Returns a few paths to a peer through relays, other ones each turn."""
@@ -80,7 +94,7 @@ class Handshakes:
         self._send_initiation(peer, now)
         pause = self._timing.idle_retry if given_up else self._pause(peer.attempts)
         peer.attempts += 1
-        self._schedule(peer, now + pause + self._jitter())
+        self._schedule(peer, now + max(pause, peer.min_retry_pause) + self._jitter())
         return lost
 
     def ensure_session(self, peer: Peer, now: float) -> None:
@@ -98,7 +112,7 @@ class Handshakes:
 
     def _send_initiation(self, peer: Peer, now: float) -> None:
         destinations = list(peer.destinations())
-        if peer.uses_records and peer.attempts >= RELAY_AFTER_ATTEMPTS:
+        if self._may_use_relays(peer):
             destinations += self.relays(peer, peer.attempts - RELAY_AFTER_ATTEMPTS, now)
         if not destinations:
             return
@@ -106,10 +120,19 @@ class Handshakes:
         seed, stamp = self._environment.entropy(32), self._stamp()
         message, handshake = noise.initiate(self.local, peer.remote, seed=seed, timestamp=stamp, index=index)
         self._table.add_pending(PendingHandshake(peer, index, handshake))
+        _remember(self._sent, index, (peer, now))
         message = peer.cookie_jar.add_mac2(message, now)
         for endpoint in dict.fromkeys(destinations):
             self.outbox.append((message, endpoint))
             peer.count_sent(len(message))
+
+    def _may_use_relays(self, peer: Peer) -> bool:
+        if not peer.uses_records or peer.attempts < RELAY_AFTER_ATTEMPTS:
+            return False
+        is_needed = peer.queued_packet is not None or peer.current is not None or peer.persistent_keepalive
+        if is_needed or len(self._table) <= FEW_PEERS:
+            return True
+        return peer.is_eager and peer.attempts >= UNUSED_RELAY_AFTER_ATTEMPTS
 
     def _pause(self, attempts: int) -> float:
         retries = self._timing.retries
@@ -125,7 +148,7 @@ class Handshakes:
     def _stop_trying(self, peer: Peer) -> None:
         self._table.drop_pending(peer)
         peer.trying_since = peer.initiate_at = NEVER
-        peer.attempts = 0
+        peer.attempts, peer.min_retry_pause = 0, 0.0
 
     def _stamp(self) -> bytes:
         """Return a timestamp above all earlier ones, even if the clock stands still or was set back."""
@@ -166,6 +189,9 @@ class Handshakes:
         """
         noise.check(self.local, message, spec.INITIATION_SIZE)
         self._check_cookie(message, source, now)
+        if (sender := self._accepted.get(message[: -spec.MAC])) and self._table.find(sender.remote.public) is sender:
+            check_relay_target(source, sender)
+            return self._refuse_stale(sender, now)
         initiation = noise.read_initiation(self.local, message)
         peer = self._table.find(initiation.public)
         if peer is None:
@@ -177,6 +203,7 @@ class Handshakes:
         if now < peer.last_initiation_at + self._timing.flood:
             raise Refused(VpnDrop.FLOODED)
         peer.greatest_timestamp, peer.last_initiation_at = stamp, now
+        _remember(self._accepted, message[: -spec.MAC], peer)
         index = self._table.new_index()
         seed = self._environment.entropy(32)
         response, keys = noise.respond(self.local, peer.remote, initiation, seed=seed, index=index)
@@ -205,12 +232,23 @@ class Handshakes:
         noise.check(self.local, message, spec.RESPONSE_SIZE)
         pending = self._table.pending.get(noise.receiver_of(message))
         if pending is None:
+            self._slow_down(noise.receiver_of(message), now)
             raise Refused(VpnDrop.UNKNOWN_INDEX)
         self._check_cookie(message, source, now)
         keys = noise.read_response(self.local, pending.handshake, message)
         pending.peer.count_received(len(message))
         self._finish(pending, keys, now)
         return pending.peer
+
+    def _slow_down(self, index: int, now: float) -> None:
+        """Retry more slowly after a response to an initiation that we have replaced.
+
+        The response itself is useless, since a responder keeps only the keys of the newest initiation.
+        """
+        peer, sent_at = self._sent.pop(index, (None, now))
+        if peer is not None and peer.pending is not None:
+            peer.min_retry_pause = min(self._timing.idle_retry, 2 * (now - sent_at))
+            peer.initiate_at = max(peer.initiate_at, now + peer.min_retry_pause / 2)
 
     def _check_cookie(self, message: bytes, source: Endpoint, now: float) -> None:
         """Raises Refused (cookie, flooded) for a message that the cookie checker does not accept.
@@ -263,3 +301,9 @@ class Handshakes:
         """Set the timer that forgets all keys when no session can be used any more (paper, section 6.3)."""
         peer.forget_at = now + 3 * self._timing.reject_after
         peer.wake = min(peer.wake, peer.forget_at)
+
+
+def _remember(recent: dict[_Key, _Value], key: _Key, value: _Value) -> None:
+    recent[key] = value
+    if len(recent) > RECENT_INITIATIONS:
+        del recent[next(iter(recent))]

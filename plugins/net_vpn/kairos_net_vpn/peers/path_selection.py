@@ -31,7 +31,10 @@ from kairos_net_vpn.wireguard.spec import OVERHEAD
 
 CHECK_INTERVAL = 0.5
 """Seconds between rounds of PINGs while a path does not answer."""
-MAX_ROUNDS = 16
+QUICK_ROUNDS, MAX_CHECK_INTERVAL = 3, 4.0
+"""After QUICK_ROUNDS the interval doubles with each round, up to these seconds, and it is never below twice the last
+round trip. A peer that answers on no path is down or overloaded, and more PINGs from all its peers keep it so."""
+MAX_ROUNDS = 6
 """Rounds without an answer after which the PINGs stop, until there is new data or a new handshake."""
 PROBE_INTERVAL = 2.0
 """Seconds between PINGs to the direct endpoints of a peer that is reached through a relay."""
@@ -232,8 +235,8 @@ class PathSelection:
             if not is_better:
                 return
             self._use(peer, endpoint, now)
-        if path.rounds and type(endpoint) is not Via:
-            self.search_mtu(peer, now)  # a small PING got an answer and the data did not: it may be too large
+        if path.rounds == 1 and rtt < CHECK_INTERVAL and type(endpoint) is not Via:
+            self.search_mtu(peer, now)  # a small PING got a prompt answer and the data none: it may be too large
         path.rtt, path.proven_at, path.received_at = rtt, now, now
         path.check_at, path.rounds = None, 0
 
@@ -293,7 +296,8 @@ class PathSelection:
             endpoints = [peer.endpoint, *endpoints]
         for endpoint in dict.fromkeys(endpoints):
             self._ping(peer, endpoint, now)
-        path.check_at = now + (CHECK_INTERVAL if path.rounds < MAX_ROUNDS else CHECK_AFTER)
+        backoff = CHECK_INTERVAL * 2 ** max(0, min(path.rounds, MAX_ROUNDS) - QUICK_ROUNDS)
+        path.check_at = now + min(MAX_CHECK_INTERVAL, max(backoff, 2 * (path.rtt or 0.0)))
 
     def _probe(self, peer: Peer, now: float) -> None:
         """Send PINGs to the direct endpoints of a peer, to find a better one than that in use."""
@@ -312,9 +316,13 @@ class PathSelection:
         if now > peer.path.used_at + IDLE_AFTER:
             search.stop()
             return
+        if peer.path.rounds:  # not even small PINGs get an answer
+            search.due = now + MAX_CHECK_INTERVAL
+            return
         headers = self._facts.headers(endpoint)
         for size in search.sizes_to_probe(now):
             self._ping(peer, endpoint, now, size, size - headers)
+        search.due = max(search.due, now + min(MAX_CHECK_INTERVAL, 2 * (peer.path.rtt or 0.0)))
         self._set_datagram_size(peer)
 
     def _direct_endpoints(self, peer: Peer) -> list[Endpoint]:

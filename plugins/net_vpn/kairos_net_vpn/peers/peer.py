@@ -85,6 +85,7 @@ class Peer:
         "last_handshake",
         "last_initiation_at",
         "loss",
+        "min_retry_pause",
         "mtu",
         "next",
         "owes_answer_since",
@@ -118,6 +119,7 @@ class Peer:
         self.candidates: tuple[Endpoint, ...] = ()
         self.endpoint: Endpoint | None = None  # the endpoint in use: the source of its last authentic datagram
         self.persistent_keepalive = 0.0  # seconds between two persistent keepalives; 0: none
+        self.min_retry_pause = 0.0  # seconds between initiations, while its responses come late
         self.is_eager = False  # whether to make a session without waiting for a packet
         # records
         self.uses_records = False  # whether the peer is a Kairos node, which opens records

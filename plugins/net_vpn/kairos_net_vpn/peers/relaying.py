@@ -54,7 +54,14 @@ class RelayQuota:
 class Relaying:
     """Wraps datagrams for a relay, unwraps those that come through one, and relays for other peers."""
 
-    def __init__(self, table: Table, can_relay: Callable[[Peer, float], bool]) -> None:
+    def __init__(
+        self,
+        table: Table,
+        can_relay: Callable[[Peer, float], bool],
+        connect: Callable[[Peer, float], None] = lambda peer, now: None,
+    ) -> None:
+        """`connect` opens the tunnel to a target, so that the sender's next attempt can be relayed."""
+        self._connect = connect
         self._table = table
         self._can_relay = can_relay
         self._quota = RelayQuota()
@@ -91,7 +98,10 @@ class Relaying:
         if type(source) is Via:
             raise Refused(VpnDrop.RELAY_LOOP)
         target = self._table.find(relayed.key)
-        if target is None or target is session.peer or target.current is None or not self._can_relay(target, now):
+        if target is None or target is session.peer:
+            raise Refused(VpnDrop.RELAY_REFUSED)
+        if target.current is None or not self._can_relay(target, now):
+            self._connect(target, now)
             raise Refused(VpnDrop.RELAY_REFUSED)
         origin = session.peer.remote.public
         if not self._quota.take((origin, relayed.key), len(plain), now):

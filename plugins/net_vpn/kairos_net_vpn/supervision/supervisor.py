@@ -7,7 +7,7 @@ import logging
 import socket
 import sys
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from kairos_core import NetworkError
 from kairos_net_vpn.dataplane import messages
@@ -125,13 +125,15 @@ class DataPlaneSupervisor:
             self._watcher.cancel()
             await asyncio.gather(self._watcher, return_exceptions=True)
 
-    def set_peers(self, peers: Mapping[bytes, SetPeer], *, may_keep: Iterable[bytes] | None = None) -> None:
+    def set_peers(
+        self, peers: Mapping[bytes, SetPeer], *, live: Collection[bytes] = (), may_keep: Iterable[bytes] | None = None
+    ) -> None:
         """Send the data plane the peers that are new, changed or gone since the last call.
 
-        `may_keep` limits which of the previous agent's peers stay unchanged for a while.
+        `may_keep` limits which of the previous agent's peers stay unchanged for a while. `live` peers never do.
         """
         kept = self._kept_peers() if may_keep is None else self._kept_peers().intersection(may_keep)
-        known = {key: peer for key, peer in peers.items() if peer.eager or key not in kept}
+        known = {key: peer for key, peer in peers.items() if peer.eager or key in live or key not in kept}
         changed = [peer for key, peer in known.items() if self._peers.get(key) != peer]
         self._previous_peers -= known.keys()
         gone = (self._peers.keys() | self._previous_peers) - known.keys() - kept

@@ -1,0 +1,36 @@
+"""The CPU budget of a simulated node: work takes time, inputs queue up meanwhile, and a full socket drops datagrams."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+
+from kairos_core.model import Address
+from kairos_core.node.ready import Ready
+
+INPUT_COST, ENTRY_COST, DATAGRAM_COST, DIAL_COST = 100e-6, 400e-6, 50e-6, 5e-3
+"""CPU seconds on a server for any input, a new entry, a sent datagram and a TLS handshake; from profiles of agents."""
+
+SOCKET_BUFFER = 166
+"""Datagrams that a socket holds: Linux's default buffer has 212,992 bytes, and a small datagram takes about 1,280."""
+
+BATCH = 64
+"""Datagrams that the agent reads before its timers get a turn."""
+
+
+@dataclass(slots=True)
+class Cpu:
+    """The `share` of a server's core that one node gets, and the datagrams that wait for it."""
+
+    share: float
+    busy_until: float = 0.0
+    socket: deque[tuple[bytes, Address]] = field(default_factory=deque)
+
+    def spend(self, seconds: float, now: float) -> None:
+        """Do work that takes a server `seconds`."""
+        self.busy_until = max(self.busy_until, now) + seconds / self.share
+
+    def spend_on(self, ready: Ready, now: float) -> None:
+        """Do the work that produced a node's output."""
+        sending = DATAGRAM_COST * len(ready.datagrams) + DIAL_COST * len(ready.dials)
+        self.spend(INPUT_COST + ENTRY_COST * len(ready.entries) + sending, now)

@@ -1,0 +1,71 @@
+"""Networks whose nodes are short of CPU, or whose answers are slow."""
+
+import pytest
+
+from kairos_core.cluster import election
+from kairos_core.cluster.election import Rules
+from kairos_core.protocol import probing
+from kairos_core.protocol.buckets import REPORTS
+from kairos_testing.simulator.network import Conditions
+from kairos_testing.simulator.scenarios import SCENARIOS
+from kairos_testing.simulator.trial import play
+from kairos_testing.simulator.world import World
+
+pytestmark = pytest.mark.simulation
+
+
+def start(world, count):
+    rules = Rules("kairos", quorum=count // 2 + 1, nodes_to_start=count, expected=count)
+    nodes = [world.add(rules) for _ in range(count)]
+    world.meet_all(within=1.0)
+    return nodes
+
+
+def test_overloaded_machines_form_one_cluster():
+    run = play(SCENARIOS["overloaded_boot"], seed=0)
+    assert (run.failure, run.initialisations) == (None, 1)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("module", "name", "value"),
+    [(election, "STALLED", 1.5), (probing, "MAX_DELAY", 0.0)],
+    ids=["rounds time out", "late answers are dropped"],
+)
+def test_the_overload_scenario_detects_impatient_nodes(monkeypatch, module, name, value):
+    monkeypatch.setattr(module, name, value)
+    assert "after all was well again" in play(SCENARIOS["overloaded_boot"], seed=0).failure.reason
+
+
+def test_nodes_whose_answers_take_seconds_stay_alive_and_elect_a_master():
+    world = World(seed=1, latency=(1.0, 1.5))
+    nodes = start(world, 5)
+    world.settle(120.0)
+    for _ in range(120):
+        world.run(until=world.now + 0.5)
+        assert [node.gossip.membership.size for node in nodes] == [5] * 5
+
+
+def test_failures_are_detected_quickly_again_after_a_slow_period():
+    world = World(seed=1, latency=(1.0, 1.5))
+    *nodes, victim = start(world, 5)
+    world.settle(120.0)
+    world.network.conditions = Conditions((0.001, 0.02))
+    world.run(until=world.now + 40.0)
+    victim.crash()
+    world.run(until=world.now + 5.0)
+    assert [node.gossip.membership.size for node in nodes] == [4] * 4
+
+
+def test_a_node_does_not_publish_a_report_for_each_machine_that_joins():
+    world = World(seed=1)
+    rules = Rules("kairos", quorum=16, nodes_to_start=30, expected=30)
+    first, reports = world.add(rules), set()
+    for joined in range(2, 30):
+        world.meet(world.add(rules), [first], within=0.0)
+        world.run(until=world.now + 0.3)
+        if joined > 14:
+            reports.add(first.get(REPORTS, str(first.peer)).value)
+    assert len(reports) <= 2
+    world.run(until=world.now + 10.0)
+    assert first.get(REPORTS, str(first.peer)).content["message"].startswith("29 of 30 nodes")
