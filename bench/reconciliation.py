@@ -16,8 +16,8 @@ from statistics import median
 
 import click
 
-from kairos_core.protocol.ledger import draft
-from kairos_core.protocol.sketch import Sketch
+from kairos_core.ledger.ledger import draft
+from kairos_core.ledger.sketch import Sketch
 from kairos_testing.swarm import Swarm
 
 DIFFERENCES = (1, 10, 100)

@@ -16,7 +16,7 @@ from statistics import median
 from typing import Any
 
 import click
-from kairos_transport_tls import TlsSettings, TlsTransport, race
+from kairos_transport_tls import TlsSettings, TlsTransport, dial_race
 
 from kairos_core import Address
 from kairos_testing.lab import Lab
@@ -34,7 +34,7 @@ def refuse_tcp() -> None:
     async def refuse(*_: object) -> None:
         raise ConnectionRefusedError
 
-    race.connected = refuse
+    dial_race.connected = refuse
 
 
 async def serve() -> None:

@@ -31,7 +31,7 @@ class PluginError(KairosError):
 class ProtocolError(KairosError):
     """A peer's bytes break the rules.
 
-    `drop` is the name under which the drop is counted (see `kairos_core.protocol.drops.Drop`).
+    `drop` is the name under which the drop is counted (see `kairos_core.drops.Drop`).
     """
 
     def __init__(self, drop: str, detail: str = "") -> None:

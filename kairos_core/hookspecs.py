@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
-    from kairos_core.jobs import Job
+    from kairos_core.interfaces.job import Job
     from kairos_core.settings import Settings
 
     Model: TypeAlias = type[Settings] | type[BaseModel]

@@ -277,7 +277,7 @@ class Preview:
     inbound: Inbound = Inbound()
 
 
-class Verdict(StrEnum):
+class Severity(StrEnum):
     """The severity of a finding."""
 
     OK = "ok"
@@ -290,7 +290,7 @@ class Finding:
     """The result of one check. `remedy` is a command or an advice; "" where none is needed."""
 
     check: str
-    verdict: Verdict
+    verdict: Severity
     message: str
     remedy: str = ""
 
@@ -375,3 +375,17 @@ class EngineStatus:
     nodes: tuple[str, ...] = ()
     port: int = API_PORT  # where others join
     pods: PodNetworks | None = None
+
+
+class Reachability(StrEnum):
+    """The way in which UDP from other networks reaches a node. Source of the kinds of NAT: RFC 4787, section 4.1."""
+
+    PUBLIC = "public"  # others see the machine's own address
+    FORWARDED = "forwarded"  # its router forwards ports to it
+    CONE = "cone"  # a NAT with one external port for all destinations
+    SYMMETRIC = "symmetric"  # a NAT with another port for each
+    NAT = "nat"  # one of these two: too few hosts have told
+    BLOCKED = "blocked"  # nobody outside answers
+
+
+Verdict = Severity  # an earlier name, which stays supported

@@ -23,13 +23,13 @@ from kairos_transport_tls.drops import TlsDrop
 
 from kairos_core import Drop, hookspecs, interfaces
 from kairos_core.cli import kairos
-from kairos_core.cli.table import ALIASES, COMMANDS
+from kairos_core.cli.command_table import ALIASES, COMMANDS
 from kairos_core.config import parse_config
-from kairos_core.config.shape import Model, fields, models
-from kairos_core.protocol import buckets
-from kairos_core.protocol.token import format_token, new_token
-from kairos_core.runtime.offers import Kind
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.config.introspection import Model, fields, models
+from kairos_core.crypto.token import format_token, new_token
+from kairos_core.ledger import buckets
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import load_plugins
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
@@ -255,13 +255,13 @@ def _documented_keys() -> set[str]:
             for each in models(key.annotation):
                 walk(each, here)
 
-    walk(import_module("kairos_core.config.blocks").CloudConfig, "")
+    walk(import_module("kairos_core.config.sections").CloudConfig, "")
     for section, model in load_plugins().sections().items():
         paths.add(section)
         walk(model, section)
     environment = {f"p2p.vpn.env.{name}" for name in ("ADDRESS", "DHCP", "ROUTER")}
     old = {"p2p.ha", "p2p.vpn.auto"}
-    words = import_module("kairos_core.config.synonyms")
+    words = import_module("kairos_core.config.aliases")
     old |= {".".join((*path, "enabled")) for path in words.ENABLE} | {
         ".".join((*path, "enable")) for path in words.ENABLED
     }

@@ -8,8 +8,8 @@ from collections.abc import Callable
 import pytest
 
 from kairos_core import hookspecs
-from kairos_core.runtime.offers import Kind
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import load_plugins
 
 HOOKS: dict[str, Callable[..., None]] = {
     name: function

@@ -1,11 +1,12 @@
-"""The laws of the house: imports go down only, pure code stays pure, plugins use public names, files stay small."""
+"""Architecture rules: imports go down only, pure code does no I/O, and plugins use only the public API."""
 
 from __future__ import annotations
 
 import ast
-import re
-from collections import defaultdict
+from collections import Counter
 from collections.abc import Iterator
+from graphlib import TopologicalSorter
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -21,30 +22,49 @@ PACKAGES = [path.parent for path in (*CORE, *KIT, *PLUGINS) if path.match("kairo
 PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
 LAYERS = [
-    ["errors", "settings", "version", "linux", "yaml_loading"],
-    ["model", "lan", "reachability", "vpn_settings", "port_ranges", "guest_access"],
-    ["protocol"],
-    ["interfaces", "transport", "loan", "jobs", "detour", "config"],
-    ["hookspecs", "cluster"],
-    ["node"],
-    ["service", "kubernetes", "ports", "cards", "connections"],
-    ["runtime"],
-    ["api"],
-    ["cli", "testing"],
+    "crypto",
+    "ledger",
+    "gossip",
+    "trust",
+    "config",
+    "interfaces",
+    "hookspecs",
+    "cluster",
+    "health",
+    "node",
+    "host",
+    "firewall",
+    "service",
+    "kubernetes",
+    "registry",
+    "runtime",
+    "forward",
+    "agent",
+    "doctor",
+    "install",
+    "control",
+    "api",
+    "cli",
+    "testing",
 ]
-"""From the lowest to the highest. A layer may use those below it, and itself."""
+"""From the lowest to the highest. A package may import those before it; the other top-level modules are below all."""
 
-RANK = {name: rank for rank, names in enumerate(LAYERS) for name in names}
+RANK = {path.stem: 0 for path in (ROOT / "kairos_core").glob("*.py")} | {
+    name: rank for rank, name in enumerate(LAYERS, 1)
+}
 
 VPN = ROOT / "plugins/net_vpn/kairos_net_vpn"
-VPN_ROOMS = ["machine", "records", "wireguard", "peers", "dataplane", "routing", "members", "supervision"]
+VPN_LAYERS = ["host", "records", "wireguard", "peers", "dataplane", "routing", "members", "supervision"]
 """The packages of the VPN, from the lowest to the highest. A package may use those before it, and itself; the modules
 beside them use all."""
 
 PURE = {
-    *("errors", "settings", "vpn_settings", "model", "lan", "reachability", "detour", "yaml_loading"),
-    *("port_ranges", "guest_access", "protocol", "cluster", "config", "node"),
+    *("errors", "settings", "vpn_settings", "model", "drops", "rate_limit", "yaml_loading", "guest_access"),
+    *("port_ranges", "crypto", "ledger", "gossip", "trust", "config", "cluster", "health", "node"),
 }
+PURE_MODULES = ("forward/wire.py", "kubernetes/kubeconfig*.py")
+"""Pure modules in packages that do I/O."""
+
 IMPURE = {
     *("asyncio", "socket", "subprocess", "threading", "time", "random", "os", "pathlib", "logging", "pluggy"),
     *("secrets", "selectors", "select", "signal", "shutil", "tempfile", "multiprocessing", "ssl", "sqlite3"),
@@ -100,32 +120,35 @@ def test_imports_go_down_only(path: Path) -> None:
         assert RANK[other] <= RANK[layer], f"{where}: {layer} is below {other} and must not import it"
 
 
-@pytest.mark.parametrize("room", VPN_ROOMS)
-def test_a_package_of_the_vpn_imports_only_those_before_it(room: str) -> None:
-    assert {path.name for path in VPN.iterdir() if path.is_dir() and path.name != "__pycache__"} == set(VPN_ROOMS)
-    allowed = {*VPN_ROOMS[: VPN_ROOMS.index(room) + 1]}
-    for path in (VPN / room).glob("*.py"):
+@pytest.mark.parametrize("layer", VPN_LAYERS)
+def test_a_package_of_the_vpn_imports_only_those_before_it(layer: str) -> None:
+    assert {path.name for path in VPN.iterdir() if path.is_dir() and path.name != "__pycache__"} == set(VPN_LAYERS)
+    allowed = {*VPN_LAYERS[: VPN_LAYERS.index(layer) + 1]}
+    for path in (VPN / layer).glob("*.py"):
         for name, line in imports(path):
             parts = name.split(".")
             if parts[0] == VPN.name:
-                assert parts[1] in allowed, f"{relative(path)}:{line}: {room} must not import {name}"
+                assert parts[1] in allowed, f"{relative(path)}:{line}: {layer} must not import {name}"
 
 
 def test_the_simulator_reaches_the_controller_and_the_reconciliation_only_through_the_pure_node() -> None:
-    barred = ("kairos_core.runtime", "kairos_core.cluster.controller", "kairos_core.protocol.reconciliation")
+    barred = ("kairos_core.runtime", "kairos_core.cluster.controller", "kairos_core.gossip.stream_sync")
     names = {name for path in KIT if path.parent.name == "simulator" for name, _ in imports(path)}
-    assert "kairos_core.node.machine.PureNode" in names
+    assert "kairos_core.node.state_machine.PureNode" in names
     assert [name for name in names if name.startswith(barred)] == []
 
 
-def test_the_api_sees_only_what_the_runtime_offers_it() -> None:
+def test_the_api_reaches_the_agent_only_through_its_control_interface() -> None:
     for path in (ROOT / "kairos_core/api").rglob("*.py"):
         for name, line in imports(path):
-            if name.startswith("kairos_core.runtime"):
-                assert name.startswith("kairos_core.runtime.control."), f"{relative(path)}:{line}: {name}"
+            is_internal = name.startswith(("kairos_core.runtime", "kairos_core.agent", "kairos_core.control"))
+            is_allowed = name.startswith(("kairos_core.control.interface.", "kairos_core.agent.traffic."))
+            assert is_allowed or not is_internal, f"{relative(path)}:{line}: {name}"
 
 
-@pytest.mark.parametrize("path", [path for path in CORE if layer_of(path) in PURE], ids=relative)
+@pytest.mark.parametrize(
+    "path", [path for path in CORE if layer_of(path) in PURE or any(map(path.match, PURE_MODULES))], ids=relative
+)
 def test_pure_code_reads_no_clock_file_or_socket(path: Path) -> None:
     for name, line in imports(path):
         is_pure = name.split(".")[0] not in IMPURE or name.startswith(PURE_PARTS)
@@ -165,7 +188,9 @@ def test_plugins_import_public_names_only_and_no_other_plugin(path: Path) -> Non
     for name, line in imports(path):
         package, _, rest = name.partition(".")
         if package == "kairos_core":
-            assert rest in kairos_core.__all__, f"{relative(path)}:{line}: {name} is not a public name of kairos_core"
+            assert rest in ("", *kairos_core.__all__), (
+                f"{relative(path)}:{line}: {name} is not a public name of kairos_core"
+            )
         elif package.startswith("kairos_"):
             assert package == own, f"{relative(path)}:{line}: plugins meet as data, never as imports ({name})"
 
@@ -181,25 +206,32 @@ def test_every_module_says_what_it_is(path: Path) -> None:
     assert ast.get_docstring(ast.parse(path.read_text())), f"{relative(path)} has no docstring"
 
 
+def test_no_package_of_the_core_but_the_command_line_has_more_than_30_modules() -> None:
+    sizes = Counter(relative(path.parent) for path in CORE if path.stem != "__init__")
+    assert {package for package, size in sizes.items() if size > 30} <= {"kairos_core/cli"}
+
+
 @pytest.mark.parametrize("package", PACKAGES, ids=relative)
-def test_no_two_classes_of_a_distribution_have_one_name(package: Path) -> None:
-    places = defaultdict(list)
-    for path in sorted(package.rglob("*.py")):
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.ClassDef):
-                places[node.name].append(f"{relative(path)}:{node.lineno}")
-    assert {name: where for name, where in places.items() if len(where) > 1} == {}, "one word for one thing"
-
-
-def test_every_public_name_is_there_and_loaded_from_where_it_is_declared() -> None:
-    source = (ROOT / "kairos_core/__init__.py").read_text()
-    declared = {
-        name.partition(".")[2].rpartition(".")[2]
-        for name, _ in imports(ROOT / "kairos_core/__init__.py")
-        if name.startswith("kairos_core.")
+def test_no_modules_import_each_other_in_a_cycle(package: Path) -> None:
+    paths = {module_name(path, package): path for path in package.rglob("*.py")}
+    graph = {
+        module: {found if found in paths else found.rpartition(".")[0] for found, _ in imports(path)} - {module}
+        for module, path in paths.items()
     }
-    assert declared == set(kairos_core.__all__)
-    assert re.search(r"__all__ = \[", source)
-    for name in kairos_core.__all__:
-        assert getattr(kairos_core, name) is not None
+    TopologicalSorter(graph).prepare()
+
+
+def module_name(path: Path, package: Path) -> str:
+    return ".".join(path.relative_to(package.parent).with_suffix("").parts).removesuffix(".__init__")
+
+
+def test_the_stub_declares_exactly_the_public_names() -> None:
+    stub = ast.parse((ROOT / "kairos_core/__init__.pyi").read_text()).body
+    declared = {alias.name: node.module for node in stub if isinstance(node, ast.ImportFrom) for alias in node.names}
+    aliases = {node.targets[0].id: node.value.id for node in stub if isinstance(node, ast.Assign)}
+    assert {*declared, *aliases} == set(kairos_core.__all__)
+    for name, module in declared.items():
+        assert getattr(kairos_core, name) is getattr(import_module(module), name)
+    for alias, name in aliases.items():
+        assert getattr(kairos_core, alias) is getattr(kairos_core, name)
     assert not hasattr(kairos_core, "no_such_name")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.crypto.token import format_token, new_token
 
 TOKEN = format_token(new_token(random.Random(1).choice))
 
@@ -19,9 +19,9 @@ GOSSIP = "import kairos_testing.gossiper, kairos_transport_tls"
 
 AGENT = """
 from kairos_core.cli.start import read_config
-from kairos_core.runtime.assembly import make_parts
-from kairos_core.runtime.node import Node
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.agent.assembly import make_parts
+from kairos_core.agent.agent import Node
+from kairos_core.registry.registry import load_plugins
 from pathlib import Path
 plugins = load_plugins()
 config = read_config(lambda: [("a.yaml", Path({file!r}).read_text())], plugins)
@@ -41,7 +41,7 @@ def loaded(code: str) -> set[str]:
 
 def test_the_gossip_alone_needs_no_pydantic_and_no_x509() -> None:
     modules = loaded(GOSSIP)
-    assert "kairos_core.protocol.gossip" in modules
+    assert "kairos_core.gossip.state_machine" in modules
     assert not modules & {*FORGONE, "click", "starlette", "uvicorn", "sqlite3", "zeroconf"}
 
 
@@ -51,7 +51,7 @@ def test_an_agent_that_has_read_its_configuration_and_made_its_parts_holds_no_py
     file = tmp_path / "a.yaml"
     file.write_text(f"p2p:\n  network_token: {TOKEN}\n  transport: {{port: 4711}}\n")
     modules = loaded(AGENT.format(file=str(file), state=str(tmp_path / "state"), token=TOKEN))
-    assert {"kairos_core.runtime.node", "kairos_transport_tls", "kairos_engine_k3s", "uvicorn"} <= modules
+    assert {"kairos_core.agent.agent", "kairos_transport_tls", "kairos_engine_k3s", "uvicorn"} <= modules
     assert not modules & set(FORGONE)
     assert not modules & {"kairos_core.runtime.forward", "kairos_shares.rounds"}
     assert not modules & {"kairos_net_vpn.records.sealing", "kairos_net_wireguard.node", "kairos_engine_k0s.engine"}
@@ -63,6 +63,6 @@ def test_a_command_that_asks_the_agent_does_not_look_for_plugins() -> None:
     assert not modules & {"kairos_core.cli.plugin_commands", "asyncio", "cryptography"}
 
 
-@pytest.mark.parametrize("module", ["kairos_core.model", "kairos_core.settings", "kairos_core.protocol.token"])
+@pytest.mark.parametrize("module", ["kairos_core.model", "kairos_core.settings", "kairos_core.crypto.token"])
 def test_the_values_that_all_share_need_no_pydantic(module: str) -> None:
     assert not loaded(f"import {module}") & {"pydantic", "pydantic_core"}

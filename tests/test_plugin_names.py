@@ -11,17 +11,17 @@ from typing import Any
 
 import pytest
 
+from kairos_core.agent.assembly import Parts, make_parts
 from kairos_core.config import parse_config
-from kairos_core.protocol.token import format_token
-from kairos_core.runtime.assembly import Parts, make_parts
-from kairos_core.runtime.offers import Kind, Misuse, PluginOffer, Registrar
-from kairos_core.runtime.plugins import PluginRegistry, load_plugins
-from kairos_core.runtime.reserved_names import IMAGE_SERVICES, RESERVED
+from kairos_core.crypto.token import format_token
+from kairos_core.registry.builtin_names import IMAGE_SERVICES, RESERVED
+from kairos_core.registry.providers import Kind, Misuse, Provider, Registrar
+from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_testing.transports import token_for_test
 
 CORE = Path(__file__).parent.parent / "kairos_core"
 
-HOMES = ("config/", "runtime/reserved_names.py")
+HOMES = ("config/", "registry/builtin_names.py")
 """The parser of the Kairos file, and the runtime's one list."""
 
 SAME_WORD = {
@@ -31,18 +31,18 @@ SAME_WORD = {
     "cli/demo.py": {"k3s", "kubeadm", "names", "vpn"},  # the demo's checks and its choice of Kubernetes
     "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
     "cli/version.py": {"sqlite"},  # the library
-    "cluster/approvals.py": {"vpn"},  # a topic of the ledger
-    "cluster/reach.py": {"relay"},  # a kind of path
-    "protocol/otp.py": {"dht"},  # keys of EdgeVPN's token
-    "protocol/token.py": {"dht", "mdns"},
-    "service/agent/init.py": {"relay"},  # the command that `kairos install --relay` installs
-    "service/agent/parts.py": {"relay"},
+    "trust/approvals.py": {"vpn"},  # a topic of the ledger
+    "health/connectivity.py": {"relay"},  # a kind of path
+    "crypto/keyring.py": {"dht"},  # keys of EdgeVPN's token
+    "crypto/token.py": {"dht", "mdns"},
+    "install/init_system.py": {"relay"},  # the command that `kairos install --relay` installs
+    "install/definition.py": {"relay"},
 }
 """The words of other formats that are spelled like a plugin."""
 
 
 @pytest.fixture(scope="module")
-def offers() -> list[PluginOffer]:
+def offers() -> list[Provider]:
     plugins = load_plugins()
     return [offer for kind in Kind if kind is not Kind.COMMANDS for offer in plugins.offers(kind).values()]
 
@@ -57,7 +57,7 @@ def words_in(source: str, names: set[str]) -> set[str]:
     return names & (texts | (attributes - {"names", "relay", "shares"}))  # as attributes these are plain English
 
 
-def test_no_other_module_of_the_core_holds_the_name_of_a_plugin(offers: list[PluginOffer]) -> None:
+def test_no_other_module_of_the_core_holds_the_name_of_a_plugin(offers: list[Provider]) -> None:
     names = {name for offer in offers for name in (offer.name, *offer.services)} - {"files"}  # too common a word
     assert words_in('a.name == "dht" or p2p.vpn.use or get("p2p.mdns")', names) == {"dht", "vpn", "mdns"}
     files = (file for path in CORE.rglob("*.py") if not (file := str(path.relative_to(CORE))).startswith(HOMES))
@@ -65,12 +65,12 @@ def test_no_other_module_of_the_core_holds_the_name_of_a_plugin(offers: list[Plu
     assert {file: words for file, words in found.items() if words} == {}, "let the offer declare it: see hookspecs.py"
 
 
-def test_built_in_plugins_declare_what_their_names_reserve(offers: list[PluginOffer]) -> None:
+def test_built_in_plugins_declare_what_their_names_reserve(offers: list[Provider]) -> None:
     assert {(offer.kind, offer.name): offer.feature for offer in offers if offer.feature} == RESERVED
     assert {name for offer in offers for name in offer.services} == set(IMAGE_SERVICES)
 
 
-def assemble(offers: Iterable[PluginOffer], more: str, kind: str, directory: Path) -> Parts:
+def assemble(offers: Iterable[Provider], more: str, kind: str, directory: Path) -> Parts:
     plugins = PluginRegistry((), offers)
     text = f"#cloud-config\np2p:\n  network_token: {format_token(token_for_test())}\n{more}\n"
     return make_parts(parse_config([("test", text)], plugins.sections()), plugins, directory, kind)
@@ -91,7 +91,7 @@ def assemble(offers: Iterable[PluginOffer], more: str, kind: str, directory: Pat
 def test_a_feature_under_any_name_acts_like_a_reserved_name_without_one(
     offers, tmp_path, *, known_by, more, kind, networks, is_alone
 ):
-    def disguised(offer: PluginOffer) -> PluginOffer:
+    def disguised(offer: Provider) -> Provider:
         return replace(offer, name=f"x-{offer.name}") if known_by == "feature" else replace(offer, feature=None)
 
     installed = (disguised(offer) if offer.feature else offer for offer in offers if offer.name != "mdns")
@@ -101,9 +101,7 @@ def test_a_feature_under_any_name_acts_like_a_reserved_name_without_one(
     assert ["no discovery can find" in warning for warning in parts.warnings] == [True] * is_alone
 
 
-def test_installing_another_overlay_does_not_replace_the_built_in_one(
-    offers: list[PluginOffer], tmp_path: Path
-) -> None:
+def test_installing_another_overlay_does_not_replace_the_built_in_one(offers: list[Provider], tmp_path: Path) -> None:
     overlay = next(offer for offer in offers if offer.feature == "overlay")
     others = (replace(overlay, name="acme"), replace(overlay, name="plain", feature=None))
     assert assemble((*offers, *others), "", "node", tmp_path).chosen["network"] == ("vpn", "plain")

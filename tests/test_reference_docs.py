@@ -9,12 +9,12 @@ import click
 import pytest
 
 import kairos_core.api
+from kairos_core.agent.traffic import Traffic
 from kairos_core.api.app import OPERATIONS
 from kairos_core.api.metrics import NodeCollector
-from kairos_core.api.operation import Operation
+from kairos_core.api.route import Route
 from kairos_core.cli import kairos
-from kairos_core.cli.table import COMMANDS
-from kairos_core.runtime.control import Traffic
+from kairos_core.cli.command_table import COMMANDS
 from kairos_testing.control import FakeControl
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
@@ -35,7 +35,7 @@ def _commands() -> Iterator[tuple[str, click.Command]]:
 
 
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda each: f"{each.method} {each.path}")
-def test_each_route_is_in_the_api_reference(operation: Operation) -> None:
+def test_each_route_is_in_the_api_reference(operation: Route) -> None:
     assert f"| `{operation.method} {operation.path}` |" in API
 
 

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from kairos_core import Attachment, EngineState, EngineStatus, Join, NodePlan, Role, SecretStr
-from kairos_core.cluster.durable import ClusterTokens, Durable
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.otp import Keyring
-from kairos_core.protocol.token import Token, format_token, new_token, parse_token
+from kairos_core.cluster.durable_state import ClusterTokens, DurableState
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import Token, format_token, new_token, parse_token
 
 TOKEN = new_token(random.Random(1).choice, quorum=2)
 SEED = bytes.fromhex("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60")
@@ -28,7 +28,7 @@ PLAN = NodePlan(
     datastore=SecretStr(f"postgres://user:{MARK}@db/k3s"),
     worker_token=SecretStr(MARK),
 )
-DURABLE = Durable("i", tokens=ClusterTokens("kairos-1", SecretStr(MARK), SecretStr(MARK)))
+DURABLE = DurableState("i", tokens=ClusterTokens("kairos-1", SecretStr(MARK), SecretStr(MARK)))
 STATUS = EngineStatus(EngineState.READY, join_token=SecretStr(MARK), kubeconfig=SecretStr(f"token: {MARK}"))
 
 

@@ -13,7 +13,7 @@ from pydantic import BaseModel, TypeAdapter, ValidationError
 
 from kairos_core import After, Before, ConfigError, SecretStr, Settings, Shown, setting
 from kairos_core.config import config_schema, parse_config
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.crypto.token import format_token, new_token
 
 TOKEN = format_token(new_token(random.Random(1).choice))
 

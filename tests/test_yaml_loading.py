@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from kairos_core import ConfigError, load_yaml, load_yaml_documents
-from kairos_core.config.composer import compose
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.config.yaml.composer import compose
+from kairos_core.crypto.token import format_token, new_token
 from kairos_core.yaml_loading import load_yaml_strings
 
 ROOT = Path(__file__).parent.parent

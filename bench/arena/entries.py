@@ -9,13 +9,13 @@ from pathlib import Path
 
 import msgpack
 
-from kairos_core.protocol.buckets import VALUES
-from kairos_core.protocol.clock import HybridClock
-from kairos_core.protocol.entry import sign_entry
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.ledger import draft
-from kairos_core.protocol.otp import Keyring
-from kairos_core.protocol.token import parse_token
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import parse_token
+from kairos_core.ledger.buckets import VALUES
+from kairos_core.ledger.entry import sign_entry
+from kairos_core.ledger.hybrid_clock import HybridClock
+from kairos_core.ledger.ledger import draft
 
 PER_AUTHOR = 100
 VALUE = 64

@@ -13,7 +13,7 @@ from typing import Any
 
 from arena.agents import Agent, State
 from arena.namespace import Ports
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.crypto.token import format_token, new_token
 
 OURS = Ports("ours", 20000, 20999)
 VALUE = 32

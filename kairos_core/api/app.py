@@ -12,17 +12,17 @@ from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
-from starlette.routing import Route
+from starlette.routing import Route as StarletteRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from kairos_core.api import edgevpn, members, orders, v1
+from kairos_core.api import edgevpn, members, signed_orders, v1
+from kairos_core.api.auth import MAX_REQUEST_BODY, Authenticator, AuthMiddleware, is_local, is_remote
 from kairos_core.api.concurrency import ConcurrencyLimit
-from kairos_core.api.guard import MAX_REQUEST_BODY, Guard, GuardMiddleware, is_local, is_remote
+from kairos_core.api.dashboard import page_routes
 from kairos_core.api.openapi import openapi_operation
-from kairos_core.api.operation import Call, Operation, Refusal, error_response
-from kairos_core.api.page import page_routes
+from kairos_core.api.route import Call, Refusal, Route, error_response
+from kairos_core.control.interface import Control
 from kairos_core.errors import ControlError, KairosError
-from kairos_core.runtime.control import Control
 
 log = logging.getLogger(__name__)
 
@@ -33,28 +33,28 @@ async def _metrics(call: Call) -> Response:
     return scrape(call.control)
 
 
-_METRICS = Operation("GET", "/metrics", _metrics, "Metrics for Prometheus", media="text/plain")
-_LISTED = (*v1.OPERATIONS, *orders.OPERATIONS, *members.OPERATIONS, *edgevpn.OPERATIONS, _METRICS)
-OPERATIONS: tuple[Operation, ...] = (*_LISTED, openapi_operation(_LISTED))
+_METRICS = Route("GET", "/metrics", _metrics, "Metrics for Prometheus", media="text/plain")
+_LISTED = (*v1.OPERATIONS, *signed_orders.OPERATIONS, *members.OPERATIONS, *edgevpn.OPERATIONS, _METRICS)
+OPERATIONS: tuple[Route, ...] = (*_LISTED, openapi_operation(_LISTED))
 """The route table."""
 
 SLOW_WRITER = 10.0
 """Seconds in which a request body must arrive. Raising it lets slow clients hold connections for longer."""
 
 
-def build_app(control: Control, guard: Guard, stopping: asyncio.Event) -> ASGIApp:
+def build_app(control: Control, guard: Authenticator, stopping: asyncio.Event) -> ASGIApp:
     """Build the application. `stopping`, once set, ends the event streams."""
-    by_path: dict[str, dict[str, Operation]] = {}
+    by_path: dict[str, dict[str, Route]] = {}
     for operation in OPERATIONS:
         by_path.setdefault(operation.path, {})[operation.method] = operation
     limit = ConcurrencyLimit()
     routes = [
-        Route(path, _Endpoint(control, guard, stopping, limit, methods), methods=list(methods))
+        StarletteRoute(path, _Endpoint(control, guard, stopping, limit, methods), methods=list(methods))
         for path, methods in by_path.items()
     ]
     app = Starlette(routes=[*routes, *page_routes()], exception_handlers={HTTPException: _no_route})
     app.router.redirect_slashes = False  # it would send clients to whatever the Host header says
-    return GuardMiddleware(app, guard)
+    return AuthMiddleware(app, guard)
 
 
 class _Endpoint:
@@ -63,10 +63,10 @@ class _Endpoint:
     def __init__(
         self,
         control: Control,
-        guard: Guard,
+        guard: Authenticator,
         stopping: asyncio.Event,
         limit: ConcurrencyLimit,
-        methods: Mapping[str, Operation],
+        methods: Mapping[str, Route],
     ) -> None:
         self._control, self._guard, self._stopping, self._methods = control, guard, stopping, methods
         self._limit = limit

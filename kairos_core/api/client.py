@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
-from kairos_core.api.endpoint import Endpoint, find_endpoints
+from kairos_core.api.agent_address import Endpoint, find_endpoints
 from kairos_core.errors import ConfigError, ControlError
 
 TOKEN_FILE = "/run/kairos/api.token"  # noqa: S105 - a path

@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 from starlette.types import ASGIApp
 
 from kairos_core.api.connection import MAX_CONNECTIONS
-from kairos_core.api.events import EventStream
 from kairos_core.api.json_stream import JsonStream
-from kairos_core.api.operation import Refusal
+from kairos_core.api.route import Refusal
+from kairos_core.api.sse import EventStream
 
 LARGE_ANSWERS = 4
 """Streamed JSON answers at a time over TCP, and as many on the unix socket, so that root always gets one. Each costs

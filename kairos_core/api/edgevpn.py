@@ -17,10 +17,11 @@ from typing import Any, TypeVar
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
-from kairos_core.api.document import format_json
+from kairos_core.agent.traffic import Traffic, total
 from kairos_core.api.edgevpn_buckets import DNS, all_entries, entries_of, place_of
+from kairos_core.api.json_codec import format_json
 from kairos_core.api.json_stream import JsonStream, table, tables
-from kairos_core.api.operation import Call, Operation, Refusal, json_response
+from kairos_core.api.route import Call, Refusal, Route, json_response
 from kairos_core.api.schema import (
     Announced,
     Bandwidth,
@@ -33,7 +34,7 @@ from kairos_core.api.schema import (
     UserRow,
 )
 from kairos_core.api.v1 import read_body
-from kairos_core.runtime.control import Control, MachineStatus, Traffic, total
+from kairos_core.control.interface import Control, MachineStatus
 
 _Counted = TypeVar("_Counted")
 
@@ -235,25 +236,25 @@ def _bandwidth(traffic: Traffic) -> Bandwidth:
 _TEXTS = dict[str, str]
 
 OPERATIONS = (
-    Operation("GET", "/api/summary", _summary, "Counts, and this node's peer id", Summary),
-    Operation("GET", "/api/machines", _machines, "The nodes of the network", list[MachineRow]),
-    Operation("GET", "/api/nodes", _nodes, "The nodes that answer", list[PeerRow]),
-    Operation("GET", "/api/peerstore", _peerstore, "The nodes ever met", list[PeerRow]),
-    Operation("GET", "/api/users", _users, "Bucket users", list[UserRow]),
-    Operation("GET", "/api/services", _services, "Shared services", list[ServiceRow]),
-    Operation("GET", "/api/files", _files, "Bucket files", list[ServiceRow]),
-    Operation("GET", "/api/dns", _dns, "DNS records", list[DnsRow]),
-    Operation("POST", "/api/dns", _put_dns, "Write DNS records", Announced, DnsRow),
-    Operation("GET", "/api/blockchain", _blockchain, "The whole ledger in the form of a block", Block),
-    Operation("GET", "/api/ledger", _ledger, "All values, each as JSON text", dict[str, _TEXTS]),
-    Operation("GET", "/api/ledger/{bucket}", _bucket, "A bucket; null when unknown", _TEXTS | None),
-    Operation("GET", "/api/ledger/{bucket}/{key}", _entry, 'A value as JSON text; "" when unknown', str),
-    Operation("PUT", "/api/ledger/{bucket}/{key}/{value}", _put, "Write the text of the last segment", Announced),
-    Operation("DELETE", "/api/ledger/{bucket}/{key}", _delete, "Delete an entry", Announced),
-    Operation("DELETE", "/api/ledger/{bucket}", _delete_bucket, "Delete all entries of a bucket", Announced),
-    Operation("GET", "/api/metrics", _metrics, "Bytes carried; 404 when not counted", Bandwidth),
-    Operation("GET", "/api/metrics/peer", _metrics_by_peer, "The same by peer", dict[str, Bandwidth]),
-    Operation("GET", "/api/metrics/peer/{peer}", _metrics_by_peer, "The same of a peer", Bandwidth),
-    Operation("GET", "/api/metrics/protocol", _metrics_by_lane, "The same by protocol", dict[str, Bandwidth]),
-    Operation("GET", "/api/metrics/protocol/{protocol}", _metrics_by_lane, "The same of a protocol", Bandwidth),
+    Route("GET", "/api/summary", _summary, "Counts, and this node's peer id", Summary),
+    Route("GET", "/api/machines", _machines, "The nodes of the network", list[MachineRow]),
+    Route("GET", "/api/nodes", _nodes, "The nodes that answer", list[PeerRow]),
+    Route("GET", "/api/peerstore", _peerstore, "The nodes ever met", list[PeerRow]),
+    Route("GET", "/api/users", _users, "Bucket users", list[UserRow]),
+    Route("GET", "/api/services", _services, "Shared services", list[ServiceRow]),
+    Route("GET", "/api/files", _files, "Bucket files", list[ServiceRow]),
+    Route("GET", "/api/dns", _dns, "DNS records", list[DnsRow]),
+    Route("POST", "/api/dns", _put_dns, "Write DNS records", Announced, DnsRow),
+    Route("GET", "/api/blockchain", _blockchain, "The whole ledger in the form of a block", Block),
+    Route("GET", "/api/ledger", _ledger, "All values, each as JSON text", dict[str, _TEXTS]),
+    Route("GET", "/api/ledger/{bucket}", _bucket, "A bucket; null when unknown", _TEXTS | None),
+    Route("GET", "/api/ledger/{bucket}/{key}", _entry, 'A value as JSON text; "" when unknown', str),
+    Route("PUT", "/api/ledger/{bucket}/{key}/{value}", _put, "Write the text of the last segment", Announced),
+    Route("DELETE", "/api/ledger/{bucket}/{key}", _delete, "Delete an entry", Announced),
+    Route("DELETE", "/api/ledger/{bucket}", _delete_bucket, "Delete all entries of a bucket", Announced),
+    Route("GET", "/api/metrics", _metrics, "Bytes carried; 404 when not counted", Bandwidth),
+    Route("GET", "/api/metrics/peer", _metrics_by_peer, "The same by peer", dict[str, Bandwidth]),
+    Route("GET", "/api/metrics/peer/{peer}", _metrics_by_peer, "The same of a peer", Bandwidth),
+    Route("GET", "/api/metrics/protocol", _metrics_by_lane, "The same by protocol", dict[str, Bandwidth]),
+    Route("GET", "/api/metrics/protocol/{protocol}", _metrics_by_lane, "The same of a protocol", Bandwidth),
 )

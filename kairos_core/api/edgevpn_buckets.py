@@ -13,9 +13,9 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from kairos_core.api.json_stream import Row
-from kairos_core.protocol import buckets
-from kairos_core.protocol.buckets import VALUES, Policy, policy_of
-from kairos_core.runtime.control import Control
+from kairos_core.control.interface import Control
+from kairos_core.ledger import buckets
+from kairos_core.ledger.buckets import VALUES, Policy, policy_of
 
 DNS = "dns"
 

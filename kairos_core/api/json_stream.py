@@ -14,7 +14,7 @@ from typing import Any
 
 from starlette.types import Receive, Scope, Send
 
-from kairos_core.api.document import format_json
+from kairos_core.api.json_codec import format_json
 
 CHUNK_SIZE = 64 * 1024
 """Characters in a chunk, formatted in about a millisecond. Raising it makes other requests, and peers, wait."""

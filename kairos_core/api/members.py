@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from kairos_core.api.operation import Call, Operation, json_response
+from kairos_core.api.route import Call, Route, json_response
 from kairos_core.api.schema import shape
 
 
@@ -47,4 +47,4 @@ async def _members(call: Call) -> Response:
     return json_response(call.control.members())
 
 
-OPERATIONS = (Operation("GET", "/api/v1/members", _members, "Members, and machines at the door", MembersShape),)
+OPERATIONS = (Route("GET", "/api/v1/members", _members, "Members, and machines at the door", MembersShape),)

@@ -11,7 +11,8 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 from starlette.responses import Response
 
-from kairos_core.runtime.control import Control, NodeStatus, Traffic
+from kairos_core.agent.traffic import Traffic
+from kairos_core.control.interface import Control, NodeStatus
 
 
 class NodeCollector(Collector):

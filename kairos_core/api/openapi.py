@@ -8,14 +8,14 @@ from typing import Any
 
 from starlette.responses import Response
 
-from kairos_core.api.operation import Call, Operation, json_response
+from kairos_core.api.route import Call, Route, json_response
 from kairos_core.api.schema import ErrorShape
 from kairos_core.version import __version__
 
 _REF = "#/components/schemas/{model}"
 
 
-def describe(operations: Sequence[Operation]) -> dict[str, Any]:
+def describe(operations: Sequence[Route]) -> dict[str, Any]:
     """Return the OpenAPI document of the operations."""
     schemas: dict[str, Any] = {}
     error = _schema(ErrorShape, schemas)
@@ -33,7 +33,7 @@ def describe(operations: Sequence[Operation]) -> dict[str, Any]:
     }
 
 
-def _describe(operation: Operation, schemas: dict[str, Any], error: dict[str, Any]) -> dict[str, Any]:
+def _describe(operation: Route, schemas: dict[str, Any], error: dict[str, Any]) -> dict[str, Any]:
     described: dict[str, Any] = {
         "operationId": _name(operation),
         "summary": operation.summary,
@@ -51,7 +51,7 @@ def _describe(operation: Operation, schemas: dict[str, Any], error: dict[str, An
     return described
 
 
-def _answer(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
+def _answer(operation: Route, schemas: dict[str, Any]) -> dict[str, Any]:
     if operation.answer is None and operation.media == "application/json":
         return {"204": {"description": "Done"}}
     schema = {"type": "string"} if operation.answer is None else _schema(operation.answer, schemas)
@@ -71,15 +71,15 @@ def _schema(type_: Any, schemas: dict[str, Any]) -> dict[str, Any]:
     return schema
 
 
-def _name(operation: Operation) -> str:
+def _name(operation: Route) -> str:
     return operation.method.lower() + re.sub(r"\W+", "_", operation.path).rstrip("_")
 
 
-def openapi_operation(operations: Sequence[Operation]) -> Operation:
+def openapi_operation(operations: Sequence[Route]) -> Route:
     """Return the operation that serves the document of all these operations and of itself."""
 
     async def serve(_call: Call) -> Response:
         return json_response(describe([*operations, itself]))
 
-    itself = Operation("GET", "/api/v1/openapi.json", serve, "This API as an OpenAPI document", dict[str, Any])
+    itself = Route("GET", "/api/v1/openapi.json", serve, "This API as an OpenAPI document", dict[str, Any])
     return itself

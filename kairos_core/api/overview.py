@@ -9,14 +9,14 @@ from dataclasses import asdict
 from typing import Any
 
 from kairos_core.api.schema import machine_document
-from kairos_core.cluster.reach import members_of, way_to
-from kairos_core.cluster.verdict import CABLE, WATCH, MachineState
-from kairos_core.model import Finding, Verdict
-from kairos_core.runtime.control import Control, MachineStatus, NodeStatus
+from kairos_core.control.interface import Control, MachineStatus, NodeStatus
+from kairos_core.health.connectivity import members_of, way_to
+from kairos_core.health.summary import CABLE, WATCH, MachineState
+from kairos_core.model import Finding, Severity
 
 Document = dict[str, Any]
 
-_MOODS = {Verdict.OK: "well", Verdict.NOTE: "forming", Verdict.WRONG: "wrong"}
+_MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"}
 
 _COMMAND = re.compile(r"(?:^|(?<=: ))(?:kairos|kubectl|timedatectl|journalctl|systemctl|ip) [\w ./=-]+\Z", re.ASCII)
 """A command at the end of a remedy. Without any character that a shell acts on, since people paste it as root."""
@@ -70,13 +70,13 @@ def _todo(verdict: Finding, findings: Sequence[Finding]) -> list[Document]:
     others = [
         each
         for each in findings
-        if each.verdict is not Verdict.OK
+        if each.verdict is not Severity.OK
         and each.check != verdict.check
         and not verdict.message.startswith(each.message)
     ]
-    others.sort(key=lambda each: each.verdict is not Verdict.WRONG)
+    others.sort(key=lambda each: each.verdict is not Severity.WRONG)
     # A note's remedy is general: a finding with the same command says more.
-    gist = verdict.remedy.rpartition(": ")[2] if verdict.verdict is Verdict.NOTE else verdict.remedy
+    gist = verdict.remedy.rpartition(": ")[2] if verdict.verdict is Severity.NOTE else verdict.remedy
     is_told = gist in ("", WATCH) or any(each.remedy.endswith(gist) for each in others)
     return [*([] if is_told else [_step(verdict, "")]), *(_step(each, each.message) for each in others)]
 

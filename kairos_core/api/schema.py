@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, fields
 from typing import Any, Literal, TypeVar, cast, dataclass_transform
 
+from kairos_core.control.interface import MachineStatus, NodeStatus
 from kairos_core.model import Finding, Role
-from kairos_core.runtime.control import MachineStatus, NodeStatus
 
 Shape = TypeVar("Shape")
 

@@ -17,11 +17,11 @@ import uvicorn
 from starlette.types import ASGIApp
 
 from kairos_core.api.app import build_app
+from kairos_core.api.auth import MAX_HEAD, make_guard
 from kairos_core.api.connection import Connection
-from kairos_core.api.guard import MAX_HEAD, make_guard
 from kairos_core.api.listener import inherited_listener, remove_socket, tcp_listener, unix_listener
+from kairos_core.control.interface import Control
 from kairos_core.errors import ControlError
-from kairos_core.runtime.control import Control
 
 GOODBYE = 2
 """Seconds that running requests may still take when the server stops. Raising it makes a stop take longer."""

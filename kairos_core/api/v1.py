@@ -10,10 +10,9 @@ from typing import Any
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
-from kairos_core.api.document import parse_json
-from kairos_core.api.events import EventStream, ledger_events
+from kairos_core.api.json_codec import parse_json
 from kairos_core.api.json_stream import JsonStream, table, tables
-from kairos_core.api.operation import Call, Operation, Refusal, json_response
+from kairos_core.api.route import Call, Refusal, Route, json_response
 from kairos_core.api.schema import (
     ClusterWish,
     EntryShape,
@@ -28,9 +27,10 @@ from kairos_core.api.schema import (
     machine_document,
     status_document,
 )
+from kairos_core.api.sse import EventStream, ledger_events
+from kairos_core.control.interface import MachineStatus
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId, Role
-from kairos_core.runtime.control import MachineStatus
 
 
 async def _status(call: Call) -> Response:
@@ -202,19 +202,19 @@ _NETWORK = "/api/v1/networks/{network}"
 _ENTRY = "/api/v1/ledger/{bucket}/{key}"
 
 OPERATIONS = (
-    Operation("GET", "/api/v1/status", _status, "The state of this node and its network", StatusShape),
-    Operation("GET", "/api/v1/machines", _machines, "The nodes of the network", list[MachineShape]),
-    Operation("POST", "/api/v1/machines/{node}/leave", _ask_to_leave, "Ask a machine to leave", dict[str, str]),
-    Operation("GET", "/api/v1/history", _history, "Recent events of the cluster", list[EventShape]),
-    Operation("GET", "/api/v1/overview", _overview, "The page's content", dict[str, Any], media="text/event-stream"),
-    Operation("GET", "/api/v1/plugins", _plugins, "The plugins of this node", list[dict[str, str]]),
-    Operation("GET", "/api/v1/ledger", _ledger, "All buckets", dict[str, dict[str, Any]]),
-    Operation("GET", "/api/v1/ledger/{bucket}", _bucket, "The entries of a bucket", dict[str, Any]),
-    Operation("GET", _ENTRY, _entry, "One entry", EntryShape),
-    Operation("PUT", _ENTRY, _put, "Write an entry; answers when it is saved", EntryShape, Any),
-    Operation("DELETE", _ENTRY, _delete, "Delete an entry"),
-    Operation("GET", "/api/v1/events", _events, "Changes of the ledger", EntryShape, media="text/event-stream"),
-    Operation(
+    Route("GET", "/api/v1/status", _status, "The state of this node and its network", StatusShape),
+    Route("GET", "/api/v1/machines", _machines, "The nodes of the network", list[MachineShape]),
+    Route("POST", "/api/v1/machines/{node}/leave", _ask_to_leave, "Ask a machine to leave", dict[str, str]),
+    Route("GET", "/api/v1/history", _history, "Recent events of the cluster", list[EventShape]),
+    Route("GET", "/api/v1/overview", _overview, "The page's content", dict[str, Any], media="text/event-stream"),
+    Route("GET", "/api/v1/plugins", _plugins, "The plugins of this node", list[dict[str, str]]),
+    Route("GET", "/api/v1/ledger", _ledger, "All buckets", dict[str, dict[str, Any]]),
+    Route("GET", "/api/v1/ledger/{bucket}", _bucket, "The entries of a bucket", dict[str, Any]),
+    Route("GET", _ENTRY, _entry, "One entry", EntryShape),
+    Route("PUT", _ENTRY, _put, "Write an entry; answers when it is saved", EntryShape, Any),
+    Route("DELETE", _ENTRY, _delete, "Delete an entry"),
+    Route("GET", "/api/v1/events", _events, "Changes of the ledger", EntryShape, media="text/event-stream"),
+    Route(
         "GET",
         "/api/v1/kubeconfig",
         _kubeconfig,
@@ -222,11 +222,11 @@ OPERATIONS = (
         is_secret=True,
         media="application/yaml",
     ),
-    Operation("PUT", "/api/v1/roles/{node}", _set_role, "Set a node's role", dict[str, str], RoleWish),
-    Operation("GET", _NETWORK, _network, "How a network of this node does", dict[str, Any]),
-    Operation("POST", _NETWORK, _order, "Let a network do something", dict[str, Any], dict[str, Any]),
-    Operation("GET", "/api/v1/doctor", _doctor, "What is right and wrong here, and what mends it", list[FindingShape]),
-    Operation(
+    Route("PUT", "/api/v1/roles/{node}", _set_role, "Set a node's role", dict[str, str], RoleWish),
+    Route("GET", _NETWORK, _network, "How a network of this node does", dict[str, Any]),
+    Route("POST", _NETWORK, _order, "Let a network do something", dict[str, Any], dict[str, Any]),
+    Route("GET", "/api/v1/doctor", _doctor, "What is right and wrong here, and what mends it", list[FindingShape]),
+    Route(
         "POST",
         "/api/v1/cluster/new-generation",
         _new_generation,
@@ -234,6 +234,6 @@ OPERATIONS = (
         dict[str, int],
         GenerationWish,
     ),
-    Operation("POST", "/api/v1/leave", _leave, "Let this machine leave for good", dict[str, str], LeaveWish),
-    Operation("POST", "/api/v1/cluster/adopt", _adopt, "Let this node join a cluster", dict[str, str], ClusterWish),
+    Route("POST", "/api/v1/leave", _leave, "Let this machine leave for good", dict[str, str], LeaveWish),
+    Route("POST", "/api/v1/cluster/adopt", _adopt, "Let this node join a cluster", dict[str, str], ClusterWish),
 )

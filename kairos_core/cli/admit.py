@@ -7,13 +7,13 @@ from collections.abc import Sequence
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.columns import format_columns
 from kairos_core.cli.options import api_option
+from kairos_core.cli.output import format_columns
 from kairos_core.cli.rotate import Row, await_secret, find_row, labels
 from kairos_core.cli.signing import Signer
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
-from kairos_core.protocol.eras import can_seal_to
+from kairos_core.trust.secret_versions import can_seal_to
 
 CAUTION = (
     "Anybody with a copy of the file can knock under any name. Compare the peer id with `kairos uuid` on the machine."

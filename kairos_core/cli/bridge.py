@@ -18,7 +18,7 @@ from kairos_core.cli.start import DEFAULT_RUN, Documents, Listening, read_config
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
-    from kairos_core.runtime.plugins import PluginRegistry
+    from kairos_core.registry.registry import PluginRegistry
 
 LEAST_MTU = 1280
 """The smallest MTU of a link with IPv6 (RFC 8200, section 5). People's scripts have EdgeVPN's default, 1200."""
@@ -81,7 +81,7 @@ def joining_options(command: Callable[..., None]) -> Callable[..., None]:
 @click.argument("others", nargs=-1, type=click.UNPROCESSED, metavar="")
 def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any) -> None:
     """Join the network as an operator: reach every node, and get the kubeconfig."""
-    from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.registry.registry import load_plugins
 
     ignored = pass_over(given["others"])
     if ignored:
@@ -149,8 +149,8 @@ def _p2p(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 def _documents(paths: tuple[Path, ...]) -> Documents:
     """Read the files. One of EdgeVPN, or one with a token alone, becomes a cloud-config with that token."""
-    from kairos_core.protocol.token import token_in
-    from kairos_core.runtime.files import read_documents
+    from kairos_core.crypto.token import token_in
+    from kairos_core.host.files import read_documents
 
     documents = []
     for name, text in read_documents(paths) if paths else ():

@@ -5,8 +5,8 @@ from __future__ import annotations
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.columns import print_json, printable
 from kairos_core.cli.options import api_option, json_option
+from kairos_core.cli.output import print_json, printable
 from kairos_core.errors import ControlError
 
 WHAT_IT_DOES = """\

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from kairos_core.cli.kit import missing_kit
 from kairos_core.cli.output import print_table
+from kairos_core.cli.testkit_hint import missing_kit
 from kairos_core.errors import ConfigError, PluginError
 
 if TYPE_CHECKING:

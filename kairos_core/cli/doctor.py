@@ -9,10 +9,10 @@ from typing import Any
 import click
 
 from kairos_core.api.client import AgentError, ApiClient, LeftError
-from kairos_core.cli.columns import print_json, printable
 from kairos_core.cli.options import PLACES, api_option, config_option, json_option
+from kairos_core.cli.output import print_json, printable
 from kairos_core.errors import ConfigError, ControlError, KairosError
-from kairos_core.model import Finding, Verdict
+from kairos_core.model import Finding, Severity
 
 _MARKS = {"ok": "ok", "note": "note", "wrong": "WRONG"}
 _STATE = Path("/var/lib/kairos")
@@ -49,18 +49,19 @@ def doctor(paths: tuple[Path, ...], bundle: Path | None, api: str | None, as_jso
 
 def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]]:
     """Examine this machine; one without configuration, such as an operator's laptop, has no findings."""
-    from kairos_core.runtime.files import read_documents
+    from kairos_core.host.files import read_documents
 
     try:
         documents = read_documents(paths)
     except ConfigError as error:
-        return [_document(Finding("configuration", Verdict.WRONG, str(error), "kairos validate"))]
+        return [_document(Finding("configuration", Severity.WRONG, str(error), "kairos validate"))]
     return [_document(finding) for finding in _examined(documents, has_agent=has_agent)] if documents else []
 
 
 def _examined(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[Finding]:
+    from kairos_core.agent.standalone import with_network
     from kairos_core.config import parse_config
-    from kairos_core.runtime.checkup import (
+    from kairos_core.doctor.host_checks import (
         examine_health,
         examine_kubernetes_ports,
         examine_machine,
@@ -70,25 +71,24 @@ def _examined(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[
         look,
         possible_previews,
     )
-    from kairos_core.runtime.host_networks import examine_host_networks
-    from kairos_core.runtime.image import examine_image
-    from kairos_core.runtime.plugins import load_plugins
-    from kairos_core.runtime.standalone import with_network
+    from kairos_core.doctor.kairos_image import examine_image
+    from kairos_core.doctor.network_conflicts import examine_host_networks
+    from kairos_core.registry.registry import load_plugins
 
     plugins = load_plugins()
     try:
         config = with_network(parse_config(documents, plugins.sections()), plugins)
     except ConfigError as error:
         yield from (
-            Finding("configuration", Verdict.WRONG, line, "kairos validate") for line in str(error).splitlines()
+            Finding("configuration", Severity.WRONG, line, "kairos validate") for line in str(error).splitlines()
         )
         return
     if config.p2p is None:
-        yield Finding("configuration", Verdict.WRONG, "there is no p2p block, so no network", "kairos create-config")
+        yield Finding("configuration", Severity.WRONG, "there is no p2p block, so no network", "kairos create-config")
         return
-    warnings = [Finding("configuration", Verdict.NOTE, warning) for warning in config.warnings]
+    warnings = [Finding("configuration", Severity.NOTE, warning) for warning in config.warnings]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
-    yield from warnings or [Finding("configuration", Verdict.OK, f"{files} valid")]
+    yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]
     previews, machine = possible_previews(config, plugins), look(documents, _STATE)
     yield from examine_machine(machine, config, previews)
     yield from examine_kubernetes_ports(machine, config, plugins, previews)
@@ -103,11 +103,11 @@ def _examined(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[
 
 def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]], api: str | None) -> None:
     from kairos_core.config import parse_config
-    from kairos_core.protocol.token import parse_token
-    from kairos_core.runtime.files import read_documents
-    from kairos_core.runtime.plugins import Kind, load_plugins
-    from kairos_core.runtime.redaction import secrets_in
-    from kairos_core.runtime.support_bundle import write_bundle
+    from kairos_core.crypto.token import parse_token
+    from kairos_core.doctor.support_bundle import write_bundle
+    from kairos_core.host.files import read_documents
+    from kairos_core.host.redaction import secrets_in
+    from kairos_core.registry.registry import Kind, load_plugins
 
     documents: dict[str, Any] = {"doctor.json": findings}
     secrets: set[str] = set()
@@ -136,7 +136,7 @@ def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
     except ControlError as error:
         if api:
             raise
-        verdict = Verdict.NOTE if isinstance(error, LeftError) else Verdict.WRONG
+        verdict = Severity.NOTE if isinstance(error, LeftError) else Severity.WRONG
         return Finding("agent", verdict, str(error), error.remedy if isinstance(error, AgentError) else "kairos start")
 
 

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
-from kairos_core.cli.columns import print_json, printable
 from kairos_core.cli.options import config_option, json_option
+from kairos_core.cli.output import print_json, printable
 from kairos_core.errors import ConfigError, ControlError
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
     from kairos_core.interfaces import Engine, EngineService
-    from kairos_core.runtime.plugins import PluginRegistry
+    from kairos_core.registry.registry import PluginRegistry
 
 _T = TypeVar("_T")
 
@@ -111,7 +111,7 @@ def configured_engine(paths: Sequence[str | Path]) -> Engine | None:
     An engine finds its service by the record on the disk. So people can stop it even with a broken configuration.
     Raises PluginError.
     """
-    from kairos_core.runtime.assembly import make_engine
+    from kairos_core.agent.assembly import make_engine
 
     return make_engine(*configuration(paths))
 
@@ -119,8 +119,8 @@ def configured_engine(paths: Sequence[str | Path]) -> Engine | None:
 def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginRegistry]:
     """Return this machine's configuration and plugins; None for one that cannot be read, with a warning."""
     from kairos_core.config import parse_config
-    from kairos_core.runtime.files import read_documents
-    from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.host.files import read_documents
+    from kairos_core.registry.registry import load_plugins
 
     plugins = load_plugins()
     try:
@@ -152,8 +152,8 @@ def _with_service(paths: Sequence[Path], work: Callable[[Engine, EngineService],
 
 def _installed_configs() -> Sequence[str]:
     """Return the configuration files of the installed agent service; none where there is no service."""
-    from kairos_core.service.agent.init import installed_init, running_init
-    from kairos_core.service.agent.installation import Installation
+    from kairos_core.install.init_system import installed_init, running_init
+    from kairos_core.install.installer import Installation
 
     init = running_init() or installed_init()
     agent = Installation(init, is_live=False).installed() if init else None

@@ -19,7 +19,7 @@ from kairos_core.errors import ConfigError, TransportError
 from kairos_core.model import Address
 
 if TYPE_CHECKING:
-    from kairos_core.runtime.node import Node
+    from kairos_core.agent.agent import Node
 
 _AT_THE_DOOR = (
     "the network does not let this token in by itself. Use a file from kairos create-config --renew; or run with "
@@ -61,9 +61,9 @@ def _local(_context: click.Context, _parameter: click.Parameter, text: str | Non
 @click.option("--log-level", default="warning", show_default=True)
 def forward(remote: Address, listen: Address | None, **given: Any) -> None:
     """Carry a local TCP port to a port of a node, without root and without a tunnel."""
+    from kairos_core.agent.assembly import network_block
     from kairos_core.config import plain_hostname
-    from kairos_core.runtime.assembly import network_block
-    from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.registry.registry import load_plugins
 
     if not given["manifest"] and (given["image"] or given["name"]):
         raise click.UsageError("--image and --name describe a manifest. Add --manifest, or leave them out")
@@ -83,7 +83,7 @@ def forward(remote: Address, listen: Address | None, **given: Any) -> None:
         name = given["name"] or remote.host.removesuffix(".kairos")
         click.echo(ForwardingPod(name, given["image"] or "", remote, listen.port).manifest(p2p), nl=False)
         return
-    from kairos_core.runtime.node import Node
+    from kairos_core.agent.agent import Node
 
     set_up_logging(p2p.loglevel)
     config = unprivileged(config)
@@ -114,7 +114,7 @@ def _listen(address: Address) -> socket.socket:
 
 def _run(node: Node, remote: Address, listener: socket.socket, wait: float) -> None:
     """Forward until a signal comes. Raises KairosError, as when the machine is not reached in time."""
-    from kairos_core.runtime.forward.caller import Caller
+    from kairos_core.forward.client import ForwardClient
 
     failures: list[TransportError] = []
 
@@ -124,7 +124,7 @@ def _run(node: Node, remote: Address, listener: socket.socket, wait: float) -> N
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             if number is not signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup(1)
                 asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-        caller = Caller(remote, node.driver, node.sessions, node.job_host.members)
+        caller = ForwardClient(remote, node.driver, node.sessions, node.job_host.members)
         try:
             stream = await caller.reach(wait or None)
         except TransportError as error:

@@ -11,7 +11,7 @@ import yaml
 
 from kairos_core.config import P2P
 from kairos_core.errors import ConfigError
-from kairos_core.kubernetes.manifest_text import format_manifest
+from kairos_core.kubernetes.manifests import format_manifest
 from kairos_core.model import Address
 
 POD_PORT = 7400

@@ -12,8 +12,8 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from kairos_core.cli.columns import printable_lines
-from kairos_core.cli.table import ALIASES, COMMANDS
+from kairos_core.cli.command_table import ALIASES, COMMANDS
+from kairos_core.cli.output import printable_lines
 from kairos_core.errors import KairosError
 
 

@@ -15,9 +15,9 @@ from kairos_core.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from kairos_core.service.agent.init import Init
-    from kairos_core.service.agent.installation import Outcome
-    from kairos_core.service.agent.parts import AgentService, RelayService
+    from kairos_core.install.definition import AgentService, RelayService
+    from kairos_core.install.init_system import Init
+    from kairos_core.install.installer import Outcome
 
 HERE = Path("/")
 
@@ -43,8 +43,8 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     It is run by systemd or OpenRC, and from this very installation of Kairos. Checks the configuration first. Doing it
     again changes nothing; with other options it changes what differs and starts the agent afresh.
     """
-    from kairos_core.service.agent.init import find_init
-    from kairos_core.service.agent.parts import AgentService, RelayService
+    from kairos_core.install.definition import AgentService, RelayService
+    from kairos_core.install.init_system import find_init
 
     now = now and root == HERE
     init = find_init(root, must_run=now)
@@ -66,8 +66,8 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
 
 
 def _install(init: Init, service: AgentService | RelayService, root: Path, *, now: bool) -> None:
-    from kairos_core.service.agent.init import running_init
-    from kairos_core.service.agent.installation import Installation
+    from kairos_core.install.init_system import running_init
+    from kairos_core.install.installer import Installation
 
     is_live = root == HERE and running_init() is not None
     _report(Installation(init, root, is_live=is_live).install(service, now=now), init)
@@ -75,7 +75,7 @@ def _install(init: Init, service: AgentService | RelayService, root: Path, *, no
 
 def _program(root: Path) -> tuple[str, ...]:
     """Return the command line of this very installation, as it is under a root. Raises ServiceError."""
-    from kairos_core.service.agent.program import foreign_owner, program_in, running_program
+    from kairos_core.install.executable import foreign_owner, program_in, running_program
 
     running = running_program(os.path.abspath(sys.argv[0]), sys.executable)
     program = program_in(root, running)
@@ -87,7 +87,7 @@ def _program(root: Path) -> tuple[str, ...]:
 def _check_relay(options: tuple[str, ...]) -> None:
     """Refuse options that `kairos relay` would refuse at every boot. Raises ConfigError, click.UsageError."""
     from kairos_core.cli.plugin_commands import find_plugin_command
-    from kairos_core.runtime.reserved_names import RELAY_COMMAND, RELAY_DISTRIBUTION
+    from kairos_core.registry.builtin_names import RELAY_COMMAND, RELAY_DISTRIBUTION
 
     offer = find_plugin_command(RELAY_COMMAND)
     if offer is None:
@@ -108,16 +108,16 @@ def _absolute(path: Path, root: Path, option: str) -> Path:
 
 def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
     """Refuse a configuration that `kairos start` would refuse at every boot. Raises ConfigError."""
+    from kairos_core.agent.assembly import network_block
+    from kairos_core.agent.standalone import with_network
     from kairos_core.cli.start import Listening
     from kairos_core.config import parse_config
-    from kairos_core.model import Verdict
-    from kairos_core.runtime.assembly import network_block
-    from kairos_core.runtime.checkup import examine_service, possible_previews
-    from kairos_core.runtime.exposure import public_documents, secrecy
-    from kairos_core.runtime.files import DEFAULT_DIRECTORIES, read_documents
-    from kairos_core.runtime.image import examine_image, lasting_directory
-    from kairos_core.runtime.plugins import load_plugins
-    from kairos_core.runtime.standalone import with_network
+    from kairos_core.doctor.file_permissions import public_documents, secrecy
+    from kairos_core.doctor.host_checks import examine_service, possible_previews
+    from kairos_core.doctor.kairos_image import examine_image, lasting_directory
+    from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
+    from kairos_core.model import Severity
+    from kairos_core.registry.registry import load_plugins
 
     Listening(Path(), api or None)
     places = [root / path.relative_to("/") for path in configs]
@@ -136,7 +136,7 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
         _warn(warning)
     network_block(config)
     finding = secrecy(public_documents(documents), config)
-    if finding.verdict is Verdict.WRONG:
+    if finding.verdict is Severity.WRONG:
         _warn(f"{finding.message}. Set: {finding.remedy}")
     services = examine_service(possible_previews(config, plugins), root)
     for found in (*examine_image((Path(name) for name, _ in documents), root), *services):

@@ -10,8 +10,7 @@ from pathlib import Path
 import click
 
 from kairos_core.api.client import ApiClient, NotFoundError
-from kairos_core.cli.network import checked_network, network_option
-from kairos_core.cli.options import api_option
+from kairos_core.cli.options import api_option, checked_network, network_option
 from kairos_core.errors import ConfigError
 
 _LOCAL_ONLY = (
@@ -63,7 +62,7 @@ def _fetch(client: ApiClient, query: Mapping[str, str]) -> str:
     try:
         return client.text("kubeconfig", query=query)
     except NotFoundError:
-        from kairos_core.cli.grant import fetch_granted
+        from kairos_core.cli.kubeconfig_grant import fetch_granted
 
         granted = fetch_granted(client, query)
         if granted is None:
@@ -82,8 +81,8 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
 
     Raises ConfigError when the file cannot be read, written or merged into.
     """
-    from kairos_core.cluster.kubeconfig_merge import merge_kubeconfig
-    from kairos_core.runtime.files import write_whole
+    from kairos_core.host.files import write_whole
+    from kairos_core.kubernetes.kubeconfig_merge import merge_kubeconfig
 
     target = file.expanduser().resolve()
     try:

@@ -8,8 +8,8 @@ from pathlib import Path
 import click
 
 from kairos_core.api.client import ApiClient, HungAgentError
-from kairos_core.cli.columns import print_json, printable
 from kairos_core.cli.options import api_option, json_option, state_option
+from kairos_core.cli.output import print_json, printable
 from kairos_core.errors import ControlError
 
 LOOK_AGAIN = 0.2
@@ -65,7 +65,7 @@ def join(state: Path) -> None:
 
     It comes back as a new node, with the configuration that is there now.
     """
-    from kairos_core.runtime.state import come_back
+    from kairos_core.agent.state_directory import come_back
 
     if not come_back(state):
         raise ControlError(f"this machine has not left: there is no mark in {state}. See: kairos status")

@@ -9,9 +9,9 @@ from typing import Any
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.api.document import parse_json
-from kairos_core.cli.columns import format_columns, print_json, printable
+from kairos_core.api.json_codec import parse_json
 from kairos_core.cli.options import api_option, json_option
+from kairos_core.cli.output import format_columns, print_json, printable
 
 
 @click.group()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from types import TracebackType
 
-from kairos_core.cli.columns import printable
+from kairos_core.cli.output import printable
 
 
 class OneLineFormatter(logging.Formatter):

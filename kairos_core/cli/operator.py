@@ -9,16 +9,16 @@ from dataclasses import replace
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.columns import format_columns, printable
 from kairos_core.cli.operator_key import MAX_PHRASE, ensure_key, key_files, parse_phrase, read_keys, save_key
 from kairos_core.cli.options import api_option
+from kairos_core.cli.output import format_columns, printable
 from kairos_core.cli.rotate import find_row, plan_rotation, rotate
 from kairos_core.cli.signing import Signer, read_book
+from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError, ControlError
 from kairos_core.model import PeerId
-from kairos_core.protocol.eras import has_inherited_secret, orders_to_adopt
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.orders import sign_order
+from kairos_core.trust.secret_versions import has_inherited_secret, orders_to_adopt
+from kairos_core.trust.signed_orders import sign_order
 
 
 @click.group()

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import click
 
+from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError
-from kairos_core.protocol.identity import Identity
 
 VARIABLE = "KAIROS_OPERATOR_KEY"
 SEED_BYTES = 32

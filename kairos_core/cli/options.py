@@ -8,6 +8,9 @@ from typing import Any, TypeVar
 
 import click
 
+from kairos_core.api.client import ApiClient
+from kairos_core.errors import ControlError
+
 PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 """The default places of configuration files (`runtime.files.DEFAULT_DIRECTORIES`), for help texts."""
 
@@ -38,3 +41,22 @@ def config_option(help: str, envvar: str | None = None) -> Callable[[_F], _F]:
     """
     path = click.Path(path_type=Path)
     return click.option("--config", "-c", "paths", multiple=True, type=path, envvar=envvar, help=help)
+
+
+network_option = click.option(
+    "--network-id",
+    envvar=["KAIROS_NETWORK_ID", "EDGEVPN_NETWORK_ID"],
+    metavar="ID",
+    help="Fail unless the agent is in this network ($KAIROS_NETWORK_ID, $EDGEVPN_NETWORK_ID).",
+)
+
+
+def checked_network(client: ApiClient, wanted: str | None) -> str:
+    """Return the id of the agent's network. Raises ControlError if it is not the wanted one."""
+    from kairos_core.config.values import network_id
+
+    actual: str = client.get("status")["network_id"]
+    if wanted and network_id(wanted) != actual:
+        advice = "Leave --network-id out, or ask an agent of that network with --api."
+        raise ControlError(f"the agent is in network {actual!r}, not {wanted!r}. {advice}")
+    return actual

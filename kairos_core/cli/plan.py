@@ -15,7 +15,7 @@ from kairos_core.model import NodePlan, Preview, Role, StepKind
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
-    from kairos_core.runtime.plugins import PluginRegistry
+    from kairos_core.registry.registry import PluginRegistry
 
 _HEADS = {StepKind.ARGUMENT: "arguments", StepKind.VARIABLE: "environment", StepKind.FILE: "files"}
 
@@ -31,11 +31,11 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     this machine: command, environment and files, each with its reason. Secrets are shown as ***, and what only the
     network will tell stands in angle brackets.
     """
-    from kairos_core.runtime.host_networks import examine_host_networks
-    from kairos_core.runtime.plugins import load_plugins
-    from kairos_core.runtime.port_filter_job import port_filter_of
-    from kairos_core.runtime.preview import possible_roles, preview_roles
-    from kairos_core.runtime.reserved_names import wants_firewall
+    from kairos_core.agent.firewall_job import port_filter_of
+    from kairos_core.agent.plan_preview import possible_roles, preview_roles
+    from kairos_core.doctor.network_conflicts import examine_host_networks
+    from kairos_core.registry.builtin_names import wants_firewall
+    from kairos_core.registry.registry import load_plugins
 
     plugins = load_plugins()
     config = _read(files, plugins)
@@ -57,9 +57,9 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
 
 
 def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:
+    from kairos_core.agent.standalone import with_network
     from kairos_core.config import parse_config
-    from kairos_core.runtime.files import read_documents
-    from kairos_core.runtime.standalone import with_network
+    from kairos_core.host.files import read_documents
 
     documents = read_documents(files)
     if not documents:

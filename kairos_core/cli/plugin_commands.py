@@ -9,14 +9,14 @@ from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kairos_core.cli.table import ALIASES, COMMANDS
+from kairos_core.cli.command_table import ALIASES, COMMANDS
 
 if TYPE_CHECKING:
-    from kairos_core.runtime.offers import PluginOffer
+    from kairos_core.registry.providers import Provider
 
 
 @cache
-def undeclared_commands() -> dict[str, PluginOffer]:
+def undeclared_commands() -> dict[str, Provider]:
     """Return the commands of plugins without a declaration, by name. Plugins cannot replace built-in commands."""
     return _load(tuple(point for point in _points() if declared_commands(point) is None))
 
@@ -28,7 +28,7 @@ def plugin_command_names() -> dict[str, str | None]:
     return dict(sorted({**found, **declared}.items()))
 
 
-def find_plugin_command(name: str) -> PluginOffer | None:
+def find_plugin_command(name: str) -> Provider | None:
     """Return the offer of a command. Imports the plugins that declare it, and those without a declaration."""
     points = [point for point in _points() if name in (declared_commands(point) or {})]
     if not points:
@@ -64,10 +64,10 @@ def _points() -> tuple[EntryPoint, ...]:
 
 
 @cache
-def _load(points: tuple[EntryPoint, ...]) -> dict[str, PluginOffer]:
+def _load(points: tuple[EntryPoint, ...]) -> dict[str, Provider]:
     if not points:
         return {}
-    from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.registry.registry import load_plugins
 
     offers = load_plugins(found=points).offers("commands")
     return {name: offer for name, offer in offers.items() if name not in COMMANDS and name not in ALIASES}

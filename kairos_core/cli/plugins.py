@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 
 import click
 
+from kairos_core.cli.command_table import ALIASES, COMMANDS
 from kairos_core.cli.options import config_option, json_option
 from kairos_core.cli.output import print_json, print_table
-from kairos_core.cli.table import ALIASES, COMMANDS
 from kairos_core.errors import PluginError
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
-    from kairos_core.runtime.loader import Record
-    from kairos_core.runtime.plugins import PluginRegistry
+    from kairos_core.registry.loader import Record
+    from kairos_core.registry.registry import PluginRegistry
 
 KINDS = ("discovery", "transport", "ledger_store", "network", "engine", "job", "commands")
 
@@ -34,7 +34,7 @@ def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
 
     STATE is loaded, failed, refused (by the plugin itself) or disabled (by the configuration); REASON says why.
     """
-    from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.registry.registry import load_plugins
 
     installed = load_plugins()
     config = _config(paths, installed)
@@ -54,8 +54,8 @@ def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
 
 def _config(paths: tuple[Path, ...], installed: PluginRegistry) -> Config:
     from kairos_core.config import parse_config
-    from kairos_core.protocol.token import format_token, new_token
-    from kairos_core.runtime.files import read_documents
+    from kairos_core.crypto.token import format_token, new_token
+    from kairos_core.host.files import read_documents
 
     if paths:
         return parse_config(read_documents(paths), installed.sections())
@@ -64,8 +64,8 @@ def _config(paths: tuple[Path, ...], installed: PluginRegistry) -> Config:
 
 
 def _rows(installed: PluginRegistry, config: Config) -> tuple[list[dict[str, str | bool]], list[str]]:
-    from kairos_core.runtime.offers import Kind
-    from kairos_core.runtime.plugin_selection import selected_names
+    from kairos_core.registry.providers import Kind
+    from kairos_core.registry.selection import selected_names
 
     used: set[tuple[str, str]] = set()
     warnings = []

@@ -9,14 +9,14 @@ from typing import Any
 import click
 
 from kairos_core.api.client import ApiClient, NotFoundError
-from kairos_core.cli.columns import printable
 from kairos_core.cli.options import api_option
+from kairos_core.cli.output import printable
 from kairos_core.cli.rotate import RotationPlan, find_row, plan_rotation, rotate
 from kairos_core.cli.signing import Signer
-from kairos_core.cluster.naming import kubernetes_name
+from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
-from kairos_core.protocol.orders import REVOKE, revoked_at
+from kairos_core.trust.signed_orders import REVOKE, revoked_at
 
 Subject = Mapping[str, Any]
 """A node, as `api.orders.SubjectShape` describes it."""

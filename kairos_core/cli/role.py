@@ -5,9 +5,8 @@ from __future__ import annotations
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.columns import format_columns, print_json
-from kairos_core.cli.network import checked_network, network_option
-from kairos_core.cli.options import api_option, json_option
+from kairos_core.cli.options import api_option, checked_network, json_option, network_option
+from kairos_core.cli.output import format_columns, print_json
 from kairos_core.model import Role
 
 _FIELDS = ("name", "peer", "role", "address", "alive")
@@ -48,7 +47,7 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
     ROLE is master, master/clusterinit, master/ha, worker, none, or auto to let the network decide.
     """
     from kairos_core.cli.signing import Signer
-    from kairos_core.protocol.orders import ROLE
+    from kairos_core.trust.signed_orders import ROLE
 
     client = ApiClient(api)
     if network_id:
@@ -71,7 +70,7 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
 def spare(node: str, undo: bool, api: str | None) -> None:
     """Let NODE take the place of a lost master. With an operator's key no other node does."""
     from kairos_core.cli.signing import Signer
-    from kairos_core.protocol.orders import LEAD
+    from kairos_core.trust.signed_orders import LEAD
 
     signer = Signer.require(ApiClient(api), "name a spare")
     peer = signer.subject(node)["peer"]

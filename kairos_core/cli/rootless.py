@@ -18,15 +18,15 @@ _CAP_NET_ADMIN = 12  # linux/capability.h
 
 def needs_root(config: Config) -> bool:
     """Say whether the configuration asks for a tunnel that this process, as an ordinary user's, may not make."""
-    from kairos_core.runtime.assembly import network_block
-    from kairos_core.runtime.reserved_names import switches
+    from kairos_core.agent.assembly import network_block
+    from kairos_core.registry.builtin_names import switches
 
     return os.geteuid() != 0 and not _may_configure_networks() and switches(config, network_block(config))["overlay"]
 
 
 def unprivileged(config: Config) -> Config:
     """Return the configuration without networks and jobs: they change the machine, which takes root."""
-    from kairos_core.runtime.assembly import network_block
+    from kairos_core.agent.assembly import network_block
 
     p2p = network_block(config)
     return replace(config, p2p=replace(p2p, dns=False, plugins=replace(p2p.plugins, networks=(), jobs=())))
@@ -37,7 +37,7 @@ def make_run_directory(named: Path | None) -> Path:
 
     Raises ConfigError.
     """
-    from kairos_core.api.endpoint import user_run_directory
+    from kairos_core.api.agent_address import user_run_directory
 
     directory = named or DEFAULT_RUN
     if named is None and not os.access(DEFAULT_RUN if DEFAULT_RUN.exists() else DEFAULT_RUN.parent, os.W_OK):

@@ -11,12 +11,12 @@ from typing import Any
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.columns import printable
 from kairos_core.cli.options import api_option
+from kairos_core.cli.output import printable
 from kairos_core.cli.signing import Signer
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
-from kairos_core.protocol.eras import EraSigner, can_seal_to
+from kairos_core.trust.secret_versions import SecretVersionSigner, can_seal_to
 
 Row = Mapping[str, Any]
 """A member or a visitor of `GET /api/v1/members`."""
@@ -103,7 +103,7 @@ def rotate(signer: Signer, plan: RotationPlan) -> None:
     """Sign and send a new secret, wait for the living machines, and print the outcome. Raises ControlError."""
     machines, bridges = ([_peer(row) for row in plan.members if row["is_bridge"] is kind] for kind in (False, True))
     try:
-        orders = EraSigner(signer.key, signer.book, secrets.token_bytes).rotate(machines, bridges, plan.eras)
+        orders = SecretVersionSigner(signer.key, signer.book, secrets.token_bytes).rotate(machines, bridges, plan.eras)
     except ValueError as error:
         raise ControlError(f"{error}. This network has had too many rotations; it needs a new token") from error
     signer.send(*orders)  # the last one begins the era, so an interruption changes nothing

@@ -18,7 +18,7 @@ from textwrap import dedent, indent
 import kairos_core
 from kairos_core import interfaces
 from kairos_core.errors import PluginError
-from kairos_core.jobs import Job
+from kairos_core.interfaces.job import Job
 from kairos_core.version import __version__
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,30}")

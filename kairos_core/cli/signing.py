@@ -11,12 +11,12 @@ from typing import Any
 
 from kairos_core.api.client import ApiClient, NotFoundError
 from kairos_core.cli.operator_key import VARIABLE, key_files, read_keys
+from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError
+from kairos_core.ledger.entry import unpack
 from kairos_core.model import PeerId
-from kairos_core.protocol.entry import unpack
-from kairos_core.protocol.eras import EraSigner, has_inherited_secret
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.orders import GENERATION, VALUE, Order, OrderBook, sign_order
+from kairos_core.trust.secret_versions import SecretVersionSigner, has_inherited_secret
+from kairos_core.trust.signed_orders import GENERATION, VALUE, Order, OrderBook, sign_order
 
 AT_ONCE = 3
 """Orders in one request: so many of the largest fit its body."""
@@ -81,11 +81,11 @@ class Signer:
     def network(self) -> bytes:
         return self.book.network
 
-    def current_eras(self) -> EraSigner:
+    def current_eras(self) -> SecretVersionSigner:
         """Return a signer that can derive the current secret. Raises ControlError if a former key made it."""
         if has_inherited_secret(self.book):
             raise ControlError("a former operator's key made the network's secret. First run: kairos operator adopt")
-        return EraSigner(self.key, self.book, secrets.token_bytes)
+        return SecretVersionSigner(self.key, self.book, secrets.token_bytes)
 
     def sign(self, kind: str, subject: str, body: Mapping[str, Any]) -> Order:
         """Sign an order that replaces the one for its subject. Raises ControlError when it is too large.

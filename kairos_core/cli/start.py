@@ -18,11 +18,11 @@ from kairos_core.cli.log_format import OneLineFormatter
 from kairos_core.cli.options import PLACES, config_option, state_option
 
 if TYPE_CHECKING:
+    from kairos_core.agent.agent import Node
     from kairos_core.config import Config
-    from kairos_core.protocol.identity import Identity
-    from kairos_core.runtime.node import Node
-    from kairos_core.runtime.plugins import PluginRegistry
-    from kairos_core.service.notify import Notifier
+    from kairos_core.crypto.identity import Identity
+    from kairos_core.registry.registry import PluginRegistry
+    from kairos_core.service.sd_notify import Notifier
 
 Documents: TypeAlias = Sequence[tuple[str, str]]
 """Cloud-config files: name and text."""
@@ -48,11 +48,11 @@ run_dir_option = click.option(
 @click.option("--api", help="Serve the API over TCP too, for example 127.0.0.1:8080.")
 def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) -> None:
     """Run this machine's node: find peers, take a role, start Kubernetes."""
-    from kairos_core.runtime.memory import permanent_objects
+    from kairos_core.host.memory import permanent_objects
 
     with permanent_objects():
-        from kairos_core.runtime.files import read_documents
-        from kairos_core.runtime.plugins import load_plugins
+        from kairos_core.host.files import read_documents
+        from kairos_core.registry.registry import load_plugins
 
         plugins = load_plugins()
         config = read_config(lambda: read_documents(paths), plugins)
@@ -67,7 +67,7 @@ def read_config(documents: Callable[[], Documents], plugins: PluginRegistry) -> 
 
     Meanwhile this process imports the modules of a node. Raises ConfigError.
     """
-    from kairos_core.runtime.fork_call import ForkCall
+    from kairos_core.host.fork_call import ForkCall
 
     def read() -> Config:
         from kairos_core.config import parse_config
@@ -75,8 +75,7 @@ def read_config(documents: Callable[[], Documents], plugins: PluginRegistry) -> 
         return parse_config(documents(), plugins.sections())
 
     reading = ForkCall(read)
-    import kairos_core.api.server
-    import kairos_core.runtime.node  # noqa: F401
+    import kairos_core.agent.agent  # noqa: F401
 
     return reading.result()
 
@@ -100,10 +99,10 @@ class Listening:
 
 def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, listening: Listening) -> None:
     """Run a node or an operator until it is told to end. Raises KairosError."""
+    from kairos_core.agent.agent import Node
     from kairos_core.api.server import Listen, serving
-    from kairos_core.runtime.node import Node
-    from kairos_core.runtime.node_control import NodeControl
-    from kairos_core.service.notify import Notifier
+    from kairos_core.control.agent_control import AgentControl
+    from kairos_core.service.sd_notify import Notifier
 
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
@@ -118,7 +117,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         stop = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        async with serving(NodeControl(running), listen) as served, asyncio.TaskGroup() as tasks:
+        async with serving(AgentControl(running), listen) as served, asyncio.TaskGroup() as tasks:
             failover = tasks.create_task(running.failover.run())  # not part of `Node.run`: `kairos forward` needs none
             _show_page(served.endpoints[-1], listen.token_file)
             logging.getLogger("kairos").info("%s is running as %s", kind, running.driver.me)
@@ -142,8 +141,8 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
 
 def operator_keys(config: Config) -> list[Identity]:
     """Return the operator's keys on this machine, by which a bridge with an old file gets in. Raises ConfigError."""
+    from kairos_core.agent.assembly import network_block, operator_of
     from kairos_core.cli.operator_key import read_keys
-    from kairos_core.runtime.assembly import network_block, operator_of
 
     operator = operator_of(network_block(config))
     return [key for key in read_keys().values() if key.peer_id == operator] if operator else []
@@ -157,7 +156,7 @@ def _show_page(endpoint: str, token_file: Path) -> None:
 
 def _stay_away(state: Path, notifier: Notifier) -> None:
     """Wait while the machine has left for good: if this process ended, the init system would start it again."""
-    from kairos_core.runtime.state import has_left, left_mark
+    from kairos_core.agent.state_directory import has_left, left_mark
 
     if not has_left(state):
         return

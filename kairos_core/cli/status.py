@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.columns import format_columns, print_json, printable
 from kairos_core.cli.options import api_option, json_option
+from kairos_core.cli.output import format_columns, print_json, printable
 from kairos_core.errors import ControlError
 
 CABLE = "cable"
@@ -184,7 +184,7 @@ def _peer(api: str | None) -> str:
 
 
 def _stored_peer(directory: Path) -> str:
-    from kairos_core.protocol.identity import Identity
+    from kairos_core.crypto.identity import Identity
 
     path = directory / "identity"
     try:

@@ -10,8 +10,8 @@ from pathlib import Path
 import click
 
 from kairos_core.cli.output import print_json
+from kairos_core.crypto.token import WITH_ERAS, Terms, Token, format_token, new_token
 from kairos_core.model import PeerId
-from kairos_core.protocol.token import WITH_ERAS, Terms, Token, format_token, new_token
 
 _interval = click.argument("interval", type=click.IntRange(1, 2**63 - 1), default=3600)
 _nodes = click.option(
@@ -88,7 +88,7 @@ def _config_lines(token: Token, nodes: int) -> Iterator[str]:
 
 def _print_renewed(file: Path) -> None:
     from kairos_core.api.client import ApiClient
-    from kairos_core.cli.renewal import renewed_config
+    from kairos_core.cli.renew_config import renewed_config
 
     context = click.get_current_context()
     if sum(context.get_parameter_source(name) is not click.core.ParameterSource.DEFAULT for name in context.params) > 1:

@@ -12,8 +12,8 @@ import click
 from kairos_core.errors import ControlError
 
 if TYPE_CHECKING:
-    from kairos_core.service.agent.installation import Installation
-    from kairos_core.service.agent.parts import AgentService
+    from kairos_core.install.definition import AgentService
+    from kairos_core.install.installer import Installation
 
 WHAT_IT_DOES = """\
 This removes from this machine, for good:
@@ -46,8 +46,8 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
     Kubernetes goes on, and identity and ledger stay, so that an agent that is installed again is the same node. With
     --purge they go too. Doing it again changes nothing.
     """
-    from kairos_core.service.agent.init import installed_init, running_init
-    from kairos_core.service.agent.installation import Installation
+    from kairos_core.install.init_system import installed_init, running_init
+    from kairos_core.install.installer import Installation
 
     if purge and root != HERE:
         raise click.UsageError("--purge is for this machine: an image has no state and no Kubernetes yet.")
@@ -86,24 +86,24 @@ def _confirm(state: Path) -> None:
 
 def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
     """Undo what the firewall and the jobs of plugins have left; return the steps done. Raises KairosError."""
+    from kairos_core.agent.assembly import remove_jobs
+    from kairos_core.agent.firewall_job import remove_port_filter
     from kairos_core.cli.engine import configuration
-    from kairos_core.runtime.assembly import remove_jobs
-    from kairos_core.runtime.port_filter_job import remove_port_filter
 
     return asyncio.run(remove_port_filter(state)) + remove_jobs(*configuration(agent.configs if agent else ()))
 
 
 def _purge(installation: Installation | None, agent: AgentService | None, state: Path, log: Path | None) -> list[str]:
     """Remove everything of Kairos from this machine; return the steps done. Raises KairosError."""
+    from kairos_core.agent.assembly import make_engine, make_networks
+    from kairos_core.agent.state_directory import DEFAULT_STATE
     from kairos_core.cli.engine import configuration
     from kairos_core.cli.start import DEFAULT_RUN
-    from kairos_core.runtime.assembly import make_engine, make_networks
-    from kairos_core.runtime.purge import Remains, remove_all
-    from kairos_core.runtime.state import DEFAULT_STATE
+    from kairos_core.install.purge import Leftovers, remove_all
 
     config, plugins = configuration(agent.configs if agent else ())
     engine, networks = make_engine(config, plugins), make_networks(config, plugins)
-    remains = Remains(installation, engine, state, DEFAULT_RUN, (log,) if log else (), networks)
+    remains = Leftovers(installation, engine, state, DEFAULT_RUN, (log,) if log else (), networks)
     done = asyncio.run(remove_all(remains))
     with contextlib.suppress(OSError):  # with another --state only the engine's record was in it
         DEFAULT_STATE.rmdir()

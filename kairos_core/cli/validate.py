@@ -22,8 +22,8 @@ def validate(files: tuple[Path, ...], as_json: bool) -> None:
     what is wrong, each fault on one line with file and line number, and ends with 1 then.
     """
     from kairos_core.config import parse_config
-    from kairos_core.runtime.files import read_documents
-    from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.host.files import read_documents
+    from kairos_core.registry.registry import load_plugins
 
     names: list[str] = []
     errors: list[str] = []
@@ -61,6 +61,6 @@ def schema() -> None:
     `# yaml-language-server: $schema=FILE`.
     """
     from kairos_core.config import config_schema
-    from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.registry.registry import load_plugins
 
     print_json(config_schema(load_plugins().sections()))

@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from kairos_core.cluster.departure import Expulsion
 from kairos_core.cluster.election import Rules
-from kairos_core.cluster.local import Local
+from kairos_core.cluster.local_state import LocalState
+from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Decision
 from kairos_core.model import NodePlan, PeerId, Role
 from kairos_core.settings import SecretStr
@@ -52,12 +52,12 @@ class Publication:
 class Actions:
     """The actions to take, in this order: save `local.durable`, publish, apply the plan, share the secrets, report."""
 
-    local: Local
+    local: LocalState
     publish: tuple[Publication, ...] = ()
     plan: NodePlan | None = None
     dismiss: bool = False  # remove Kubernetes from this machine
     stop: bool = False  # stop Kubernetes on this machine, and keep all that it has
-    expel: tuple[Expulsion, ...] = ()  # take these nodes out of the cluster
+    expel: tuple[NodeRemoval, ...] = ()  # take these nodes out of the cluster
     share: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict)
     role: Role | None = None
     decision: Decision | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network
 
-from kairos_core.model import Finding, Verdict
+from kairos_core.model import Finding, Severity
 from kairos_core.vpn_settings import DEFAULT_SUBNET
 
 WARN_AT = 0.8
@@ -54,4 +54,4 @@ def examine_pool(pool: IPv4Network, in_use: int, reserved: int) -> tuple[Finding
     message = f"{in_use + reserved} of the {capacity(pool)} VPN addresses in {pool} are taken"
     if reserved:
         message += f" ({reserved} reserved for absent machines, which lose them when the pool is full)"
-    return (Finding("address pool", Verdict.NOTE, message, how_to_grow(pool)),)
+    return (Finding("address pool", Severity.NOTE, message, how_to_grow(pool)),)

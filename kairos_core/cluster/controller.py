@@ -1,39 +1,47 @@
 """The controller of one node: `reconcile(view, spec, local, moment) -> actions`, level-triggered.
 
 The controller looks at the whole state each time and returns the next actions. Equal states give equal actions, and
-carrying them out twice changes nothing. State that must survive a crash (`Durable`) is saved before anything that
+carrying them out twice changes nothing. State that must survive a crash (`DurableState`) is saved before anything that
 follows from it is published or started.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
-from kairos_core.cluster import departure, replacement, roles
+from kairos_core.cluster import master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Publication, Spec
-from kairos_core.cluster.durable import ClusterTokens, Durable, fenced_off, in_generation, without_kubernetes
+from kairos_core.cluster.durable_state import ClusterTokens, DurableState, fenced_off, in_generation, without_kubernetes
 from kairos_core.cluster.election import SETTLE, Candidacy, Moment, elect
-from kairos_core.cluster.fence import DISPUTED, is_disputed, stronger
-from kairos_core.cluster.frozen import replace
-from kairos_core.cluster.joining import find_join, find_rejoin, remembered
-from kairos_core.cluster.local import Local
-from kairos_core.cluster.naming import kubernetes_name, own_name
+from kairos_core.cluster.fencing import DISPUTED, is_disputed, stronger
+from kairos_core.cluster.join_target import find_join, find_rejoin, remembered
+from kairos_core.cluster.local_state import LocalState
+from kairos_core.cluster.node_name import kubernetes_name, own_name
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.sharing import KUBECONFIG, tokens_to_share
-from kairos_core.cluster.standing import erasing, generation_to_support, is_served, obeying, operators, settled
+from kairos_core.cluster.role_authorization import (
+    erasing,
+    generation_to_support,
+    is_served,
+    obeying,
+    operators,
+    settled,
+)
+from kairos_core.cluster.secret_distribution import KUBECONFIG, tokens_to_share
 from kairos_core.cluster.view import GENERATION_BYTES, View
+from kairos_core.deprecation import keep_old_names
+from kairos_core.ledger import buckets
 from kairos_core.model import API_PORT, EngineState, EngineStatus, Join, NodePlan, Role
-from kairos_core.protocol import buckets
 from kairos_core.settings import SecretStr
 
-__all__ = ["Actions", "Durable", "Local", "Publication", "Spec", "reconcile"]
+__all__ = ["Actions", "DurableState", "LocalState", "Publication", "Spec", "reconcile"]
 
 TURN = 60.0
 """Seconds that a further master waits for those before it to join. Raising it waits longer for one that never does;
 lowering it lets two join at once where images take long to load, of which etcd refuses one, and k3s tries again."""
 
 
-def reconcile(view: View, spec: Spec, local: Local, moment: Moment) -> Actions:
+def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Actions:
     """Return the actions that this node should take in a state, at a moment."""
     local = erasing(local, view)
     if not spec.automatic:
@@ -62,7 +70,7 @@ def reconcile(view: View, spec: Spec, local: Local, moment: Moment) -> Actions:
         return _leave(base, view, spec, moment)
     if decision is None:
         return replace(base, phase=election.phase, message=election.message)
-    if replacement.is_replaced(view, decision, local.durable):
+    if master_replacement.is_replaced(view, decision, local.durable):
         base = _step_down(base, view, decision)
     if base.phase == "waiting":
         return base
@@ -73,35 +81,35 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
     """Have this node taken out of the cluster that it runs, then remove Kubernetes, then take no role."""
     durable = base.local.durable
     is_dismissed = base.local.is_dismissed or not spec.has_engine
-    if is_dismissed and durable.runs is not None and departure.is_over(view, base.decision, durable):
+    if is_dismissed and durable.runs is not None and node_removal.is_over(view, base.decision, durable):
         durable = without_kubernetes(durable, moment.draw)
     base = replace(base, role=Role.NONE, local=replace(base.local, durable=durable))
-    asked = tuple(Publication(*entry) for entry in departure.request(view, durable, stopped=is_dismissed))
+    asked = tuple(Publication(*entry) for entry in node_removal.request(view, durable, stopped=is_dismissed))
     base = replace(base, publish=(*base.publish, *asked))
     if durable.runs is None and (spec.automatic or is_dismissed):
         if durable.leaving:
             return replace(base, phase="left", message="has left the network")
         why = "its role is set to none" if spec.has_engine else "no Kubernetes engine is installed"
         return replace(base, phase="ready", message=f"takes no role: {why}")
-    if is_dismissed or not departure.is_out(view, base.decision, durable):
-        return replace(base, phase="leaving", message=departure.what_holds(view, base.decision, durable))
+    if is_dismissed or not node_removal.is_out(view, base.decision, durable):
+        return replace(base, phase="leaving", message=node_removal.what_holds(view, base.decision, durable))
     return replace(base, dismiss=True, phase="leaving", message="leaving: Kubernetes is being removed")
 
 
 def _step_down(base: Actions, view: View, decision: Decision) -> Actions:
     """Make sure that nothing of a replaced master is left in the cluster; from then on it is a worker like others."""
-    if base.local.is_stopped and departure.is_over(view, decision, base.local.durable):
+    if base.local.is_stopped and node_removal.is_over(view, decision, base.local.durable):
         return _with_durable(base, serves=False)
     message = "another master took the place of this one while it was silent: it joins again as a worker"
     base = replace(base, phase="waiting", message=message)
     if not base.local.is_stopped:
         return replace(base, stop=True)
     withdrawn = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", None)
-    request = Publication(*replacement.last_request(view, base.local.durable))
+    request = Publication(*master_replacement.last_request(view, base.local.durable))
     return replace(base, publish=(*base.publish, withdrawn, request))
 
 
-def _move_on(local: Local, view: View) -> Local:
+def _move_on(local: LocalState, view: View) -> LocalState:
     has_met_others = bool(view.nodes.keys() - {view.me})
     durable = in_generation(local.durable, view.generation)
     if durable is local.durable or (local.durable.generation == 0 and not has_met_others):
@@ -114,7 +122,7 @@ def _since(before: float | None, moment: Moment) -> float:
 
 
 def _generation(
-    view: View, spec: Spec, local: Local, decision: Decision | None, moment: Moment
+    view: View, spec: Spec, local: LocalState, decision: Decision | None, moment: Moment
 ) -> tuple[tuple[Publication, ...], float]:
     """Return the publication of the generation for which this node speaks, and when to look at it again.
 
@@ -149,7 +157,7 @@ def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
         key = f"{spec.rules.network_id}/{decision.generation}/{view.me}"
         claim = Publication(buckets.DECISIONS, key, decision.encode())
         base = replace(base, publish=(*base.publish, claim))
-    withdrawn = tuple(Publication(*entry) for entry in replacement.withdrawn(view, decision))
+    withdrawn = tuple(Publication(*entry) for entry in master_replacement.withdrawn(view, decision))
     base = replace(base, publish=(*base.publish, *withdrawn)) if withdrawn else base
     return _fence(base, view, rival) if rival is not None else base
 
@@ -218,12 +226,12 @@ def _take_turn(base: Actions, view: View, decision: Decision, moment: Moment) ->
     return replace(base, local=local, phase="waiting", message=message, wake_at=min(base.wake_at, since + TURN))
 
 
-def _is_other_disk(decision: Decision, durable: Durable) -> bool:
+def _is_other_disk(decision: Decision, durable: DurableState) -> bool:
     """Whether the decision names an earlier disk of its first machine: this one must never initialise again."""
     return durable.incarnation != decision.incarnation
 
 
-def _why_held(decision: Decision, role: Role, durable: Durable) -> str:
+def _why_held(decision: Decision, role: Role, durable: DurableState) -> str:
     """Return why a machine with the control plane of a cluster waits for an operator before it gives that up."""
     served = durable.served
     if not served or (served == decision.cluster_id and role is not Role.WORKER):
@@ -262,7 +270,7 @@ def _run(base: Actions, view: View, spec: Spec, decision: Decision, join: Join |
     return _with_engine_phase(replace(base, plan=plan))
 
 
-def _cluster_token(local: Local, spec: Spec, decision: Decision) -> SecretStr:
+def _cluster_token(local: LocalState, spec: Spec, decision: Decision) -> SecretStr:
     """Return the secret with which the initialiser starts the cluster: the first one, until it was rotated."""
     rotated, tokens = local.join_token, _tokens_of(local, decision)
     if rotated and rotated.rotation:
@@ -270,13 +278,13 @@ def _cluster_token(local: Local, spec: Spec, decision: Decision) -> SecretStr:
     return tokens.masters if tokens else spec.cluster_token(decision.cluster_id)
 
 
-def _worker_token(local: Local, decision: Decision, *, joins: bool) -> SecretStr | None:
+def _worker_token(local: LocalState, decision: Decision, *, joins: bool) -> SecretStr | None:
     """Return the secret with which workers are to join at this master: all masters must have the same."""
     tokens = _tokens_of(local, decision)
     return local.worker_token if joins else tokens.workers if tokens else None
 
 
-def _tokens_of(local: Local, decision: Decision) -> ClusterTokens | None:
+def _tokens_of(local: LocalState, decision: Decision) -> ClusterTokens | None:
     tokens = local.durable.tokens
     return tokens if tokens and tokens.cluster_id == decision.cluster_id else None
 
@@ -287,7 +295,7 @@ def _with_engine_phase(base: Actions) -> Actions:
     return replace(base, phase=phase, message=engine.message or "Kubernetes is starting")
 
 
-def _manual(view: View, spec: Spec, local: Local) -> Actions:
+def _manual(view: View, spec: Spec, local: LocalState) -> Actions:
     """Return the actions without automatic roles: the configuration names one server, an agent, or nothing."""
     base = Actions(local, role=spec.wish)
     if spec.kind != "node" or spec.wish in (None, Role.NONE):
@@ -309,7 +317,7 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     """Repeat the assignment of the HA masters; change it if a master is missing and this master is the assigner."""
     if decision.masters is None:
         return base
-    silent = replacement.missing(view, decision)
+    silent = master_replacement.missing(view, decision)
     absent = {peer: base.local.absent.get(peer, moment.now) for peer in silent}
     base = replace(base, local=replace(base.local, absent=absent))
     lost = [peer for peer, since in absent.items() if moment.now >= since + spec.patience]
@@ -317,9 +325,9 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     base = replace(base, wake_at=min(base.wake_at, due))
     last = roles.assigned(view, decision)
     if roles.assigner(view, decision, lost) == view.me:
-        before, last = last, replacement.renewed(view, decision)
+        before, last = last, master_replacement.renewed(view, decision)
         if last == before and base.local.engine.state is EngineState.READY:
-            due_out = replacement.expulsion(view, decision, lost, has_etcd=spec.datastore is None)
+            due_out = master_replacement.expulsion(view, decision, lost, has_etcd=spec.datastore is None)
             base = replace(base, expel=(due_out,) if due_out else ())
     if last.epoch == 0:
         return base
@@ -357,9 +365,9 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
 
 def _take_out(base: Actions, view: View, decision: Decision) -> Actions:
     """Let a ready master expel the nodes that want to leave the cluster, and a master that is lost."""
-    said = tuple(Publication(*entry) for entry in departure.forgotten(view, decision))
+    said = tuple(Publication(*entry) for entry in node_removal.forgotten(view, decision))
     is_ready = base.local.engine.state is EngineState.READY
-    leaving = departure.expulsions(view, decision) if is_ready else ()
+    leaving = node_removal.expulsions(view, decision) if is_ready else ()
     return replace(base, publish=(*base.publish, *said), expel=(*leaving, *base.expel))
 
 
@@ -396,3 +404,6 @@ def _why_no_role(view: View, decision: Decision) -> str:
             "Enable HA on all nodes, or set this node's role to worker"
         )
     return "waiting for the first master to assign the HA masters"
+
+
+keep_old_names(__name__)

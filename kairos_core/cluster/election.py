@@ -7,16 +7,15 @@ Waiting until the network has settled makes a good choice likely. That there is 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from kairos_core.cluster import paxos, roles
-from kairos_core.cluster.frozen import replace
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, Round
-from kairos_core.cluster.recovery import is_outranked, recover
 from kairos_core.cluster.view import View
+from kairos_core.cluster.voter_recovery import is_outranked, recover
+from kairos_core.ledger import buckets
 from kairos_core.model import PeerId
-from kairos_core.protocol import buckets
 
 SETTLE = 10.0
 """Seconds without a newcomer before a leader proposes. Raising it lets slow machines be chosen and counted;

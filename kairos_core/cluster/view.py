@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import Any
 
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
+from kairos_core.deprecation import keep_old_names
 from kairos_core.model import API_PORT, PeerId, Role
 
 GENERATION_BYTES = 4
@@ -88,7 +89,7 @@ class Departure:
 
 
 @dataclass(frozen=True, slots=True)
-class Farewell:
+class RemovalStatus:
     """The report of a master about a node that leaves: the node is out of the cluster, or why not yet.
 
     `stopped` if the Kubernetes of the node had ended before: then it cannot have come back since.
@@ -107,7 +108,7 @@ class Farewell:
 
 
 @dataclass(frozen=True, slots=True)
-class Mandate:
+class OrderedState:
     """The operator's signed orders for one cluster; `mandate` reads them."""
 
     roles: Mapping[PeerId, Role] = field(default_factory=dict)
@@ -143,10 +144,12 @@ class View:
     setters: Mapping[PeerId, PeerId] = field(default_factory=dict)  # on which node each of these was set
     reports: Mapping[PeerId, Report] = field(default_factory=dict)
     departures: Mapping[tuple[str, PeerId], Departure] = field(default_factory=dict)  # who leaves which cluster
-    farewells: Mapping[tuple[str, PeerId, PeerId], Farewell] = field(default_factory=dict)  # cluster, leaver, master
+    farewells: Mapping[tuple[str, PeerId, PeerId], RemovalStatus] = field(
+        default_factory=dict
+    )  # cluster, leaver, master
     hidden_voters: frozenset[PeerId] = frozenset()  # see `screen`
     hidden_votes: Mapping[PeerId, VoterRegister] = field(default_factory=dict)  # they help to prove a decision
-    mandate: Mandate | None = None  # None: the network names no operator's key
+    mandate: OrderedState | None = None  # None: the network names no operator's key
 
     @property
     def revoked(self) -> Mapping[PeerId, str]:
@@ -199,3 +202,6 @@ class View:
 
 
 _public_key = attrgetter("public_key")
+
+
+keep_old_names(__name__)

@@ -20,17 +20,17 @@ from kairos_core.cluster.view import (
     MAX_SENTENCE,
     ApiServer,
     Departure,
-    Farewell,
-    Mandate,
     NodeEntry,
+    OrderedState,
+    RemovalStatus,
     Report,
     View,
 )
+from kairos_core.crypto.seal import is_exchange_key
+from kairos_core.ledger import buckets
+from kairos_core.ledger.entry import Entry
+from kairos_core.ledger.ledger import is_visible, shown_from, shown_until
 from kairos_core.model import API_PORT, PeerId, Role
-from kairos_core.protocol import buckets
-from kairos_core.protocol.entry import Entry
-from kairos_core.protocol.ledger import is_visible, shown_from, shown_until
-from kairos_core.protocol.seal import is_exchange_key
 
 Place = tuple[str, str]
 """A bucket and a key."""
@@ -57,7 +57,7 @@ class Electorate:
 
     quorum: int = 1
     masters: frozenset[PeerId] = frozenset()
-    mandate: Mandate | None = None
+    mandate: OrderedState | None = None
 
 
 ANYBODY = Electorate()
@@ -303,7 +303,7 @@ def _read_farewell(entry: Entry, _: str) -> Row | None:
         return None
     message = str(entry.content.get("message", ""))[:MAX_SENTENCE]
     secrets = tuple(map(str, entry.content["secrets"])) if "secrets" in entry.content else None
-    farewell = Farewell(entry.content["done"] is True, message, entry.content.get("stopped") is True, secrets)
+    farewell = RemovalStatus(entry.content["done"] is True, message, entry.content.get("stopped") is True, secrets)
     return (cluster_id, PeerId.parse(who), entry.author), farewell
 
 

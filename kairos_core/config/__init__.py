@@ -6,8 +6,8 @@ functions are imported at their first use.
 
 from typing import TYPE_CHECKING, Any
 
-from kairos_core.config.blocks import P2P, Auto, Config, Ha, K3s, KubeVip, Plugins, Vpn
 from kairos_core.config.hostname import plain_hostname, render_hostname
+from kairos_core.config.sections import P2P, Auto, Config, Ha, K3s, KubeVip, Plugins, Vpn
 
 if TYPE_CHECKING:
     from kairos_core.config.parse import parse_config

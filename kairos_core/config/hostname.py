@@ -11,7 +11,7 @@ import hmac
 import re
 from collections.abc import Callable
 
-from kairos_core.config.template import evaluate
+from kairos_core.config.go_template import evaluate
 from kairos_core.errors import ConfigError
 
 RANDOM_LENGTH = 32

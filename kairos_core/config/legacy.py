@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kairos_core.config.document import Path, YamlNode, without_node
-from kairos_core.config.problem import Problem, dotted, nearest, unknown_key
-from kairos_core.config.rewriting import Rewriting
+from kairos_core.config.error_messages import Problem, dotted, nearest, unknown_key
+from kairos_core.config.migration import Rewriting
+from kairos_core.config.yaml.tree import Path, YamlNode, without_node
 
 _VPN_OFF = (("p2p", "vpn", "create"), ("p2p", "vpn", "use"))
 

@@ -14,15 +14,15 @@ from typing import Any, TypeAlias
 
 from pydantic import TypeAdapter, ValidationError
 
-from kairos_core.config.advice import advice, wants_kubernetes
-from kairos_core.config.blocks import CloudConfig, Config
-from kairos_core.config.document import Mark, YamlNode, merge, printable, show_key, without_node
+from kairos_core.config.aliases import indent_margin, mend_arguments, remarks, sort_strays, unify_switches
+from kairos_core.config.error_messages import Problem, from_validation, nearest, raise_any, unknown_key
+from kairos_core.config.introspection import Model, fields, is_open, models, select
 from kairos_core.config.legacy import LEGACY_BLOCKS, modernise
-from kairos_core.config.problem import Problem, from_validation, nearest, raise_any, unknown_key
-from kairos_core.config.reading import Document, read_document
-from kairos_core.config.rewriting import Rewriting
-from kairos_core.config.shape import Model, fields, is_open, models, select
-from kairos_core.config.synonyms import indent_margin, mend_arguments, remarks, sort_strays, unify_switches
+from kairos_core.config.migration import Rewriting
+from kairos_core.config.sections import CloudConfig, Config
+from kairos_core.config.warnings import advice, wants_kubernetes
+from kairos_core.config.yaml.loader import Document, read_document
+from kairos_core.config.yaml.tree import Mark, YamlNode, merge, printable, show_key, without_node
 from kairos_core.errors import ConfigError
 
 Sections: TypeAlias = Mapping[str, Model]

@@ -10,10 +10,10 @@ from typing import Any
 from pydantic import TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 
-from kairos_core.config.blocks import CloudConfig
+from kairos_core.config.aliases import ENABLE, ENABLED
+from kairos_core.config.introspection import Model, is_open
 from kairos_core.config.legacy import INSTALLER_KEYS, LEGACY_KEYS
-from kairos_core.config.shape import Model, is_open
-from kairos_core.config.synonyms import ENABLE, ENABLED
+from kairos_core.config.sections import CloudConfig
 
 DIALECT = "https://json-schema.org/draft/2020-12/schema"
 SCHEMA_ID = "urn:kairos:cloud-config:1"

@@ -13,10 +13,10 @@ from ipaddress import IPv4Network, ip_address
 from typing import Annotated, Any, Literal, TypeAlias
 
 from kairos_core.config.hostname import render_hostname
+from kairos_core.crypto.token import compact, parse_token
 from kairos_core.errors import ConfigError
 from kairos_core.model import Address, PeerId, Role
 from kairos_core.port_ranges import PortRanges
-from kairos_core.protocol.token import compact, parse_token
 from kairos_core.settings import After, Before, SecretStr, Shown
 
 DEFAULT_TUNNEL = "kairos0"

@@ -1,1 +1,1 @@
-"""The pure node: messages, timers and observations in; one value, `Ready`, out. See `machine`."""
+"""One node as a state machine: messages, timers and observations in; one `Ready` value out. No I/O."""

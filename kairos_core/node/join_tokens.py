@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kairos_core.cluster import roles
+from kairos_core.cluster.join_token_versions import JoinToken, newest, own_token
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.rotation import JoinToken, newest, own_token
-from kairos_core.cluster.sharing import JOIN_TOKEN, SERVER_TOKEN, WORKER_TOKEN, Share, text_to_share
+from kairos_core.cluster.secret_distribution import JOIN_TOKEN, SERVER_TOKEN, WORKER_TOKEN, Share, text_to_share
 from kairos_core.cluster.view import View
 from kairos_core.model import EngineStatus, PeerId
-from kairos_core.node.vault import Vault
+from kairos_core.node.sealed_secrets import SealedSecrets
 from kairos_core.settings import SecretStr
 
 
@@ -23,7 +23,7 @@ class JoinTokens:
     of_workers: SecretStr | None = None
 
     @classmethod
-    def read(cls, vault: Vault, view: View, decision: Decision | None) -> JoinTokens:
+    def read(cls, vault: SealedSecrets, view: View, decision: Decision | None) -> JoinTokens:
         """Open what the masters of the decided cluster share."""
         if decision is None:
             return cls()
@@ -48,7 +48,7 @@ class JoinTokens:
         return text_to_share(name, share, engine, masters, own)
 
 
-def _of_worker(vault: Vault, cluster_id: str, masters: Sequence[PeerId]) -> str | None:
+def _of_worker(vault: SealedSecrets, cluster_id: str, masters: Sequence[PeerId]) -> str | None:
     """Return the token of workers from the first master that lets nodes join; None if one token joins all there."""
     for author in masters:
         text = vault.open(cluster_id, WORKER_TOKEN, [author])
@@ -57,7 +57,7 @@ def _of_worker(vault: Vault, cluster_id: str, masters: Sequence[PeerId]) -> str 
     return None
 
 
-def _of_master(vault: Vault, cluster_id: str, author: PeerId) -> JoinToken | None:
+def _of_master(vault: SealedSecrets, cluster_id: str, author: PeerId) -> JoinToken | None:
     """Return the token with which masters join, as one of them shares it; the later of two after a rotation.
 
     It counts together with the token of workers only, since a master starts its server with both.

@@ -12,13 +12,13 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any
 
+from kairos_core.ledger.entry import Entry
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.entry import Entry
 
 if TYPE_CHECKING:
     from kairos_core.cluster.actions import Actions
-    from kairos_core.cluster.durable import Durable
-    from kairos_core.node.dialler import Dial
+    from kairos_core.cluster.durable_state import DurableState
+    from kairos_core.node.dialer import Dial
 
 Place = tuple[str, str]
 """The bucket and the key of an entry."""
@@ -37,7 +37,7 @@ class Ready:
     """The work that the inputs since the last `Ready` have caused."""
 
     # 1. Persist.
-    durable: Durable | None = None
+    durable: DurableState | None = None
     """Promises and votes to save with fsync; then call `Steering.saved` or `Steering.save_failed`."""
     orders: list[bytes] | None = None
     """All of the operator's orders; call `Governance.saved` before the next input."""

@@ -8,20 +8,20 @@ from dataclasses import replace
 from math import ceil
 from typing import Any
 
-from kairos_core.cluster.addresses import renewed
-from kairos_core.cluster.carrying import Carrier
-from kairos_core.cluster.departure import deletion_order
-from kairos_core.cluster.screen import Screen
+from kairos_core.cluster.leases import renewed
+from kairos_core.cluster.node_removal import deletion_order
+from kairos_core.cluster.peer_filter import PeerFilter
 from kairos_core.errors import ProtocolError
+from kairos_core.gossip.republisher import Republisher
+from kairos_core.gossip.state_machine import Event, Gossip, PeerAlive, SyncWanted
+from kairos_core.ledger.bucket_index import BucketIndex
+from kairos_core.ledger.buckets import CARRIED, LEASES, ORDERS, VPN_PEERS, Policy, policy_of
+from kairos_core.ledger.entry import Entry, decode_entry, pack
+from kairos_core.ledger.ledger import Change, draft
 from kairos_core.model import Address, PeerId
-from kairos_core.node.clock import NetworkTime
-from kairos_core.node.dialler import Dialler, Errand
+from kairos_core.node.dialer import Dialer, SyncRequest
+from kairos_core.node.network_time import NetworkTime
 from kairos_core.node.ready import Level, Place, Ready
-from kairos_core.protocol.bucket_index import BucketIndex
-from kairos_core.protocol.buckets import CARRIED, LEASES, ORDERS, VPN_PEERS, Policy, policy_of
-from kairos_core.protocol.entry import Entry, decode_entry, pack
-from kairos_core.protocol.gossip import Event, Gossip, PeerAlive, SyncWanted
-from kairos_core.protocol.ledger import Change, draft
 
 HOUSEKEEPING = 60.0
 """Seconds between two searches for entries whose leases end or are due for renewal; leases last a day."""
@@ -38,9 +38,9 @@ class Replica:
         """A node that will stay `carries` the entries of absent authors."""
         self.gossip, self.ledger, self.me = gossip, gossip.ledger, gossip.identity.peer_id
         self.clock, self.now, self.unix_now = clock, 0.0, 0.0
-        self.screen, self.dialler = Screen(self.me), Dialler(gossip)
+        self.screen, self.dialler = PeerFilter(self.me), Dialer(gossip)
         self._index = BucketIndex(self.ledger)
-        self.carrier = Carrier(self.ledger, self.me) if carries else None
+        self.carrier = Republisher(self.ledger, self.me) if carries else None
         self.is_introduced = False  # whether the ledger was compared with a peer's
         self.is_admitted = True  # False while this machine waits at the door
         self.output = Ready()
@@ -72,7 +72,7 @@ class Replica:
 
     def _handle(self, event: Event) -> None:
         if isinstance(event, SyncWanted):
-            self.dialler.reconcile(event.address, Errand(event.give, event.want))
+            self.dialler.reconcile(event.address, SyncRequest(event.give, event.want))
             return
         self.output.is_changed = True
         if isinstance(event, Change):

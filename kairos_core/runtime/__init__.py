@@ -1,1 +1,1 @@
-"""The event loop of one node: it owns the clock, the sockets and the files, and drives the pure parts."""
+"""The asyncio drivers of the state machine in `node`. They own the clock, the sockets and the files."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from kairos_core.node.clock import NetworkTime
+from kairos_core.node.network_time import NetworkTime
 
 
 class SystemClock(NetworkTime):

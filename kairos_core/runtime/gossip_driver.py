@@ -15,13 +15,13 @@ from contextlib import contextmanager, suppress
 from typing import Any, Protocol
 
 from kairos_core.errors import StoreError
+from kairos_core.gossip.state_machine import Gossip
 from kairos_core.interfaces import LedgerStore, StoreBatch, Transport
+from kairos_core.ledger.entry import Entry
 from kairos_core.model import Address, PeerId
-from kairos_core.node.dialler import Dial
+from kairos_core.node.dialer import Dial
 from kairos_core.node.ready import Ready
 from kairos_core.node.replica import HOUSEKEEPING, Replica
-from kairos_core.protocol.entry import Entry
-from kairos_core.protocol.gossip import Gossip
 from kairos_core.runtime.clock import SystemClock
 
 logger = logging.getLogger(__name__)

@@ -12,16 +12,16 @@ from typing import Any
 
 from kairos_core.cluster.view_builder import MAX_NAME
 from kairos_core.errors import KairosError
-from kairos_core.jobs import Job, JobHost, Member
+from kairos_core.interfaces.job import Job, JobHost, Member
+from kairos_core.ledger.buckets import LEASES, PEERS, REPORTS, VALUES
 from kairos_core.model import EngineState, PeerId, Role
-from kairos_core.node.steering import RESTS
-from kairos_core.protocol.buckets import LEASES, PEERS, REPORTS, VALUES
-from kairos_core.protocol.orders import OrderBook
+from kairos_core.node.reconciler import RESTS
 from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.runtime.hosts import publish_topic, read_topic
 from kairos_core.runtime.leases import Leases
-from kairos_core.runtime.reconciler import Reconciler
+from kairos_core.runtime.plugin_hosts import publish_topic, read_topic
+from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 from kairos_core.settings import SecretStr
+from kairos_core.trust.signed_orders import OrderBook
 
 logger = logging.getLogger(__name__)
 
@@ -41,7 +41,7 @@ class NodeJobHost(JobHost):
     def __init__(  # noqa: PLR0913 - the last two are optional
         self,
         driver: GossipDriver,
-        reconciler: Reconciler,
+        reconciler: ReconcilerDriver,
         state: Path,
         goes_on: Callable[[], bool],
         *,

@@ -6,8 +6,8 @@ import logging
 from ipaddress import IPv4Address
 from pathlib import Path
 
+from kairos_core.host.files import write_whole
 from kairos_core.model import PeerId
-from kairos_core.runtime.files import write_whole
 
 FILE = "leased-address"
 

@@ -11,14 +11,14 @@ from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
-from kairos_core.cluster import addresses
+from kairos_core.cluster import leases
 from kairos_core.cluster.address_pool import capacity, examine_pool, how_to_grow
-from kairos_core.cluster.addresses import Claim, Holding, Standing
+from kairos_core.cluster.leases import Claim, Holding, Standing
 from kairos_core.errors import AddressTakenError, NetworkError
+from kairos_core.gossip.wire import Life
+from kairos_core.host.files import write_whole
+from kairos_core.ledger.buckets import HOLDERS, LEASES, PEERS
 from kairos_core.model import Finding, PeerId
-from kairos_core.protocol.buckets import HOLDERS, LEASES, PEERS
-from kairos_core.protocol.wire import Life
-from kairos_core.runtime.files import write_whole
 from kairos_core.runtime.gossip_driver import GossipDriver
 
 logger = logging.getLogger(__name__)
@@ -66,21 +66,21 @@ class Leases:
 
     def claims(self) -> list[Claim]:
         """Return all claims in the ledger."""
-        return addresses.read_claims(self._driver.entries(LEASES))
+        return leases.read_claims(self._driver.entries(LEASES))
 
     def holders(self, pool: IPv4Network = _EVERYWHERE) -> dict[IPv4Address, PeerId]:
         """Return the holder of each claimed address of the pool."""
         claims = self.claims()
-        disputes = addresses.disputes(claims)
+        disputes = leases.disputes(claims)
         standings = self._standings(disputes)
-        held = addresses.holders(claims, pool, standings)
+        held = leases.holders(claims, pool, standings)
         for address in self._grace_periods(disputes) & held.keys():
             held[address] = self._holder_during_grace(held[address], disputes[address], standings)
         return held
 
     def node_addresses(self) -> dict[IPv4Address, PeerId]:
         """Return the addresses that members hold for themselves, not for guests."""
-        return addresses.without_guests(self.holders(), self.claims())
+        return leases.without_guests(self.holders(), self.claims())
 
     def reserved(self, pool: IPv4Network) -> dict[IPv4Address, PeerId]:
         """Return the unclaimed addresses of the pool that belong to absent machines."""
@@ -152,7 +152,7 @@ class Leases:
         """Publish our claim with a greater weight than its rivals have: older versions compare only the weights."""
         epoch = max(claim.epoch for claim in (mine, *rivals)) + 1
         value = replace(mine, renewals=mine.renewals + 1).value
-        self._driver.publish(LEASES, mine.holding.key, value, epoch=min(epoch, addresses.MAX_EPOCH))
+        self._driver.publish(LEASES, mine.holding.key, value, epoch=min(epoch, leases.MAX_EPOCH))
 
     def is_bridge_peer(self, peer: PeerId) -> bool:
         """Return whether a peer is a bridge."""
@@ -183,7 +183,7 @@ class Leases:
             bridges = {claim.peer for claim in rivals if self.is_bridge_peer(claim.peer)}
             clusters = {self._described(claim.peer, "network_id") for claim in rivals if claim.peer not in bridges}
             is_ours = clusters <= {cluster, None}
-            standings |= addresses.standings(rivals, lists, masters, bridges, is_within_cluster=is_ours)
+            standings |= leases.standings(rivals, lists, masters, bridges, is_within_cluster=is_ours)
         return standings
 
     def _grace_periods(self, disputes: Collection[IPv4Address]) -> set[IPv4Address]:
@@ -216,7 +216,7 @@ class Leases:
         for address, rivals in ours.items():
             mine = next(claim for claim in rivals if claim.peer == self._driver.me)
             heavier = {claim.holding for claim in rivals if claim.weight > mine.weight}
-            if heavier - self._outweighed and addresses.holders(rivals, _EVERYWHERE, standings)[address] == mine.peer:
+            if heavier - self._outweighed and leases.holders(rivals, _EVERYWHERE, standings)[address] == mine.peer:
                 self._outweighed |= heavier
                 self.outweigh(mine, rivals)
 
@@ -225,7 +225,7 @@ class Leases:
     def _update(self) -> bool:
         """Follow the ledger once. Return whether another update is due even if nothing changes."""
         claims = self.claims()
-        disputes = addresses.disputes(claims)
+        disputes = leases.disputes(claims)
         self._forget(claims)
         self._remember([claim for claim in claims if claim.address not in disputes])
         self._defend(disputes)
@@ -263,7 +263,7 @@ class Leases:
     def _is_pool_full(self) -> bool:
         if self.pool is None:
             return False
-        return addresses.free_address(self.pool, self._driver.me, self.holders() | self.reserved(self.pool)) is None
+        return leases.free_address(self.pool, self._driver.me, self.holders() | self.reserved(self.pool)) is None
 
     def _release_check(self, claims: Sequence[Claim]) -> Callable[[Holding], bool]:
         """Return a check for a holding without a claim: its machine gave it up, has another, left or is revoked."""
@@ -279,7 +279,7 @@ class Leases:
         if absent := [each for each in self._remembered if each not in claimed and each.peer != me]:
             copies = Counter(each for author, theirs in self._lists().items() if author < me for each in theirs)
             listed += [each for each in absent if copies[each] < COPIES]
-        value = {"holders": addresses.encode_holdings(listed[: addresses.MAX_LISTED])} if listed else None
+        value = {"holders": leases.encode_holdings(listed[: leases.MAX_LISTED])} if listed else None
         self._driver.publish(HOLDERS, str(me), value)
 
     async def _save(self) -> None:
@@ -289,14 +289,14 @@ class Leases:
             return
         self._saved = machines
         try:
-            await asyncio.to_thread(write_whole, self._file, addresses.encode_holdings(machines))
+            await asyncio.to_thread(write_whole, self._file, leases.encode_holdings(machines))
         except OSError as error:
             logger.warning("cannot save the VPN addresses of other machines in %s: %s", self._file, error.strerror)
 
     # -- reading the ledger ---------------------------------------------------------------------------------------
 
     def _lists(self) -> dict[PeerId, tuple[Holding, ...]]:
-        lists = addresses.read_lists(self._driver.entries(HOLDERS))
+        lists = leases.read_lists(self._driver.entries(HOLDERS))
         return {author: holdings for author, holdings in lists.items() if not self.is_bridge_peer(author)}
 
     def _described(self, peer: PeerId, field: str) -> str | None:
@@ -310,6 +310,6 @@ class Leases:
 
 def _load(file: Path | None) -> tuple[Holding, ...]:
     try:
-        return addresses.decode_holdings(file.read_bytes()) if file else ()
+        return leases.decode_holdings(file.read_bytes()) if file else ()
     except OSError:
         return ()

@@ -9,13 +9,13 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import AddressTakenError, KairosError
 from kairos_core.interfaces import Network
 from kairos_core.model import Attachment
-from kairos_core.protocol.otp import Keyring
 from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.runtime.hosts import BARE, NodeNetworkHost, Surroundings
-from kairos_core.runtime.node_address import NodeAddress
+from kairos_core.runtime.node_ip import NodeAddress
+from kairos_core.runtime.plugin_hosts import BARE, NodeCallbacks, NodeNetworkHost
 
 logger = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ class NetworkRunner:
         keyring: Keyring,
         networks: Sequence[tuple[Network, bool]],
         state: Path,
-        around: Surroundings = BARE,
+        around: NodeCallbacks = BARE,
     ) -> None:
         """`networks` are in order, each with whether Kubernetes uses it."""
         self.attachments = Attachments(changed=driver.wake, settle=self._settle)

@@ -9,14 +9,14 @@ import logging
 
 from kairos_core.cluster import roles
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.verdict import Situation
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError, KairosError
+from kairos_core.health.summary import Situation
+from kairos_core.ledger.buckets import ROLES
 from kairos_core.model import PeerId, Role
-from kairos_core.protocol.buckets import ROLES
+from kairos_core.runtime.admin_requests import order_leave, ready_masters
 from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.runtime.orders import order_leave, ready_masters
-from kairos_core.runtime.reconciler import Reconciler
+from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> 
         raise ControlError(f"no other master is ready to take {name} out of the cluster. On {name}: kairos leave")
 
 
-async def obey_leave_requests(driver: GossipDriver, reconciler: Reconciler) -> None:
+async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
     """Let this machine leave when a master or a bridge asks for that. Each request is tried once."""
     key, tried = str(driver.me), None
     async for _ in driver.changes():

@@ -8,14 +8,14 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from typing import Any
 
+from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError, TransportError
+from kairos_core.gossip.wire import DIAL, Message, Want, decode_message, encode_message
 from kairos_core.interfaces import Stream, Transport, TransportHost
+from kairos_core.ledger.entry import SHORT_ID
 from kairos_core.model import Address, PeerId
-from kairos_core.node.conversation import Conversation
-from kairos_core.node.dialler import WHOLE, Dial, Errand, remember
-from kairos_core.protocol.drops import Drop
-from kairos_core.protocol.entry import SHORT_ID
-from kairos_core.protocol.wire import DIAL, Message, Want, decode_message, encode_message
+from kairos_core.node.dialer import WHOLE, Dial, SyncRequest, remember
+from kairos_core.node.session import SyncSession
 from kairos_core.runtime.gossip_driver import GossipDriver
 
 logger = logging.getLogger(__name__)
@@ -107,7 +107,7 @@ class Sessions:
         finally:
             self._knocking.discard(address)
 
-    def reconcile(self, address: Address, errand: Errand = WHOLE) -> None:
+    def reconcile(self, address: Address, errand: SyncRequest = WHOLE) -> None:
         """Open a session to an address; see `Dialler.reconcile`."""
         self._dialler.reconcile(address, errand)
         self._driver.flush()
@@ -215,9 +215,9 @@ class Sessions:
         finally:
             self._inbound += 1
 
-    async def _greet(self, stream: Stream) -> Conversation:
+    async def _greet(self, stream: Stream) -> SyncSession:
         self._driver.tick()
-        conversation = Conversation(self._driver.replica, stream.peer)
+        conversation = SyncSession(self._driver.replica, stream.peer)
         await stream.send(encode_message(conversation.hello(self._port)))
         answer = decode_message(await stream.receive())
         self._driver.tick()
@@ -225,7 +225,7 @@ class Sessions:
         self._driver.flush()
         return conversation
 
-    async def _initiate(self, stream: Stream, errand: Errand | None) -> None:
+    async def _initiate(self, stream: Stream, errand: SyncRequest | None) -> None:
         conversation = await self._greet(stream)
         errand = conversation.choose(errand)
         if errand == WHOLE:
@@ -233,12 +233,12 @@ class Sessions:
         else:
             await self._begin(stream, conversation, errand)
 
-    async def _begin(self, stream: Stream, conversation: Conversation, errand: Errand | None) -> None:
+    async def _begin(self, stream: Stream, conversation: SyncSession, errand: SyncRequest | None) -> None:
         for said in conversation.begin(errand):
             await stream.send(encode_message(said))
         await self._converse(stream, conversation)
 
-    async def _offer(self, stream: Stream, conversation: Conversation) -> None:
+    async def _offer(self, stream: Stream, conversation: SyncSession) -> None:
         """Compare the whole ledgers, one peer at a time: what the first brings, the next need not."""
         try:
             async with asyncio.timeout(OFFER_QUEUE_TIMEOUT):
@@ -272,7 +272,7 @@ class Sessions:
         self._joining = stream
         return said
 
-    async def _converse(self, stream: Stream, conversation: Conversation, first: bytes | None = None) -> None:
+    async def _converse(self, stream: Stream, conversation: SyncSession, first: bytes | None = None) -> None:
         """Answer the peer's messages until either side is done; `first` is one that was read already."""
         while not conversation.is_over:
             message, first = decode_message(await stream.receive() if first is None else first), None

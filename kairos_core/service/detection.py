@@ -60,6 +60,6 @@ def _running_supervisor(home: Home, root: Path) -> Supervisor:
 
             return OpenRc(home, root)
         case None:
-            from kairos_core.service.child import Child  # noqa: PLC0415
+            from kairos_core.service.child_process import ChildProcess  # noqa: PLC0415
 
-            return Child(home, root)
+            return ChildProcess(home, root)

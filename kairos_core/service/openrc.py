@@ -11,9 +11,9 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kairos_core.service.command import START_STOP_TIMEOUT, Command
+from kairos_core.host.commands import START_STOP_TIMEOUT, Command
 from kairos_core.service.definition import LOG_LIMIT, MARK, File, Home, Service, log_file
-from kairos_core.service.disk import under_root
+from kairos_core.service.installed_files import under_root
 from kairos_core.service.supervisor import Supervisor, read_tail, run_program, tail_command
 
 _DAEMON = '''supervisor=supervise-daemon

@@ -7,36 +7,13 @@ golang.org/x/net/http/httpproxy.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from ipaddress import ip_network
+from collections.abc import Mapping
 
-from kairos_core.cards import card_addresses
+from kairos_core.host.netlink import interface_addresses
+from kairos_core.host.proxy import proxy_variables
 from kairos_core.model import Attachment
 from kairos_core.service.definition import Service
 from kairos_core.settings import SecretStr
-
-_NAMES = ("localhost", ".svc", ".cluster.local")
-_PRIVATE = ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "::1/128", "fc00::/7")
-"""Loopback and private ranges. They contain the default networks of the VPN, of pods and of Services."""
-
-
-def proxy_variables(given: Mapping[str, str], inherited: Mapping[str, str], direct: Iterable[str]) -> dict[str, str]:
-    """Return the proxy variables for a program, in upper and lower case; none if it has no proxy.
-
-    A variable in `given`, even an empty one, overrides the one in `inherited`. NO_PROXY is extended with the private
-    ranges and with `direct` (addresses, networks and domains).
-    """
-
-    def value(name: str) -> str:
-        source = given if name in given or name.lower() in given else inherited
-        return source.get(name) or source.get(name.lower(), "")
-
-    variables = {name: value(name) for name in ("HTTP_PROXY", "HTTPS_PROXY") if value(name)}
-    if not variables:
-        return {}
-    entries = (*value("NO_PROXY").split(","), *_NAMES, *_PRIVATE, *(each for each in direct if not _is_private(each)))
-    variables["NO_PROXY"] = ",".join(dict.fromkeys(filter(None, map(str.strip, entries))))
-    return variables | {name.lower(): text for name, text in variables.items()}
 
 
 def environment_with_proxy(service: Service, inherited: Mapping[str, str]) -> Mapping[str, SecretStr]:
@@ -50,13 +27,5 @@ def environment_with_proxy(service: Service, inherited: Mapping[str, str]) -> Ma
 
 def node_networks(attachment: Attachment) -> tuple[str, ...]:
     """Return where other nodes are, for `Service.no_proxy`: the subnet of the node's address, and the elastic IP."""
-    subnets = (str(each.own.network) for each in card_addresses() if str(each.own.ip) == attachment.node_ip)
+    subnets = (str(each.own.network) for each in interface_addresses() if str(each.own.ip) == attachment.node_ip)
     return tuple(filter(None, (next(subnets, attachment.node_ip), attachment.endpoint)))
-
-
-def _is_private(entry: str) -> bool:
-    try:
-        network = ip_network(entry, strict=False)
-    except ValueError:  # a domain
-        return False
-    return any(network[0] in private and network[-1] in private for private in map(ip_network, _PRIVATE))

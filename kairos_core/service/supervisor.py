@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import MappingProxyType
 
-from kairos_core.service.command import Command
+from kairos_core.host.commands import Command
 from kairos_core.service.definition import File, Service
 from kairos_core.service.environment import format_environment
 from kairos_core.service.proxy import environment_with_proxy

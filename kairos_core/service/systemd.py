@@ -11,8 +11,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kairos_core.model import Finding, Verdict
-from kairos_core.service.command import START_STOP_TIMEOUT, Command
+from kairos_core.host.commands import START_STOP_TIMEOUT, Command
+from kairos_core.model import Finding, Severity
 from kairos_core.service.definition import MARK, File, Service
 from kairos_core.service.supervisor import Supervisor
 
@@ -148,7 +148,7 @@ def examine_drop_ins(services: Iterable[str], root: Path = Path("/")) -> Finding
         return None
     message = f"{', '.join(files)}: replaces the command of Kubernetes, which does not run as Kairos says"
     remedy = f"sed -i '/^ *ExecStart *=/d' {shlex.join(files)}; systemctl daemon-reload; kairos engine restart"
-    return Finding("Kubernetes service", Verdict.WRONG, message, remedy)
+    return Finding("Kubernetes service", Severity.WRONG, message, remedy)
 
 
 def _sets_command(file: Path) -> bool:

@@ -18,14 +18,14 @@ import yaml
 
 from kairos_core.api.client import ApiClient
 from kairos_core.cli.operator_key import SEED_BYTES, format_phrase
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.token import format_token, new_token
 from kairos_core.errors import ControlError
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.token import format_token, new_token
 from kairos_testing.k3s import install_stand_in
 from kairos_testing.lab import ForkServer, Lab, LabError, Machine, Process
 
 Status = Mapping[str, Any]
-"""The output of `kairos status --json`: `kairos_core.runtime.control.NodeStatus` as JSON types."""
+"""The output of `kairos status --json`: `kairos_core.control.interface.NodeStatus` as JSON types."""
 
 CONFIG = "/etc/kairos/kairos.yaml"
 SOCKET = "/run/kairos/api.sock"
@@ -97,9 +97,9 @@ def fork_server() -> ForkServer:
 
 def preload() -> None:
     """Import the modules of the `kairos` commands and the plugins, and read a configuration."""
-    from kairos_core.cli.table import COMMANDS
+    from kairos_core.cli.command_table import COMMANDS
     from kairos_core.config import parse_config
-    from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.registry.registry import load_plugins
 
     for command in COMMANDS.values():
         import_module(command.target.partition(":")[0])

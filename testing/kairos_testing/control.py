@@ -7,10 +7,11 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from kairos_core.cluster.verdict import MachineState
+from kairos_core.agent.traffic import Traffic
+from kairos_core.control.interface import Control, MachineStatus, NodeStatus
 from kairos_core.errors import ControlError
-from kairos_core.model import Finding, PeerId, Role, Verdict
-from kairos_core.runtime.control import Control, MachineStatus, NodeStatus, Traffic
+from kairos_core.health.summary import MachineState
+from kairos_core.model import Finding, PeerId, Role, Severity
 
 
 def fake_machine(number: int, role: Role | None = Role.WORKER, *, name: str = "", alive: bool = True) -> MachineStatus:
@@ -58,7 +59,7 @@ class FakeControl(Control):
         self.config: str | None = None
         self.direct_config: str | None = None
         self.refusal: Exception | None = None
-        self.findings: tuple[Finding, ...] = (Finding("clock", Verdict.OK, "the clock is right"),)
+        self.findings: tuple[Finding, ...] = (Finding("clock", Severity.OK, "the clock is right"),)
         self.adopted: list[str] = []
         self.left: list[bool] = []
         self.states: dict[str, Mapping[str, Any]] = {"vpn": {"peers": 2, "interface": "kairos0"}}

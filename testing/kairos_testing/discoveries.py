@@ -15,8 +15,8 @@ from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanag
 from functools import partial
 
 from kairos_core.errors import ProtocolError
-from kairos_core.interfaces import Beacon, BeaconNames, Discovery
-from kairos_core.loan import Receive, Send
+from kairos_core.interfaces import Discovery, DiscoveryHost, RendezvousNames
+from kairos_core.interfaces.discovery_host import Receive, Send
 from kairos_core.model import Address, PeerId
 
 HOST = "192.0.2.1"
@@ -56,7 +56,7 @@ class Wire:
                 receive(datagram, source)
 
 
-class FakeBeacon(Beacon):
+class FakeBeacon(DiscoveryHost):
     """A node's side of a discovery: of a network, at an epoch, on a port. Keeps all that was found and dropped.
 
     The port tells the nodes of a test apart. Make it in the event loop that uses it.
@@ -86,7 +86,7 @@ class FakeBeacon(Beacon):
     def turn(self, epoch: int, accept: Iterable[int] | None = None) -> None:
         """Go to an epoch, as the clock makes a real node do."""
         accepted = (epoch - 1, epoch, epoch + 1) if accept is None else tuple(accept)
-        self._names = BeaconNames(
+        self._names = RendezvousNames(
             announce=(rendezvous_name(self.network, epoch),),
             accept=frozenset(rendezvous_name(self.network, n) for n in accepted),
         )
@@ -104,7 +104,7 @@ class FakeBeacon(Beacon):
     def dropped(self, drop: str) -> None:
         self.drops[drop] += 1
 
-    def names(self) -> BeaconNames:
+    def names(self) -> RendezvousNames:
         return self._names
 
     async def changed(self) -> None:

@@ -17,15 +17,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from kairos_core.agent.assembly import engine_offer
 from kairos_core.config import parse_config
 from kairos_core.errors import EngineError
+from kairos_core.host.lan_addresses import lan_attachment
 from kairos_core.interfaces import Engine
 from kairos_core.kubernetes.credentials import parse_kubeconfig, with_server
 from kairos_core.kubernetes.health import request_server, server_health
 from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
-from kairos_core.runtime.assembly import engine_offer
-from kairos_core.runtime.lan import lan_attachment
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import CONFIG, Agent, Network
 from kairos_testing.engines import PLAN, check_engine
 from kairos_testing.lab import Machine

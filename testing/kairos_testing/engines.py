@@ -14,9 +14,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 
 from kairos_core.errors import EngineError
+from kairos_core.host.lan_addresses import lan_attachment
 from kairos_core.interfaces import Engine, EngineService
 from kairos_core.model import Attachment, EngineState, EngineStatus, Join, NodePlan, Role
-from kairos_core.runtime.lan import lan_attachment
 from kairos_core.settings import SecretStr
 
 CLUSTER_TOKEN = "conformance-cluster-token"

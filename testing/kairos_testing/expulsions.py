@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
-from kairos_core.kubernetes.kubectl import Kubectl
+from kairos_core.kubernetes.drain import Kubectl
 from kairos_core.model import EngineState, Role
 from kairos_testing.machines import EngineMachine, M, begun, joined, knows, reached
 

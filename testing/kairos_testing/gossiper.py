@@ -32,17 +32,17 @@ from typing import Any
 
 import msgpack
 
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import parse_token
+from kairos_core.gossip.state_machine import Gossip
 from kairos_core.interfaces import LedgerStore, StoreBatch, Transport
+from kairos_core.ledger.buckets import PEERS, VALUES
+from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address
-from kairos_core.protocol.buckets import PEERS, VALUES
-from kairos_core.protocol.gossip import Gossip
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.ledger import Ledger
-from kairos_core.protocol.otp import Keyring
-from kairos_core.protocol.token import parse_token
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.runtime.hosts import NodeTransportHost
+from kairos_core.runtime.plugin_hosts import NodeTransportHost
 from kairos_core.runtime.sessions import Sessions
 
 DIAL_AGAIN = 5.0

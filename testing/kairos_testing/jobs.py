@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from kairos_core.jobs import Job, JobHost, Member
+from kairos_core.interfaces.job import Job, JobHost, Member
 from kairos_core.model import Finding, PeerId
 from kairos_core.settings import SecretStr
 

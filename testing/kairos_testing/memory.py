@@ -11,11 +11,11 @@ import random
 from collections import deque
 from collections.abc import Callable
 
+from kairos_core.crypto.keyring import NetworkKey
+from kairos_core.drops import Drop
 from kairos_core.errors import TransportError
 from kairos_core.interfaces import MAX_DATAGRAM, MAX_MESSAGE, Stream, Transport, TransportHost
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol.drops import Drop
-from kairos_core.protocol.otp import NetworkKey
 
 WINDOW = 4
 """Messages on their way to a reader before the sender waits."""

@@ -13,10 +13,10 @@ from ipaddress import IPv4Address, IPv4Network, ip_address
 from pathlib import Path
 from typing import Any
 
+from kairos_core.crypto.identity import Identity
 from kairos_core.errors import NetworkError
 from kairos_core.interfaces import Network, NetworkHost, PeerLink
 from kairos_core.model import Address, Attachment, PeerId
-from kairos_core.protocol.identity import Identity
 
 
 class SharedLedger:

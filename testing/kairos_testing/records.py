@@ -16,9 +16,9 @@ from typing import Any
 
 from kairos_core.interfaces import Engine
 from kairos_core.model import EngineState
-from kairos_core.service.child import Child
+from kairos_core.service.child_process import ChildProcess
 from kairos_core.service.definition import Home, Service
-from kairos_core.service.disk import Disk
+from kairos_core.service.installed_files import Disk
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,12 +31,12 @@ class Left:
 
     def engine(self) -> Engine:
         """Return an engine that has applied no plan."""
-        return self.make(root=self.root, supervisor=Child(self.home, self.root))
+        return self.make(root=self.root, supervisor=ChildProcess(self.home, self.root))
 
     def leave(self, service: Service, log: str, **record: Any) -> None:
         """Write the remains of a crashed service: its files, its log, and a record with these fields."""
         disk = Disk(self.home, self.root)
-        disk.converge(Child(self.home, self.root).files(service, "/usr/local/bin/program"))
+        disk.converge(ChildProcess(self.home, self.root).files(service, "/usr/local/bin/program"))
         disk.remember(service=service.name, **record)
         file = self.root / f"var/log/{service.name}.log"
         file.parent.mkdir(parents=True)

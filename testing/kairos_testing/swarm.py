@@ -19,15 +19,15 @@ from itertools import count
 from random import Random
 from typing import Any
 
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import new_token
+from kairos_core.gossip import stream_sync
+from kairos_core.gossip.state_machine import Gossip, SyncWanted
+from kairos_core.gossip.wire import Entries, Message, Want, encode_message
+from kairos_core.ledger.buckets import PEERS
+from kairos_core.ledger.ledger import Ledger, draft
 from kairos_core.model import Address, PeerId
-from kairos_core.protocol import reconciliation
-from kairos_core.protocol.buckets import PEERS
-from kairos_core.protocol.gossip import Gossip, SyncWanted
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.ledger import Ledger, draft
-from kairos_core.protocol.otp import Keyring
-from kairos_core.protocol.token import new_token
-from kairos_core.protocol.wire import Entries, Message, Want, encode_message
 from kairos_testing.simulator.verifier import SharedVerifier
 
 UNIX_START = 1_800_000_000.0
@@ -186,9 +186,9 @@ class Swarm:
         for one, other in ((caller, listener), (listener, caller)):
             one.gossip.met(other.peer, other.address, self.now)
         if wanted.give or wanted.want:
-            said = list(reconciliation.settle(caller.ledger, wanted.give, wanted.want))
+            said = list(stream_sync.settle(caller.ledger, wanted.give, wanted.want))
         else:
-            said = [reconciliation.offer(caller.ledger)]
+            said = [stream_sync.offer(caller.ledger)]
         speaker, hearer = caller, listener
         while said:
             said = list(self._heard(hearer, speaker, said))
@@ -203,4 +203,4 @@ class Swarm:
             if isinstance(message, Entries):
                 node.gossip.take_entries(message.entries, self.now, node.unix_now(), sender=sender.peer)
             elif not isinstance(message, Want) or message.ids:
-                yield from reconciliation.answer(node.ledger, message)
+                yield from stream_sync.answer(node.ledger, message)

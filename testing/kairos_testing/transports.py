@@ -18,13 +18,13 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import TypeVar
 
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring, NetworkKey
+from kairos_core.crypto.token import Token, new_token
+from kairos_core.drops import Drop
 from kairos_core.errors import TransportError
 from kairos_core.interfaces import MAX_DATAGRAM, MAX_MESSAGE, Stream, Transport, TransportHost
 from kairos_core.model import Address
-from kairos_core.protocol.drops import Drop
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.otp import Keyring, NetworkKey
-from kairos_core.protocol.token import Token, new_token
 
 T = TypeVar("T")
 MakeTransport = Callable[[], Transport]

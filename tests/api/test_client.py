@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
+from kairos_core.agent.state_directory import StateDirectory, left_mark
+from kairos_core.api import agent_address
 from kairos_core.api import client as client_module
-from kairos_core.api import endpoint
+from kairos_core.api.agent_address import Endpoint, find_endpoints
 from kairos_core.api.client import ApiClient, HungAgentError, LeftError
-from kairos_core.api.endpoint import Endpoint, find_endpoints
 from kairos_core.errors import ConfigError, ControlError
-from kairos_core.runtime.state import StateDirectory, left_mark
 from kairos_testing.served import ServedNode
 
 
@@ -62,7 +62,7 @@ def test_the_socket_of_a_bridge_without_root_is_tried_before_the_port_once_it_ex
 @pytest.fixture
 def defaults(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
     """The defaults, moved to the test's agent."""
-    monkeypatch.setattr(endpoint, "DEFAULT_ENDPOINTS", (agent.unix, agent.tcp))
+    monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", (agent.unix, agent.tcp))
     monkeypatch.setattr(client_module, "TOKEN_FILE", str(agent.listen.token_file))
     return agent
 
@@ -91,7 +91,7 @@ def test_where_nobody_answers_the_error_names_all_that_was_tried(
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    monkeypatch.setattr(endpoint, "DEFAULT_ENDPOINTS", (f"unix://{tmp_path}/no.sock", f"http://127.0.0.1:{port}"))
+    monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", (f"unix://{tmp_path}/no.sock", f"http://127.0.0.1:{port}"))
     with pytest.raises(ControlError) as caught:
         ApiClient(None, {}).get("status")
     assert str(caught.value) == (
@@ -107,7 +107,7 @@ def test_where_the_machine_has_left_that_is_the_reason(monkeypatch: pytest.Monke
     state.forget()
     monkeypatch.setattr(client_module, "LEFT_MARK", f"{state.path}/{Path(client_module.LEFT_MARK).name}")
     nobody = f"unix://{tmp_path}/no.sock"
-    monkeypatch.setattr(endpoint, "DEFAULT_ENDPOINTS", (nobody, nobody))
+    monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", (nobody, nobody))
     with pytest.raises(LeftError, match=r"^this machine has left its network\. .* kairos join"):
         ApiClient(None, {}).get("status")
     with pytest.raises(ControlError, match="no agent answers"):  # which may be another machine's
@@ -118,7 +118,7 @@ def test_a_revoked_machine_is_not_told_to_join(monkeypatch: pytest.MonkeyPatch, 
     state = StateDirectory(tmp_path / "state")
     state.forget(is_revoked=True)
     monkeypatch.setattr(client_module, "LEFT_MARK", str(left_mark(state.path)))
-    monkeypatch.setattr(endpoint, "DEFAULT_ENDPOINTS", (f"unix://{tmp_path}/no.sock",) * 2)
+    monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", (f"unix://{tmp_path}/no.sock",) * 2)
     with pytest.raises(LeftError, match=r"^the operator has revoked this machine.* afresh.*kairos admit") as caught:
         ApiClient(None, {}).get("status")
     assert "kairos join" not in str(caught.value)

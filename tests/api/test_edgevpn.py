@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from kairos_core.agent.traffic import Traffic
 from kairos_core.errors import ControlError
-from kairos_core.runtime.control import Traffic
 from kairos_testing.control import fake_machine
 from kairos_testing.served import ServedNode
 

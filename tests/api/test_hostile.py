@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kairos_core.api.app import OPERATIONS
-from kairos_core.api.document import format_json, parse_json
+from kairos_core.api.json_codec import format_json, parse_json
 from kairos_testing.served import ServedNode
 
 SETTINGS = settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])

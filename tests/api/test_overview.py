@@ -10,7 +10,7 @@ import pytest
 
 from kairos_core.api import overview_feed
 from kairos_core.api.overview import overview
-from kairos_core.model import Finding, Verdict
+from kairos_core.model import Finding, Severity
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.served import ServedNode
 
@@ -18,7 +18,7 @@ ONE, TWO, THREE = (str(fake_machine(number).peer) for number in (1, 2, 3))
 
 
 def judged(message: str, remedy: str = "", *others: Finding) -> dict:
-    control, verdict = FakeControl(), Finding("network", Verdict.WRONG, message, remedy)
+    control, verdict = FakeControl(), Finding("network", Severity.WRONG, message, remedy)
     control.change(verdict=verdict)
     control.findings = (verdict, *others)
     return overview(control)
@@ -37,8 +37,8 @@ def test_the_headline_is_the_beginning_of_the_verdict(headline: str, between: st
 
 
 def test_a_remedy_is_told_once_and_faults_come_before_notes() -> None:
-    full = Finding("disk", Verdict.WRONG, "the disk is full", "make room")
-    note, clock = Finding("n", Verdict.NOTE, "slow"), Finding("clock", Verdict.WRONG, "late", "on b: kairos doctor")
+    full = Finding("disk", Severity.WRONG, "the disk is full", "make room")
+    note, clock = Finding("n", Severity.NOTE, "slow"), Finding("clock", Severity.WRONG, "late", "on b: kairos doctor")
     steps = judged(full.message, full.remedy, note, full, clock)["todo"]
     assert [(each["message"], each["advice"], each["command"]) for each in steps] == [
         ("", "make room", ""),

@@ -7,13 +7,14 @@ from typing import Any
 
 import pytest
 
+from kairos_core.agent.traffic import Traffic
 from kairos_core.api.app import OPERATIONS, build_app
-from kairos_core.api.document import MAX_DEPTH
-from kairos_core.api.guard import make_guard
+from kairos_core.api.auth import make_guard
+from kairos_core.api.json_codec import MAX_DEPTH
 from kairos_core.api.schema import MachineShape, StatusShape
+from kairos_core.control.interface import MachineStatus, NodeStatus
 from kairos_core.errors import ControlError, StoreError
-from kairos_core.model import Finding, PeerId, Role, Verdict
-from kairos_core.runtime.control import MachineStatus, NodeStatus, Traffic
+from kairos_core.model import Finding, PeerId, Role, Severity
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.served import ServedNode
 
@@ -240,7 +241,7 @@ def test_the_metrics_count_drops_by_name_and_peers_and_say_the_milestones(agent:
 
 
 def test_the_doctor_says_what_each_check_found(agent: ServedNode) -> None:
-    agent.control.findings = (Finding("clock", Verdict.WRONG, "a day off", "timedatectl set-ntp true"),)
+    agent.control.findings = (Finding("clock", Severity.WRONG, "a day off", "timedatectl set-ntp true"),)
     assert agent.get("/api/v1/doctor") == [
         {"check": "clock", "verdict": "wrong", "message": "a day off", "remedy": "timedatectl set-ntp true"}
     ]

@@ -12,8 +12,8 @@ from click.testing import CliRunner, Result
 from kairos_core.cli import bridge as module
 from kairos_core.cli.start import Listening
 from kairos_core.config import Config
+from kairos_core.crypto.token import format_token, new_token, parse_token
 from kairos_core.errors import ConfigError
-from kairos_core.protocol.token import format_token, new_token, parse_token
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[6]))
 

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_core.cli import kairos
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.crypto.token import format_token, new_token
 from kairos_testing.engines import FakeService
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[5]))

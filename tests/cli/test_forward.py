@@ -12,9 +12,9 @@ from click.testing import CliRunner, Result
 from kairos_core.cli import kairos
 from kairos_core.cli.forward import forward
 from kairos_core.config import parse_config
+from kairos_core.crypto.token import format_token, new_token
 from kairos_core.model import Address
-from kairos_core.protocol.token import format_token, new_token
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.registry.registry import load_plugins
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[6]))
 

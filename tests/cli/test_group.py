@@ -18,8 +18,8 @@ from click.shell_completion import ShellComplete
 from click.testing import CliRunner, Result
 
 from kairos_core.cli import kairos
+from kairos_core.cli.command_table import ALIASES, COMMANDS
 from kairos_core.cli.plugin_commands import declared_commands, forget_commands, may_offer_commands
-from kairos_core.cli.table import ALIASES, COMMANDS
 from kairos_core.errors import ConfigError
 
 COMMAND = """

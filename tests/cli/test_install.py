@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_core.cli import kairos
-from kairos_core.protocol.token import format_token, new_token
-from kairos_core.service.agent.parts import read_record
+from kairos_core.crypto.token import format_token, new_token
+from kairos_core.install.definition import read_record
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[3]))
 PROGRAM = Path(sys.executable).with_name("kairos")

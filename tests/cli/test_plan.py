@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 
 from kairos_core import Attachment
 from kairos_core.cli.plan import plan
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.crypto.token import format_token, new_token
 
 HERE = Path(__file__).parent
 PLANS = HERE / "plans"
@@ -47,7 +47,7 @@ def same_machine() -> ExitStack:
 
     stack = ExitStack()
     lan = Attachment("eth0", "192.168.1.7")
-    stack.enter_context(patch("kairos_core.runtime.preview.lan_attachment", lambda: lan))
+    stack.enter_context(patch("kairos_core.agent.plan_preview.lan_attachment", lambda: lan))
     stack.enter_context(patch("kairos_engine_k3s.engine.detect_supervisor", lambda *_: Systemd()))
     stack.enter_context(patch("kairos_engine_k3s.engine.find_program", lambda _: None))
     return stack

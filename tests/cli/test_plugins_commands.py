@@ -19,9 +19,9 @@ from click.testing import CliRunner, Result
 from kairos_core.cli import kairos
 from kairos_core.cli.plugins import KINDS
 from kairos_core.cli.scaffold import PATTERNS
-from kairos_core.protocol.token import format_token, new_token
-from kairos_core.runtime.offers import Kind
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.crypto.token import format_token, new_token
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import load_plugins
 
 TRANSPORT = """
     from kairos_core import hookimpl

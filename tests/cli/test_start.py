@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.crypto.token import format_token, new_token
 from kairos_testing.ports import free_port
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[2]))

@@ -10,8 +10,8 @@ from click.testing import CliRunner, Result
 
 from kairos_core.cli import kairos
 from kairos_core.config import parse_config
-from kairos_core.config.ranges import kubernetes_ranges
-from kairos_core.protocol.token import parse_token
+from kairos_core.config.cidr_overlap import kubernetes_ranges
+from kairos_core.crypto.token import parse_token
 
 
 def run(*arguments: str) -> Result:

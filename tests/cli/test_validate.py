@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_core.cli.validate import schema, validate
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.crypto.token import format_token, new_token
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[0]))
 
@@ -67,7 +67,7 @@ def test_a_missing_file_is_an_error(tmp_path: Path) -> None:
 
 
 def test_the_schema_is_printed_as_json_with_the_sections_of_installed_plugins() -> None:
-    from kairos_core.runtime.plugins import load_plugins
+    from kairos_core.registry.registry import load_plugins
 
     result = CliRunner().invoke(schema)
     assert result.exit_code == 0

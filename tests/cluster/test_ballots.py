@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core.cluster import recovery
+from kairos_core.cluster import voter_recovery
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, VoterRegister
 from kairos_core.model import PeerId
 
@@ -13,11 +13,11 @@ PEERS = [PeerId(bytes([n]) * 32) for n in range(1, 8)]
 def test_an_older_disk_is_noticed_by_our_own_signed_register() -> None:
     ballot, value = Ballot(3, PEERS[1]), Decision("kairos-1", PEERS[1], "i")
     old, new = Ballots(VoterRegister(Ballot(2, PEERS[1]))), VoterRegister(ballot, ballot, value)
-    assert recovery.is_outranked(old, new)
-    assert recovery.is_outranked(Ballots(), new)
-    assert not recovery.is_outranked(Ballots(new), new)
-    assert not recovery.is_outranked(Ballots(new), old.register)
-    assert not recovery.is_outranked(Ballots(), None)
+    assert voter_recovery.is_outranked(old, new)
+    assert voter_recovery.is_outranked(Ballots(), new)
+    assert not voter_recovery.is_outranked(Ballots(new), new)
+    assert not voter_recovery.is_outranked(Ballots(new), old.register)
+    assert not voter_recovery.is_outranked(Ballots(), None)
 
 
 @given(st.binary(max_size=90), st.one_of(st.none(), st.dictionaries(st.text(max_size=12), st.integers())))

@@ -7,16 +7,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core import SecretStr
-from kairos_core.cluster.controller import TURN, Actions, Durable, Local, Spec, reconcile
-from kairos_core.cluster.durable import ClusterTokens
+from kairos_core.cluster.controller import TURN, Actions, DurableState, LocalState, Spec, reconcile
+from kairos_core.cluster.durable_state import ClusterTokens
 from kairos_core.cluster.election import Moment, Rules
-from kairos_core.cluster.fence import stronger
+from kairos_core.cluster.fencing import stronger
+from kairos_core.cluster.join_token_versions import JoinToken
 from kairos_core.cluster.paxos import Ballots, Decision
-from kairos_core.cluster.rotation import JoinToken
 from kairos_core.cluster.view import ApiServer, NodeEntry, Report, View
 from kairos_core.cluster.view_builder import read_view
+from kairos_core.ledger.entry import Entry, pack
 from kairos_core.model import Attachment, EngineState, EngineStatus, PeerId, Role
-from kairos_core.protocol.entry import Entry, pack
 
 A, B, C, D = (PeerId(bytes([n]) * 32) for n in range(1, 5))
 MOMENT = Moment(100.0, lambda: 0.5)
@@ -28,12 +28,12 @@ def view(me: PeerId, **changes: object) -> View:
     return replace(View(me=me, nodes=nodes, alive=frozenset((A, B, C))), **changes)
 
 
-def local(decision: Decision | None = None, **changes: object) -> Local:
-    durable = Durable("1", Ballots(decided=decision))
-    return replace(Local(durable, attachment=LAN), **changes)
+def local(decision: Decision | None = None, **changes: object) -> LocalState:
+    durable = DurableState("1", Ballots(decided=decision))
+    return replace(LocalState(durable, attachment=LAN), **changes)
 
 
-def serving(decision: Decision, **changes: object) -> Local:
+def serving(decision: Decision, **changes: object) -> LocalState:
     """A master whose control plane is up."""
     state = local(decision, engine=EngineStatus(EngineState.READY))
     durable = replace(state.durable, runs=decision.cluster_id, serves=True, intent=decision.cluster_id)
@@ -229,7 +229,7 @@ def test_further_masters_join_one_at_a_time_and_none_waits_for_ever() -> None:
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"),)
     state = local(decision, join_token=JoinToken(SecretStr("K10")))
 
-    def look(me: PeerId, local: Local = state, now: float = 100.0, **engines: str) -> Actions:
+    def look(me: PeerId, local: LocalState = state, now: float = 100.0, **engines: str) -> Actions:
         reports = {peer: Report(engine=engines.get(name, "")) for peer, name in ((A, "a"), (B, "b"), (C, "c"))}
         return reconcile(view(me, servers=servers, reports=reports), spec(), local, Moment(now, lambda: 0.5))
 

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from kairos_core.cluster import paxos, recovery
+from kairos_core.cluster import paxos, voter_recovery
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, Round, VoterRegister
 from kairos_core.model import PeerId
 
@@ -47,7 +47,7 @@ class Voter:
 
     def recover(self, enough: int) -> None:
         seen = [*self.prepares.values(), *(ballot for ballot, _ in self.proposals.values())]
-        self.state = recovery.recover(self.peer, self.state, self.registers, seen, enough)
+        self.state = voter_recovery.recover(self.peer, self.state, self.registers, seen, enough)
         if self.state.recovery and self.state.recovery.barrier:
             self.prepares[self.peer] = self.state.recovery.barrier
         if self.state.register:
@@ -233,11 +233,13 @@ def test_votes_for_another_value_under_the_same_ballot_do_not_count_together() -
 def test_a_voter_without_memory_is_silent_where_the_last_rounds_are_claimed() -> None:
     claimed = {PEERS[1]: VoterRegister(Ballot(paxos.LAST_ROUND, PEERS[1]))}
     state = Ballots(recovery=Recovery())
-    assert recovery.recover(PEERS[0], state, claimed, [], 1) == state
-    barred = recovery.recover(PEERS[0], state, {}, [], 1)
+    assert voter_recovery.recover(PEERS[0], state, claimed, [], 1) == state
+    barred = voter_recovery.recover(PEERS[0], state, {}, [], 1)
     assert barred.recovery is not None
     assert barred.recovery.barrier is not None
-    assert recovery.recover(PEERS[0], barred, claimed, [], 1) == barred, "no barrier that an honest voter can promise"
+    assert voter_recovery.recover(PEERS[0], barred, claimed, [], 1) == barred, (
+        "no barrier that an honest voter can promise"
+    )
 
 
 _decided = paxos.decided
@@ -318,8 +320,8 @@ def _copied(me: PeerId, state: Ballots, registers: dict[PeerId, VoterRegister], 
 
 
 WIPED_MUTANTS = {
-    "a wiped voter that votes at once": (recovery, "recover", _naive),
-    "a wiped voter that copies the others without a barrier": (recovery, "recover", _copied),
+    "a wiped voter that votes at once": (voter_recovery, "recover", _naive),
+    "a wiped voter that copies the others without a barrier": (voter_recovery, "recover", _copied),
     "a wiped initialiser without a fence": (
         sys.modules[__name__], "is_chosen", lambda node, value: value.init == node.peer),
 }  # fmt: skip
@@ -374,5 +376,5 @@ def test_a_lost_promise_that_only_its_proposer_has_seen_is_kept_all_the_same() -
 
 
 def test_a_barrier_just_above_all_that_is_seen_breaks_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recovery, "RECOVERY_GAP", 1)
+    monkeypatch.setattr(voter_recovery, "RECOVERY_GAP", 1)
     assert len(hidden_promise()) == 2

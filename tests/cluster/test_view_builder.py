@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
 from kairos_core.cluster.view import View
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder, read_view
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.seal import is_exchange_key
+from kairos_core.ledger import buckets
+from kairos_core.ledger.entry import TOMBSTONE, Entry, pack
+from kairos_core.ledger.hybrid_clock import MAX_AHEAD, stamp
+from kairos_core.ledger.ledger import Ledger, draft, is_visible
 from kairos_core.model import PeerId, Role
-from kairos_core.protocol import buckets
-from kairos_core.protocol.clock import MAX_AHEAD, stamp
-from kairos_core.protocol.entry import TOMBSTONE, Entry, pack
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.ledger import Ledger, draft, is_visible
-from kairos_core.protocol.seal import is_exchange_key
 
 PEERS = [PeerId(bytes([number]) * 32) for number in (1, 2, 3)]
 NOW = 1_800_000_000.0

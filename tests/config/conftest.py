@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.protocol.token import KEY_ALPHABET, format_token, new_token
+from kairos_core.crypto.token import KEY_ALPHABET, format_token, new_token
 
 _letters = cycle(KEY_ALPHABET)
 TOKEN = format_token(new_token(lambda alphabet: next(_letters)))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kairos_core.config.encoding import decode_text
+from kairos_core.config.yaml.encoding import decode_text
 from kairos_core.errors import ConfigError
 
 TEXT = "#cloud-config\r\nhostname: straße\r\n"

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core.config import Config, parse_config
-from kairos_core.config.reading import read_document
-from kairos_core.config.repair import repair
+from kairos_core.config.yaml.loader import read_document
+from kairos_core.config.yaml.repair import repair
 from kairos_core.errors import ConfigError
 
 

@@ -6,12 +6,12 @@ from contextlib import suppress
 
 import pytest
 
-from kairos_core.cluster.carrying import Carrier
 from kairos_core.errors import StoreError
+from kairos_core.gossip.republisher import Republisher
 from kairos_core.interfaces import StoreBatch
 from kairos_core.runtime import gossip_driver as driver_module
 from kairos_core.runtime.clock import SystemClock
-from kairos_core.runtime.hosts import read_topic
+from kairos_core.runtime.plugin_hosts import read_topic
 from kairos_testing.stores import MemoryStore
 
 
@@ -178,7 +178,7 @@ async def test_what_was_set_stays_on_disk_and_is_told_to_who_joins_when_its_auth
     monkeypatch.setattr(driver_module, "HOUSEKEEPING", 0.01)
     later = SystemClock(lambda: time.time() + 100 * DAY)
     async with world.running("one", MemoryStore(disk), clock=later) as peer:
-        peer.driver.replica.carrier = Carrier(peer.driver.ledger, peer.id)
+        peer.driver.replica.carrier = Republisher(peer.driver.ledger, peer.id)
         assert (peer.reads("values", "site"), peer.reads("clusters", key)) == ("north", None)
         await world.until(lambda: ("clusters", key) not in disk)
         new = await world.peer("new", clock=SystemClock(lambda: time.time() + 100 * DAY))

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from kairos_core import Job, JobHost, NetworkError
+from kairos_core.agent.agent import Node
 from kairos_core.config import parse_config
+from kairos_core.registry.registry import load_plugins
 from kairos_core.runtime import jobs
-from kairos_core.runtime.node import Node
-from kairos_core.runtime.plugins import load_plugins
 from kairos_testing.agents import Network
 from kairos_testing.jobs import FakeJobHost
 

@@ -8,16 +8,16 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from kairos_core.cluster import addresses
+from kairos_core.cluster import leases as addresses
+from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import AddressTakenError, NetworkError
-from kairos_core.protocol.buckets import HOLDERS, LEASES, PEERS
-from kairos_core.protocol.entry import LEASE
-from kairos_core.protocol.otp import Keyring
-from kairos_core.protocol.wire import Life
-from kairos_core.runtime import hosts as hosts_module
+from kairos_core.gossip.wire import Life
+from kairos_core.ledger.buckets import HOLDERS, LEASES, PEERS
+from kairos_core.ledger.entry import LEASE
 from kairos_core.runtime import leases as leases_module
-from kairos_core.runtime.hosts import NodeNetworkHost, Surroundings
+from kairos_core.runtime import plugin_hosts as hosts_module
 from kairos_core.runtime.leases import Leases
+from kairos_core.runtime.plugin_hosts import NodeCallbacks, NodeNetworkHost
 from kairos_testing.transports import token_for_test
 
 POOL = IPv4Network("10.1.0.0/30")
@@ -71,7 +71,7 @@ class Site:
                 revoked=lambda: self.revoked,
             )
             leases.pool = POOL
-            host = NodeNetworkHost(peer.driver, Keyring(token_for_test()), state, Surroundings(leases=leases))
+            host = NodeNetworkHost(peer.driver, Keyring(token_for_test()), state, NodeCallbacks(leases=leases))
             member, task = Member(peer, leases, host), asyncio.create_task(leases.run())
             try:
                 await self.meet(member, *others)

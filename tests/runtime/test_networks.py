@@ -5,14 +5,14 @@ from ipaddress import IPv4Network
 
 import pytest
 
+from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import NetworkError
 from kairos_core.interfaces import Network, NetworkHost
+from kairos_core.ledger.buckets import LEASES
 from kairos_core.model import Attachment
-from kairos_core.protocol.buckets import LEASES
-from kairos_core.protocol.otp import Keyring
-from kairos_core.runtime import hosts as hosts_module
 from kairos_core.runtime import networks as networks_module
-from kairos_core.runtime import node_address as node_address_module
+from kairos_core.runtime import node_ip as node_address_module
+from kairos_core.runtime import plugin_hosts as hosts_module
 from kairos_core.runtime.networks import NetworkRunner
 from kairos_testing.transports import token_for_test
 

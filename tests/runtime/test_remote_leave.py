@@ -8,8 +8,8 @@ import pytest
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.errors import ControlError
+from kairos_core.ledger.ledger import draft
 from kairos_core.model import PeerId
-from kairos_core.protocol.ledger import draft
 from kairos_core.runtime import remote_leave
 from kairos_core.runtime.remote_leave import LEAVE_REQUEST, check_leave_request, obey_leave_requests
 

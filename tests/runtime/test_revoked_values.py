@@ -2,7 +2,7 @@
 
 import pytest
 
-from kairos_core.protocol.orders import REVOKE
+from kairos_core.trust.signed_orders import REVOKE
 
 
 @pytest.fixture

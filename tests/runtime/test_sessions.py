@@ -5,12 +5,12 @@ from contextlib import suppress
 import pytest
 
 from kairos_core.errors import TransportError
+from kairos_core.gossip import stream_sync
+from kairos_core.gossip.blocklist import FORGERIES
+from kairos_core.gossip.wire import Done, Entries, Hello, Offer, encode_message
 from kairos_core.model import Address, PeerId
-from kairos_core.node import conversation, dialler
-from kairos_core.node.dialler import Errand
-from kairos_core.protocol import reconciliation
-from kairos_core.protocol.blocklist import FORGERIES
-from kairos_core.protocol.wire import Done, Entries, Hello, Offer, encode_message
+from kairos_core.node import dialer, session
+from kairos_core.node.dialer import SyncRequest
 from kairos_core.runtime import sessions as sessions_module
 from kairos_core.runtime.clock import SystemClock
 
@@ -39,7 +39,7 @@ async def ended(stream) -> None:
     ],
 )
 async def test_what_a_peer_says_wrong_ends_its_session_and_is_counted(world, monkeypatch, messages, drop):
-    monkeypatch.setattr(reconciliation, "MAX_ENTRIES", 2)
+    monkeypatch.setattr(stream_sync, "MAX_ENTRIES", 2)
     one, two = await world.peer("one"), await world.peer("two")
     stream = await two.connect(one)
     for message in messages:
@@ -60,7 +60,7 @@ async def test_a_peer_that_says_nothing_is_let_go(world, monkeypatch):
 
 async def test_a_peer_that_does_not_read_is_let_go_too(world, monkeypatch):
     monkeypatch.setattr(sessions_module, "SESSION_TIME", 0.05)
-    monkeypatch.setattr("kairos_core.protocol.wire.BATCH_BYTES", 100)
+    monkeypatch.setattr("kairos_core.gossip.wire.BATCH_BYTES", 100)
     one, two = await world.peer("one"), await world.peer("two")
     for number in range(20):
         one.driver.publish("values", f"k{number}", "x" * 100)
@@ -167,7 +167,7 @@ async def test_a_peer_that_brings_forged_entries_is_let_go_and_refused_for_a_whi
     await stream.send(encode_message(Entries(forged)))
     await ended(stream)
     assert one.drops["bad_signature"] == FORGERIES
-    assert one.drops["shunned"] == conversation.TAKEN_AT_ONCE - FORGERIES + 1, "and the rest is not looked at"
+    assert one.drops["shunned"] == session.TAKEN_AT_ONCE - FORGERIES + 1, "and the rest is not looked at"
     before = one.drops["shunned"]
     await ended(await two.connect(one))
     assert one.drops["shunned"] == before + 1
@@ -206,8 +206,8 @@ async def test_where_clocks_agree_nobody_is_asked(world):
 
 
 async def test_invented_announcements_fill_no_memory(world, monkeypatch):
-    monkeypatch.setattr(dialler, "MAX_WAITING", 4)
-    monkeypatch.setattr(dialler, "MAX_REMEMBERED", 8)
+    monkeypatch.setattr(dialer, "MAX_WAITING", 4)
+    monkeypatch.setattr(dialer, "MAX_REMEMBERED", 8)
     one = await world.peer("one")
     for turn in range(5):
         for number in range(6):
@@ -233,10 +233,10 @@ async def test_an_errand_with_a_peer_that_is_heard_does_not_wait_for_a_dial_that
         return await connect(address)
 
     one.transport.connect = hang_once
-    one.sessions._dialler._begin(two.address, dialler.WHOLE, is_heard=False)  # begun when nothing answered there
+    one.sessions._dialler._begin(two.address, dialer.WHOLE, is_heard=False)  # begun when nothing answered there
     one.driver.flush()
     await world.until(lambda: dials)
-    errand = dialler.WHOLE if lives else Errand(want=tuple(two.driver.ledger.short_ids()))
+    errand = dialer.WHOLE if lives else SyncRequest(want=tuple(two.driver.ledger.short_ids()))
     one.sessions.reconcile(two.address, errand)
     await world.until(lambda: dials == [two.address] * 2)
     await one.until(lambda: one.driver.ledger.digest == two.driver.ledger.digest)
@@ -256,7 +256,7 @@ async def test_errands_that_come_while_one_is_run_are_run_after_it(world):
 
     one.transport.connect = slow
     for short_id in ids:
-        one.sessions.reconcile(two.address, Errand(want=(short_id,)))
+        one.sessions.reconcile(two.address, SyncRequest(want=(short_id,)))
     await world.until(lambda: dials)
     free.set()
     await one.until(lambda: len(one.driver.ledger) == 4)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from kairos_core import Home, SecretStr, Service, Supervisor, detect_supervisor
-from kairos_core.service.child import Child
+from kairos_core.service.child_process import ChildProcess
 from kairos_core.service.openrc import OpenRc
 from kairos_core.service.systemd import Systemd, format_command
 
@@ -31,7 +31,7 @@ SERVICE = Service(
 )
 
 
-SUPERVISORS = {"systemd": Systemd(), "openrc": OpenRc(HOME), "child": Child(HOME)}
+SUPERVISORS = {"systemd": Systemd(), "openrc": OpenRc(HOME), "child": ChildProcess(HOME)}
 
 
 def _written(supervisor: Supervisor) -> str:
@@ -102,7 +102,7 @@ def test_a_command_line_is_quoted_for_systemd() -> None:
 
 
 @pytest.mark.parametrize(
-    ("directory", "kind"), [("run/systemd/system", Systemd), ("run/openrc", OpenRc), ("run", Child)]
+    ("directory", "kind"), [("run/systemd/system", Systemd), ("run/openrc", OpenRc), ("run", ChildProcess)]
 )
 def test_the_supervisor_is_that_of_the_init_that_runs(tmp_path: Path, directory: str, kind: type) -> None:
     (tmp_path / directory).mkdir(parents=True)

@@ -4,10 +4,10 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from kairos_core.cluster import addresses
+from kairos_core.cluster import leases
 from kairos_core.cluster.election import Rules
-from kairos_core.protocol.buckets import LEASES
-from kairos_core.protocol.entry import LEASE
+from kairos_core.ledger.buckets import LEASES
+from kairos_core.ledger.entry import LEASE
 from kairos_testing.simulator import World
 from kairos_testing.swarm import Swarm
 
@@ -73,7 +73,7 @@ def test_4_an_address_claimed_on_two_sides_has_one_holder_afterwards_while_both_
     swarm.part()
     assert swarm.run(15.0, lambda: swarm.agree() and swarm.know_each_other())
     holders = {
-        addresses.holders(addresses.read_claims(node.ledger.read(node.unix_now())), POOL)[IPv4Address("10.1.0.7")]
+        leases.holders(leases.read_claims(node.ledger.read(node.unix_now())), POOL)[IPv4Address("10.1.0.7")]
         for node in swarm.nodes
     }
     assert len(holders) == 1

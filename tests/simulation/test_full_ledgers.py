@@ -3,10 +3,10 @@
 import pytest
 
 from kairos_core.cluster.election import Rules
-from kairos_core.protocol import quota
-from kairos_core.protocol.clock import stamp
-from kairos_core.protocol.entry import Entry, pack, sign_entry
-from kairos_core.protocol.quota import Demand, Quota
+from kairos_core.ledger import quota
+from kairos_core.ledger.entry import Entry, pack, sign_entry
+from kairos_core.ledger.hybrid_clock import stamp
+from kairos_core.ledger.quota import Demand, Quota
 from kairos_testing.simulator import World
 from kairos_testing.simulator.node import SimulatedNode
 from kairos_testing.simulator.scenario import AGREE

@@ -2,11 +2,9 @@
 
 import pytest
 
-from kairos_core.protocol.blocklist import BLOCK_DURATION, FORGERIES
-from kairos_core.protocol.entry import Entry, pack, sign_entry
-from kairos_core.protocol.ledger import AUTHOR_BURST, draft
-from kairos_core.protocol.seal import DatagramSeal
-from kairos_core.protocol.wire import (
+from kairos_core.crypto.seal import DatagramSeal
+from kairos_core.gossip.blocklist import BLOCK_DURATION, FORGERIES
+from kairos_core.gossip.wire import (
     Ack,
     Cells,
     Compare,
@@ -22,6 +20,8 @@ from kairos_core.protocol.wire import (
     encode_datagram,
     tag_of,
 )
+from kairos_core.ledger.entry import Entry, pack, sign_entry
+from kairos_core.ledger.ledger import AUTHOR_BURST, draft
 from kairos_testing.swarm import Swarm, SwarmNode
 
 pytestmark = pytest.mark.simulation

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kairos_core.protocol.anti_entropy import MAX_GIVEN_BYTES
-from kairos_core.protocol.wire import Life
+from kairos_core.gossip.anti_entropy import MAX_GIVEN_BYTES
+from kairos_core.gossip.wire import Life
 from kairos_testing.swarm import Swarm, SwarmNode
 
 pytestmark = pytest.mark.simulation

@@ -10,21 +10,31 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core.cluster import controller, departure, election, fence, paxos, roles, sharing, standing, view_builder
-from kairos_core.cluster.carrying import Carrier
-from kairos_core.cluster.controller import Actions, Durable
-from kairos_core.cluster.departure import Expulsion
+from kairos_core.cluster import (
+    controller,
+    election,
+    fencing,
+    node_removal,
+    paxos,
+    role_authorization,
+    roles,
+    secret_distribution,
+    view_builder,
+)
+from kairos_core.cluster.controller import Actions, DurableState
 from kairos_core.cluster.election import Candidacy, Election, Moment, Rules
+from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Ballots, Decision, Round, VoterRegister
-from kairos_core.cluster.screen import Screen
-from kairos_core.cluster.view import Mandate, View
+from kairos_core.cluster.peer_filter import PeerFilter
+from kairos_core.cluster.view import OrderedState, View
+from kairos_core.gossip.republisher import Republisher
+from kairos_core.ledger import buckets, ledger
+from kairos_core.ledger.archive import Archive
+from kairos_core.ledger.entry import Entry, Verifier
 from kairos_core.model import EngineStatus, PeerId, Role
-from kairos_core.node import join_tokens, steering
-from kairos_core.node.steering import Steering
-from kairos_core.protocol import buckets, ledger, orders
-from kairos_core.protocol.archive import Archive
-from kairos_core.protocol.entry import Entry
-from kairos_core.protocol.verifier import Verifier
+from kairos_core.node import join_tokens, reconciler
+from kairos_core.node.reconciler import Reconciler
+from kairos_core.trust import signed_orders
 from kairos_testing.repeats import repeats
 from kairos_testing.simulator.scenarios import SCENARIOS, Scenario
 from kairos_testing.simulator.trial import play
@@ -51,7 +61,7 @@ def catches(scenario: Scenario, seeds: range, *, likely: int = 0) -> int | None:
 def forget_innocently(patch: Patch) -> None:
     """Let a machine that lost its promises begin as if it had never made any."""
 
-    patch.setattr(Durable, "after_loss", lambda incarnation: Durable(f"wiped-{incarnation}"))
+    patch.setattr(DurableState, "after_loss", lambda incarnation: DurableState(f"wiped-{incarnation}"))
     patch.setattr(election, "is_outranked", lambda *_: False)
 
 
@@ -112,17 +122,17 @@ def proposer_ignores_votes(patch: Patch) -> None:
 
 
 def publishes_before_it_saves(patch: Patch) -> None:
-    right = Steering._after_save
+    right = Reconciler._after_save
 
-    def at_once(self: Steering, durable: Durable, effects: Callable[[], None]) -> None:
+    def at_once(self: Reconciler, durable: DurableState, effects: Callable[[], None]) -> None:
         effects()
         right(self, durable, lambda: None)
 
-    patch.setattr(Steering, "_after_save", at_once)
+    patch.setattr(Reconciler, "_after_save", at_once)
 
 
 def a_failed_save_counts(patch: Patch) -> None:
-    patch.setattr(Steering, "save_failed", Steering.saved)
+    patch.setattr(Reconciler, "save_failed", Reconciler.saved)
 
 
 # -- more voters than the quorum promises for ---------------------------------------------------------------------
@@ -157,7 +167,7 @@ right_fence = controller._fence
 def keeps_its_votes(patch: Patch) -> None:
     """What was voted for and begun in one generation goes on in the next."""
 
-    def moved(durable: Durable, generation: int) -> Durable:
+    def moved(durable: DurableState, generation: int) -> DurableState:
         return replace(durable, generation=generation) if generation > durable.generation else durable
 
     patch.setattr(controller, "in_generation", moved)
@@ -178,7 +188,7 @@ def fenced_still_offers(patch: Patch) -> None:
     def fence(base: Actions, view: View, rival: Decision) -> Actions:
         return replace(right_fence(base, view, rival), publish=base.publish, share=base.share)
 
-    patch.setattr(controller, "_fence", fence)
+    patch.setattr(controller, "_fence", fencing)
 
 
 def every_round_is_heard(patch: Patch) -> None:
@@ -199,21 +209,21 @@ def anybody_writes_any_key(patch: Patch) -> None:
 
 def nobody_is_waited_for(patch: Patch) -> None:
     """Whoever leaves removes its Kubernetes at once, although it is still in the cluster."""
-    patch.setattr(departure, "is_out", lambda *_: True)
+    patch.setattr(node_removal, "is_out", lambda *_: True)
 
 
 def nobody_makes_sure(patch: Patch) -> None:
     """Whoever leaves is content with having been taken out while its Kubernetes ran."""
-    patch.setattr(departure, "is_over", lambda *_: True)
+    patch.setattr(node_removal, "is_over", lambda *_: True)
 
 
 def everybody_is_taken_out(patch: Patch) -> None:
     """A master takes out whom it knows, not whoever asks for it."""
 
-    def all_of_them(view: View, decision: Decision) -> tuple[Expulsion, ...]:
-        return tuple(Expulsion(decision.cluster_id, peer, "") for peer in view.nodes if peer != view.me)
+    def all_of_them(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
+        return tuple(NodeRemoval(decision.cluster_id, peer, "") for peer in view.nodes if peer != view.me)
 
-    patch.setattr(departure, "expulsions", all_of_them)
+    patch.setattr(node_removal, "expulsions", all_of_them)
 
 
 def only_the_first_one_assigns(patch: Patch) -> None:
@@ -225,41 +235,43 @@ def every_wish_counts_for_ever(patch: Patch) -> None:
 
 
 def anybody_begins_a_generation(patch: Patch) -> None:
-    def electorate(quorum: int, masters: frozenset[PeerId], mandate: Mandate | None) -> view_builder.Electorate:
+    def electorate(quorum: int, masters: frozenset[PeerId], mandate: OrderedState | None) -> view_builder.Electorate:
         return view_builder.ANYBODY if mandate is None else view_builder.Electorate(quorum, masters, mandate)
 
-    patch.setattr(steering, "Electorate", electorate)
+    patch.setattr(reconciler, "Electorate", electorate)
 
 
 def operators_need_no_grant(patch: Patch) -> None:
-    patch.setattr(controller, "operators", lambda view: standing.operators(replace(view, mandate=None)))
+    patch.setattr(controller, "operators", lambda view: role_authorization.operators(replace(view, mandate=None)))
 
 
 def a_quorum_needs_no_order(patch: Patch) -> None:
-    patch.setattr(steering, "Electorate", lambda quorum, masters, _: view_builder.Electorate(quorum, masters))
+    patch.setattr(reconciler, "Electorate", lambda quorum, masters, _: view_builder.Electorate(quorum, masters))
 
 
 def the_larger_claim_stays(patch: Patch) -> None:
-    patch.setattr(controller, "stronger", lambda view, *rest: fence.stronger(replace(view, mandate=None), *rest))
+    patch.setattr(controller, "stronger", lambda view, *rest: fencing.stronger(replace(view, mandate=None), *rest))
 
 
 def every_worker_is_a_spare(patch: Patch) -> None:
-    patch.setattr(Mandate, "may_lead", lambda *_: True)
+    patch.setattr(OrderedState, "may_lead", lambda *_: True)
 
 
 def any_key_signs_orders(patch: Patch) -> None:
-    patch.setattr(orders, "is_signed_by", lambda *_: True)
+    patch.setattr(signed_orders, "is_signed_by", lambda *_: True)
 
 
 def revoked_voters_are_not_counted(patch: Patch) -> None:
-    right = Screen.view
-    patch.setattr(Screen, "view", lambda screen, view: replace(right(screen, view), hidden_voters=frozenset()))
+    right = PeerFilter.view
+    patch.setattr(PeerFilter, "view", lambda screen, view: replace(right(screen, view), hidden_voters=frozenset()))
 
 
 def one_token_joins_all(patch: Patch) -> None:
     """Masters seal the token of masters to workers too."""
 
-    def text(name: str, share: sharing.Share, engine: EngineStatus, masters: Collection[PeerId], token: str) -> str:
+    def text(
+        name: str, share: secret_distribution.Share, engine: EngineStatus, masters: Collection[PeerId], token: str
+    ) -> str:
         return token
 
     patch.setattr(join_tokens, "text_to_share", text)
@@ -295,7 +307,7 @@ def signing_again_is_writing(patch: Patch) -> None:
 
 
 def nobody_carries(patch: Patch) -> None:
-    patch.setattr(Carrier, "plan", lambda *_: {})
+    patch.setattr(Republisher, "plan", lambda *_: {})
 
 
 FIRST_SEEDS = {nobody_carries: 78, the_larger_claim_stays: 18, signing_again_is_writing: 49}

@@ -4,8 +4,8 @@ import pytest
 
 from kairos_core.cluster import election
 from kairos_core.cluster.election import Rules
-from kairos_core.protocol import probing
-from kairos_core.protocol.buckets import REPORTS
+from kairos_core.gossip import failure_detector
+from kairos_core.ledger.buckets import REPORTS
 from kairos_testing.simulator.network import Conditions
 from kairos_testing.simulator.scenarios import SCENARIOS
 from kairos_testing.simulator.trial import play
@@ -29,7 +29,7 @@ def test_overloaded_machines_form_one_cluster():
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     ("module", "name", "value"),
-    [(election, "STALLED", 1.5), (probing, "MAX_DELAY", 0.0)],
+    [(election, "STALLED", 1.5), (failure_detector, "MAX_DELAY", 0.0)],
     ids=["rounds time out", "late answers are dropped"],
 )
 def test_the_overload_scenario_detects_impatient_nodes(monkeypatch, module, name, value):

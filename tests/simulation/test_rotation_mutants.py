@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core.cluster.roll import Roll
-from kairos_core.protocol import door, eras, key_holder, orders
-from kairos_core.protocol.door import Door
-from kairos_core.protocol.otp import Keyring
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.trust import enrollment, secret_rotation, secret_versions, signed_orders
+from kairos_core.trust.enrollment import EnrollmentProtocol
+from kairos_core.trust.known_members import KnownMembers
 from kairos_testing.simulator.scenarios import SCENARIOS
 from kairos_testing.simulator.trial import play
 
@@ -18,33 +18,33 @@ Patch = pytest.MonkeyPatch
 
 
 def the_newest_era_wins(patch: Patch) -> None:
-    def newest(book: orders.OrderBook) -> eras.Lineage:
-        lineage = eras.read_lineage(book)
+    def newest(book: signed_orders.OrderBook) -> secret_versions.SecretHistory:
+        lineage = secret_versions.read_lineage(book)
         return replace(lineage, heads=tuple(sorted(lineage.heads, key=lambda era: len(era.follows))[-1:]))
 
-    patch.setattr(key_holder, "read_lineage", newest)
+    patch.setattr(secret_rotation, "read_lineage", newest)
 
 
 def no_door(patch: Patch) -> None:
-    patch.setattr(Door, "receive", lambda *_: False)
+    patch.setattr(EnrollmentProtocol, "receive", lambda *_: False)
 
 
 def the_key_of_the_door_rotates_too(patch: Patch) -> None:
-    offer = Door.offer
-    patch.setattr(door, "door_key", lambda keyring: keyring.key(0))
-    patch.setattr(Door, "offer", lambda self, bundle: (offer(self, bundle), self._use_key()))
+    offer = EnrollmentProtocol.offer
+    patch.setattr(enrollment, "door_key", lambda keyring: keyring.key(0))
+    patch.setattr(EnrollmentProtocol, "offer", lambda self, bundle: (offer(self, bundle), self._use_key()))
 
 
 def sealed_to_the_living_only(patch: Patch) -> None:
-    members = Roll.members
-    patch.setattr(Roll, "members", lambda self, alive: [each for each in members(self, alive) if each.is_alive])
+    members = KnownMembers.members
+    patch.setattr(KnownMembers, "members", lambda self, alive: [each for each in members(self, alive) if each.is_alive])
 
 
 def the_network_id_follows_the_secret(patch: Patch) -> None:
     """A node that starts opens the saved secret first, and derives the id of its ledger from that."""
-    switch, make = Keyring.switch, key_holder.KeyHolder.__init__
+    switch, make = Keyring.switch, secret_rotation.SecretRotation.__init__
 
-    def opening(self: key_holder.KeyHolder, *parts: object) -> None:
+    def opening(self: secret_rotation.SecretRotation, *parts: object) -> None:
         make(self, *parts)
         self.update()
 
@@ -53,15 +53,15 @@ def the_network_id_follows_the_secret(patch: Patch) -> None:
         self.network = self.current_secret("network id")[:16]
 
     patch.setattr(Keyring, "switch", renaming)
-    patch.setattr(key_holder.KeyHolder, "__init__", opening)
+    patch.setattr(secret_rotation.SecretRotation, "__init__", opening)
 
 
 def the_hash_of_a_secret_needs_no_signature(patch: Patch) -> None:
-    patch.setattr(orders, "is_signed_by", lambda *_: True)
+    patch.setattr(signed_orders, "is_signed_by", lambda *_: True)
 
 
 def members_need_no_proof(patch: Patch) -> None:
-    patch.setattr(key_holder.KeyHolder, "counts", lambda *_: True)
+    patch.setattr(secret_rotation.SecretRotation, "counts", lambda *_: True)
 
 
 @pytest.mark.parametrize(

@@ -12,17 +12,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from kairos_core.agent.agent import Node
 from kairos_core.api.server import Listen, serving
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.verdict import Situation
 from kairos_core.config import parse_config
+from kairos_core.control.agent_control import AgentControl
+from kairos_core.crypto.identity import Identity
+from kairos_core.gossip.wire import Life
+from kairos_core.health.summary import Situation
+from kairos_core.ledger.ledger import draft
 from kairos_core.model import PeerId
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.ledger import draft
-from kairos_core.protocol.wire import Life
-from kairos_core.runtime.node import Node
-from kairos_core.runtime.node_control import NodeControl
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import Network
 
 MARKUP = "<img src=x onerror=document.title=1>"
@@ -65,7 +65,7 @@ async def main() -> None:
     switch(node, [])
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, switch, node, peers[100:120])
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, time.sleep, 3600)
-    async with serving(NodeControl(node), Listen(tcp=("127.0.0.1", 8080))):
+    async with serving(AgentControl(node), Listen(tcp=("127.0.0.1", 8080))):
         await asyncio.Event().wait()
 
 

@@ -14,11 +14,11 @@ from kairos_transport_tls import TlsTransport
 from kairos_transport_tls.settings import TlsSettings
 
 from kairos_core import Address, Identity, PeerId, TransportError
-from kairos_core.protocol.clock import stamp
-from kairos_core.protocol.entry import LEASE, MAX_VALUE, Entry, pack
-from kairos_core.protocol.otp import Keyring
-from kairos_core.protocol.token import Token, parse_token
-from kairos_core.protocol.wire import Done, Entries, Hello, Offer, Want, decode_message, encode_message
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import Token, parse_token
+from kairos_core.gossip.wire import Done, Entries, Hello, Offer, Want, decode_message, encode_message
+from kairos_core.ledger.entry import LEASE, MAX_VALUE, Entry, pack
+from kairos_core.ledger.hybrid_clock import stamp
 from kairos_testing.transports import RecordingHost
 
 NOT_NODES = (

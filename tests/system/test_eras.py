@@ -16,8 +16,8 @@ import pytest
 
 from kairos_core.api.client import ApiClient
 from kairos_core.cli.operator_key import format_phrase
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.token import format_token, new_token
 from kairos_testing.agents import CONFIG, SOCKET, Agent, Network, Status, install_engine, launch, until
 from kairos_testing.lab import Lab, Machine, Process
 from kairos_testing.lab.site import Router, add_site

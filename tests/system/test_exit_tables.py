@@ -8,7 +8,7 @@ from kairos_testing.lab import Lab
 
 pytestmark = pytest.mark.system
 
-REMOVE = "import asyncio, kairos_net_vpn.machine.masquerade as m; asyncio.run(m.remove_orphans())"
+REMOVE = "import asyncio, kairos_net_vpn.host.masquerade as m; asyncio.run(m.remove_orphans())"
 
 
 async def test_only_exit_tables_without_an_interface_are_removed():

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from kairos_core.cli.operator_key import format_phrase
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.token import format_token, new_token
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.token import format_token, new_token
 from kairos_testing.agents import Network, launch, until
 from kairos_testing.lab import Lab, Process
 

@@ -46,8 +46,8 @@ import asyncio, sys
 from pathlib import Path
 from kairos_core import Address
 from kairos_core.config import parse_config
-from kairos_core.runtime.files import read_documents
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.host.files import read_documents
+from kairos_core.registry.registry import load_plugins
 from kairos_core.testing.discoveries import FakeBeacon
 
 async def main(config, peers):

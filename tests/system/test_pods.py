@@ -296,7 +296,7 @@ async def test_a_master_that_is_unplugged_for_six_minutes_is_replaced_and_no_oth
 
 WITHOUT_PERSISTENCE = """
 from kairos_core.cli import main
-from kairos_net_vpn.machine import device
+from kairos_net_vpn.host import device
 from kairos_net_vpn.supervision import supervisor
 
 device._TUNSETPERSIST = 0x400454C8  # TUNSETNOCSUM, which the kernel ignores

@@ -16,13 +16,13 @@ from typing import Any
 
 import pytest
 
-from kairos_core.cluster.departure import Expulsion
-from kairos_core.cluster.view import Farewell
+from kairos_core.cluster.node_removal import NodeRemoval
+from kairos_core.cluster.view import RemovalStatus
 from kairos_core.kubernetes.credentials import parse_kubeconfig
+from kairos_core.kubernetes.drain import Kubectl
 from kairos_core.kubernetes.health import request_server, server_health
-from kairos_core.kubernetes.kubectl import Kubectl
 from kairos_core.model import PeerId
-from kairos_core.runtime.expulsion import Expeller
+from kairos_core.runtime.node_removal import NodeRemovalDriver
 from kairos_core.settings import SecretStr
 from kairos_testing.engines import FakeEngine
 from kairos_testing.k3s.authority import issue, new_authority
@@ -90,12 +90,12 @@ async def until(holds: Callable[[], Awaitable[bool]], what: str) -> None:
         await asyncio.sleep(0.2)
 
 
-async def revoke(cluster: Cluster, name: str = "stolen") -> Farewell:
+async def revoke(cluster: Cluster, name: str = "stolen") -> RemovalStatus:
     """Expel a revoked node, and return the first report that ends an attempt."""
-    reports: asyncio.Queue[Farewell] = asyncio.Queue()
-    expeller = Expeller(DrainingEngine(cluster.kubectl), lambda _, farewell: reports.put_nowait(farewell))
+    reports: asyncio.Queue[RemovalStatus] = asyncio.Queue()
+    expeller = NodeRemovalDriver(DrainingEngine(cluster.kubectl), lambda _, farewell: reports.put_nowait(farewell))
     expeller.kubeconfig = SecretStr(cluster.admin)
-    expeller.want((Expulsion("kairos-1", PeerId(bytes(32)), name, is_revoked=True),))
+    expeller.want((NodeRemoval("kairos-1", PeerId(bytes(32)), name, is_revoked=True),))
     async with asyncio.timeout(DEADLINE), asyncio.TaskGroup() as tasks:
         running = tasks.create_task(expeller.run())
         while not (report := await reports.get()).is_done and not report.message:
@@ -159,7 +159,7 @@ async def test_a_revoked_kubelet_reads_no_secret_once_its_node_is_reported_as_re
     assert (await revoke(cluster, ",")).is_done, "a name that is a field selector matches no pod"
     report = await revoke(cluster)
     names = ("budgeted", "daemon", "finalized")
-    assert report == Farewell(is_done=True, secrets=tuple(f"default/{name}" for name in names))
+    assert report == RemovalStatus(is_done=True, secrets=tuple(f"default/{name}" for name in names))
     assert [await cluster.kubelet_reads(name) for name in names] == [False] * 3
     assert await cluster.pods() == ["elsewhere", "unscheduled"]
     assert await cluster.kubectl.node("stolen") is None

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.otp import Keyring
-from kairos_core.protocol.seal import open_sealed
-from kairos_core.protocol.token import parse_token
-from kairos_core.protocol.wire import tag_of
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.seal import open_sealed
+from kairos_core.crypto.token import parse_token
+from kairos_core.gossip.wire import tag_of
 from kairos_testing.agents import Agent, Network, Status, agree, install_engine, launch, until
 from kairos_testing.lab import Lab
 

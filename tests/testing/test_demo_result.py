@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import yaml
 
-from kairos_core.protocol.token import parse_token
+from kairos_core.crypto.token import parse_token
 from kairos_testing.agents import Network
 from kairos_testing.demo import DemoNode, DemoResult
 from kairos_testing.kubernetes import Answers

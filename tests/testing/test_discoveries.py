@@ -7,24 +7,24 @@ from typing import ClassVar
 
 import pytest
 
-from kairos_core import Address, Beacon, Discovery
+from kairos_core import Address, Discovery, DiscoveryHost
 from kairos_testing.discoveries import FakeBeacon, check_discovery, rendezvous_name
 
 
 class Board(Discovery):
     """A discovery by a board in memory: announcements are pinned to it, and all who look are told of each."""
 
-    def __init__(self, board: list[Beacon], looking: list[Beacon]) -> None:
+    def __init__(self, board: list[DiscoveryHost], looking: list[DiscoveryHost]) -> None:
         self.board, self.looking = board, looking
 
-    async def run(self, beacon: Beacon) -> None:
+    async def run(self, beacon: DiscoveryHost) -> None:
         with self.pinned(beacon):
             while True:
                 self.tell()
                 await self.news(beacon)
 
     @contextmanager
-    def pinned(self, beacon: Beacon) -> Iterator[None]:
+    def pinned(self, beacon: DiscoveryHost) -> Iterator[None]:
         self.board.append(beacon)
         self.looking.append(beacon)
         try:
@@ -33,13 +33,13 @@ class Board(Discovery):
             self.board.remove(beacon)
             self.looking.remove(beacon)
 
-    async def news(self, beacon: Beacon) -> None:
+    async def news(self, beacon: DiscoveryHost) -> None:
         await beacon.changed()
 
     def is_wanted(self, names: set[str], accept: frozenset[str]) -> bool:
         return bool(names & accept)
 
-    def names(self, beacon: Beacon) -> set[str]:
+    def names(self, beacon: DiscoveryHost) -> set[str]:
         return set(beacon.names().announce)
 
     def tell(self) -> None:
@@ -62,15 +62,15 @@ class Indiscreet(Board):
 class Stubborn(Board):
     """Goes on to announce the names of its start."""
 
-    first: ClassVar[dict[Beacon, set[str]]] = {}
+    first: ClassVar[dict[DiscoveryHost, set[str]]] = {}
 
-    def names(self, beacon: Beacon) -> set[str]:
+    def names(self, beacon: DiscoveryHost) -> set[str]:
         return self.first.setdefault(beacon, super().names(beacon))
 
 
 class Lingering(Board):
     @contextmanager
-    def pinned(self, beacon: Beacon) -> Iterator[None]:
+    def pinned(self, beacon: DiscoveryHost) -> Iterator[None]:
         self.board.append(beacon)
         self.looking.append(beacon)
         yield
@@ -81,20 +81,20 @@ class Littering(Board):
 
     litter: ClassVar[list[asyncio.Task[None]]] = []
 
-    async def run(self, beacon: Beacon) -> None:
+    async def run(self, beacon: DiscoveryHost) -> None:
         self.litter.append(asyncio.create_task(asyncio.sleep(600)))
         await super().run(beacon)
 
 
 class Quitting(Board):
-    async def news(self, beacon: Beacon) -> None:
+    async def news(self, beacon: DiscoveryHost) -> None:
         await asyncio.sleep(0)
         self.tell()
         if beacon.port == 7001:
             raise StopAsyncIteration
         await super().news(beacon)
 
-    async def run(self, beacon: Beacon) -> None:
+    async def run(self, beacon: DiscoveryHost) -> None:
         try:
             await super().run(beacon)
         except StopAsyncIteration:
@@ -102,8 +102,8 @@ class Quitting(Board):
 
 
 def maker(kind: type[Board]) -> Callable[[], Discovery]:
-    board: list[Beacon] = []
-    looking: list[Beacon] = []
+    board: list[DiscoveryHost] = []
+    looking: list[DiscoveryHost] = []
     return lambda: kind(board, looking)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kairos_core.kubernetes.kubectl import ClusterNode
+from kairos_core.kubernetes.drain import ClusterNode
 from kairos_core.model import Role
 from kairos_testing.expulsions import (
     check_budget,

@@ -16,8 +16,8 @@ from typing import Any
 import msgpack
 import pytest
 
+from kairos_core.crypto.token import format_token, new_token
 from kairos_core.interfaces import StoreBatch
-from kairos_core.protocol.token import format_token, new_token
 from kairos_testing.gossiper import FileStore
 from kairos_testing.ports import free_port
 

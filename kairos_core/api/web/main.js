@@ -1,4 +1,4 @@
-// Holds the agent's overview, and shows it. The agent judges (cluster/verdict.py); the page only draws.
+// Holds the agent's overview, and shows it. The agent judges (health/summary.py); the page only draws.
 import { openKubeconfig, openMachine } from "./actions.js";
 import { follow } from "./api.js";
 import { showDetails } from "./details.js";

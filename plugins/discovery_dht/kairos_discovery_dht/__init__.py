@@ -2,17 +2,17 @@
 
 bencode.py  krpc.py          KRPC messages of the mainline DHT (BEP 3, 5, 42, 44), encoded and decoded
 lookup.py                    the iterative node lookup of Kademlia: which nodes to query next
-page.py                      the members' addresses, encrypted and signed in one mutable item (BEP 44)
+address_record.py                      the members' addresses, encrypted and signed in one mutable item (BEP 44)
 relay_list.py                the relays that a page names beside its members
-questions.py  allowance.py   queries that wait for a reply, and the rate limit on datagrams
-reading.py                   the repeated lookup and update of one page
+pending_queries.py  rate_limit.py   queries that wait for a reply, and the rate limit on datagrams
+record_poller.py                   the repeated lookup and update of one page
 storage.py  contacts.py      the items that this node stores for the DHT, and the nodes that have replied
 routing_table.py             the k-buckets that hold those nodes, from the `kademlia` package
 policy.py  node_id.py        what differs in the public DHT: who is served, how often others are asked, which ID fits
-nat.py  mirror.py            where others see this node's socket, and another socket of this machine
+nat.py  external_address.py            where others see this node's socket, and another socket of this machine
 family.py                    what a node keeps twice, since IPv4 and IPv6 are separate DHTs
 rendezvous.py                the whole DHT node as one state machine without IO
-participant.py               the driver: runs that state machine on the real socket, clock and disk
+driver.py               the driver: runs that state machine on the real socket, clock and disk
 bootstrap.py                 a node that only answers, without a token: `kairos relay` runs it
 public.py                    where the public DHT is entered, and whether this machine may
 discovery.py                 the discovery `dht`, which loads the modules above only if it may ask a DHT

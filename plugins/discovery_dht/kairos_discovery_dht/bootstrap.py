@@ -5,9 +5,9 @@ from __future__ import annotations
 import secrets
 
 from kairos_core import Address, ProtocolError
-from kairos_discovery_dht.allowance import ANSWERS, ANSWERS_TO_ONE, Allowance
 from kairos_discovery_dht.drops import DhtDrop
 from kairos_discovery_dht.krpc import ID, Query, decode_message
+from kairos_discovery_dht.rate_limit import ANSWERS, ANSWERS_TO_ONE, Allowance
 from kairos_discovery_dht.storage import Storage
 
 

@@ -9,13 +9,13 @@ import socket
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from kairos_core import Address, Beacon, Discovery, Finding, Reachability, Verdict
+from kairos_core import Address, Discovery, DiscoveryHost, Finding, Reachability, Severity
 from kairos_discovery_dht.policy import OWN, PUBLIC
 from kairos_discovery_dht.public import ENTRIES, VARIABLE, is_allowed
 from kairos_discovery_dht.settings import DhtSettings
 
 if TYPE_CHECKING:
-    from kairos_discovery_dht.participant import Participant
+    from kairos_discovery_dht.driver import Participant
 
 log = logging.getLogger("kairos.discovery.dht")
 
@@ -32,7 +32,7 @@ class DhtDiscovery(Discovery):
         self._haste, self._is_silent = haste, False
         self._participant: Participant | None = None
 
-    async def run(self, beacon: Beacon) -> None:
+    async def run(self, beacon: DiscoveryHost) -> None:
         """Exchange addresses with peers through the DHT until cancelled; then mark this node's records as left.
 
         Where it may ask no DHT it does nothing. Raises NetworkError when the beacon lends no socket.
@@ -41,7 +41,7 @@ class DhtDiscovery(Discovery):
             self._is_silent = True
             log.info("the DHT discovery %s", self._reason)
             await asyncio.Event().wait()
-        from kairos_discovery_dht.participant import Participant  # noqa: PLC0415 - 0.4 MB in each agent
+        from kairos_discovery_dht.driver import Participant  # noqa: PLC0415 - 0.4 MB in each agent
 
         self._participant = Participant(self._bootstrap, beacon, self._policy, self._haste)
         try:
@@ -57,7 +57,7 @@ class DhtDiscovery(Discovery):
 
     def examine(self) -> Sequence[Finding]:
         if self._is_silent:  # the environment of another process, such as a command's, does not tell
-            return [Finding("DHT", Verdict.OK, self._reason)]
+            return [Finding("DHT", Severity.OK, self._reason)]
         return self._participant.findings if self._participant is not None else []
 
 

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from kairos_core import Address
-from kairos_discovery_dht.questions import Questions
-from kairos_discovery_dht.reading import Reading
+from kairos_discovery_dht.pending_queries import Questions
+from kairos_discovery_dht.record_poller import Reading
 
 BLOCKED_AFTER = 2
 """Lookups in a row without any reply, after which UDP counts as blocked. Raising it says so later, and errs less."""

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Container
 from enum import StrEnum
 
-from kairos_core import Address, Finding, Reachability, Verdict
+from kairos_core import Address, Finding, Reachability, Severity
 
 CHECK = "NAT"
 """The name of the finding: `kairos status` shows it too."""
@@ -73,19 +73,19 @@ class Reports:
                 "is no Internet"
             )
             remedy = "let UDP out to any port. If all machines are in one LAN, none is missing: set p2p.disable_dht"
-            return Finding(CHECK, Verdict.NOTE, message, remedy)
+            return Finding(CHECK, Severity.NOTE, message, remedy)
         if nat is Nat.SYMMETRIC:
             message = (
                 f"others see this machine at {seen.host}, at another port for each destination (symmetric): peers "
                 "behind such a router, or a strict one, are reached through a third machine"
             )
-            return Finding(CHECK, Verdict.NOTE, message, f"forward UDP port {port} of the router to this machine")
+            return Finding(CHECK, Severity.NOTE, message, f"forward UDP port {port} of the router to this machine")
         sentences = {
             Nat.NONE: f"none; this machine has the address at which others see it, {seen}",
             Nat.SAME: f"others see this machine at {seen}, all at the same port, so peers reach it directly",
             Nat.UNKNOWN: f"others see this machine at {seen}; too few answer to tell the kind of NAT",
         }
-        return Finding(CHECK, Verdict.OK, sentences[nat])
+        return Finding(CHECK, Severity.OK, sentences[nat])
 
     def nat(self, own_hosts: Container[str]) -> Nat:
         """Return the kind of NAT. `own_hosts` are this machine's own addresses."""

@@ -17,18 +17,18 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from random import Random
 
-from kairos_core import Address, BeaconNames, ProtocolError
-from kairos_discovery_dht.allowance import ANSWERS, ANSWERS_TO_ONE, Allowance
+from kairos_core import Address, ProtocolError, RendezvousNames
+from kairos_discovery_dht.address_record import WHO, Page, Record
 from kairos_discovery_dht.contacts import Contacts
 from kairos_discovery_dht.drops import DhtDrop
 from kairos_discovery_dht.family import BLOCKED_AFTER, Family
 from kairos_discovery_dht.krpc import ID, Contact, Query, Reply, decode_message, is_in_a_lan
 from kairos_discovery_dht.nat import Reports
 from kairos_discovery_dht.node_id import make_node_id
-from kairos_discovery_dht.page import WHO, Page, Record
+from kairos_discovery_dht.pending_queries import Questions
 from kairos_discovery_dht.policy import OWN, Policy
-from kairos_discovery_dht.questions import Questions
-from kairos_discovery_dht.reading import Reading
+from kairos_discovery_dht.rate_limit import ANSWERS, ANSWERS_TO_ONE, Allowance
+from kairos_discovery_dht.record_poller import Reading
 from kairos_discovery_dht.relay_list import RelayList
 from kairos_discovery_dht.storage import Refusal, Storage
 
@@ -145,7 +145,7 @@ class Rendezvous:
         """The relays of the newest list on any page."""
         return max((reading.page.relays for reading in self._all_readings()), default=RelayList()).addresses
 
-    def use(self, names: BeaconNames, now: float) -> None:
+    def use(self, names: RendezvousNames, now: float) -> None:
         """Take the rendezvous names that hold now, and forget the pages of all others."""
         self._announced = names.announce
         order = [*names.announce, *sorted(names.accept - {*names.announce})]

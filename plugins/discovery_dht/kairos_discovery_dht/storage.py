@@ -17,9 +17,9 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from kairos_core import Address
+from kairos_discovery_dht.address_record import MAX_VERSION, signed_text
 from kairos_discovery_dht.bencode import Value, encode
 from kairos_discovery_dht.krpc import Contact, Query, encode_failure, encode_reply, is_id, pack, pack_contacts
-from kairos_discovery_dht.page import MAX_VERSION, signed_text
 
 KEPT_ITEM, KEPT_ANNOUNCEMENT = 7200.0, 2700.0
 """Seconds that an item (BEP 44: two hours) and an announcement stay unless they are written again."""

@@ -14,13 +14,13 @@ from kairos_discovery_dht.contacts import Contacts
 from kairos_discovery_dht.policy import OWN, Policy
 from kairos_discovery_dht.rendezvous import Rendezvous
 
-from kairos_core import Address, BeaconNames, ProtocolError
+from kairos_core import Address, ProtocolError, RendezvousNames
 
 UNIX = 1_800_000_000.0
 
 
-def names(epoch: int = 0) -> BeaconNames:
-    return BeaconNames((f"e{epoch}",), frozenset({f"e{epoch - 1}", f"e{epoch}", f"e{epoch + 1}", "join"}))
+def names(epoch: int = 0) -> RendezvousNames:
+    return RendezvousNames((f"e{epoch}",), frozenset({f"e{epoch - 1}", f"e{epoch}", f"e{epoch + 1}", "join"}))
 
 
 @dataclass(eq=False)

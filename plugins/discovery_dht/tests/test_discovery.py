@@ -4,7 +4,7 @@ import socket
 
 import pytest
 from kairos_discovery_dht.discovery import DhtDiscovery
-from kairos_discovery_dht.participant import Participant
+from kairos_discovery_dht.driver import Participant
 from kairos_discovery_dht.policy import OWN
 from kairos_discovery_dht.settings import DhtSettings
 

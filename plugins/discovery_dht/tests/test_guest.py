@@ -8,7 +8,7 @@ from kairos_discovery_dht.krpc import Contact, decode_message, encode_query, enc
 from kairos_discovery_dht.policy import PUBLIC
 from kairos_discovery_dht.storage import _Stored
 
-from kairos_core import Address, BeaconNames, ProtocolError
+from kairos_core import Address, ProtocolError, RendezvousNames
 
 STRANGERS = 40
 SEEDS = range(8)
@@ -28,7 +28,7 @@ def public(internet):
         entries = addresses[:3]
         for n in range(STRANGERS):
             host = net.add(200 - n, f"stranger {n}", [])
-            host.rendezvous.use(BeaconNames((), frozenset()), 0.0)  # it looks for nobody
+            host.rendezvous.use(RendezvousNames((), frozenset()), 0.0)  # it looks for nobody
         ids = {address: net.hosts[address].rendezvous._families[0].questions.me for address in addresses}
         for n, address in enumerate(addresses):
             contacts = net.hosts[address].rendezvous.contacts
@@ -157,7 +157,7 @@ def test_names_that_change_leave_no_gap(public):
     net, entries = public(1)
     old = [net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2)]
     net.run(60)
-    turned = BeaconNames(("e1",), frozenset({"e0", "e1", "e2", "join"}))
+    turned = RendezvousNames(("e1",), frozenset({"e0", "e1", "e2", "join"}))
     for host in old:
         host.rendezvous.is_lonely = False
         host.rendezvous.use(turned, net.now)

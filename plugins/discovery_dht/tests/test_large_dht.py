@@ -13,7 +13,7 @@ from kairos_discovery_dht.krpc import Contact, decode_message, encode_reply, pac
 from kairos_discovery_dht.policy import PUBLIC
 from kairos_discovery_dht.rendezvous import Rendezvous
 
-from kairos_core import Address, BeaconNames
+from kairos_core import Address, RendezvousNames
 
 BITS = {4: 23, 6: 20}
 """A family has 2 ** BITS nodes. The number of a node is the first bits of its ID."""
@@ -44,7 +44,7 @@ class LargeDht:
         chance = random.Random(f"{self._seed} {number}")
         part = Rendezvous(lambda purpose: self._hash(purpose).to_bytes(32), ENTRIES, Contacts(), chance, PUBLIC)
         part.is_lonely = True
-        part.use(BeaconNames(("now",), frozenset({"now"})), self.now)
+        part.use(RendezvousNames(("now",), frozenset({"now"})), self.now)
         site = Site(part, {family: Address(hosts[family], 7373) for family in families})
         self._flush(site)
         return site

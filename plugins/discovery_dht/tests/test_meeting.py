@@ -6,7 +6,7 @@ import pytest
 from kairos_discovery_dht import rendezvous as module
 from kairos_discovery_dht.krpc import encode_query
 
-from kairos_core import Address, BeaconNames
+from kairos_core import Address, RendezvousNames
 
 SEEDS = range(12)
 
@@ -88,7 +88,7 @@ def test_a_clock_that_is_wrong_does_not_matter(internet, hours):
     two = net.add(2, "token", bootstrap, nat=True, clock=max(0.0, 1_800_000_000.0 + 3600 * hours))
     epoch = max(-1, min(hours, 1))
     accepted = frozenset({f"e{epoch - 1}", f"e{epoch}", f"e{epoch + 1}", "join"})
-    two.rendezvous.use(BeaconNames((f"e{epoch}",), accepted), net.now)
+    two.rendezvous.use(RendezvousNames((f"e{epoch}",), accepted), net.now)
     assert net.run(60, lambda: know(one, two)) < 12
 
 
@@ -99,14 +99,14 @@ def test_the_change_of_names_leaves_no_gap(internet):
     net.run(60)
     for host in old:
         host.rendezvous.is_lonely = False
-        host.rendezvous.use(BeaconNames(("e1",), frozenset({"e0", "e1", "e2", "join"})), net.now)
+        host.rendezvous.use(RendezvousNames(("e1",), frozenset({"e0", "e1", "e2", "join"})), net.now)
         net.wake(host)
     new = net.add(3, "token", bootstrap, nat=True)
-    new.rendezvous.use(BeaconNames(("e1",), frozenset({"e0", "e1", "e2", "join"})), net.now)
+    new.rendezvous.use(RendezvousNames(("e1",), frozenset({"e0", "e1", "e2", "join"})), net.now)
     assert net.run(20, lambda: len(new.found) >= 2) < 2
     net.run(120)
     late = net.add(4, "token", bootstrap, nat=True)
-    late.rendezvous.use(BeaconNames(("e2",), frozenset({"e1", "e2", "e3", "join"})), net.now)
+    late.rendezvous.use(RendezvousNames(("e2",), frozenset({"e1", "e2", "e3", "join"})), net.now)
     assert net.run(20, lambda: len(late.found) >= 3) < 4
 
 

@@ -2,7 +2,7 @@
 
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_discovery_dht.page import MAX_RECORDS, Page, Record
+from kairos_discovery_dht.address_record import MAX_RECORDS, Page, Record
 from kairos_discovery_dht.relay_list import RelayList
 
 from kairos_core import Address

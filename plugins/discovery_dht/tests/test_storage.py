@@ -1,9 +1,9 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from kairos_discovery_dht.address_record import Page, Record
 from kairos_discovery_dht.bencode import Value
 from kairos_discovery_dht.krpc import Contact, Failure, Query, Reply, decode_message
-from kairos_discovery_dht.page import Page, Record
 from kairos_discovery_dht.storage import KEPT_ITEM, MAX_OF_HOST, MAX_STORED, TOKEN_TIME, Storage
 
 from kairos_core import Address

@@ -8,7 +8,7 @@ import logging
 import secrets
 from itertools import chain, repeat
 
-from kairos_core import Beacon, BeaconNames, Discovery, NetworkError, Settings, setting
+from kairos_core import Discovery, DiscoveryHost, NetworkError, RendezvousNames, Settings, setting
 from kairos_discovery_mdns.lan import Lan, lan_of
 from kairos_discovery_mdns.links import LinkWatch, read_links
 from kairos_discovery_mdns.responder import Responder
@@ -69,7 +69,7 @@ class MdnsDiscovery(Discovery):
         self._lan = Lan()
         self._restart = asyncio.Event()
 
-    async def run(self, beacon: Beacon) -> None:
+    async def run(self, beacon: DiscoveryHost) -> None:
         """Announce this node and browse for peers until cancelled.
 
         Raises NetworkError when port 5353 or netlink cannot be used.
@@ -98,8 +98,8 @@ class MdnsDiscovery(Discovery):
             log.warning("no interface for mDNS yet (wanted: %s); waiting for one that is up with an address", wanted)
         return lan
 
-    async def _rotate(self, beacon: Beacon, responder: Responder) -> None:
-        known = BeaconNames((), frozenset())
+    async def _rotate(self, beacon: DiscoveryHost, responder: Responder) -> None:
+        known = RendezvousNames((), frozenset())
         async with asyncio.TaskGroup() as withdrawals:
             while True:
                 names = beacon.names()
@@ -112,7 +112,7 @@ class MdnsDiscovery(Discovery):
                     withdrawals.create_task(self._withdraw(name, beacon, responder), name="mdns: withdraw")
                 known = names
 
-    async def _withdraw(self, name: str, beacon: Beacon, responder: Responder) -> None:
+    async def _withdraw(self, name: str, beacon: DiscoveryHost, responder: Responder) -> None:
         await asyncio.sleep(self._overlap)
         if name not in beacon.names().announce:  # a corrected clock can bring a name back
             await responder.withdraw([name])
@@ -129,7 +129,7 @@ class MdnsDiscovery(Discovery):
             except (NetworkError, OSError, RuntimeError) as error:
                 log.warning("cannot follow the network interfaces: %s; trying again in %.0f s", error, RELOOK)
 
-    async def _pulse(self, beacon: Beacon, responder: Responder) -> None:
+    async def _pulse(self, beacon: DiscoveryHost, responder: Responder) -> None:
         while True:
             self._restart.clear()
             known = len(beacon.peers)
@@ -144,7 +144,7 @@ class MdnsDiscovery(Discovery):
                 else:
                     await responder.ask()
 
-    async def _call(self, beacon: Beacon, responder: Responder) -> None:
+    async def _call(self, beacon: DiscoveryHost, responder: Responder) -> None:
         """While the node waits for peers, repeat its announcement so that they dial it, and report the known peers."""
         while True:
             await asyncio.sleep(min(STEADY, WAITING * max(1.0, len(beacon.peers) / PEERS_PER_WAIT)))

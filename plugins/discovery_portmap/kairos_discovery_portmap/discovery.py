@@ -8,7 +8,7 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from kairos_core import Address, Beacon, Discovery, Finding, Verdict
+from kairos_core import Address, Discovery, DiscoveryHost, Finding, Severity
 from kairos_discovery_portmap.gateway import find_gateway, is_private
 from kairos_discovery_portmap.messages import InternalPort, Protocol
 from kairos_discovery_portmap.permission import VARIABLE, is_allowed
@@ -29,7 +29,7 @@ class PortmapDiscovery(Discovery):
         self._objection = ""
         self._session: Session | None = None
 
-    async def run(self, beacon: Beacon) -> None:
+    async def run(self, beacon: DiscoveryHost) -> None:
         """Keep the mappings at the router until cancelled; then delete them, unless Kubernetes goes on.
 
         Where it may ask no router it does nothing. Raises NetworkError when the beacon lends no secret.
@@ -63,7 +63,7 @@ class PortmapDiscovery(Discovery):
 
     def examine(self) -> Sequence[Finding]:
         if self._objection:
-            return [Finding("router", Verdict.OK, f"is not asked to forward ports: {self._objection}")]
+            return [Finding("router", Severity.OK, f"is not asked to forward ports: {self._objection}")]
         return [_finding(self._session)] if self._session is not None else []
 
 
@@ -78,11 +78,11 @@ def _finding(session: Session) -> Finding:
         message = f"{router} forwards {told} to this machine, by {client.protocol}"
         if any(is_private(external.host) for external in ports):
             remedy = "switch off NAT in one of the two, or forward the ports in the outer one too"
-            return Finding("router", Verdict.NOTE, f"{message}; but it is behind another NAT itself", remedy)
-        return Finding("router", Verdict.OK, message)
+            return Finding("router", Severity.NOTE, f"{message}; but it is behind another NAT itself", remedy)
+        return Finding("router", Severity.OK, message)
     if client.refusal:
         remedy = "allow it there, or forward the ports by hand"
-        return Finding("router", Verdict.NOTE, f"{router} refuses to forward ports: {client.refusal}", remedy)
+        return Finding("router", Severity.NOTE, f"{router} refuses to forward ports: {client.refusal}", remedy)
     if client.has_rested:
-        return Finding("router", Verdict.OK, f"{router} forwards no ports: it speaks neither PCP nor NAT-PMP")
-    return Finding("router", Verdict.OK, f"{router} is being asked to forward ports")
+        return Finding("router", Severity.OK, f"{router} forwards no ports: it speaks neither PCP nor NAT-PMP")
+    return Finding("router", Severity.OK, f"{router} is being asked to forward ports")

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
-from kairos_core import card_addresses
+from kairos_core import interface_addresses
 
 PORT = 5351
 """The router's UDP port, of PCP and NAT-PMP alike."""
@@ -37,7 +37,7 @@ def find_gateway() -> Gateway:
     """Read the default gateway from the kernel. Sends nothing."""
     try:
         address = default_gateway(ROUTES.read_text())
-        hosts = [each.own.ip for each in card_addresses()]
+        hosts = [each.own.ip for each in interface_addresses()]
         reason = objection(address, (host for host in hosts if isinstance(host, IPv4Address)))
         if reason:
             return Gateway(address, objection=reason)

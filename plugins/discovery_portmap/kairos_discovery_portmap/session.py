@@ -8,7 +8,7 @@ import math
 import time
 from random import SystemRandom
 
-from kairos_core import Beacon, ProtocolError
+from kairos_core import DiscoveryHost, ProtocolError
 from kairos_discovery_portmap.client import Client
 from kairos_discovery_portmap.gateway import PORT, Gateway, find_gateway
 from kairos_discovery_portmap.messages import InternalPort, Protocol
@@ -20,7 +20,7 @@ LOOK = 30.0
 class Session(asyncio.DatagramProtocol):
     """This machine's conversation with one router, until it has another one."""
 
-    def __init__(self, gateway: Gateway, beacon: Beacon) -> None:
+    def __init__(self, gateway: Gateway, beacon: DiscoveryHost) -> None:
         self.gateway, self._beacon = gateway, beacon
         secret, me = beacon.secret("portmap"), str(beacon.me)
 

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from kairos_core import Address, Beacon, Discovery, Finding, PeerId, Verdict
+from kairos_core import Address, Discovery, DiscoveryHost, Finding, PeerId, Severity
 from kairos_discovery_relay.known import relays_to_use
 from kairos_discovery_relay.settings import RelaySettings
 
 if TYPE_CHECKING:
-    from kairos_discovery_relay.member.member import Member
+    from kairos_discovery_relay.client.client import Member
 
 NO_RELAY = "none is asked: neither p2p.relays nor another node names one"
 
@@ -28,7 +28,7 @@ class RelayDiscovery(Discovery):
         self._member: Member | None = None
         self._wake = asyncio.Event()
 
-    async def run(self, beacon: Beacon) -> None:
+    async def run(self, beacon: DiscoveryHost) -> None:
         """Stay connected to the relays until cancelled: those of `p2p.relays`, else those that other nodes name.
 
         Raises NetworkError when the beacon lends no secret or no peer ID.
@@ -48,9 +48,9 @@ class RelayDiscovery(Discovery):
                 await self._wake.wait()
         self._wake.clear()
 
-    async def _take_part(self, relays: Sequence[str], beacon: Beacon) -> None:
+    async def _take_part(self, relays: Sequence[str], beacon: DiscoveryHost) -> None:
         """Stay connected to these relays until others are to be used."""
-        from kairos_discovery_relay.member.member import Member  # noqa: PLC0415 - 1 MB in each agent
+        from kairos_discovery_relay.client.client import Member  # noqa: PLC0415 - 1 MB in each agent
 
         self._member = Member(relays, beacon, is_configured=bool(self._relays))
         taking_part = asyncio.create_task(self._member.run(), name="relay: member")
@@ -72,4 +72,4 @@ class RelayDiscovery(Discovery):
         return self._member.relay_to(peer) if self._member is not None else None
 
     def examine(self) -> Sequence[Finding]:
-        return self._member.findings() if self._member is not None else [Finding("relay", Verdict.OK, NO_RELAY)]
+        return self._member.findings() if self._member is not None else [Finding("relay", Severity.OK, NO_RELAY)]

@@ -8,7 +8,7 @@ from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 from itertools import chain
 
-from kairos_core import Address, Beacon
+from kairos_core import Address, DiscoveryHost
 
 TOPIC = "relays"
 
@@ -21,7 +21,7 @@ MAX_ADDRESS = 300
 _HOST = re.compile(rb"[\w.:%-]+")
 
 
-def relays_to_use(configured: Sequence[str], beacon: Beacon) -> tuple[str, ...]:
+def relays_to_use(configured: Sequence[str], beacon: DiscoveryHost) -> tuple[str, ...]:
     """Return the relays to connect to, and tell other nodes of those that this node's operator has named."""
     wanted = tuple(dict.fromkeys(configured))[:MAX_RELAYS]
     published = {peer: tuple(_checked(entry.get("at"))) for peer, entry in beacon.published(TOPIC).items()}

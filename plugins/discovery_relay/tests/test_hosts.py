@@ -1,7 +1,7 @@
 """Which local host stands for which member."""
 
 import pytest
-from kairos_discovery_relay.member.hosts import MAX_MEMBERS, DetourHosts
+from kairos_discovery_relay.client.hosts import MAX_MEMBERS, DetourHosts
 
 from kairos_core import Address, ProtocolError
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Hello, Purpose
-from kairos_discovery_relay.server.calls import Calls
 from kairos_discovery_relay.server.hosts import Hosts, host_of
 from kairos_discovery_relay.server.limits import Limits
+from kairos_discovery_relay.server.pending_streams import Calls
 from kairos_discovery_relay.server.rooms import Rooms
 from kairos_discovery_relay.server.throttle import BURST, Throttle
 

@@ -22,26 +22,17 @@ from kairos_core import (
     NodePlan,
     Preview,
     SecretStr,
+    Severity,
     SupervisedService,
     Supervisor,
-    Verdict,
     WantedService,
+    check_kernel,
     converge_service,
     detect_supervisor,
-    examine_kernel,
     node_networks,
     with_server,
 )
-from kairos_engine_k0s.examination import examine_launches
-from kairos_engine_k0s.health import Examiner
-from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
-from kairos_engine_k0s.journal import JOURNAL
-from kairos_engine_k0s.launch import ADMIN, HOME, Launch, launch_of, launch_on
-from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
-from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
-from kairos_engine_k0s.pods import pod_networks
-from kairos_engine_k0s.preview import preview_of, showable
-from kairos_engine_k0s.program import (
+from kairos_engine_k0s.binary import (
     MISSING,
     PLACES,
     admin_kubeconfig,
@@ -50,6 +41,15 @@ from kairos_engine_k0s.program import (
     program_version,
     reset,
 )
+from kairos_engine_k0s.health import Examiner
+from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
+from kairos_engine_k0s.launch import ADMIN, HOME, Launch, launch_of, launch_on
+from kairos_engine_k0s.log_patterns import JOURNAL
+from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
+from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
+from kairos_engine_k0s.pods import pod_networks
+from kairos_engine_k0s.preflight import examine_launches
+from kairos_engine_k0s.preview import preview_of, showable
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.tokens import format_tokens
 from kairos_engine_k0s.users import create_users, examine_users
@@ -177,9 +177,9 @@ class K0sEngine(Engine):
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
         program = find_program(self._root)
         if program is None and self._controller.install.source is None:
-            found = Finding("k0s", Verdict.WRONG, "k0s is not installed", "put the k0s binary into /usr/local/bin")
+            found = Finding("k0s", Severity.WRONG, "k0s is not installed", "put the k0s binary into /usr/local/bin")
         else:
-            found = Finding("k0s", Verdict.OK, program or "is installed at the first start")
+            found = Finding("k0s", Severity.OK, program or "is installed at the first start")
         launches, users = [], []
         for plan in plans:
             with suppress(EngineError):  # a plan that cannot run needs nothing
@@ -187,7 +187,7 @@ class K0sEngine(Engine):
         with suppress(EngineError):  # only root can read the record
             if self._disk.state().service == "k0scontroller":
                 users = [examine_users(self._disk, launch) for launch in launches if launch.is_controller][:1]
-        return found, *users, *examine_kernel(self._root, {}), examine_launches(self._disk, launches)
+        return found, *users, *check_kernel(self._root, {}), examine_launches(self._disk, launches)
 
     def preview(self, plan: NodePlan) -> Preview:
         program, launch = find_program(self._root) or PLACES[0], self._launch_of(showable(plan))

@@ -14,11 +14,11 @@ from kairos_core import (
     OwnNode,
     Supervisor,
     ask_kubelet,
-    is_same_news,
+    is_same_message,
     server_health,
 )
-from kairos_engine_k0s.journal import JOURNAL
 from kairos_engine_k0s.launch import ADMIN, KUBELET_CONFIG, Launch
+from kairos_engine_k0s.log_patterns import JOURNAL
 
 _IN_USE = {"controller": "/run/k0s/kubelet-direct.conf", "worker": "/run/k0s/nllb/kubeconfig.yaml"}
 """By role, the kubeconfig that the kubelet uses if it exists: for the local API server, or the local load balancer.
@@ -90,6 +90,6 @@ class Examiner:
         secrets = [secret.get_secret_value() for secret in launch.environment.values()]
         secrets += [launch.token.content] if launch.token else []
         status = JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(launch.service), secrets)
-        if not is_same_news(status.message, self._message):  # each new message is sent to every node
+        if not is_same_message(status.message, self._message):  # each new message is sent to every node
             self._message = status.message
         return Health(status=replace(status, message=self._message))

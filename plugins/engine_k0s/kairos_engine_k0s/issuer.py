@@ -11,8 +11,8 @@ import json
 import re
 
 from kairos_core import Disk, EngineError, File, NodePlan, run_program
+from kairos_engine_k0s.binary import create_tokens
 from kairos_engine_k0s.launch import ADMIN, HOME, Launch
-from kairos_engine_k0s.program import create_tokens
 from kairos_engine_k0s.tokens import authority_of, id_of
 
 TOKENS = f"{HOME.state}/tokens.json"

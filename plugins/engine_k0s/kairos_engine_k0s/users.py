@@ -9,7 +9,7 @@ import asyncio
 import logging
 from pathlib import Path
 
-from kairos_core import Disk, EngineError, Finding, Verdict, locate_program, run_program
+from kairos_core import Disk, EngineError, Finding, Severity, locate_program, run_program
 from kairos_engine_k0s.launch import Launch
 
 _log = logging.getLogger(__name__)
@@ -38,9 +38,9 @@ def examine_users(disk: Disk, launch: Launch) -> Finding:
     """Check that a controller's users exist. Raises EngineError."""
     missing = " ".join(_missing(disk, launch))
     if not missing:
-        return Finding("k0s users", Verdict.OK, "k0s has its system users")
+        return Finding("k0s users", Severity.OK, "k0s has its system users")
     remedy = f"with k0s 1.34 or later: for u in {missing}; do useradd --system $u; done; kairos engine restart"
-    return Finding("k0s users", Verdict.NOTE, f"parts of k0s run as root, since users are missing: {missing}", remedy)
+    return Finding("k0s users", Severity.NOTE, f"parts of k0s run as root, since users are missing: {missing}", remedy)
 
 
 def _missing(disk: Disk, launch: Launch) -> list[str]:

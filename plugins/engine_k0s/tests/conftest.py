@@ -16,7 +16,7 @@ from kairos_engine_k0s import ControllerSettings, K0sEngine, WorkerSettings
 from kairos_engine_k0s.launch import HOME
 
 from kairos_core import Attachment, Engine, EngineStatus, Join, NodePlan, Role, SecretStr
-from kairos_core.service.child import Child
+from kairos_core.service.child_process import ChildProcess
 from kairos_testing.k0s import install_stand_in
 from kairos_testing.machines import STATE_TIMEOUT, EngineMachine, in_directories, machines
 
@@ -57,7 +57,7 @@ class Machine(EngineMachine):
             ControllerSettings(args=own, config={"spec": spec | {"api": {"port": self.port, **spec.get("api", {})}}}),
             WorkerSettings(args=own),
             root=self.root,
-            supervisor=Child(HOME, self.root, back_off=(0.2,)),
+            supervisor=ChildProcess(HOME, self.root, back_off=(0.2,)),
         )
 
     def plan(self, role: Role, join: Join | None = None) -> NodePlan:

@@ -22,7 +22,7 @@ from kairos_core import (
     NodePlan,
     Role,
     SecretStr,
-    Verdict,
+    Severity,
 )
 from kairos_testing.supervisors import FakeSupervisor
 
@@ -186,7 +186,7 @@ async def test_a_new_controller_gets_the_missing_system_users(machine: Machine) 
     users = [line.split(":") for line in (machine.root / "etc/passwd").read_text().splitlines()]
     assert [user[0] for user in users] == ["etcd", "konnectivity-server", "kube-apiserver", "kube-scheduler"]
     assert users[1][1].startswith("--system ")
-    assert _users_finding(machine).verdict is Verdict.OK
+    assert _users_finding(machine).verdict is Severity.OK
 
 
 @pytest.mark.parametrize("reason", ["it has data", "useradd fails"])
@@ -197,7 +197,7 @@ async def test_a_controller_without_its_users_runs_and_the_doctor_says_so(machin
     await machine.engine().apply(MASTER)
     assert machine.supervisor.orders() == ["restart k0scontroller"]
     finding = _users_finding(machine)
-    assert finding.verdict is Verdict.NOTE
+    assert finding.verdict is Severity.NOTE
     assert "for u in konnectivity-server kube-apiserver kube-scheduler;" in finding.remedy
 
 

@@ -12,8 +12,8 @@ import threading
 from pathlib import Path
 
 from kairos_core import Disk, EngineError
-from kairos_engine_k3s.part import check_room
-from kairos_engine_k3s.program import UnfitError
+from kairos_engine_k3s.binary import UnfitError
+from kairos_engine_k3s.partial_download import check_room
 from kairos_engine_k3s.release import Assets, parse_sums
 
 

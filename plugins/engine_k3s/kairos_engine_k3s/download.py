@@ -22,8 +22,8 @@ from urllib.parse import urlsplit
 from urllib.request import HTTPRedirectHandler, Request, build_opener
 
 from kairos_core import EngineError
-from kairos_engine_k3s.part import Part, check_room, opened_part
-from kairos_engine_k3s.program import UnfitError
+from kairos_engine_k3s.binary import UnfitError
+from kairos_engine_k3s.partial_download import Part, check_room, opened_part
 from kairos_engine_k3s.progress import Progress
 from kairos_engine_k3s.release import parse_channel
 

@@ -33,19 +33,19 @@ from kairos_core import (
     node_networks,
     with_server,
 )
-from kairos_engine_k3s.advice import advise
+from kairos_engine_k3s.binary import PROGRAM, find_program, link_kubectl, program_version, told_version, unlink_kubectl
+from kairos_engine_k3s.config_checks import advise
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.dual_stack import stable_ipv6
-from kairos_engine_k3s.examination import examine, examine_launches, inbound_of
 from kairos_engine_k3s.flannel import pod_networks
 from kairos_engine_k3s.health import Examiner
 from kairos_engine_k3s.installer import Installer
-from kairos_engine_k3s.journal import JOURNAL
 from kairos_engine_k3s.launch import AGENT_TOKEN, HOME, Launch, block_of, launch_of, launch_on, token_of, with_token
+from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.manifests import emptied_files
-from kairos_engine_k3s.part import remove_parts
+from kairos_engine_k3s.partial_download import remove_parts
+from kairos_engine_k3s.preflight import examine, examine_launches, inbound_of
 from kairos_engine_k3s.preview import steps_of
-from kairos_engine_k3s.program import PROGRAM, find_program, link_kubectl, program_version, told_version, unlink_kubectl
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.teardown import tear_down
 from kairos_engine_k3s.tokens import Memory, authority, next_token, password, shared_token

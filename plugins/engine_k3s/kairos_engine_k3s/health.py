@@ -15,12 +15,12 @@ from kairos_core import (
     OwnNode,
     Supervisor,
     ask_kubelet,
-    is_same_news,
+    is_same_message,
     server_health,
 )
 from kairos_engine_k3s.crash_loop import CrashLoop
-from kairos_engine_k3s.journal import JOURNAL
 from kairos_engine_k3s.launch import Launch
+from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.membership import way_back
 
 _JOIN_ANEW = "To let it join again: kairos engine restart"
@@ -54,7 +54,7 @@ class Examiner:
         if status.state is EngineState.READY and self._told.state is not EngineState.READY:
             self._mended = (await self._supervisor.log(launch.service))[-_BOOKMARK:]
         is_old = replace(status, message="") == replace(self._told, message="")
-        if not is_old or not is_same_news(status.message, self._told.message):
+        if not is_old or not is_same_message(status.message, self._told.message):
             self._told = status
         return self._told
 

@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import Finding, Verdict
+from kairos_core import Finding, Severity
 
 _POLICY = "usr/share/selinux/packages/k3s.pp"
 _LABEL = "container_runtime_exec_t"
@@ -23,19 +23,19 @@ def examine_host(root: Path, program: str | None) -> Iterator[Finding]:
     units = sorted({link.name for link in root.glob("etc/systemd/system/*.wants/nm-cloud-setup.*")})
     if units:
         message = "nm-cloud-setup is enabled; its routing rules can send pod traffic to the wrong interface"
-        yield Finding("nm-cloud-setup", Verdict.NOTE, message, f"systemctl disable {' '.join(units)}; reboot")
+        yield Finding("nm-cloud-setup", Severity.NOTE, message, f"systemctl disable {' '.join(units)}; reboot")
 
 
 def _selinux(root: Path, program: str | None) -> Finding:
     if not (root / _POLICY).exists():
         remedy = "install the packages container-selinux and k3s-selinux: https://docs.k3s.io/advanced#selinux-support"
-        return Finding("SELinux", Verdict.NOTE, "SELinux is enforcing, and the policy for k3s is missing", remedy)
+        return Finding("SELinux", Severity.NOTE, "SELinux is enforcing, and the policy for k3s is missing", remedy)
     if program is not None and _LABEL not in _context(program):
         message = f"SELinux is enforcing, and {program} is not labeled {_LABEL}"
         return Finding(
-            "SELinux", Verdict.NOTE, message, f"chcon -t {_LABEL} {shlex.quote(program)}; kairos engine restart"
+            "SELinux", Severity.NOTE, message, f"chcon -t {_LABEL} {shlex.quote(program)}; kairos engine restart"
         )
-    return Finding("SELinux", Verdict.OK, "enforcing, with the policy for k3s")
+    return Finding("SELinux", Severity.OK, "enforcing, with the policy for k3s")
 
 
 def _is_enforcing(root: Path) -> bool:

@@ -11,7 +11,7 @@ from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
 from kairos_engine_k3s.launch import HOME
 
 from kairos_core import Attachment, Join, NodePlan, Role, SecretStr
-from kairos_core.service.child import Child
+from kairos_core.service.child_process import ChildProcess
 from kairos_testing.k3s import install_stand_in
 from kairos_testing.machines import EngineMachine, in_directories, machines
 
@@ -28,7 +28,7 @@ class Machine(EngineMachine):
             ServerSettings(args=(f"--https-listen-port={self.port}", *own)),
             AgentSettings(args=own),
             root=self.root,
-            supervisor=Child(HOME, self.root, back_off=(back_off,)),
+            supervisor=ChildProcess(HOME, self.root, back_off=(back_off,)),
         )
 
     def plan(self, role: Role, join: Join | None = None) -> NodePlan:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 from kairos_engine_k3s.airgap import copy_images, copy_verified, images_in, program_in
+from kairos_engine_k3s.binary import UnfitError
 from kairos_engine_k3s.launch import HOME
-from kairos_engine_k3s.program import UnfitError
 from kairos_engine_k3s.release import assets_of
 
 from kairos_core import Disk, EngineError

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 from kairos_engine_k3s import K3sEngine, ServerSettings
+from kairos_engine_k3s.binary import PROGRAM
 from kairos_engine_k3s.launch import HOME
-from kairos_engine_k3s.program import PROGRAM
 
 from kairos_core import Attachment, Disk, EngineError, NodePlan, Role, SecretStr
 from kairos_testing.supervisors import FakeSupervisor

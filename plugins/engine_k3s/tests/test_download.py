@@ -17,9 +17,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kairos_engine_k3s import download
+from kairos_engine_k3s.binary import UnfitError
 from kairos_engine_k3s.download import Downloader, Patience
-from kairos_engine_k3s.part import opened_part, remove_parts
-from kairos_engine_k3s.program import UnfitError
+from kairos_engine_k3s.partial_download import opened_part, remove_parts
 from kairos_engine_k3s.progress import Progress
 
 from kairos_core import EngineError

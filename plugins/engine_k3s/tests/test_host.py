@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from kairos_engine_k3s.host import examine_host
 
-from kairos_core import Verdict
+from kairos_core import Severity
 
 
 def write(root: Path, name: str, text: str = "") -> None:
@@ -32,7 +32,7 @@ def test_enforcing_selinux_needs_the_policy_and_then_the_label(tmp_path: Path, m
     (found,) = examine_host(tmp_path, program)
     assert found.remedy.startswith(f"chcon -t container_runtime_exec_t {program};")
     monkeypatch.setattr(os, "getxattr", lambda *_: b"system_u:object_r:container_runtime_exec_t:s0\0")
-    assert [found.verdict for found in examine_host(tmp_path, program)] == [Verdict.OK]
+    assert [found.verdict for found in examine_host(tmp_path, program)] == [Severity.OK]
 
 
 def test_the_enabled_units_of_nm_cloud_setup_are_named(tmp_path: Path) -> None:

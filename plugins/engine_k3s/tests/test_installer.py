@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 from kairos_engine_k3s import K3sEngine, ServerSettings, download, installer
+from kairos_engine_k3s.binary import PROGRAM
 from kairos_engine_k3s.blocking import in_thread
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import HOME
-from kairos_engine_k3s.program import PROGRAM
 from kairos_engine_k3s.settings import Install
 
 from kairos_core import Attachment, Disk, EngineError, EngineState, NodePlan, Role
-from kairos_core.service.child import Child
+from kairos_core.service.child_process import ChildProcess
 from kairos_testing.releases import Releases, served
 
 OLD, NEW = "v1.30.8+k3s1", "v1.31.4+k3s1"
@@ -234,7 +234,7 @@ async def test_the_status_says_how_far_the_download_is_and_the_log_does_not(
     releases.add("v1.32.0+k3s1", "k3s", b"x" * (4 << 20))
     releases.wait = 0.0001
     install = Install.checked({"url": releases.url, "version": "v1.32.0+k3s1"})
-    engine = K3sEngine(ServerSettings(install=install), root=disk.root, supervisor=Child(HOME, disk.root))
+    engine = K3sEngine(ServerSettings(install=install), root=disk.root, supervisor=ChildProcess(HOME, disk.root))
     applying = asyncio.create_task(engine.apply(NodePlan(Role.MASTER, "a", Attachment())))
     said = []
     while not applying.done():

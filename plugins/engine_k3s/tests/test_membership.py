@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from kairos_engine_k3s.journal import JOURNAL
 from kairos_engine_k3s.launch import Launch
+from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.membership import way_back
 
 LAUNCH = Launch("k3s", ("server", "--node-name=edge-1", "--node-ip=10.0.0.9", "--cluster-init"), {})

@@ -30,12 +30,12 @@ from kairos_engine_kubeadm import etcd, preview
 from kairos_engine_kubeadm.addons import forget_addons
 from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
 from kairos_engine_kubeadm.endpoint import ApiEndpoint
-from kairos_engine_kubeadm.examination import examine, inbound
 from kairos_engine_kubeadm.health import Health
 from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, wanted_service
 from kairos_engine_kubeadm.membership import Action
 from kairos_engine_kubeadm.paths import HOME
 from kairos_engine_kubeadm.pod_network import PodNetwork
+from kairos_engine_kubeadm.preflight import examine, inbound
 from kairos_engine_kubeadm.programs import PROGRAMS, find, kubectl_command, require
 from kairos_engine_kubeadm.reconciler import Reconciler
 from kairos_engine_kubeadm.settings import KubeadmSettings

@@ -12,7 +12,7 @@ from kairos_core import (
     OwnNode,
     SecretStr,
     Supervisor,
-    is_same_news,
+    is_same_message,
     server_health,
     with_server,
 )
@@ -43,7 +43,7 @@ class Health:
             error = work.errors.get("kubeadm") if work else None
             message = error or (work.activity if work else "") or "kubeadm has not finished"
             status = await self._explained(EngineState.FAILED if error else EngineState.STARTING, message)
-        if not is_same_news(status.message, self._message):
+        if not is_same_message(status.message, self._message):
             self._message = status.message
         return replace(status, message=self._message)
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 import shlex
 
-from kairos_core import API_PORT, File, Journal, NodePlan, Service, Supervisor, WantedService
+from kairos_core import API_PORT, File, LogParser, NodePlan, Service, Supervisor, WantedService
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import SECRETS
 
 SERVICE = "kubelet"
 
-JOURNAL = Journal(
+JOURNAL = LogParser(
     program="the kubelet",
     start=re.compile(r"^Started .*run by Kairos"),
     lines={"fatal": re.compile(r'^E\d{4} .*\] ("command failed".*)$')},

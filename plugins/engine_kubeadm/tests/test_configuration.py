@@ -10,8 +10,8 @@ from kairos_engine_kubeadm.tokens import JoinSecrets
 
 from kairos_core import Join, Role
 from kairos_core.config import parse_config
-from kairos_core.config.ranges import shared_ranges
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.config.cidr_overlap import shared_ranges
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import Network
 from kairos_testing.plans import NETWORKS, plan_of
 

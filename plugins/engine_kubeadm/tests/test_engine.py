@@ -10,7 +10,7 @@ from kairos_engine_kubeadm.kubelet import wanted_service
 from kairos_engine_kubeadm.nodes import PodSubnet, parse_node
 from kairos_engine_kubeadm.programs import failure_reason
 
-from kairos_core import Attachment, EngineError, Join, Manifest, Role, SecretStr, Service, Verdict
+from kairos_core import Attachment, EngineError, Join, Manifest, Role, SecretStr, Service, Severity
 from kairos_core.service.systemd import Systemd
 from kairos_testing.plans import CLUSTER_TOKEN, NETWORKS, plan_of
 from kairos_testing.records import Left, check_damaged_record, check_log, check_no_service
@@ -48,7 +48,7 @@ async def test_a_plan_that_cannot_run_changes_nothing(left, plan, message):
 
 
 def test_doctor_names_all_that_an_empty_machine_lacks(left):
-    wrong = {each.check: each for each in left.engine().examine([MASTER]) if each.verdict is Verdict.WRONG}
+    wrong = {each.check: each for each in left.engine().examine([MASTER]) if each.verdict is Severity.WRONG}
     assert wrong["kubeadm"].message == "not installed: kubeadm, kubelet, kubectl, ip, nft"
     assert wrong["container runtime"].remedy
     assert wrong["CNI plugins"].remedy

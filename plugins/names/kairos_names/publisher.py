@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
-from kairos_core import Address, ClusterObjects, Finding, JobHost, KairosError, Verdict, card_addresses
+from kairos_core import Address, ClusterObjects, Finding, JobHost, KairosError, Severity, interface_addresses
 from kairos_names import coredns
 from kairos_names.hosts_file import HostsFile
 from kairos_names.job import NamesSettings
@@ -106,7 +106,7 @@ class Publisher:
             except KairosError as error:
                 if check not in self._findings:
                     logger.info("%s: %s", check, error)
-                self._findings[check] = Finding(check, Verdict.NOTE, str(error), remedy)
+                self._findings[check] = Finding(check, Severity.NOTE, str(error), remedy)
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPAIR_INTERVAL):
                     await changed.wait()
@@ -116,9 +116,9 @@ class Publisher:
         if faults:
             more = [f"and {len(faults) - MAX_FAULTS} more"] if len(faults) > MAX_FAULTS else []
             remedy = "rename the machine, or remove the record: kairos name remove NAME"
-            self._findings["names"] = Finding("names", Verdict.NOTE, "; ".join(faults[:MAX_FAULTS] + more), remedy)
+            self._findings["names"] = Finding("names", Severity.NOTE, "; ".join(faults[:MAX_FAULTS] + more), remedy)
         else:
-            self._findings["names"] = Finding("names", Verdict.OK, f"names below .{DOMAIN}: {len(self._zone.names)}")
+            self._findings["names"] = Finding("names", Severity.OK, f"names below .{DOMAIN}: {len(self._zone.names)}")
 
     async def _write_hosts(self) -> None:
         writing = asyncio.create_task(asyncio.to_thread(self._hosts.write, self._zone.host_lines()))
@@ -130,7 +130,7 @@ class Publisher:
     async def _listen(self) -> None:
         """Keep the DNS server on this node's VPN address, also when that changes or its interface is made anew."""
         me, port = self._host.me, self._settings.port
-        interface = next((each.interface for each in card_addresses() if str(each.own.ip) == me.address), "")
+        interface = next((each.interface for each in interface_addresses() if str(each.own.ip) == me.address), "")
         index = next((index for index, name in socket.if_nameindex() if name == interface), 0)
         wanted = (Address(str(me.address), port), index) if port and index and me.is_in_vpn else None
         try:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kairos_core import Finding, PeerId, Verdict
+from kairos_core import Finding, PeerId, Severity
 from kairos_net_kubevip.settings import KubeVipSettings
 
 TOPIC = "kubevip"
@@ -43,9 +43,9 @@ def disagreements(claims: Mapping[PeerId, Mapping[str, Any]], own: PeerId) -> It
         theirs = {key: str(claim[key])[:_LONGEST] for key in ("eip", "interface") if key in claim}
         if peer != own and theirs.get("eip") != mine.get("eip"):
             message = f"node {peer.short} has kubevip.eip {theirs.get('eip')!r}, this one {mine.get('eip')!r}"
-            yield Finding("elastic IP", Verdict.WRONG, message, "make kubevip.eip equal on all nodes")
+            yield Finding("elastic IP", Severity.WRONG, message, "make kubevip.eip equal on all nodes")
         elif peer != own and {"interface"} <= theirs.keys() & mine.keys() and theirs["interface"] != mine["interface"]:
             there, here = (repr(each["interface"] or "the default route's") for each in (theirs, mine))
             message = f"kube-vip needs the interface {there} at node {peer.short}, and {here} here: a DaemonSet has one"
             remedy = "if both can be masters, set kubevip.static_pod: true on all nodes"
-            yield Finding("elastic IP", Verdict.NOTE, message, remedy)
+            yield Finding("elastic IP", Severity.NOTE, message, remedy)

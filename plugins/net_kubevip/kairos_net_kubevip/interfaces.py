@@ -10,7 +10,7 @@ import socket
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from pathlib import Path
 
-from kairos_core import NetworkError, card_addresses, is_lan_interface
+from kairos_core import NetworkError, interface_addresses, is_lan_interface
 from kairos_net_kubevip.settings import Ip
 
 _PROC = Path("/proc/thread-self/net")
@@ -70,7 +70,9 @@ def _ipv4_address(name: str, eip: Ip) -> IPv4Interface | None:
 
     The elastic IP is returned if there is no other: then the operator took the machine's own address for it.
     """
-    found = [each.own for each in card_addresses() if each.interface == name and isinstance(each.own, IPv4Interface)]
+    found = [
+        each.own for each in interface_addresses() if each.interface == name and isinstance(each.own, IPv4Interface)
+    ]
     found.sort(key=lambda own: (own.ip == eip, own.network.prefixlen == own.max_prefixlen, eip not in own.network))
     return found[0] if found else None
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kairos_core import NetworkHost, PeerId, PeerLink
-from kairos_core.protocol.identity import Identity
+from kairos_core.crypto.identity import Identity
 
 
 class Host(NetworkHost):

@@ -6,8 +6,8 @@ import pytest
 from kairos_net_kubevip import KubeVipSettings
 from kairos_net_kubevip.claims import claim_of, disagreements, named_interface
 
-from kairos_core import Verdict
-from kairos_core.protocol.identity import Identity
+from kairos_core import Severity
+from kairos_core.crypto.identity import Identity
 
 EIP = "192.168.1.110"
 HERE, THERE = (Identity(bytes([seed] * 32)).peer_id for seed in (1, 2))
@@ -37,7 +37,7 @@ def test_nodes_whose_cards_differ_agree_where_each_has_the_default_route() -> No
 def test_a_daemonset_that_must_name_two_interfaces_is_told_with_the_way_out() -> None:
     settings, pod = KubeVipSettings(eip=EIP), KubeVipSettings(eip=EIP, static_pod=True)
     [found] = disagreements({HERE: claim_of(settings, None), THERE: claim_of(settings, "eth7")}, HERE)
-    assert found.verdict is Verdict.NOTE
+    assert found.verdict is Severity.NOTE
     assert f"'eth7' at node {THERE.short}" in found.message
     assert "static_pod: true" in found.remedy
     assert list(disagreements({HERE: claim_of(pod, "eth0"), THERE: claim_of(pod, "eth7")}, HERE)) == []
@@ -46,4 +46,4 @@ def test_a_daemonset_that_must_name_two_interfaces_is_told_with_the_way_out() ->
 
 def test_nodes_with_different_addresses_are_told() -> None:
     [found] = disagreements({HERE: {"eip": EIP}, THERE: {"eip": "x" * 999}}, HERE)
-    assert (found.verdict, len(found.message) < 200) == (Verdict.WRONG, True)
+    assert (found.verdict, len(found.message) < 200) == (Severity.WRONG, True)

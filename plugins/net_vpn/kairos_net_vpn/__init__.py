@@ -1,1 +1,3 @@
-"""Kairos' VPN between its nodes. This module imports nothing, since the data plane's process loads it too."""
+"""The VPN between Kairos nodes. The data plane loads this module too, so it imports nothing heavy."""
+
+import kairos_core  # noqa: F401 - resolves the old paths of modules that have moved

@@ -12,24 +12,24 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkError, NetworkHost, PeerId, VpnSettings
-from kairos_net_vpn import examination
+from kairos_net_vpn import preflight
 from kairos_net_vpn.dataplane.messages import Configure
-from kairos_net_vpn.machine import masquerade
-from kairos_net_vpn.machine.address_monitor import AddressMonitor
-from kairos_net_vpn.machine.device import TunDevice
-from kairos_net_vpn.machine.forwarding import ensure_forwarding
-from kairos_net_vpn.machine.lan import Lan, is_up, read_lan
-from kairos_net_vpn.machine.offloads import Offloads
-from kairos_net_vpn.members import stock_peers
+from kairos_net_vpn.host import masquerade
+from kairos_net_vpn.host.address_monitor import AddressMonitor
+from kairos_net_vpn.host.device import TunDevice
+from kairos_net_vpn.host.forwarding import ensure_forwarding
+from kairos_net_vpn.host.lan import Lan, is_up, read_lan
+from kairos_net_vpn.host.offloads import Offloads
+from kairos_net_vpn.members import guests
 from kairos_net_vpn.members.admin_requests import AdminRequests, ThisNode
-from kairos_net_vpn.members.diagnosis import DROP_WINDOW, Condition, diagnose
+from kairos_net_vpn.members.checks import DROP_WINDOW, Condition, diagnose
 from kairos_net_vpn.members.exits import Exits, remove_leftovers
+from kairos_net_vpn.members.external_endpoints import OutsideEndpoints
 from kairos_net_vpn.members.guest_rules import GuestRules
-from kairos_net_vpn.members.outside import OutsideEndpoints
+from kairos_net_vpn.members.guests import STOCK_PEERS_TOPIC, AdmittedPeer, admitted_peers
 from kairos_net_vpn.members.report import DataPlaneState, report
 from kairos_net_vpn.members.roster import RECORD_VERSION, VPN_TOPIC, Roster, RosterView, RoutePolicy, make_roster
 from kairos_net_vpn.members.statistics import DeadPeerDetection, RecentDrops
-from kairos_net_vpn.members.stock_peers import STOCK_PEERS_TOPIC, AdmittedPeer, admitted_peers
 from kairos_net_vpn.members.ula import ULA_PURPOSE, ula_address, ula_subnet
 from kairos_net_vpn.preparation import open_sockets, require_free_address, require_free_pool
 from kairos_net_vpn.records.drops import VpnDrop
@@ -85,12 +85,12 @@ class VpnNetwork(Network):
         if self._attached is not None:
             return tuple(self._attached.examine())
         lan = read_lan(self._settings.interface)
-        findings = list(examination.examine(self._settings, lan))
+        findings = list(preflight.examine(self._settings, lan))
         if self._settings.create:
             try:
                 require_free_pool(self._settings, lan)
             except NetworkError as error:
-                findings.append(examination.overlap(error))
+                findings.append(preflight.overlap(error))
         return findings
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
@@ -325,7 +325,7 @@ class _AttachedNode:
         )
         node_keys = [value.get("key") for value in view.entries.values()]
         self._stock_peers, malformed = admitted_peers(host.published(STOCK_PEERS_TOPIC), view.leases, node_keys)
-        view = stock_peers.add_to_view(view, self._stock_peers)
+        view = guests.add_to_view(view, self._stock_peers)
         if self._roster is None or self._roster[0] != view:  # most changes of the ledger do not concern the VPN
             self._roster = view, make_roster(view)
         roster = self._roster[1]
@@ -334,7 +334,7 @@ class _AttachedNode:
             _log.warning("peer %s published something that is not a VPN entry", peer)
             host.dropped(f"vpn_{VpnDrop.BAD_TOPIC}")
         self._unusable = unusable
-        peers = stock_peers.configure_stock_peers(roster.peers, self._stock_peers, self._node.secret)
+        peers = guests.configure_stock_peers(roster.peers, self._stock_peers, self._node.secret)
         peers = self._guests.restrict(peers, self._stock_peers)
         # A guest that the previous agent served must not stay in the data plane while its rules are replaced.
         nodes = (key for key in node_keys if isinstance(key, bytes))

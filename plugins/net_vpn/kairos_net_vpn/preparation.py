@@ -8,8 +8,8 @@ from contextlib import contextmanager, nullcontext
 from ipaddress import IPv4Address
 
 from kairos_core import NetworkError, NetworkHost, VpnSettings
-from kairos_net_vpn.machine.device import open_udp
-from kairos_net_vpn.machine.lan import Lan, interface_of
+from kairos_net_vpn.host.device import open_udp
+from kairos_net_vpn.host.lan import Lan, interface_of
 from kairos_net_vpn.members.roster import VPN_TOPIC
 from kairos_net_vpn.supervision import handover
 from kairos_net_vpn.supervision.handover import RunningDataPlane

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from kairos_net_vpn.dataplane.tunnel import Tunnel
-from kairos_net_vpn.machine.prefixes import Inside
+from kairos_net_vpn.host.prefixes import Inside
 from kairos_net_vpn.peers.handshakes import Environment
 from kairos_net_vpn.peers.path_selection import UnderlayFacts
 from kairos_net_vpn.peers.peer import Endpoint, PeerState

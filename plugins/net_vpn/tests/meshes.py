@@ -11,7 +11,7 @@ from kairos_net_vpn.dataplane.inbound import InboundPipeline
 from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
-from kairos_net_vpn.machine.offloads import Offloads
+from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.records.datagrams import UDP_SEGMENT
 from kairos_net_vpn.records.drops import VpnDrop
 

@@ -8,8 +8,8 @@ import time
 from typing import Any
 
 import pytest
-from kairos_net_vpn.machine import address_monitor
-from kairos_net_vpn.machine.address_monitor import AddressMonitor
+from kairos_net_vpn.host import address_monitor
+from kairos_net_vpn.host.address_monitor import AddressMonitor
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn import network
-from kairos_net_vpn.machine.lan import ConnectedNetwork, Lan
+from kairos_net_vpn.host.lan import ConnectedNetwork, Lan
 from kairos_net_vpn.members.ula import ula_address, ula_subnet
 from kairos_net_vpn.network import VpnNetwork
 

@@ -6,7 +6,7 @@ from ipaddress import IPv4Network, IPv6Network
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_vpn.machine.prefixes import Inside
+from kairos_net_vpn.host.prefixes import Inside
 from kairos_net_vpn.peers.endpoints import Endpoints
 
 BOTH, ONLY_4 = Endpoints(socket.AF_INET6), Endpoints(socket.AF_INET)

@@ -2,7 +2,7 @@
 
 from ipaddress import ip_network
 
-from kairos_net_vpn.machine.lan import ConnectedNetwork
+from kairos_net_vpn.host.lan import ConnectedNetwork
 from kairos_net_vpn.members.roster import RosterView, make_roster
 
 from kairos_core import Address, PeerId, PeerLink

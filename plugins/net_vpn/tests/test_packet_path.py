@@ -16,7 +16,7 @@ from kairos_net_vpn.dataplane.inbound import InboundPipeline
 from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
-from kairos_net_vpn.machine.offloads import Offloads, has_aes
+from kairos_net_vpn.host.offloads import Offloads, has_aes
 from kairos_net_vpn.records.datagrams import SOL_UDP, UDP_SEGMENT, Buffer, ReceiveBuffer
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.records.loss import INITIAL_LOSS

@@ -11,7 +11,7 @@ from typing import Any
 
 import pluggy
 import pytest
-from kairos_net_vpn.machine.device import _creation_error
+from kairos_net_vpn.host.device import _creation_error
 from kairos_net_vpn.network import VpnNetwork
 from kairos_net_vpn.records.drops import VpnDrop
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_vpn.machine.prefixes import Prefix
+from kairos_net_vpn.host.prefixes import Prefix
 from kairos_net_vpn.routing.pod_routes import PodRoutes
 from kairos_net_vpn.routing.pods import MAX_SHARES, PodClaim, PodPrefixes, assign_pods, halves, parse_pod_prefixes
 

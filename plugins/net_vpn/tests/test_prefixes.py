@@ -6,7 +6,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_vpn.machine.prefixes import NEVER_ROUTED, Inside, Prefix, Prefixes
+from kairos_net_vpn.host.prefixes import NEVER_ROUTED, Inside, Prefix, Prefixes
 
 from kairos_core import vpn_settings
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_vpn.machine.lan import ConnectedNetwork
+from kairos_net_vpn.host.lan import ConnectedNetwork
 from kairos_net_vpn.members.roster import RosterView, RoutePolicy, make_roster, parse_entry
 from kairos_net_vpn.routing.pods import PodPrefixes
 from kairos_net_vpn.routing.subnets import MAX_OFFERED

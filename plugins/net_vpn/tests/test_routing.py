@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_network
 from typing import Any
 
 import pytest
-from kairos_net_vpn.machine.prefixes import Prefix
+from kairos_net_vpn.host.prefixes import Prefix
 from kairos_net_vpn.peers import table
 from kairos_net_vpn.records.drops import VpnDrop
 

@@ -8,7 +8,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_vpn.machine.prefixes import Prefix
+from kairos_net_vpn.host.prefixes import Prefix
 from kairos_net_vpn.routing.subnets import MAX_ACCEPTED, RouteFilter, SubnetOffer, assign_subnets
 
 from kairos_core import DEFAULT_ROUTES, MAX_ROUTES, PeerId

@@ -13,11 +13,11 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Interface, IPv6Network
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkError, NetworkHost, Verdict, VpnSettings
+from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkError, NetworkHost, Severity, VpnSettings
 from kairos_net_wireguard.entries import VPN_TOPIC
-from kairos_net_wireguard.examination import examine
-from kairos_net_wireguard.machine import Lan, ensure_forwarding, has_ipv6, read_lan
+from kairos_net_wireguard.host import Lan, ensure_forwarding, has_ipv6, read_lan
 from kairos_net_wireguard.node import PSK_PURPOSE, AttachedNode, Place
+from kairos_net_wireguard.preflight import examine
 
 if TYPE_CHECKING:
     from kairos_net_wireguard.interface import Interface
@@ -53,7 +53,7 @@ class WireGuardNetwork(Network):
         overlap = next(_overlaps(self._settings, read_lan(self._settings.interface)), "")
         if self._settings.create and overlap:
             remedy = "set another p2p.vpn.subnet on all nodes"
-            findings.append(Finding("VPN addresses", Verdict.WRONG, overlap, remedy))
+            findings.append(Finding("VPN addresses", Severity.WRONG, overlap, remedy))
         return tuple(findings)
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:

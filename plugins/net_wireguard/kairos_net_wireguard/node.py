@@ -14,13 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from kairos_core import Finding, GuestFilter, KairosError, NetworkHost, VpnSettings
 from kairos_net_wireguard.entries import VPN_TOPIC
-from kairos_net_wireguard.kernel_state import EndpointSelection, KernelState, changes
-from kairos_net_wireguard.machine import boot_id, read_lan
-from kairos_net_wireguard.own_pods import OwnPods
-from kairos_net_wireguard.prefixes import Prefix
-from kairos_net_wireguard.report import Condition, diagnose, report
-from kairos_net_wireguard.roster import Roster, RosterView, WantedPeer, make_roster
-from kairos_net_wireguard.stock_peers import (
+from kairos_net_wireguard.guests import (
     STOCK_PEERS_TOPIC,
     StockPeer,
     add_to_view,
@@ -28,6 +22,12 @@ from kairos_net_wireguard.stock_peers import (
     configure,
     restricted,
 )
+from kairos_net_wireguard.host import boot_id, read_lan
+from kairos_net_wireguard.kernel_state import EndpointSelection, KernelState, changes
+from kairos_net_wireguard.pod_routes import OwnPods
+from kairos_net_wireguard.prefixes import Prefix
+from kairos_net_wireguard.report import Condition, diagnose, report
+from kairos_net_wireguard.roster import Roster, RosterView, WantedPeer, make_roster
 
 if TYPE_CHECKING:
     from kairos_net_wireguard.interface import Interface

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from kairos_core import Finding, Verdict
+from kairos_core import Finding, Severity
 from kairos_net_wireguard.kernel_state import SILENT_AFTER, KernelPeer, KernelState
 from kairos_net_wireguard.prefixes import Prefix
 from kairos_net_wireguard.roster import WantedPeer
@@ -86,7 +86,7 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
     """Yield the findings on the running VPN."""
     said = report(condition, unix_now)
     port = f"UDP port {said['port']}"
-    yield Finding("VPN", Verdict.OK, f"{said['interface']} is up with {said['address']}, by the kernel's WireGuard")
+    yield Finding("VPN", Severity.OK, f"{said['interface']} is up with {said['address']}, by the kernel's WireGuard")
     overdue = {base64.b64encode(key).decode() for key, age in condition.since.items() if age >= SESSION_GRACE}
     silent = [
         each["name"] or each["key"][:8]
@@ -95,9 +95,9 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
     ]
     if silent:
         message = f"no handshake with {', '.join(silent)}, though they live"
-        yield Finding("VPN peers", Verdict.WRONG, message, f"let {port} through the firewalls between the nodes")
+        yield Finding("VPN peers", Severity.WRONG, message, f"let {port} through the firewalls between the nodes")
     else:
-        yield Finding("VPN peers", Verdict.OK, f"{said['sessions']} of {said['peers']} have a session")
+        yield Finding("VPN peers", Severity.OK, f"{said['sessions']} of {said['peers']} have a session")
     if condition.trouble:
-        verdict = Verdict.NOTE if condition.has_fallback else Verdict.WRONG
+        verdict = Severity.NOTE if condition.has_fallback else Severity.WRONG
         yield Finding("VPN", verdict, condition.trouble, "see the agent's log")

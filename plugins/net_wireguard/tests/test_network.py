@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kairos_net_wireguard import network, node, own_pods
-from kairos_net_wireguard.machine import Lan
+from kairos_net_wireguard import network, node, pod_routes
+from kairos_net_wireguard.host import Lan
 from kairos_net_wireguard.network import WireGuardNetwork
 
-from kairos_core import Address, NetworkError, PodNetworks, Verdict, VpnSettings
+from kairos_core import Address, NetworkError, PodNetworks, Severity, VpnSettings
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 POOL = IPv4Network("10.1.0.0/24")
@@ -27,8 +27,8 @@ def lan(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (network, node):
         monkeypatch.setattr(module, "read_lan", lambda tunnel: found)
     monkeypatch.setattr(network, "has_ipv6", lambda: True)
-    monkeypatch.setattr(own_pods, "loosen_reverse_path", lambda tunnel: "")
-    monkeypatch.setattr(own_pods, "ROUTE_DELAY", 0)
+    monkeypatch.setattr(pod_routes, "loosen_reverse_path", lambda tunnel: "")
+    monkeypatch.setattr(pod_routes, "ROUTE_DELAY", 0)
     monkeypatch.setattr(node, "DEBOUNCE", 0)
 
 
@@ -116,7 +116,7 @@ async def test_pods_leave_flannels_tunnel_once_others_know_where_ours_are(
 async def test_without_a_fallback_pods_are_routed_at_once_despite_trouble_and_after_a_restart(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(own_pods, "ROUTE_DELAY", 3600)
+    monkeypatch.setattr(pod_routes, "ROUTE_DELAY", 3600)
     monkeypatch.setattr(FakeNetworkHost, "is_needed", True)
     host, wireguard = ledger.host(1, directory=tmp_path), WireGuardNetwork()
     other(ledger, pods={"own": ["192.0.4.0/24"], "ranges": ["192.0.0.0/16"]})
@@ -127,7 +127,7 @@ async def test_without_a_fallback_pods_are_routed_at_once_despite_trouble_and_af
             assert interfaces[-1].routes == dict.fromkeys(IPv4Network("192.0.4.0/24").subnets())
             assert host.published("vpn")[host.identity.peer_id]["pods"]["fallback"] is False
             finding = wireguard.examine()[-1]
-            assert (finding.verdict, finding.message) == (Verdict.WRONG, "the pod range overlaps 192.0.2.0/24 of eth0")
+            assert (finding.verdict, finding.message) == (Severity.WRONG, "the pod range overlaps 192.0.2.0/24 of eth0")
 
 
 async def test_the_interface_stays_while_kubernetes_goes_on(

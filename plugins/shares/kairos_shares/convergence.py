@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from kairos_core import ClusterObjects, EngineError, Finding, Verdict, has_fields
+from kairos_core import ClusterObjects, EngineError, Finding, Severity, has_fields
 from kairos_shares import manifests
 from kairos_shares.catalogue import MAX_CLUSTERS, MAX_PORTS, MAX_SERVICES, Share
 from kairos_shares.job import TOPIC
@@ -109,7 +109,7 @@ class Convergence:
         return self._owned.get(key)
 
     def _note(self, message: str, remedy: str) -> None:
-        finding = Finding(TOPIC, Verdict.NOTE, message, remedy)
+        finding = Finding(TOPIC, Severity.NOTE, message, remedy)
         if finding not in self.findings:
             self.findings.append(finding)
 

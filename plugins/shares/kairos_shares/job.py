@@ -7,7 +7,7 @@ import contextlib
 import logging
 from collections.abc import Sequence
 
-from kairos_core import Finding, Job, JobHost, Verdict, VpnSettings
+from kairos_core import Finding, Job, JobHost, Severity, VpnSettings
 
 logger = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class Shares(Job):
     def _report(self, findings: Sequence[Finding]) -> None:
         for finding in findings:
             if finding not in self._findings:
-                level = logging.INFO if finding.verdict is Verdict.OK else logging.WARNING
+                level = logging.INFO if finding.verdict is Severity.OK else logging.WARNING
                 logger.log(level, "%s", ". ".join(filter(None, (finding.message, finding.remedy))))
         self._findings = findings
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Network
 from typing import Any
 
-from kairos_core import ClusterObjects, EngineError, Finding, JobHost, Member, Verdict
+from kairos_core import ClusterObjects, EngineError, Finding, JobHost, Member, Severity
 from kairos_shares.catalogue import is_namespace, read_shares
 from kairos_shares.convergence import Convergence
 from kairos_shares.job import TOPIC
@@ -38,7 +38,7 @@ class Rounds:
             return await self._converge(ClusterObjects(kubeconfig.get_secret_value(), OWNER))
         except EngineError as error:
             self._stand_back()
-            return [Finding(TOPIC, Verdict.NOTE, f"shares stay as they were: {error}", "kairos engine logs")]
+            return [Finding(TOPIC, Severity.NOTE, f"shares stay as they were: {error}", "kairos engine logs")]
 
     async def _converge(self, cluster: ClusterObjects) -> Sequence[Finding]:
         labelled = await cluster.list("Service", LABEL)
@@ -53,7 +53,7 @@ class Rounds:
             self._last, self._inputs, self._due = last, inputs, time.monotonic() + RESYNC
         self._publish(last.exported, [each for each in members if each.cluster == me.cluster and each.peer != me.peer])
         summary = f"services shared with other clusters: {len(last.exported)}, by other clusters: {last.imported}"
-        return [Finding(TOPIC, Verdict.OK, summary), *obstacles, *last.findings]
+        return [Finding(TOPIC, Severity.OK, summary), *obstacles, *last.findings]
 
     def _publish(self, services: Mapping[str, Any], fellows: Sequence[Member]) -> None:
         """Publish the exports. An empty list is published only to overrule the old list of another master."""
@@ -70,8 +70,8 @@ class Rounds:
 
 def _obstacles(me: Member) -> list[Finding]:
     if not me.is_in_vpn:
-        return [Finding(TOPIC, Verdict.NOTE, "nothing is shared: there is no VPN", "Set p2p.vpn.create: true")]
+        return [Finding(TOPIC, Severity.NOTE, "nothing is shared: there is no VPN", "Set p2p.vpn.create: true")]
     if not is_namespace(me.cluster):
         message = f"nothing is shared: the network id {me.cluster!a} cannot name a namespace in other clusters"
-        return [Finding(TOPIC, Verdict.NOTE, message, "Reach its services with: kairos forward NODE:PORT --manifest")]
+        return [Finding(TOPIC, Severity.NOTE, message, "Reach its services with: kairos forward NODE:PORT --manifest")]
     return []

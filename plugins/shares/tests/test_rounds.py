@@ -10,7 +10,7 @@ import pytest
 from kairos_shares import Shares, convergence, job, rounds
 from kairos_shares.manifests import OWNER
 
-from kairos_core import ClusterObjects, Member, PeerId, Role, SecretStr, Verdict
+from kairos_core import ClusterObjects, Member, PeerId, Role, SecretStr, Severity
 from kairos_testing.jobs import FakeJobHost, check_job, running
 from kairos_testing.k3s.in_process import api_server
 
@@ -39,7 +39,7 @@ class Master(FakeJobHost):
 async def settle(*masters: Master) -> str:
     """Run a round on each master, and return their complaints."""
     findings = [finding for master in masters for finding in await master.rounds.run()]
-    return "\n".join(finding.message for finding in findings if finding.verdict is not Verdict.OK)
+    return "\n".join(finding.message for finding in findings if finding.verdict is not Severity.OK)
 
 
 @pytest.fixture

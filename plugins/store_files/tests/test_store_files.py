@@ -16,7 +16,7 @@ from kairos_store_files import FilesStore
 from kairos_store_files.file import MIN_LOG
 
 from kairos_core import StoreBatch, StoreError
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.disks import (
     check_files_are_private,
     check_full_disk,

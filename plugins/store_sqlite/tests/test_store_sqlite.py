@@ -14,7 +14,7 @@ from kairos_store_sqlite import SqliteStore
 from kairos_store_sqlite.store import APPLICATION, FORMAT
 
 from kairos_core import StoreBatch, StoreError
-from kairos_core.runtime.plugins import load_plugins
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.disks import (
     check_files_are_private,
     check_full_disk,

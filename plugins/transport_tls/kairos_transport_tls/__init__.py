@@ -2,10 +2,10 @@
 
 authority.py   the certificates that follow from a network key       der.py   their DER encoding
 contexts.py    TLS contexts, one pair for each accepted key, chosen by the client's server name (SNI)
-lane.py        a connection up to the end of its TLS handshake
+handshake.py        a connection up to the end of its TLS handshake
 frames.py      bytes of a stream <-> whole messages
 stream.py      a stream, and the greeting that opens it
-dialling.py    streams we open: a race.py between TCP, along a route.py, and a pipe
+dialer.py    streams we open: a dial_race.py between TCP, along a tcp_dial.py, and a pipe
 admission.py   streams that peers open, and their limits
 sockets.py     binding and addresses         datagrams.py   the datagram lane
 pipes/         streams over datagrams, for peers that no TCP reaches

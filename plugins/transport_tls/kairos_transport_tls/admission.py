@@ -12,7 +12,7 @@ from functools import partial
 from kairos_core import Address, Drop, ProtocolError, TransportError, TransportHost
 from kairos_transport_tls.contexts import Contexts, Entrance
 from kairos_transport_tls.drops import TlsDrop
-from kairos_transport_tls.lane import Connection, Lane, open_lane
+from kairos_transport_tls.handshake import Connection, Lane, open_lane
 from kairos_transport_tls.sockets import from_kernel
 from kairos_transport_tls.stream import TlsStream
 

@@ -28,7 +28,7 @@ _REASONS = {
 
 
 _OF_PIPES = b"\x02"
-"""The first byte of the datagrams that carry streams (`pipes/wire.py`)."""
+"""The first byte of the datagrams that carry streams (`reliable_udp/wire.py`)."""
 
 
 class DatagramLane:

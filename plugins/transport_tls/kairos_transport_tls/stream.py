@@ -16,7 +16,7 @@ from kairos_core import MAX_MESSAGE, Address, Drop, PeerId, ProtocolError, Strea
 from kairos_transport_tls.authority import peer_of
 from kairos_transport_tls.contexts import ALPN
 from kairos_transport_tls.frames import FrameDecoder, encode_frame
-from kairos_transport_tls.lane import CLOSE_TIME, Lane
+from kairos_transport_tls.handshake import CLOSE_TIME, Lane
 
 GREETING = b"kairos/1"
 MAX_GREETING = 256

@@ -8,12 +8,12 @@ from kairos_core import Address, Stream, Transport, TransportError, TransportHos
 from kairos_transport_tls.admission import Admission
 from kairos_transport_tls.contexts import Contexts
 from kairos_transport_tls.datagrams import DatagramLane
-from kairos_transport_tls.dialling import Dialler
+from kairos_transport_tls.dialer import Dialler
 from kairos_transport_tls.settings import TlsSettings
 from kairos_transport_tls.sockets import bind
 
 if TYPE_CHECKING:
-    from kairos_transport_tls.pipes.exchange import Exchange
+    from kairos_transport_tls.reliable_udp.endpoint import Exchange
 
 
 class TlsTransport(Transport):
@@ -42,7 +42,7 @@ class TlsTransport(Transport):
         if self._exchange is None:
             assert self._datagrams is not None
             assert self._admission is not None
-            from kairos_transport_tls.pipes.exchange import Exchange  # noqa: PLC0415 - most nodes never need one
+            from kairos_transport_tls.reliable_udp.endpoint import Exchange  # noqa: PLC0415 - most nodes never need one
 
             self._exchange = Exchange(self._host, self._datagrams.send, self._admission.admit)
         return self._exchange

@@ -3,7 +3,7 @@ import ssl
 from contextlib import asynccontextmanager, contextmanager
 
 import pytest
-from kairos_transport_tls import TlsSettings, TlsTransport, race
+from kairos_transport_tls import TlsSettings, TlsTransport, dial_race
 from kairos_transport_tls.authority import Authority, leaf_pem
 from kairos_transport_tls.contexts import ALPN, _load_leaf, server_name
 
@@ -80,4 +80,4 @@ def no_tcp(monkeypatch):
     async def refuse(targets, seconds):
         raise ConnectionRefusedError(111, "Connection refused")
 
-    monkeypatch.setattr(race, "connected", refuse)
+    monkeypatch.setattr(dial_race, "connected", refuse)

@@ -6,7 +6,7 @@ import struct
 from contextlib import AsyncExitStack
 
 import pytest
-from kairos_transport_tls import admission, dialling
+from kairos_transport_tls import admission, dialer
 from kairos_transport_tls.frames import encode_frame
 from kairos_transport_tls.stream import GREETING
 
@@ -268,7 +268,7 @@ async def test_a_server_that_is_not_kairos_is_named_and_costs_two_tries(member):
 
 
 async def test_a_server_that_says_nothing_is_given_up_in_time(member, monkeypatch):
-    monkeypatch.setattr(dialling, "DIAL_TIME", 0.2)
+    monkeypatch.setattr(dialer, "DIAL_TIME", 0.2)
     silent = asyncio.Event()
 
     async def say_nothing(reader, writer):

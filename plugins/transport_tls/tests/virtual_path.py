@@ -6,8 +6,8 @@ import heapq
 import random
 from dataclasses import dataclass, field
 
-from kairos_transport_tls.pipes.pipe import Pipe
-from kairos_transport_tls.pipes.wire import decode_head
+from kairos_transport_tls.reliable_udp.connection import Pipe
+from kairos_transport_tls.reliable_udp.wire import decode_head
 
 from kairos_core import MAX_DATAGRAM, ProtocolError
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core.errors import KairosError
-from kairos_core.runtime.plugins import Kind, load_plugins
+from kairos_core.registry.registry import Kind, load_plugins
 from kairos_testing.k3s import VERSION as FAKE_VERSION
 from kairos_testing.k3s import install_stand_in
 from kairos_testing.kubernetes import Distribution, fetch_kubernetes

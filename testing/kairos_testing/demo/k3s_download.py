@@ -6,8 +6,8 @@ import asyncio
 import os
 from pathlib import Path
 
+from kairos_engine_k3s.binary import PROGRAM
 from kairos_engine_k3s.installer import Installer
-from kairos_engine_k3s.program import PROGRAM
 from kairos_engine_k3s.settings import Install
 
 from kairos_core import Disk, Home

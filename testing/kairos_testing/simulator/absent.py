@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kairos_core.cluster.election import Rules
-from kairos_core.node.dialler import DIAL_AGAIN
-from kairos_core.protocol.buckets import VALUES, VPN_PEERS
-from kairos_core.protocol.entry import LEASE
+from kairos_core.ledger.buckets import VALUES, VPN_PEERS
+from kairos_core.ledger.entry import LEASE
+from kairos_core.node.dialer import DIAL_AGAIN
 from kairos_testing.simulator.hostile import Liar
 from kairos_testing.simulator.node import SimulatedNode
 from kairos_testing.simulator.scenario import AGREE, revive, scenario, split

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
-from kairos_core.cluster.durable import Durable
+from kairos_core.cluster.durable_state import DurableState
+from kairos_core.crypto.identity import Identity
 from kairos_core.node.ready import Place
-from kairos_core.protocol.identity import Identity
 
 SAVE_LAG = 0.05
 """Seconds until a change of the ledger is on disk: the store works in a thread of its own. Younger changes survive a
@@ -22,15 +22,15 @@ class SimulatedDisk:
     """The content of a machine's disk, for its next start."""
 
     identity: Identity
-    durable: Durable
+    durable: DurableState
     entries: dict[Place, bytes] = field(default_factory=dict, repr=False)
     orders: list[bytes] = field(default_factory=list, repr=False)
     roll: Mapping[str, Any] | None = None
     has_kubernetes: bool = False
-    _previous: Durable | None = None
+    _previous: DurableState | None = None
     _young: deque[tuple[float, Place, bytes | None]] = field(default_factory=deque, repr=False)  # with the old bytes
 
-    def save(self, durable: Durable) -> None:
+    def save(self, durable: DurableState) -> None:
         """Save the durable state. On return it is on disk (fsync), unless the disk lies."""
         if durable != self.durable:
             self._previous, self.durable = self.durable, durable
@@ -61,7 +61,7 @@ class SimulatedDisk:
         if self._previous is not None:
             self.durable, self._previous = self._previous, None
 
-    def wipe(self, durable: Durable, identity: Identity | None = None) -> None:
+    def wipe(self, durable: DurableState, identity: Identity | None = None) -> None:
         """Delete all but the identity, or replace that too by `identity`."""
         self.identity = identity or self.identity
         self.durable, self._previous, self.entries, self.has_kubernetes = durable, None, {}, False

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kairos_core.node.gate import Charter, Gate
-from kairos_core.node.governance import Governance
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.token import Terms
+from kairos_core.node.enrollment import Enrollment, TrustState
 from kairos_core.node.ready import Ready
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.key_holder import KeyHolder
-from kairos_core.protocol.orders import Order, OrderBook, sign_order
-from kairos_core.protocol.token import Terms
+from kairos_core.node.signed_orders import SignedOrders
+from kairos_core.trust.secret_rotation import SecretRotation
+from kairos_core.trust.signed_orders import Order, OrderBook, sign_order
 from kairos_testing.simulator.node import SimulatedNode
 
 OPERATOR_KEY = Identity(bytes(range(32)))
@@ -21,12 +21,12 @@ class GovernedNode(SimulatedNode):
     """A node that obeys and carries the operator's orders."""
 
     @property
-    def governance(self) -> Governance:
+    def governance(self) -> SignedOrders:
         assert self.pure.governance is not None
         return self.pure.governance
 
     @property
-    def gate(self) -> Gate:
+    def gate(self) -> Enrollment:
         assert self.pure.gate is not None
         return self.pure.gate
 
@@ -48,11 +48,11 @@ class GovernedNode(SimulatedNode):
             self.flush()
         return ready
 
-    def _load_charter(self) -> Charter:
+    def _load_charter(self) -> TrustState:
         book = OrderBook(OPERATOR_KEY.peer_id, self.keyring.network)
         for raw in self.disk.orders:
             book.take(raw)
-        return Charter(KeyHolder(self.keyring, book, Terms(), self.identity), self.disk.roll)
+        return TrustState(SecretRotation(self.keyring, book, Terms(), self.identity), self.disk.roll)
 
 
 def give(node: SimulatedNode, kind: str, subject: object, body: Mapping[str, Any]) -> None:

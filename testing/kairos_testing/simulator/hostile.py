@@ -12,10 +12,10 @@ from dataclasses import replace
 from kairos_core.cluster.election import Rules
 from kairos_core.cluster.paxos import LAST_ROUND, MAX_ROUND_LEAP, Ballot, Decision, VoterRegister
 from kairos_core.cluster.view import GENERATION_BYTES
+from kairos_core.ledger import buckets
+from kairos_core.ledger.entry import Entry, pack, sign_entry
+from kairos_core.ledger.hybrid_clock import stamp
 from kairos_core.model import Role
-from kairos_core.protocol import buckets
-from kairos_core.protocol.clock import stamp
-from kairos_core.protocol.entry import Entry, pack, sign_entry
 from kairos_testing.simulator.invariants import Violation
 from kairos_testing.simulator.node import SimulatedNode
 from kairos_testing.simulator.scenario import (

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 
 from kairos_core.cluster import roles
 from kairos_core.cluster.actions import Actions
-from kairos_core.cluster.departure import Expulsion
-from kairos_core.cluster.durable import Durable
+from kairos_core.cluster.durable_state import DurableState
+from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Ballot, Decision
+from kairos_core.ledger.entry import Entry
 from kairos_core.model import PeerId, Role
-from kairos_core.protocol.entry import Entry
 
 if TYPE_CHECKING:
     from kairos_testing.simulator.node import SimulatedNode
@@ -45,7 +45,7 @@ class Watch:
         self._members: set[tuple[str, PeerId]] = set()
         self._votes: dict[tuple[Generation, Ballot], Decision] = {}
 
-    def saving(self, node: SimulatedNode, durable: Durable, published: Sequence[Entry]) -> None:
+    def saving(self, node: SimulatedNode, durable: DurableState, published: Sequence[Entry]) -> None:
         """Check that the input which has changed a node's durable state has published nothing yet."""
         if published and durable != node.disk.durable:
             raise self._violation(f"{node.name} publishes in {published[0].bucket} before it has saved")
@@ -84,7 +84,7 @@ class Watch:
         if durable.intent != actions.decision.cluster_id:
             raise self._violation(f"{node.name} initialises {actions.decision.cluster_id} without a durable intent")
 
-    def expelled(self, master: SimulatedNode, who: Expulsion) -> None:
+    def expelled(self, master: SimulatedNode, who: NodeRemoval) -> None:
         """Check that a master only expels nodes that have asked for it, were silent for long, or lost their disks."""
         node = next(node for node in self._world.nodes if node.peer == who.peer)
         is_leaving = bool(node.durable.leaving) or node.view().wish_of(node.peer) is Role.NONE

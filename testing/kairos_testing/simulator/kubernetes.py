@@ -7,8 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kairos_core.cluster.actions import Actions
-from kairos_core.cluster.departure import Expulsion
-from kairos_core.cluster.view import Farewell
+from kairos_core.cluster.node_removal import NodeRemoval
+from kairos_core.cluster.view import RemovalStatus
 from kairos_core.model import EngineState, EngineStatus
 from kairos_core.settings import SecretStr
 
@@ -41,7 +41,7 @@ class SimulatedKubernetes:
         self._served = EngineStatus(EngineState.READY)  # as a master
         self._ready_at: float | None = None
         self._is_ending = False
-        self._expelling: set[Expulsion] = set()
+        self._expelling: set[NodeRemoval] = set()
 
     def status(self, before: EngineStatus) -> EngineStatus:
         """Return the status of Kubernetes; `before` while it is not ready."""
@@ -91,7 +91,7 @@ class SimulatedKubernetes:
         self._node.disk.has_kubernetes = False
         self._node.look_soon()
 
-    def _expel(self, who: Expulsion) -> None:
+    def _expel(self, who: NodeRemoval) -> None:
         node = self._node
         self._expelling.discard(who)
         if not node.world.etcd.has_quorum(node, who.cluster_id):
@@ -101,7 +101,7 @@ class SimulatedKubernetes:
             self._expelling.add(who)
         node.world.watch.expelled(node, who)
         node.world.etcd.remove(who.peer, who.cluster_id)
-        node.steering.bid_farewell(who, Farewell(is_done=True, stopped=who.stopped))
+        node.steering.bid_farewell(who, RemovalStatus(is_done=True, stopped=who.stopped))
         node.flush()
 
     def was_expelled(self) -> None:

@@ -13,20 +13,20 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from kairos_core.cluster.actions import Actions, Spec
-from kairos_core.cluster.durable import Durable, Leaving
+from kairos_core.cluster.durable_state import DurableState, Leaving
 from kairos_core.cluster.election import Rules
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
+from kairos_core.crypto.identity import Identity
+from kairos_core.gossip.state_machine import Gossip
+from kairos_core.ledger.entry import Entry
 from kairos_core.model import Address, Attachment, PeerId, Role
-from kairos_core.node.clock import NetworkTime
-from kairos_core.node.gate import Charter
-from kairos_core.node.machine import FAREWELL, LOOK_AT_ADDRESSES, PureNode
+from kairos_core.node.enrollment import TrustState
+from kairos_core.node.network_time import NetworkTime
 from kairos_core.node.ready import Level, Ready
+from kairos_core.node.reconciler import SAVE_AGAIN, Observation, Sources, pause_after
 from kairos_core.node.replica import HOUSEKEEPING, Replica
-from kairos_core.node.steering import SAVE_AGAIN, Observation, Sources, pause_after
-from kairos_core.protocol.entry import Entry
-from kairos_core.protocol.gossip import Gossip
-from kairos_core.protocol.identity import Identity
+from kairos_core.node.state_machine import FAREWELL, LOOK_AT_ADDRESSES, PureNode
 from kairos_core.settings import SecretStr
 from kairos_testing.simulator.alarm import NEVER, Alarm
 from kairos_testing.simulator.cpu import BATCH, INPUT_COST, SOCKET_BUFFER, Cpu
@@ -55,7 +55,7 @@ class SimulatedNode:
         self.world, self.wish, self.kind, self.keyring = world, wish, kind, world.keyring
         self.name = f"node-{len(world.nodes)}"
         self.address = Address(f"10.{len(world.nodes) >> 16}.{len(world.nodes) >> 8 & 255}.{len(world.nodes) & 255}", 1)
-        self.disk = SimulatedDisk(identity, Durable(world.random.randbytes(8).hex()))
+        self.disk = SimulatedDisk(identity, DurableState(world.random.randbytes(8).hex()))
         self.fragility = 0.0
         """The chance of a crash in a run of the controller, and of each fault of a save: slow, failed, cut short."""
         self.cpu: Cpu | None = None
@@ -103,7 +103,7 @@ class SimulatedNode:
         self.tick()
         return PureNode(replica, spec, durable, Sources(random, lambda: {"addresses": [str(self.address)]}), charter)
 
-    def _load_charter(self) -> Charter | None:
+    def _load_charter(self) -> TrustState | None:
         """Read the orders and the roll from the disk; None in a network that names no key."""
         return None
 
@@ -121,7 +121,7 @@ class SimulatedNode:
         self.crash()
         identity = None if keep_identity else Identity(self.world.random.randbytes(32))
         incarnation = self.world.random.randbytes(8).hex()
-        self.disk.wipe(Durable.after_loss(incarnation) if keep_identity else Durable(incarnation), identity)
+        self.disk.wipe(DurableState.after_loss(incarnation) if keep_identity else DurableState(incarnation), identity)
         self.world.note(self, "loses its disk" + ("" if keep_identity else " and its identity"))
 
     # -- what scenarios read ------------------------------------------------------------------------------------
@@ -139,7 +139,7 @@ class SimulatedNode:
         return self.steering.actions
 
     @property
-    def durable(self) -> Durable:
+    def durable(self) -> DurableState:
         return self.actions.local.durable
 
     @property
@@ -328,7 +328,7 @@ class SimulatedNode:
             is_stopped=kubernetes.is_stopped,
         )
 
-    def _try_to_save(self, durable: Durable) -> None:
+    def _try_to_save(self, durable: DurableState) -> None:
         if self._is_unlucky():
             self.world.note(self, "cannot save")
             self.steering.save_failed()
@@ -340,7 +340,7 @@ class SimulatedNode:
         else:
             self._save(durable)
 
-    def _save(self, durable: Durable) -> None:
+    def _save(self, durable: DurableState) -> None:
         self.disk.save(durable)
         self.steering.saved()
         self.flush()

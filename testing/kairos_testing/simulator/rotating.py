@@ -6,17 +6,17 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from kairos_core.cluster.election import Rules
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import Terms
+from kairos_core.ledger.buckets import PEERS
+from kairos_core.ledger.entry import pack
+from kairos_core.ledger.ledger import Ledger, draft
 from kairos_core.model import Address, PeerId, Role
-from kairos_core.protocol.buckets import PEERS
-from kairos_core.protocol.door import Door
-from kairos_core.protocol.entry import pack
-from kairos_core.protocol.eras import EraSigner
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.key_holder import PROOF, KeyHolder
-from kairos_core.protocol.ledger import Ledger, draft
-from kairos_core.protocol.orders import REVOKE, OrderBook
-from kairos_core.protocol.otp import Keyring
-from kairos_core.protocol.token import Terms
+from kairos_core.trust.enrollment import EnrollmentProtocol
+from kairos_core.trust.secret_rotation import PROOF, SecretRotation
+from kairos_core.trust.secret_versions import SecretVersionSigner
+from kairos_core.trust.signed_orders import REVOKE, OrderBook
 from kairos_testing.simulator.governed import OPERATOR_KEY, GovernedNode, give
 from kairos_testing.simulator.invariants import Violation, unsettled
 from kairos_testing.simulator.scenario import AGREE, revive, scenario, split
@@ -90,15 +90,17 @@ class _Fleet:
             self._thieves.append(stolen.identity)
             give(agent, REVOKE, stolen.peer, {"node": stolen.name})
         roll = agent.gate.roll.members(agent.gossip.membership.alive_peers)
-        orders = EraSigner(OPERATOR_KEY, agent.book, self._random.randbytes).rotate([each.peer for each in roll])
+        orders = SecretVersionSigner(OPERATOR_KEY, agent.book, self._random.randbytes).rotate(
+            [each.peer for each in roll]
+        )
         agent.tick()
         agent.governance.give([order.raw for order in orders])
         agent.flush()
 
     def forge_an_era(self) -> None:
         """Let a thief's door hand a member an era that he has made himself."""
-        victim, door = self._running(self.members), Door(Keyring(TOKEN), self._random, Counter())
-        signer = EraSigner(self._thieves[0], victim.book, self._random.randbytes)
+        victim, door = self._running(self.members), EnrollmentProtocol(Keyring(TOKEN), self._random, Counter())
+        signer = SecretVersionSigner(self._thieves[0], victim.book, self._random.randbytes)
         door.offer(pack([order.raw for order in signer.rotate([node.peer for node in self.members])]))
         door.notify(victim.address, self._world.now)
         for datagram, _ in door.datagrams_to_send():
@@ -140,9 +142,9 @@ class _Fleet:
             if (node.role, node.actions.decision) != self._before[node.name]:
                 raise Violation(f"{node.name} has another role or cluster than before the rotations")
 
-    def _holder(self, identity: Identity) -> KeyHolder:
+    def _holder(self, identity: Identity) -> SecretRotation:
         keyring = Keyring(TOKEN)
-        return KeyHolder(keyring, OrderBook(OPERATOR_KEY.peer_id, keyring.network), Terms(), identity)
+        return SecretRotation(keyring, OrderBook(OPERATOR_KEY.peer_id, keyring.network), Terms(), identity)
 
     def _running(self, nodes: Sequence[RotatingNode]) -> RotatingNode:
         node = self._random.choice(nodes)

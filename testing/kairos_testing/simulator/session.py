@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from kairos_core.errors import ProtocolError
-from kairos_core.node.conversation import Conversation
-from kairos_core.node.dialler import Dial
-from kairos_core.protocol.wire import Message
+from kairos_core.gossip.wire import Message
+from kairos_core.node.dialer import Dial
+from kairos_core.node.session import SyncSession
 
 if TYPE_CHECKING:
     from kairos_testing.simulator.node import SimulatedNode
@@ -24,7 +24,7 @@ class Session:
 
     def __init__(self, world: World, caller: SimulatedNode, listener: SimulatedNode, dial: Dial) -> None:
         self._world, self._caller, self._listener, self._dial = world, caller, listener, dial
-        self._ends: dict[SimulatedNode, Conversation] = {}  # once the stream is open
+        self._ends: dict[SimulatedNode, SyncSession] = {}  # once the stream is open
         self._has_hung_up = False
         self._lives = (caller.lives, listener.lives)
 
@@ -57,7 +57,7 @@ class Session:
 
     def _greet(self) -> None:
         caller, listener = self._caller, self._listener
-        ours, theirs = Conversation(caller.replica, listener.peer), Conversation(listener.replica, caller.peer)
+        ours, theirs = SyncSession(caller.replica, listener.peer), SyncSession(listener.replica, caller.peer)
         self._ends = {caller: ours, listener: theirs}
         caller.replica.dialler.connected(self._dial, listener.peer)
         hello, answer = ours.hello(caller.address.port), theirs.hello(listener.address.port)

@@ -9,13 +9,13 @@ from typing import Any
 from kairos_core.cluster import roles
 from kairos_core.cluster.election import Rules
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
-from kairos_core.cluster.sharing import KUBECONFIG
+from kairos_core.cluster.secret_distribution import KUBECONFIG
 from kairos_core.cluster.view import GENERATION_BYTES
+from kairos_core.crypto.identity import Identity
+from kairos_core.ledger import buckets
+from kairos_core.ledger.ledger import Ledger, draft
 from kairos_core.model import PeerId, Role
-from kairos_core.protocol import buckets
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.ledger import Ledger, draft
-from kairos_core.protocol.orders import GENERATION, LEAD, REVOKE, ROLE, Order, sign_order
+from kairos_core.trust.signed_orders import GENERATION, LEAD, REVOKE, ROLE, Order, sign_order
 from kairos_testing.simulator.governed import GovernedNode, give
 from kairos_testing.simulator.invariants import Violation
 from kairos_testing.simulator.node import SimulatedNode

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from kairos_core.protocol.entry import Entry
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.ledger import Change, Ledger
-from kairos_core.protocol.verifier import Verifier
+from kairos_core.crypto.identity import Identity
+from kairos_core.ledger.entry import Entry, Verifier
+from kairos_core.ledger.ledger import Change, Ledger
 
 
 class SharedVerifier(Verifier):

@@ -21,11 +21,11 @@ from itertools import count
 from random import Random
 
 from kairos_core.cluster.election import Rules
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import new_token
 from kairos_core.model import Address, PeerId, Role
-from kairos_core.node.dialler import Dial
-from kairos_core.protocol.identity import Identity
-from kairos_core.protocol.otp import Keyring
-from kairos_core.protocol.token import new_token
+from kairos_core.node.dialer import Dial
 from kairos_testing.simulator.etcd import Etcd
 from kairos_testing.simulator.invariants import Violation, Watch, unsettled
 from kairos_testing.simulator.network import Conditions, SimulatedNetwork

@@ -11,12 +11,12 @@ from typing import Any
 from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Frame, Hello, Kind, Purpose, encode_frame
-from kairos_discovery_relay.server.calls import Calls
 from kairos_discovery_relay.server.connection import Connection
-from kairos_discovery_relay.server.greeting import Greeting
+from kairos_discovery_relay.server.handshake import Greeting
 from kairos_discovery_relay.server.hosts import Hosts
 from kairos_discovery_relay.server.limits import Limits
 from kairos_discovery_relay.server.memory import Memory
+from kairos_discovery_relay.server.pending_streams import Calls
 from kairos_discovery_relay.server.rooms import Rooms
 from kairos_discovery_relay.server.session import Session
 from kairos_discovery_relay.server.stream import Stream

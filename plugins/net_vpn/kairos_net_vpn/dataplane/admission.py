@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections import Counter
 
-from kairos_net_vpn.machine.prefixes import Inside
+from kairos_net_vpn.host.prefixes import Inside
 from kairos_net_vpn.peers.peer import Peer
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.mss import clamp

@@ -39,8 +39,8 @@ from kairos_net_vpn.dataplane.program import name_of_program
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
 from kairos_net_vpn.dataplane.tunnel import Tunnel
-from kairos_net_vpn.machine.offloads import Offloads, has_aes
-from kairos_net_vpn.machine.prefixes import Inside, Prefix
+from kairos_net_vpn.host.offloads import Offloads, has_aes
+from kairos_net_vpn.host.prefixes import Inside, Prefix
 from kairos_net_vpn.peers.endpoints import Endpoints
 from kairos_net_vpn.peers.handshakes import Environment
 from kairos_net_vpn.peers.path_selection import UnderlayFacts

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, fields
 from types import UnionType
 from typing import Any, TypeAlias, get_args, get_origin, get_type_hints
 
-from kairos_net_vpn.machine.offloads import Offloads
+from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.wireguard.spec import Timing
 
 VERSION = 1

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from kairos_net_vpn.dataplane.tunnel import Tunnel
 from kairos_net_vpn.dataplane.underlay import Underlay
-from kairos_net_vpn.machine.offloads import Offloads
+from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.peers.path import Via
 from kairos_net_vpn.peers.path_selection import MtuProbe
 from kairos_net_vpn.peers.peer import Endpoint

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable
 from io import FileIO
 
-from kairos_net_vpn.machine.offloads import Offloads
+from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.vnet import GSO_NONE, GSO_UDP_L4, NO_OFFLOADS, VNET_HEADER, segment
 

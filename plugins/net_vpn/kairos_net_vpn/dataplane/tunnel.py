@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 
 from kairos_net_vpn.dataplane.admission import Admission
-from kairos_net_vpn.machine.prefixes import Inside
+from kairos_net_vpn.host.prefixes import Inside
 from kairos_net_vpn.peers.flow_cache import HOST_FIELDS, MIN_HOST_FRAME, HostFlow
 from kairos_net_vpn.peers.handshakes import Environment, Handshakes
 from kairos_net_vpn.peers.path import Via

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import TypeAlias
 
-from kairos_net_vpn.machine.offloads import Offloads
+from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.peers.peer import Endpoint
 from kairos_net_vpn.records.datagrams import MAX_PAYLOAD, MAX_SEGMENTS, SOL_UDP, UDP_SEGMENT
 from kairos_net_vpn.records.drops import VpnDrop
@@ -164,7 +164,7 @@ class Underlay:
 
 
 def _let_fragment(udp: socket.socket) -> None:
-    """Allow routers to fragment datagrams that are too large for the path, as machine/device.py does at first."""
+    """Allow routers to fragment datagrams that are too large for the path, as host/device.py does at first."""
     for level, option in _DISCOVER:
         _set(udp, option, _PMTUDISC_DONT, level)
 

@@ -13,10 +13,10 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
 from typing import Any
 
 from kairos_core import GuestAccess, NetworkError, NetworkHost, PeerId, write_guests
-from kairos_net_vpn.members import stock_peers
+from kairos_net_vpn.members import guests
 from kairos_net_vpn.members.delegation import Delegation
+from kairos_net_vpn.members.guests import MAX_STOCK_PEERS, NAME, STOCK_PEERS_TOPIC, StockPeer
 from kairos_net_vpn.members.roster import VPN_TOPIC, VpnEntry, parse_entry
-from kairos_net_vpn.members.stock_peers import MAX_STOCK_PEERS, NAME, STOCK_PEERS_TOPIC, StockPeer
 from kairos_net_vpn.members.ula import ula_address
 
 _FIELDS = frozenset({"name", "key", "address", "endpoint", "routes", "keepalive", "allow"})
@@ -101,7 +101,7 @@ class AdminRequests:
     def _admitted(self) -> dict[PeerId, dict[str, StockPeer]]:
         """Return each node's stock peers by name, without those that another node has removed."""
         entries = self._host.published(STOCK_PEERS_TOPIC)
-        gone = stock_peers.dismissed(entries)
+        gone = guests.dismissed(entries)
         return {
             node: {name: peer for name, peer in _readable(entry).items() if node.public_key + peer.key not in gone}
             for node, entry in entries.items()
@@ -156,7 +156,7 @@ class AdminRequests:
         try:
             rest = {**fields, "key": key, "address": str(address)}
             access = GuestAccess.parse(rest.pop("allow", before.access.texts if before else ["default"]))
-            return stock_peers.parse_stock_peer(rest | access.document)
+            return guests.parse_stock_peer(rest | access.document)
         except ValueError as error:
             raise NetworkError(str(error)) from None
 
@@ -170,7 +170,7 @@ class AdminRequests:
             for other, peer in admitted.items():
                 if peer.key == key and (node, other) != (me, name):
                     raise NetworkError(f"the public key is that of the peer {other!r}, which {node} has admitted")
-        if me.public_key + key in stock_peers.dismissed(self._host.published(STOCK_PEERS_TOPIC)):
+        if me.public_key + key in guests.dismissed(self._host.published(STOCK_PEERS_TOPIC)):
             raise NetworkError("the public key was let go on another node while this one was off: make a new one")
 
     def _remove(self, name: str) -> dict[str, Any]:
@@ -192,7 +192,7 @@ class AdminRequests:
     def _publish(self, own: Mapping[str, StockPeer], removed: bytes | None = None) -> None:
         """Write this node's ledger entry: its stock peers, and those of other nodes that it has removed."""
         before = self._host.published(STOCK_PEERS_TOPIC).get(self._host.identity.peer_id, {})
-        gone = [*([removed] if removed else []), *before.get("dismissed", ())][: stock_peers.MAX_DISMISSED]
+        gone = [*([removed] if removed else []), *before.get("dismissed", ())][: guests.MAX_DISMISSED]
         value = {
             **write_guests({name: peer.document for name, peer in own.items()}),
             **({"dismissed": gone} if gone else {}),
@@ -221,7 +221,7 @@ class AdminRequests:
             "mtu": self._node.mtu,
             "keepalive": peer.keepalive,
             "allow": peer.access.texts,
-            "psk": base64.b64encode(stock_peers.stock_peer_psk(self._node.secret, peer.key)).decode(),
+            "psk": base64.b64encode(guests.stock_peer_psk(self._node.secret, peer.key)).decode(),
             "nodes": self._nodes(),
         }
 
@@ -261,6 +261,6 @@ def names_of(host: NetworkHost) -> dict[PeerId, str]:
 def _readable(entry: Mapping[str, Any]) -> dict[str, StockPeer]:
     """Return the stock peers of a node's entry; none when the entry is malformed."""
     try:
-        return stock_peers.parse_stock_peers(entry)
+        return guests.parse_stock_peers(entry)
     except ValueError:
         return {}

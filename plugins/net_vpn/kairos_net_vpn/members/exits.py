@@ -12,10 +12,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import DEFAULT_ROUTES, Finding, NetworkError, NetworkHost, PeerId, Verdict, VpnSettings
-from kairos_net_vpn.machine import exit_rules, masquerade
-from kairos_net_vpn.machine.forwarding import ensure_forwarding
-from kairos_net_vpn.machine.socket_marks import mark_sockets
+from kairos_core import DEFAULT_ROUTES, Finding, NetworkError, NetworkHost, PeerId, Severity, VpnSettings
+from kairos_net_vpn.host import exit_rules, masquerade
+from kairos_net_vpn.host.forwarding import ensure_forwarding
+from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
 from kairos_net_vpn.members.roster import VPN_TOPIC, RoutePolicy, parse_entry
 
@@ -123,17 +123,17 @@ class Exits:
     def examine(self) -> Iterator[Finding]:
         """Yield findings on the offer and the choice, where there is one."""
         if self._offer_error:
-            yield Finding(_CHECK, Verdict.WRONG, self._offer_error, "install nftables, then restart the agent")
+            yield Finding(_CHECK, Severity.WRONG, self._offer_error, "install nftables, then restart the agent")
         if self._chosen is None:
             return
         name = ascii(self._name(self._chosen))
         if fault := self._fault(self._chosen):
             effect = "reaches no internet" if self._is_routed else "goes to the internet directly"
-            yield Finding(_CHECK, Verdict.WRONG, f"this machine {effect}: {name} {fault}", "kairos vpn exit off")
+            yield Finding(_CHECK, Severity.WRONG, f"this machine {effect}: {name} {fault}", "kairos vpn exit off")
         elif self._route_error:
-            yield Finding(_CHECK, Verdict.WRONG, self._route_error, "kairos vpn exit off")
+            yield Finding(_CHECK, Severity.WRONG, self._route_error, "kairos vpn exit off")
         elif self._is_routed:
-            yield Finding(_CHECK, Verdict.OK, f"this machine reaches the internet through {name}")
+            yield Finding(_CHECK, Severity.OK, f"this machine reaches the internet through {name}")
 
     async def _offer(self) -> None:
         try:

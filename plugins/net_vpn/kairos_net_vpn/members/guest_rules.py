@@ -10,7 +10,7 @@ from ipaddress import ip_network
 
 from kairos_core import FilteredGuest, GuestFilter
 from kairos_net_vpn.dataplane.messages import SetPeer
-from kairos_net_vpn.members.stock_peers import AdmittedPeer
+from kairos_net_vpn.members.guests import AdmittedPeer
 
 CHECK_INTERVAL = 5.0
 """Seconds between two checks that the rules are still loaded."""

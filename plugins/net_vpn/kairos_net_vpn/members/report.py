@@ -10,8 +10,8 @@ from typing import Any
 from kairos_core import GuestFilter, NetworkHost
 from kairos_net_vpn.dataplane.messages import PeerStats, SetPeer, Stats
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
+from kairos_net_vpn.members.guests import AdmittedPeer
 from kairos_net_vpn.members.roster import VPN_TOPIC
-from kairos_net_vpn.members.stock_peers import AdmittedPeer
 from kairos_net_vpn.wireguard.spec import Timing
 
 

@@ -18,8 +18,8 @@ from typing import Any
 
 from kairos_core import MAX_ROUTES, Address, PeerId, PeerLink
 from kairos_net_vpn.dataplane.messages import SetPeer
-from kairos_net_vpn.machine.lan import ConnectedNetwork
-from kairos_net_vpn.machine.prefixes import Prefix, Prefixes
+from kairos_net_vpn.host.lan import ConnectedNetwork
+from kairos_net_vpn.host.prefixes import Prefix, Prefixes
 from kairos_net_vpn.members.ula import ula_address
 from kairos_net_vpn.peers.path import MAX_CANDIDATES
 from kairos_net_vpn.routing.flannel import Ip

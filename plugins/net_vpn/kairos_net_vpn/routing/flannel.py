@@ -14,11 +14,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TypeAlias
 
-from kairos_core import card_addresses
-from kairos_net_vpn.machine.lan import gateway_routes
-from kairos_net_vpn.machine.netlink import attributes, dump
-from kairos_net_vpn.machine.prefixes import Prefix
-from kairos_net_vpn.machine.reverse_path import FLANNEL
+from kairos_core import interface_addresses
+from kairos_net_vpn.host.lan import gateway_routes
+from kairos_net_vpn.host.netlink import attributes, dump
+from kairos_net_vpn.host.prefixes import Prefix
+from kairos_net_vpn.host.reverse_path import FLANNEL
 
 Ip: TypeAlias = IPv4Address | IPv6Address
 
@@ -45,7 +45,7 @@ def read_sources(own: Iterable[Prefix]) -> Mapping[int, Ip]:
 
     That is the address of flannel's VXLAN device: the first of this node's pod network. With host-gw there is none.
     """
-    held = {card.own.ip for card in card_addresses() if card.interface.startswith(FLANNEL)}
+    held = {card.own.ip for card in interface_addresses() if card.interface.startswith(FLANNEL)}
     return {prefix.version: prefix.network_address for prefix in own if prefix.network_address in held}
 
 

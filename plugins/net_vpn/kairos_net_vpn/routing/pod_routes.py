@@ -11,9 +11,9 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 
 from kairos_core import NetworkHost, PeerId, is_lan_interface
-from kairos_net_vpn.machine import reverse_path
-from kairos_net_vpn.machine.lan import ConnectedNetwork
-from kairos_net_vpn.machine.prefixes import Prefix
+from kairos_net_vpn.host import reverse_path
+from kairos_net_vpn.host.lan import ConnectedNetwork
+from kairos_net_vpn.host.prefixes import Prefix
 from kairos_net_vpn.routing.flannel import Ip, read_pod_nodes, read_sources
 from kairos_net_vpn.routing.pods import PodAssignment, PodPrefixes, halves, parse_pod_prefixes, read_prefixes
 

@@ -16,7 +16,7 @@ from ipaddress import ip_network
 from typing import Any
 
 from kairos_core import PeerId
-from kairos_net_vpn.machine.prefixes import Prefix, is_within
+from kairos_net_vpn.host.prefixes import Prefix, is_within
 
 MAX_SHARES = 4
 """Pod networks accepted from one node's entry: Kubernetes gives a node one for IPv4 and one for IPv6. Raising it lets

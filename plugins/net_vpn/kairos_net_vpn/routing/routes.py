@@ -6,8 +6,8 @@ import logging
 from collections.abc import Mapping
 
 from kairos_core import PeerId
-from kairos_net_vpn.machine.kernel_routes import KernelRoutes
-from kairos_net_vpn.machine.prefixes import Prefix
+from kairos_net_vpn.host.kernel_routes import KernelRoutes
+from kairos_net_vpn.host.prefixes import Prefix
 from kairos_net_vpn.routing.flannel import Ip
 from kairos_net_vpn.routing.subnets import SubnetAssignment
 

@@ -13,7 +13,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address
 
 from kairos_core import DEFAULT_ROUTES, MAX_ROUTES, SHORTEST_PREFIX, PeerId
-from kairos_net_vpn.machine.prefixes import NEVER_ROUTED, Prefix, is_within
+from kairos_net_vpn.host.prefixes import NEVER_ROUTED, Prefix, is_within
 
 MAX_ACCEPTED = 1024
 """Prefixes accepted from all nodes together. Each is a route, which costs the kernel 200 bytes and the agent 20 us."""

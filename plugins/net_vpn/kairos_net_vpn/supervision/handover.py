@@ -19,7 +19,7 @@ from pathlib import Path
 from kairos_core import pidfd_open
 from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.dataplane.messages import Configure, DataPlaneReady, HandoverClaim, Leave
-from kairos_net_vpn.machine.device import remove_leftover
+from kairos_net_vpn.host.device import remove_leftover
 
 CLAIM_TIMEOUT = 3.0
 """Seconds that a data plane has to answer a claim. It answers between two bursts of packets, within a millisecond."""

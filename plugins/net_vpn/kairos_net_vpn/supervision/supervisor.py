@@ -24,7 +24,7 @@ from kairos_net_vpn.dataplane.messages import (
     Stats,
 )
 from kairos_net_vpn.dataplane.program import name_of_program
-from kairos_net_vpn.machine.device import TunDevice
+from kairos_net_vpn.host.device import TunDevice
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.supervision.handover import RunningDataPlane
 from kairos_net_vpn.supervision.process import AdoptedProcess, ChildProcess, Process

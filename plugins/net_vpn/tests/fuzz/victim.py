@@ -19,8 +19,8 @@ from kairos_net_vpn.dataplane.inbound import InboundPipeline
 from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tunnel import Tunnel
-from kairos_net_vpn.machine.offloads import Offloads
-from kairos_net_vpn.machine.prefixes import Inside
+from kairos_net_vpn.host.offloads import Offloads
+from kairos_net_vpn.host.prefixes import Inside
 from kairos_net_vpn.peers.endpoints import Endpoints
 from kairos_net_vpn.peers.handshakes import Environment
 from kairos_net_vpn.peers.path import MAX_PINGS, Via

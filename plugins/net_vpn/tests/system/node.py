@@ -24,7 +24,7 @@ from typing import Any
 
 from kairos_net_vpn import network
 from kairos_net_vpn.dataplane.messages import Stats
-from kairos_net_vpn.machine.offloads import Offloads
+from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.supervision import supervisor
 from kairos_net_vpn.supervision.supervisor import DataPlaneSupervisor
 from kairos_net_vpn.wireguard.spec import Timing

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kairos_core.protocol.identity import Identity
+from kairos_core.crypto.identity import Identity
 
 pytestmark = pytest.mark.system
 

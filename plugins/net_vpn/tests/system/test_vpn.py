@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from kairos_core.protocol.identity import Identity
+from kairos_core.crypto.identity import Identity
 from kairos_testing.networks import SharedLedger
 
 pytestmark = pytest.mark.system
@@ -198,7 +198,7 @@ def test_a_node_that_changes_its_lan_address_is_followed(three: Any, wait: Any) 
 
 _NOTICE = """
 import asyncio, subprocess, time
-from kairos_net_vpn.machine.address_monitor import AddressMonitor
+from kairos_net_vpn.host.address_monitor import AddressMonitor
 async def main():
     changes = AddressMonitor()
     loop = asyncio.get_running_loop()

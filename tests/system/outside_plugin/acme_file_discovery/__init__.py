@@ -8,7 +8,7 @@ from pathlib import Path
 
 from pydantic import BaseModel, ConfigDict
 
-from kairos_core import Address, Beacon, Discovery, Register, hookimpl
+from kairos_core import Address, Discovery, DiscoveryHost, Register, hookimpl
 
 logger = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ class FileDiscovery(Discovery):
     def __init__(self, settings: FileSettings) -> None:
         self._settings = settings
 
-    async def run(self, beacon: Beacon) -> None:
+    async def run(self, beacon: DiscoveryHost) -> None:
         """Watch the file until cancelled; one that is not there yet is empty."""
         seen = ""
         while True:
@@ -46,7 +46,7 @@ class FileDiscovery(Discovery):
             return ""
 
 
-def _report(line: str, beacon: Beacon) -> None:
+def _report(line: str, beacon: DiscoveryHost) -> None:
     try:
         beacon.found(Address.parse(line))
     except ValueError as error:

@@ -1,0 +1,1 @@
+"""Builds and runs one agent from its configuration, state directory and plugins."""

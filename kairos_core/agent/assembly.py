@@ -1,0 +1,303 @@
+"""Makes the parts of one node from its configuration and the installed plugins. Opens and starts nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import logging
+import secrets
+import socket
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from kairos_core.cluster.actions import Spec
+from kairos_core.cluster.durable_state import DurableState
+from kairos_core.cluster.election import Rules
+from kairos_core.config import P2P, Config, plain_hostname, render_hostname
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import Token, parse_token
+from kairos_core.errors import ConfigError, PluginError
+from kairos_core.host.fingerprint import machine_id
+from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
+from kairos_core.interfaces.job import Job
+from kairos_core.model import PeerId, Role
+from kairos_core.registry.builtin_names import (
+    DEFAULT_OFFERS,
+    feature_of,
+    is_used_by_kubernetes,
+    switches,
+    wants_approved_routes,
+)
+from kairos_core.registry.providers import Kind, Provider
+from kairos_core.registry.registry import PluginRegistry
+from kairos_core.registry.selection import selected_names
+from kairos_core.service.settings import ServiceSettings
+from kairos_core.settings import SecretStr
+
+logger = logging.getLogger(__name__)
+
+TOKEN_BYTES = 32
+"""Random bytes of a join token; k3s' own have 16."""
+
+
+@dataclass
+class Parts:
+    """The providers of one node, made but not started; what is missing turns its feature off."""
+
+    transport: Transport
+    store: LedgerStore | None
+    discoveries: dict[str, Discovery]
+    networks: list[tuple[Network, bool]]  # each with whether Kubernetes uses it
+    engine: Engine | None
+    chosen: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+    jobs: dict[str, Job] = field(default_factory=dict)
+
+
+def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, kind: str) -> Parts:
+    """Make the providers that a configuration chooses. Raises PluginError, ConfigError."""
+    p2p = network_block(config)
+    names = _names(config, plugins, kind)
+
+    def one(of: Kind, **extra: object) -> Any:
+        return plugins.get(of, names[of][0]).create(config.settings, **extra) if names[of] else None
+
+    transport = one(Kind.TRANSPORT)
+    if transport is None:
+        raise PluginError(
+            "no transport is installed, so this node could reach no peer. Install kairos-transport-tls, or "
+            "everything: pip install 'kairos-core[default]'"
+        )
+    discoveries, skipped = _discoveries(config, plugins, names[Kind.DISCOVERY])
+    parts = Parts(
+        transport=transport,
+        store=one(Kind.LEDGER_STORE, directory=ledger_directory),
+        discoveries=discoveries,
+        networks=[
+            (offer.create(config.settings), is_used_by_kubernetes(offer, p2p))
+            for offer in plugins.select(Kind.NETWORK, names[Kind.NETWORK])
+        ],
+        engine=one(Kind.ENGINE),
+        jobs={offer.name: offer.create(config.settings) for offer in plugins.select(Kind.JOB, names[Kind.JOB])},
+    )
+    if parts.engine is not None:
+        from kairos_core.agent.firewall_job import PortFilterJob  # noqa: PLC0415 - it imports this module
+
+        parts.jobs["p2p.vpn.firewall"] = PortFilterJob(config, plugins)
+    names[Kind.DISCOVERY] = tuple(discoveries)
+    parts.chosen = {each.value: chosen for each, chosen in names.items()}
+    unused = _unused_engines(config, plugins, names[Kind.ENGINE]) if kind == "node" else []
+    offers = [offer for of, chosen in names.items() for offer in plugins.select(of, chosen)]
+    lacking = _lacking_features(config, offers, kind)
+    parts.warnings = [*config.warnings, *lacking, *_warnings(config, parts, kind), *unused, *skipped]
+    return parts
+
+
+def make_networks(config: Config | None, plugins: PluginRegistry) -> tuple[Network, ...]:
+    """Make all installed networks, to remove interfaces and files that agents have left. Raises PluginError."""
+    settings = config.settings if config is not None else None
+    return tuple(offer.create(settings) for offer in plugins.offers(Kind.NETWORK).values())
+
+
+def remove_jobs(config: Config | None, plugins: PluginRegistry) -> list[str]:
+    """Let all installed jobs undo what they have left on this machine; return the steps done. Raises KairosError."""
+    done: list[str] = []
+    for offer in plugins.offers(Kind.JOB).values():
+        with contextlib.suppress(ConfigError):  # a job that lacks a setting has not run
+            done += offer.create(config.settings if config is not None else None).remove()
+    return done
+
+
+def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None:
+    """Make the engine alone, for a command that acts beside the agent; None when none is installed.
+
+    Without a configuration it is the default engine, which finds its own files on the disk. Raises PluginError,
+    ConfigError.
+    """
+    wanted = config.p2p.plugins.engine if config is not None and config.p2p is not None else None
+    offer = plugins.choose(Kind.ENGINE, wanted, DEFAULT_OFFERS[Kind.ENGINE])
+    engine: Engine | None = offer.create(config.settings if config is not None else None) if offer else None
+    return engine
+
+
+def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str]) -> list[str]:
+    """Return warnings for enabled blocks of engines that are not used: the reference would run those engines."""
+    return [
+        f"{section}.enabled is true, but the engine is {', '.join(names)}. Set p2p.plugins.engine: {offer.name}"
+        for offer in plugins.offers(Kind.ENGINE).values()
+        if offer.name not in names
+        for section in offer.sections
+        if getattr(config.settings.get(section), "enabled", None) is True
+    ]
+
+
+def _discoveries(
+    config: Config, plugins: PluginRegistry, names: Sequence[str]
+) -> tuple[dict[str, Discovery], list[str]]:
+    """Make the discoveries. One that nobody asked for and that lacks a setting is left out, with a warning."""
+    made: dict[str, Discovery] = {}
+    skipped: list[str] = []
+    for offer in plugins.select(Kind.DISCOVERY, names):
+        try:
+            made[offer.name] = offer.create(config.settings)
+        except ConfigError as error:
+            if network_block(config).plugins.discovery is not None:
+                raise
+            skipped.append(str(error))
+    return made, skipped
+
+
+def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tuple[str, ...]]:
+    p2p = network_block(config)
+    kinds: list[Kind] = [Kind.DISCOVERY, Kind.TRANSPORT, Kind.LEDGER_STORE, Kind.NETWORK, Kind.JOB]
+    if kind == "node":
+        return {each: selected_names(each, config, p2p, plugins) for each in (*kinds, Kind.ENGINE)}
+    # An operator takes part in the network, and runs no Kubernetes.
+    names = {each: selected_names(each, config, p2p, plugins) for each in kinds}
+    networks = plugins.select(Kind.NETWORK, names[Kind.NETWORK])
+    attached = tuple(offer.name for offer in networks if feature_of(offer) != "elastic-ip")
+    return {**names, Kind.NETWORK: attached, Kind.ENGINE: ()}
+
+
+def _lacking_features(config: Config, offers: Sequence[Provider], kind: str) -> Iterator[str]:
+    """Yield a warning for each feature that the configuration wants and that none of the chosen offers has."""
+    p2p = network_block(config)
+    is_on = switches(config, p2p)
+    lacking = {feature for feature in is_on if is_on[feature]}.difference(map(feature_of, offers))
+    if "overlay" in lacking and p2p.plugins.networks is None:
+        yield "the VPN is wanted (p2p.vpn.create), but no plugin offers it; nodes use their LAN addresses"
+    if "elastic-ip" in lacking and kind == "node":
+        yield "kubevip.eip is set, but no plugin offers kubevip; the elastic IP is not used"
+    if "dns" in lacking:
+        yield "names are wanted (p2p.dns), but the job 'names' is not installed or not in p2p.plugins.jobs"
+    passive = {"port-mapping"} if is_on["relaying"] else {"port-mapping", "relaying"}
+    can_find = any(offer.kind is Kind.DISCOVERY and feature_of(offer) not in passive for offer in offers)
+    if not can_find and not p2p.peers and p2p.plugins.discovery != ():  # an empty list is a wish
+        yield "no discovery can find anybody and p2p.peers is empty: this node waits until others dial it"
+
+
+def _warnings(config: Config, parts: Parts, kind: str) -> Sequence[str]:
+    found = []
+    if parts.store is None:
+        found.append("no ledger store is installed: the ledger is forgotten at restart and fetched from peers")
+    if parts.engine is None and kind == "node":
+        found.append("no Kubernetes engine is installed: this node only coordinates")
+    system = socket.gethostname().partition(".")[0]
+    if config.hostname is None and (name := host_name(config)) != system:
+        found.append(
+            f"the host name of this machine, {system[:64]!a}, is not valid, so it is called {name!r} here. Set one of "
+            "letters, digits and hyphens: hostnamectl set-hostname NAME"
+        )
+    return found
+
+
+def network_block(config: Config) -> P2P:
+    """Return the `p2p` block. Raises ConfigError when there is none."""
+    if config.p2p is None:
+        raise ConfigError(
+            "the configuration has no p2p block, so this machine belongs to no network. Set p2p.network_token; "
+            "a file to begin with comes from: kairos create-config"
+        )
+    return config.p2p
+
+
+def operator_of(p2p: P2P) -> PeerId | None:
+    """Return the public key that signs this network's orders: the configuration's, else the token's, else None."""
+    if p2p.operator:
+        return PeerId.parse(p2p.operator)
+    terms = parse_token(p2p.network_token.get_secret_value()).kairos
+    return terms.operator if terms else None
+
+
+def guards_routes(config: Config) -> bool:
+    """Say whether this node accepts only the routes that the operator has approved. Raises ConfigError."""
+    is_guarded = wants_approved_routes(config)
+    if is_guarded and operator_of(network_block(config)) is None:
+        raise ConfigError(
+            "p2p.vpn.accept_routes is 'approved', but the network names no operator's key that could approve any. "
+            "Add one (kairos operator create), or list the networks to accept"
+        )
+    return is_guarded
+
+
+def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str, engine: Provider | None) -> Spec:
+    """Return the controller's input for this node. Without an engine it takes no role, and no other waits for it."""
+    p2p = network_block(config)
+    token = parse_token(p2p.network_token.get_secret_value())
+    automatic = p2p.auto.enabled
+    wish = forced_role(config, engine)
+    if engine is None and kind == "node":
+        wish = Role.NONE
+    votes = kind == "node" and automatic and wish is not Role.NONE
+    database = p2p.auto.ha.external_db
+
+    def cluster_token(cluster_id: str) -> SecretStr:
+        return SecretStr(keyring.secret(f"cluster token {cluster_id}").hex())
+
+    return Spec(
+        name=host_name(config),
+        rules=_rules(p2p, token, durable, votes),
+        kind=kind,
+        wish=wish,
+        automatic=automatic,
+        has_engine=engine is not None,
+        datastore=database if database and database.get_secret_value() else None,
+        cluster_token=cluster_token,
+        make_token=lambda: SecretStr(secrets.token_hex(TOKEN_BYTES)),
+        site=(p2p.site or "").casefold(),
+        outage=p2p.auto.ha.replace_after,
+        patience=p2p.auto.ha.replace_after,
+    )
+
+
+def engine_offer(config: Config, plugins: PluginRegistry) -> Provider | None:
+    """Return the engine that a node uses, None when none is installed. Raises PluginError."""
+    names = selected_names(Kind.ENGINE, config, network_block(config), plugins)
+    return plugins.get(Kind.ENGINE, names[0]) if names else None
+
+
+def forced_role(config: Config, engine: Provider | None) -> Role | None:
+    """Return the role that the configuration forces.
+
+    Where all of the engine's blocks are disabled (k3s and k3s-agent, say), that is none: no Kubernetes here. Without
+    automatic roles it is the role of the first that is enabled.
+    """
+    p2p = network_block(config)
+    if p2p.role is not None or engine is None:
+        return p2p.role
+    settings = (config.settings.get(section) for section in engine.sections)
+    blocks = [block for block in settings if isinstance(block, ServiceSettings)]
+    if blocks and all(block.enabled is False for block in blocks):
+        return Role.NONE
+    if p2p.auto.enabled:
+        return None
+    return next((block.ROLE for block in blocks if block.enabled and block.ROLE is not None), None)
+
+
+def _rules(p2p: P2P, token: Token, durable: DurableState, votes: bool) -> Rules:
+    fixed = token.kairos.quorum if token.kairos else None
+    expected = token.kairos.expected if token.kairos else None
+    quorum = fixed or p2p.nodes_to_start // 2 + 1
+    return Rules(
+        network_id=p2p.network_id,
+        incarnation=durable.incarnation,
+        votes=votes,
+        quorum=quorum,
+        nodes_to_start=p2p.nodes_to_start,
+        # Only a quorum in the token makes it safe to hurry: with a small default one, two pairs of machines
+        # that have not met yet could each believe to be complete.
+        expected=(p2p.minimum_nodes or expected) if fixed else None,
+        ha_masters=p2p.auto.ha_masters if p2p.auto.is_ha else None,
+    )
+
+
+def host_name(config: Config) -> str:
+    """Return this machine's name: the rendered `hostname` of the configuration, else the system's."""
+    if config.hostname is None:
+        return plain_hostname(socket.gethostname())
+    identifier = machine_id()
+    # "Random" stays the same on one machine: a name that changed at each start would be another node each time.
+    chance = hashlib.sha256(b"hostname " + identifier.encode()).hexdigest()
+    return render_hostname(config.hostname, identifier, lambda length: chance[:length])

@@ -1,0 +1,92 @@
+"""Previews the Kubernetes that this machine would run, from its configuration alone. Opens and starts nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from kairos_core.agent.assembly import engine_offer, forced_role, host_name, network_block
+from kairos_core.cluster.node_name import kubernetes_name
+from kairos_core.config import Config
+from kairos_core.errors import PluginError
+from kairos_core.host.lan_addresses import attachment_of, lan_attachment
+from kairos_core.model import API_PORT, Attachment, Join, NodePlan, Preview, Role
+from kairos_core.registry.builtin_names import is_used_by_kubernetes
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import PluginRegistry
+from kairos_core.registry.selection import selected_names
+from kairos_core.runtime.node_ip import wanted_addresses
+from kairos_core.settings import SecretStr
+
+_SECRET = SecretStr("(not known yet)")
+
+
+def possible_roles(config: Config, plugins: PluginRegistry) -> tuple[Role, ...]:
+    """Return the roles that the network may give this machine: the forced one, else all that the mode has.
+
+    Raises PluginError.
+    """
+    if (forced := forced_role(config, engine_offer(config, plugins))) is not None:
+        return (forced,)
+    if not network_block(config).auto.enabled:
+        return ()
+    if network_block(config).auto.is_ha:
+        return Role.CLUSTER_INIT, Role.HA, Role.WORKER
+    return Role.MASTER, Role.WORKER
+
+
+def preview_roles(
+    config: Config, plugins: PluginRegistry, roles: Iterable[Role]
+) -> tuple[tuple[NodePlan, Preview], ...]:
+    """Return the plan and the engine's preview for each role but `none`. Raises PluginError, EngineError."""
+    offer = engine_offer(config, plugins)
+    if offer is None:
+        raise PluginError(
+            "no Kubernetes engine is installed, so this machine would run none. Install kairos-engine-k3s"
+        )
+    engine = offer.create(config.settings)
+    return tuple((plan, engine.preview(plan)) for plan in plans_of(config, plugins, roles))
+
+
+def plans_of(config: Config, plugins: PluginRegistry, roles: Iterable[Role]) -> tuple[NodePlan, ...]:
+    """Return the plan for each role but `none`. Raises PluginError."""
+    attachment = preview_attachment(config, plugins)
+    return tuple(plan_of(config, role, attachment) for role in roles if role is not Role.NONE)
+
+
+def preview_attachment(config: Config, plugins: PluginRegistry) -> Attachment:
+    """Return the merged attachments that the networks would give, completed by the LAN address."""
+    p2p, used = network_block(config), Attachment()
+    for offer in plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins)):
+        attachment = offer.create(config.settings).preview()
+        used = used.merged(attachment) if is_used_by_kubernetes(offer, p2p) else used
+    return used.merged(_lan(config)) if used.interface is None or used.node_ip is None else used
+
+
+def plan_of(config: Config, role: Role, attachment: Attachment) -> NodePlan:
+    """Return the plan of a role, with placeholders in brackets for values that other machines will give."""
+    p2p = network_block(config)
+    database = p2p.auto.ha.external_db
+    joins = role in (Role.HA, Role.WORKER) and p2p.auto.enabled
+    server = f"https://{attachment.endpoint or '<the address of a master>'}:{API_PORT}"
+    return NodePlan(
+        role=role,
+        node_name=kubernetes_name(host_name(config)),
+        attachment=attachment if role.is_master else replace(attachment, manifests=()),
+        cluster_token=None if joins or not p2p.auto.enabled else _SECRET,
+        join=Join(server, _SECRET) if joins else None,
+        datastore=database if role.is_master and database and database.get_secret_value() else None,
+        tls_names=_lan_names(config) if role.is_master else (),
+        worker_token=_SECRET if role.is_master and p2p.auto.enabled else None,
+    )
+
+
+def _lan(config: Config) -> Attachment:
+    """Return the attachment to the LAN, as far as it does not depend on peers."""
+    wanted = (attachment for host in wanted_addresses(config) if (attachment := attachment_of(host)).node_ip)
+    return next(wanted, None) or lan_attachment()
+
+
+def _lan_names(config: Config) -> tuple[str, ...]:
+    lan = _lan(config)
+    return (lan.node_ip,) if lan.node_ip else ()

@@ -1,0 +1,260 @@
+"""The state directory of a node: its identity, and its promises in the election, beside the ledger.
+
+identity             the Ed25519 seed, 32 bytes, 0600, created once
+election-<cluster>   incarnation, promises, votes, intent; replaced atomically, with fsync, before it takes effect.
+                     Of the first master also the cluster's first join tokens
+voter-<cluster>      empty: this machine has taken part in that election, so a missing file of it is a lost memory
+ledger/              the ledger store's own
+orders-<network>     the operator's signed orders; see `trust`. They hold the current secret, sealed
+operators-<network>  the operator's keys that this machine has trusted, where `p2p.operator` has named one
+roll-<network>       the machines that this node remembers; see `cluster.roll`
+machine              the fingerprint of the machine with this identity; see `fingerprint`
+leased-address       this machine's VPN address; see `last_lease`
+holders-<network>    the VPN addresses of all machines that this node has seen; see `leases`
+lan-address          the LAN address that Kubernetes uses; see `node_address`
+left                 unix seconds, and `revoked` if it was: this machine has left for good; then there is nothing else
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import secrets
+import shutil
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from kairos_core.cluster.durable_state import ClusterTokens, DurableState, Leaving
+from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
+from kairos_core.crypto.identity import Identity
+from kairos_core.errors import ProtocolError, StoreError
+from kairos_core.host.files import write_whole
+from kairos_core.ledger.entry import pack, unpack
+from kairos_core.settings import SecretStr
+
+DEFAULT_STATE = Path("/var/lib/kairos")
+_LEFT, _LOCK = "left", "lock"
+_IDENTITY = ("machine", "identity")
+
+
+class StateDirectory:
+    """The directory of one node's state, made with mode 0700. Another running agent locks it."""
+
+    def __init__(self, path: Path) -> None:
+        """Raises StoreError when it cannot be made or written."""
+        self.path = path
+        try:
+            path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._lock = _lock(path)
+        except OSError as error:
+            raise StoreError(
+                f"cannot make or write the state directory {path}: {error.strerror}. {_advice(error)}"
+            ) from error
+
+    def identity(self) -> Identity:
+        """Return this machine's identity, made at the first call. Raises StoreError."""
+        file = self.path / "identity"
+        try:
+            if not file.exists():
+                write_whole(file, secrets.token_bytes(32))
+            seed = file.read_bytes()
+        except OSError as error:
+            raise StoreError(f"cannot read or write {file}: {error.strerror}. Check its owner and the disk") from error
+        if len(seed) != 32:
+            raise StoreError(
+                f"{file} has {len(seed)} bytes instead of 32: it is damaged. Restore it from a backup; if there is "
+                "none, remove it, and this machine will come back as a new one"
+            )
+        return Identity(seed)
+
+    def election(self, network: bytes, network_id: str) -> ElectionFile:
+        """Return the election file of one cluster: each token and network id has an election of its own."""
+        name = f"{network.hex()[:8]}-{network_id}"
+        return ElectionFile(self.path / f"election-{name}.json", self.path / f"voter-{name}")
+
+    def ledger_directory(self) -> Path:
+        """Return the directory for the ledger store. Raises StoreError."""
+        directory = self.path / "ledger"
+        try:
+            directory.mkdir(mode=0o700, exist_ok=True)
+        except OSError as error:
+            raise StoreError(f"cannot make {directory}: {error.strerror}. {_advice(error)}") from error
+        return directory
+
+    def forget(self, *, is_revoked: bool = False) -> None:
+        """Delete the identity and the state, and mark that this machine has left; it returns only without the mark.
+
+        A crash in between does no harm: the next start deletes the rest. Raises StoreError.
+        """
+        try:
+            if not has_left(self.path):
+                why = " revoked" if is_revoked else ""
+                write_whole(left_mark(self.path), f"{time.time():.0f}{why}\n".encode())
+            self._clear()
+        except OSError as error:
+            raise StoreError(
+                f"cannot remove what is in {self.path}: {error.strerror}. Remove it yourself; the machine has left"
+            ) from error
+
+    def renew(self) -> None:
+        """Delete the state of the machine whose disk was copied to this one, so that the next start makes an identity.
+
+        The old identity goes last: after a crash in between this machine notices the copy again. Raises StoreError.
+        """
+        try:
+            self._clear()
+        except OSError as error:
+            raise StoreError(
+                f"cannot remove what is in {self.path}: {error.strerror}. It was copied from another machine; remove "
+                "it yourself, and start the agent again"
+            ) from error
+
+    def _clear(self) -> None:
+        """Delete all but the mark of having left and the lock, the identity last. Raises OSError."""
+        for file in sorted(self.path.iterdir(), key=lambda file: file.name in _IDENTITY):
+            if file.is_dir() and not file.is_symlink():
+                shutil.rmtree(file)
+            elif file.name not in (_LEFT, _LOCK):
+                file.unlink()
+
+    def release(self) -> None:
+        """Unlock the directory for another agent. This one must not use it any more; its exit unlocks it too."""
+        os.close(self._lock)
+
+
+def left_mark(path: Path) -> Path:
+    """Return the file in a state directory that marks a machine that has left."""
+    return path / _LEFT
+
+
+def has_left(path: Path) -> bool:
+    """Whether the machine with this state directory has left its network for good."""
+    return (path / _LEFT).exists()
+
+
+def come_back(path: Path) -> bool:
+    """Remove the mark that this machine has left; return whether there was one. Raises StoreError."""
+    try:
+        (path / _LEFT).unlink()
+    except FileNotFoundError:
+        return False
+    except OSError as error:
+        raise StoreError(f"cannot remove {path / _LEFT}: {error.strerror}. {_advice(error)}") from error
+    return True
+
+
+class ElectionFile:
+    """The file with this machine's promises and votes in one election."""
+
+    def __init__(self, file: Path, marker: Path) -> None:
+        self._file, self._marker = file, marker
+
+    def load(self) -> DurableState:
+        """Return the saved state; a first start gets a new random incarnation.
+
+        Where the file is gone although this machine took part before, it has lost its promises and must recover first.
+        Raises StoreError.
+        """
+        try:
+            if not self._file.exists():
+                self.save(_fresh(is_lost=self._marker.exists()))
+            if not self._marker.exists():  # after the file: a crash in between is a first start, not a loss
+                write_whole(self._marker, b"")
+            return _decode(json.loads(self._file.read_text()))
+        except (ValueError, KeyError, TypeError, ProtocolError) as error:
+            raise StoreError(
+                f"{self._file} is damaged ({error}). Restore it from a backup: without it this machine could vote "
+                "twice. If there is none, remove this file alone: the machine then asks the others what it has promised"
+            ) from error
+        except OSError as error:
+            raise StoreError(f"cannot read {self._file}: {error.strerror}. Check its owner and the disk") from error
+
+    def save(self, durable: DurableState) -> None:
+        """Save the state with fsync; on return it survives a power cut. Raises StoreError."""
+        try:
+            write_whole(self._file, json.dumps(_encode(durable), indent=1).encode())
+        except OSError as error:
+            raise StoreError(
+                f"cannot save {self._file}: {error.strerror}. Free some space, or check the disk"
+            ) from error
+
+
+def _fresh(*, is_lost: bool) -> DurableState:
+    incarnation = secrets.token_hex(16)
+    return DurableState.after_loss(incarnation) if is_lost else DurableState(incarnation)
+
+
+def _advice(error: OSError) -> str:
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return "Free some space on its disk"
+    return "Run as root, or set --state to a directory of yours"
+
+
+def _lock(path: Path) -> int:
+    """Lock the directory: two agents with one identity would vote twice."""
+    import fcntl  # noqa: PLC0415 - Linux only, and only here
+
+    handle = os.open(path / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(handle)
+        raise StoreError(
+            f"{path} is in use by another agent. Stop it first, or give this one another --state"
+        ) from None
+    return handle
+
+
+def _encode(durable: DurableState) -> dict[str, Any]:
+    ballots = durable.ballots
+    recovery, tokens = ballots.recovery, durable.tokens
+    return {
+        "incarnation": durable.incarnation,
+        "intent": durable.intent,
+        "tokens": [tokens.cluster_id, *(each.get_secret_value() for each in (tokens.masters, tokens.workers))]
+        if tokens
+        else None,
+        "node_name": durable.node_name,
+        "generation": durable.generation,
+        "runs": durable.runs,
+        "serves": durable.serves,
+        "past": list(durable.past),
+        "leaving": durable.leaving.value,
+        "max_round": ballots.max_round,
+        "register": pack(ballots.register.encode()).hex() if ballots.register else None,
+        "decided": pack(ballots.decided.encode()).hex() if ballots.decided else None,
+        "recovery": [recovery.barrier.encode().hex() if recovery.barrier else "", recovery.step] if recovery else None,
+    }
+
+
+def _decode(document: Mapping[str, Any]) -> DurableState:
+    register, decided, recovery = document["register"], document["decided"], document["recovery"]
+    ballots = Ballots(
+        register=VoterRegister.decode(*unpack(bytes.fromhex(register))) if register else None,
+        max_round=int(document["max_round"]),
+        decided=Decision.decode(unpack(bytes.fromhex(decided))) if decided else None,
+        recovery=_decode_recovery(*recovery) if recovery else None,
+    )
+    return DurableState(
+        incarnation=str(document["incarnation"]),
+        ballots=ballots,
+        intent=document["intent"],
+        tokens=_decode_tokens(*tokens) if (tokens := document.get("tokens")) else None,
+        node_name=document["node_name"],
+        generation=int(document["generation"]),
+        runs=document["runs"],
+        serves=bool(document["serves"]),
+        past=tuple(map(str, document["past"])),
+        leaving=Leaving(document.get("leaving", "")),
+    )
+
+
+def _decode_tokens(cluster_id: str, masters: str, workers: str) -> ClusterTokens:
+    return ClusterTokens(cluster_id, SecretStr(masters), SecretStr(workers))
+
+
+def _decode_recovery(barrier: str, step: int) -> Recovery:
+    return Recovery(Ballot.decode(bytes.fromhex(barrier)) if barrier else None, int(step))

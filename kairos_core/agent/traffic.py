@@ -1,0 +1,197 @@
+"""Counts the bytes that a node exchanges, by peer and by lane: datagrams, messages of streams, and tunnels."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from kairos_core.crypto.keyring import NetworkKey
+from kairos_core.gossip.membership import MemberState
+from kairos_core.health.connectivity import members_of
+from kairos_core.interfaces import Stream, Transport, TransportHost
+from kairos_core.model import Address, PeerId
+
+LANES = ("datagrams", "streams")
+
+RECENT = 10.0
+"""Seconds over which a rate is taken, and up to twice as many. Raising it evens out bursts."""
+
+MAX_ACCOUNTS = 4096
+"""Addresses and peers with a counter of their own. Stops a flood from invented addresses from filling our memory."""
+
+
+@dataclass(frozen=True, slots=True)
+class Traffic:
+    """Bytes that this node's transport has received and sent since it started, and the rate of late in bytes/s."""
+
+    received: int
+    sent: int
+    receive_rate: float
+    send_rate: float
+
+
+def total(traffics: Iterable[Traffic | None]) -> Traffic:
+    """Add up traffic; None counts as no traffic."""
+    parts = [each for each in traffics if each is not None]
+    return Traffic(
+        received=sum(part.received for part in parts),
+        sent=sum(part.sent for part in parts),
+        receive_rate=sum(part.receive_rate for part in parts),
+        send_rate=sum(part.send_rate for part in parts),
+    )
+
+
+@dataclass(slots=True)
+class Account:
+    """Bytes received and sent, now and at two earlier moments."""
+
+    received: int = 0
+    sent: int = 0
+    _before: tuple[float, int, int] | None = field(default=None, repr=False)
+    _last: tuple[float, int, int] | None = field(default=None, repr=False)
+
+    def add(self, now: float, received: int, sent: int) -> None:
+        """Count bytes."""
+        self._mark(now)
+        self.received += received
+        self.sent += sent
+
+    def traffic(self, now: float) -> Traffic:
+        """Return the bytes so far, and the recent rates."""
+        since, received, sent = self._mark(now)
+        span = max(now - since, 1.0)
+        return Traffic(self.received, self.sent, (self.received - received) / span, (self.sent - sent) / span)
+
+    def _mark(self, now: float) -> tuple[float, int, int]:
+        """Return the moment from which rates are taken."""
+        if self._last is None or now >= self._last[0] + RECENT:
+            self._before, self._last = self._last, (now, self.received, self.sent)
+        return self._before or self._last
+
+
+class Meter:
+    """The accounts of one node. `clock` gives monotonic seconds."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._whole, self._lanes = Account(), {lane: Account() for lane in LANES}
+        self._others: dict[Hashable, Account] = {}  # by the address of datagrams, by the peer of streams
+
+    def count(self, lane: str, other: Address | PeerId, *, received: int = 0, sent: int = 0) -> None:
+        """Count bytes received from, or sent to, an address or a peer."""
+        now = self._clock()
+        for account in (self._whole, self._lanes[lane], self._account(other)):
+            if account is not None:
+                account.add(now, received, sent)
+
+    def _account(self, other: Hashable) -> Account | None:
+        if other not in self._others and len(self._others) < MAX_ACCOUNTS:
+            self._others[other] = Account()
+        return self._others.get(other)
+
+    def whole(self) -> Traffic:
+        """Return the whole traffic."""
+        return self._whole.traffic(self._clock())
+
+    def by_lane(self) -> Mapping[str, Traffic]:
+        """Return the traffic of each lane."""
+        now = self._clock()
+        return {lane: account.traffic(now) for lane, account in self._lanes.items()}
+
+    def by_peer(self, members: Iterable[MemberState]) -> Mapping[PeerId, Traffic]:
+        """Return the traffic of each of these peers."""
+        return {member.peer: self._of(member) for member in members}
+
+    def _of(self, member: MemberState) -> Traffic:
+        now = self._clock()
+        accounts = (self._others.get(each) for each in (member.peer, *member.candidates))
+        return total(account.traffic(now) for account in accounts if account is not None)
+
+
+class TunnelMeter:
+    """Turns the byte counters of the networks' tunnels into totals that never fall, and into rates.
+
+    The counters are read on request only: a rate is the mean since an earlier request, or since the start.
+    """
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock, self._read_at = clock, clock()
+        self._accounts: dict[str, dict[str, Account]] = {}
+        self._counters: dict[tuple[str, str], tuple[int, int]] = {}
+
+    def read(self, states: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Traffic]]:
+        """Take the networks' states; return the traffic by network and peer id. Guests count together, under ""."""
+        before, self._counters = self._counters, {}
+        for network, state in states.items():
+            for member in members_of(state):
+                match member:
+                    case {"key": str(key), "received": int(received), "sent": int(sent)}:
+                        self._counters[network, key] = received, sent
+                        old_in, old_out = before.get((network, key), (0, 0))
+                        if received < old_in or sent < old_out:  # the data plane has started anew
+                            old_in = old_out = 0
+                        account = self._account(network, str(member.get("peer") or ""))
+                        account.add(self._read_at, received - old_in, sent - old_out)
+        now = self._read_at = self._clock()
+        return {name: {peer: each.traffic(now) for peer, each in of.items()} for name, of in self._accounts.items()}
+
+    def _account(self, network: str, peer: str) -> Account:
+        accounts = self._accounts.setdefault(network, {})
+        return accounts.setdefault(peer if peer in accounts or len(accounts) < MAX_ACCOUNTS else "", Account())
+
+
+class MeteredTransport(Transport):
+    """Wraps a transport, and counts its bytes."""
+
+    def __init__(self, transport: Transport, meter: Meter) -> None:
+        self._transport, self._meter = transport, meter
+
+    async def start(self, host: TransportHost) -> int:
+        return await self._transport.start(_MeteredHost(host, self._meter))
+
+    def send(self, datagram: bytes, destination: Address) -> None:
+        self._meter.count("datagrams", destination, sent=len(datagram))
+        self._transport.send(datagram, destination)
+
+    async def connect(self, address: Address) -> Stream:
+        return _MeteredStream(await self._transport.connect(address), self._meter)
+
+    async def close(self) -> None:
+        await self._transport.close()
+
+
+class _MeteredHost(TransportHost):
+    def __init__(self, host: TransportHost, meter: Meter) -> None:
+        self.identity, self._host, self._meter = host.identity, host, meter
+
+    def network_keys(self) -> tuple[NetworkKey, ...]:
+        return self._host.network_keys()
+
+    def datagram_received(self, data: bytes, source: Address) -> None:
+        self._meter.count("datagrams", source, received=len(data))
+        self._host.datagram_received(data, source)
+
+    def stream_accepted(self, stream: Stream) -> None:
+        self._host.stream_accepted(_MeteredStream(stream, self._meter))
+
+    def dropped(self, drop: str) -> None:
+        self._host.dropped(drop)
+
+
+class _MeteredStream(Stream):
+    def __init__(self, stream: Stream, meter: Meter) -> None:
+        self.peer, self.address, self.takes_datagrams = stream.peer, stream.address, stream.takes_datagrams
+        self._stream, self._meter = stream, meter
+
+    async def send(self, message: bytes) -> None:
+        await self._stream.send(message)
+        self._meter.count("streams", self.peer, sent=len(message))
+
+    async def receive(self) -> bytes:
+        message = await self._stream.receive()
+        self._meter.count("streams", self.peer, received=len(message))
+        return message
+
+    async def close(self) -> None:
+        await self._stream.close()

@@ -1,0 +1,170 @@
+"""Access control of the API. A client of the unix socket may do everything; over TCP there are three attackers.
+
+A web page that the operator visits can reach 127.0.0.1: by DNS rebinding (its own name resolves to 127.0.0.1; the Host
+header shows it) and by plain cross-site requests (Origin and Sec-Fetch-Site show them). Another user of this machine
+can connect too: so writes, and reads of secrets, need the bearer token, which is in a file that only the agent's user
+can read. A neighbour on the LAN can connect where the operator listens beyond loopback: then all reads need the token
+too.
+"""
+
+from __future__ import annotations
+
+import hmac
+import os
+import secrets
+import shlex
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from email.utils import formatdate
+from ipaddress import ip_address
+from pathlib import Path
+
+from starlette.datastructures import Headers
+from starlette.requests import Request
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from kairos_core.api.dashboard import INDEX
+from kairos_core.api.route import Refusal, Route, error_response
+from kairos_core.model import Address
+
+MAX_REQUEST_BODY = 64 * 1024
+"""Bytes in a request body: a ledger value is far smaller. Raising it lets each connection hold more memory."""
+
+MAX_HEAD = 16 * 1024
+"""Bytes in a request line with its headers. Raising it lets each connection hold more memory."""
+
+LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "[::1]"})
+
+
+@dataclass(frozen=True, slots=True)
+class Authenticator:
+    """Admits or refuses requests. `hosts` are the accepted names in a Host header, without port."""
+
+    token: str = field(repr=False)
+    token_file: Path
+    hosts: frozenset[str] = LOCAL_NAMES
+    open_reads: bool = True  # False when listening beyond loopback
+    any_address: bool = False  # True when listening on all addresses
+
+    def check_origin(self, headers: Headers, *, is_visit: bool = False) -> None:
+        """Refuse requests from web pages of other sites. Raises Refusal (403).
+
+        A visit, to which a link on another site may lead, only opens our own page.
+        """
+        names = [host_name(value) for value in headers.getlist("host")]
+        if not names or not all(map(self._is_ours, names)):
+            allowed = ", ".join(sorted(self.hosts))
+            raise Refusal(403, "bad_host", f"the Host header {', '.join(names)!r} is not one of {allowed}")
+        origin = headers.get("origin")
+        if origin is not None and origin != f"http://{headers['host']}":
+            raise Refusal(403, "cross_site", "requests from a page of another site are refused")
+        if headers.get("sec-fetch-site", "none") not in ("none", "same-origin") and not is_visit:
+            raise Refusal(403, "cross_site", "requests from a page of another site are refused")
+
+    def _is_ours(self, name: str) -> bool:
+        """Say whether a name in a Host header means this machine. Only a name can be rebound, not an address."""
+        if self.any_address:
+            with suppress(ValueError):
+                ip_address(name.removeprefix("[").removesuffix("]"))
+                return True
+        return name in self.hosts
+
+    def check_token(self, operation: Route, headers: Headers) -> None:
+        """Demand the bearer token where the operation needs it. Raises Refusal (401)."""
+        if self.open_reads and not operation.needs_token:
+            return
+        scheme, _, token = headers.get("authorization", "").partition(" ")
+        # compare_digest takes no longer for a better guess, and wants bytes for what is not ASCII
+        if scheme.lower() == "bearer" and hmac.compare_digest(token.strip().encode(), self.token.encode()):
+            return
+        what = "this is a secret" if operation.is_secret else f"{operation.method} may change the cluster"
+        advice = f"send 'Authorization: Bearer TOKEN' with the content of {self.token_file}, or use the unix socket"
+        message = f"{what}: over TCP it needs the API token"
+        raise Refusal(401, "token_needed", message, advice, command=self._token_command())
+
+    def _token_command(self) -> str:
+        """Return the command that prints the token. Any client may see it: the file's mode guards it, not its path."""
+        return f"{'sudo ' if os.geteuid() == 0 else ''}cat {shlex.quote(str(self.token_file.absolute()))}"
+
+
+class AuthMiddleware:
+    """ASGI middleware around the app: the origin check, the headers of every response, and paths by segment."""
+
+    def __init__(self, app: ASGIApp, guard: Authenticator) -> None:
+        self._app, self._guard = app, guard
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Let a request pass, or answer it with an error."""
+
+        async def send_marked(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                message = {**message, "headers": [*message["headers"], *_marks()]}
+            await send(message)
+
+        # Routes match on the path as sent, so that %2F inside a ledger key is not taken for a separator.
+        scope["path"] = scope["raw_path"].decode("ascii")
+        try:
+            _check_size(scope)
+            if not is_local(scope):
+                headers = Headers(scope=scope)
+                is_visit = scope["path"] == INDEX and headers.get("sec-fetch-dest") == "document"
+                self._guard.check_origin(headers, is_visit=is_visit and scope["method"] == "GET")
+        except Refusal as refusal:
+            await error_response(refusal)(scope, receive, send_marked)
+            return
+        await self._app(scope, receive, send_marked)
+
+
+def _check_size(scope: Scope) -> None:
+    """Refuse a long head; for incomplete heads the parser has a limit of its own. Raises Refusal (431)."""
+    lines = sum(len(name) + len(value) + 4 for name, value in scope["headers"])
+    if len(scope["raw_path"]) + len(scope["query_string"]) + lines > MAX_HEAD:
+        raise Refusal(431, "too_large", f"the address and the headers are longer than {MAX_HEAD} bytes")
+
+
+def _marks() -> list[tuple[bytes, bytes]]:
+    return [
+        (b"date", formatdate(usegmt=True).encode()),
+        (b"cache-control", b"no-store"),
+        (b"x-content-type-options", b"nosniff"),
+    ]
+
+
+def is_local(scope: Mapping[str, object]) -> bool:
+    """Say whether the request came through the unix socket. Only `connection.py` sets this, never a header."""
+    state = scope.get("state")
+    return isinstance(state, dict) and state.get("local") is True
+
+
+def is_remote(request: Request) -> bool:
+    """Return whether a client may be on another machine: it uses neither the unix socket nor a loopback address.
+
+    A reverse proxy on this machine connects over loopback, but passes on the name that its own client asked for.
+    """
+    if is_local(request.scope):
+        return False
+    source = request.client.host.removeprefix("::ffff:") if request.client else ""
+    asked = host_name(request.headers.get("host", "")).strip("[]")
+    return not (Address(source, 0).is_loopback and Address(asked, 0).is_loopback)
+
+
+def host_name(header: str) -> str:
+    """Return the host of a Host header, without its port, in lower case; an IPv6 address keeps its brackets."""
+    host, colon, port = header.strip().lower().rpartition(":")
+    return host if colon and (port.isdecimal() or not port) else header.strip().lower()
+
+
+def make_guard(token_file: Path, bound_to: str | None, names: tuple[str, ...]) -> Authenticator:
+    """Make a guard with a fresh token, for a TCP listener bound to an address (None: there is none)."""
+    hosts = LOCAL_NAMES | {name.lower() for name in names}
+    loopback = bound_to is None or bound_to == "localhost"
+    everywhere = False
+    if bound_to is not None:
+        hosts |= {f"[{bound_to}]" if ":" in bound_to else bound_to}
+        with suppress(ValueError):
+            address = ip_address(bound_to)
+            loopback, everywhere = address.is_loopback, address.is_unspecified
+    return Authenticator(
+        secrets.token_urlsafe(32), token_file, frozenset(hosts), open_reads=loopback, any_address=everywhere
+    )

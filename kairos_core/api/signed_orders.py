@@ -1,0 +1,124 @@
+"""The routes by which the operator's signed orders are read and given."""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from typing import Any
+
+from starlette.responses import Response
+
+from kairos_core.api.route import Call, Refusal, Route, json_response
+from kairos_core.api.schema import GenerationWish, shape
+from kairos_core.api.v1 import find_peer, read_body
+
+
+@shape(title="Order")
+class OrderShape:
+    """One order; `signed` is base64 of its bytes."""
+
+    kind: str
+    subject: str
+    serial: int
+    signed: str
+
+
+@shape(title="Orders")
+class OrdersShape:
+    """The network's id in hexadecimal, its operator's public key and the orders; null and none without a key.
+
+    `inherited` are the orders that hold on this node from the keys in `former`.
+    """
+
+    network: str | None
+    operator: str | None
+    orders: list[OrderShape]
+    former: list[str]
+    inherited: list[OrderShape]
+
+
+@shape(title="SignedOrders", extra="forbid")
+class SignedOrders:
+    """Orders to give, each as base64 of its bytes."""
+
+    orders: list[str]
+
+
+@shape(title="ClusterDraft")
+class ClusterDraft:
+    """A cluster, with the subject and the body (msgpack in base64) of the order that names it."""
+
+    cluster_id: str
+    generation: int
+    masters: list[str]
+    subject: str
+    body: str
+
+
+@shape(title="Subject")
+class SubjectShape:
+    """A node that an order is to name; `node` is its name in Kubernetes, `values` the keys that it wrote last.
+
+    `time` is the agent's network time in Unix seconds.
+    """
+
+    peer: str
+    name: str
+    node: str
+    is_me: bool
+    is_master: bool
+    alive: bool
+    cluster: ClusterDraft | None
+    expulsion: dict[str, Any] | None
+    values: list[str]
+    time: int
+
+
+async def _subject(call: Call) -> Response:
+    drafts = call.control.drafts()
+    return json_response(drafts.subject(find_peer(call.control.status().machines, call.parameters["node"])))
+
+
+async def _undisputed(call: Call) -> Response:
+    return json_response(call.control.drafts().undisputed())
+
+
+async def _next_generation(call: Call) -> Response:
+    match read_body(call):
+        case {"force": bool(force), **others} if not others:
+            return json_response(call.control.drafts().next_generation(force=force))
+    raise Refusal(400, "bad_body", 'the body must be {"force": true} or {"force": false}')
+
+
+async def _orders(call: Call) -> Response:
+    book = call.control.order_book()
+    if book is None:
+        return json_response({"network": None, "operator": None, "orders": [], "former": [], "inherited": []})
+    lists: dict[str, list[Any]] = {"orders": [], "former": list(map(str, book.former)), "inherited": []}
+    for each in book:
+        row = {"kind": each.kind, "subject": each.subject, "serial": each.serial}
+        lists["inherited" if book.is_inherited(each) else "orders"].append(
+            row | {"signed": b64encode(each.raw).decode()}
+        )
+    return json_response({"network": book.network.hex(), "operator": str(book.operator), **lists})
+
+
+async def _give(call: Call) -> Response:
+    refusal = Refusal(400, "bad_body", 'the body must be {"orders": [BASE64, …]}')
+    match read_body(call):
+        case {"orders": list(texts), **others} if not others:
+            try:
+                raws = [b64decode(text, validate=True) for text in texts]
+            except (ValueError, TypeError):
+                raise refusal from None
+            call.control.give_orders(raws)
+            return json_response({"taken": len(raws)})
+    raise refusal
+
+
+OPERATIONS = (
+    Route("GET", "/api/v1/orders", _orders, "The operator's key and orders", OrdersShape),
+    Route("PUT", "/api/v1/orders", _give, "Give orders that the operator signed", dict[str, int], SignedOrders),
+    Route("GET", "/api/v1/drafts/nodes/{node}", _subject, "A node that an order is to name", SubjectShape),
+    Route("GET", "/api/v1/drafts/cluster", _undisputed, "The cluster to confirm", ClusterDraft | None),
+    Route("POST", "/api/v1/drafts/cluster", _next_generation, "Draft a new cluster", ClusterDraft, GenerationWish),
+)

@@ -1,0 +1,55 @@
+"""`kairos config`: the settings that hold on this machine, with the file of each."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import click
+
+from kairos_core.cli.options import PLACES, json_option
+from kairos_core.cli.output import format_columns, print_json, printable
+from kairos_core.errors import ConfigError
+
+
+@click.command("config")
+@click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
+@click.option("--all", "with_defaults", is_flag=True, help="Show the settings that no file has, too.")
+@json_option
+def config(files: tuple[Path, ...], with_defaults: bool, as_json: bool) -> None:
+    """Show the settings that hold, with the file and line that each comes from.
+
+    Reads cloud-config files as the agent does: merged, old spellings in today's words. Without any, reads those of this
+    machine. Secrets are shown as ***.
+    """
+    from kairos_core.doctor.effective_config import effective_settings
+    from kairos_core.host.files import read_documents
+    from kairos_core.registry.registry import load_plugins
+
+    documents = read_documents(files)
+    if not documents:
+        raise ConfigError(f"there is no configuration in {PLACES}. Name the files to show.")
+    found, warnings = effective_settings(documents, load_plugins().sections())
+    settings = [setting for setting in found if with_defaults or setting.mark is not None]
+    if as_json:
+        print_json(
+            [
+                {
+                    "setting": setting.path,
+                    "value": setting.value,
+                    "file": setting.mark.file if setting.mark else None,
+                    "line": setting.mark.line if setting.mark else None,
+                }
+                for setting in settings
+            ]
+        )
+        return
+    for warning in warnings:
+        click.echo(f"Warning: {printable(warning)}", err=True)
+    rows = [(setting.path, _text(setting.value), setting.mark or "default") for setting in settings]
+    click.echo(format_columns(("SETTING", "VALUE", "FROM"), rows) if rows else "The files set nothing of Kairos.")
+
+
+def _text(value: object) -> str:
+    """Format a value as in a configuration file."""
+    return value if isinstance(value, str) else json.dumps(value) if value is not None else ""

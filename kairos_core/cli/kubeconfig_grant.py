@@ -1,0 +1,35 @@
+"""Has the masters seal the kubeconfig to a bridge, in a network that names an operator's key."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+
+from kairos_core.api.client import ApiClient, NotFoundError
+from kairos_core.cli.signing import Signer, read_book
+from kairos_core.trust.signed_orders import OPERATOR
+
+GRANT_DURATION = 24 * 3600
+"""Seconds for which masters seal the kubeconfig to a bridge. A kubeconfig that was fetched works on."""
+
+SEALING_TIMEOUT, POLL_INTERVAL = 15.0, 0.1
+"""Seconds to wait for a master's answer to a grant, and between two looks."""
+
+
+def fetch_granted(client: ApiClient, query: Mapping[str, str] | None = None) -> str | None:
+    """Sign a grant for a bridge and return the kubeconfig; None if a grant would not help. Raises ControlError."""
+    status, book = client.get("status"), read_book(client)
+    me = status["me"]
+    if book is None or me["kind"] != "operator" or not status["cluster_id"] or book.get(OPERATOR, me["peer"]):
+        return None
+    signer = Signer.require(client, "get the kubeconfig beside a bridge (root on a master needs none)")
+    signer.send(signer.sign(OPERATOR, me["peer"], {"until": int(time.time()) + GRANT_DURATION}))
+    signer.confirm_undisputed()
+    deadline = time.monotonic() + SEALING_TIMEOUT
+    while True:
+        try:
+            return client.text("kubeconfig", query=query)
+        except NotFoundError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(POLL_INTERVAL)

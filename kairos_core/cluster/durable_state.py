@@ -1,0 +1,111 @@
+"""The durable state of a node: its promises and votes in the election, and the cluster on its disk."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+
+from kairos_core.cluster.paxos import Ballots, Decision, Recovery
+from kairos_core.settings import SecretStr
+
+
+class Leaving(StrEnum):
+    """Whether a machine leaves, and whether it waits for a master to take it out of the cluster first."""
+
+    NO = ""
+    ORDERLY = "orderly"
+    AT_ONCE = "at once"
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterTokens:
+    """The random join tokens with which the first master begins a cluster: `masters` administers it, `workers` not."""
+
+    cluster_id: str
+    masters: SecretStr
+    workers: SecretStr
+
+
+@dataclass(frozen=True, slots=True)
+class DurableState:
+    """The state that survives the end of this process and a power cut."""
+
+    incarnation: str
+    ballots: Ballots = field(default_factory=Ballots)
+    intent: str | None = None  # the cluster that this disk has begun to initialise
+    node_name: str | None = None
+    generation: int = 1  # ballots and intent belong to it; 0 while a node that lost its memory has met nobody
+    runs: str | None = None  # the cluster whose Kubernetes was last started here
+    serves: bool = False  # as a master: its data is on this disk
+    past: tuple[str, ...] = ()  # the clusters of earlier generations
+    leaving: Leaving = Leaving.NO  # the operator wants this machine out of the network for good
+    tokens: ClusterTokens | None = None  # of the cluster in `intent`; None if its token follows from the network's
+
+    @classmethod
+    def after_loss(cls, incarnation: str) -> DurableState:
+        """Return the first state of a voter that has lost its promises: it must recover them before it votes."""
+        return cls(incarnation, Ballots(recovery=Recovery()), generation=0)
+
+    @property
+    def served(self) -> str:
+        """The cluster whose control plane is on this disk, "" when there is none."""
+        return (self.runs or "") if self.serves else ""
+
+
+def in_generation(durable: DurableState, generation: int) -> DurableState:
+    """Return the state with which a node takes part in a generation, without its ballots and intent of earlier ones.
+
+    The node neither votes nor initialises in those again. The cluster on its disk stays until it joins another.
+    """
+    if generation <= durable.generation:
+        return durable
+    if durable.generation == 0:  # our lost self may have voted in this very generation
+        return replace(durable, generation=generation)
+    decision = durable.ballots.decided
+    past = (*durable.past, decision.cluster_id)[-16:] if decision else durable.past
+    return replace(durable, ballots=Ballots(), intent=None, generation=generation, past=past)
+
+
+def forgotten(durable: DurableState, published_incarnation: str) -> DurableState:
+    """Return the state of a node whose `peers` entry in the ledger names another incarnation than its disk.
+
+    With a fresh election file the promises of the earlier disk are lost, and the node must recover. Otherwise the state
+    does not change.
+    """
+    is_fresh = durable.ballots == Ballots() and durable.generation == 1
+    if not is_fresh or published_incarnation in ("", durable.incarnation):
+        return durable
+    return replace(durable, ballots=Ballots(recovery=Recovery()), generation=0)
+
+
+def _new_incarnation(draw: Callable[[], float]) -> str:
+    return f"{int(draw() * (1 << 52)):013x}{int(draw() * (1 << 52)):013x}"
+
+
+def fenced_off(before: DurableState, after: DurableState, draw: Callable[[], float]) -> DurableState:
+    """Return the state with a new incarnation if the node has just found its promises lost: the old never initialises.
+
+    A disk that still knows its intent keeps its incarnation, and goes on with the cluster that it holds.
+    """
+    is_news = after.ballots.recovery is not None and before.ballots.recovery is None
+    if not is_news or after.intent is not None:
+        return after
+    return replace(after, incarnation=_new_incarnation(draw))
+
+
+def adopted(durable: DurableState, decision: Decision) -> DurableState:
+    """Return the state of a node that gives up the cluster it has and joins this one, whatever is on its disk."""
+    ballots = replace(durable.ballots, decided=decision)
+    intent = durable.intent if durable.intent == decision.cluster_id else None
+    mine = durable.runs == decision.cluster_id and intent is not None
+    return replace(durable, ballots=ballots, intent=intent, serves=durable.serves and mine)
+
+
+def without_kubernetes(durable: DurableState, draw: Callable[[], float]) -> DurableState:
+    """Return the state of a node on which Kubernetes, and its data, are no more.
+
+    It has a new incarnation, as after the loss of its disk: the first master of a cluster never initialises it again.
+    """
+    incarnation = _new_incarnation(draw)
+    return replace(durable, incarnation=incarnation, intent=None, tokens=None, runs=None, serves=False)

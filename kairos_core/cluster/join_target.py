@@ -1,0 +1,69 @@
+"""Chooses the API server and the join token with which a node joins the cluster. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kairos_core.cluster import roles
+from kairos_core.cluster.local_state import LocalState
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import ApiServer, View
+from kairos_core.model import Address, EngineState, Join, Role
+
+
+def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> tuple[Join | None, str]:
+    """Return the server and the token with which a node joins in this role, or None and what is missing."""
+    masters = roles.masters(view, decision) - {view.me}
+    servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
+    first = view.nodes.get(decision.init)
+    name = first.name if first else decision.init.short
+    if not servers:
+        return None, f"waiting until the first master, {name}, is up"
+    token = local.join_token.text if local.join_token else None
+    token = (local.worker_token or token) if role is Role.WORKER else token
+    if token is None:
+        return None, f"waiting for the join token, which {name} has not sealed to this node yet"
+    # The initialiser while it is alive, else any living master: all serve the same API. k3s balances its load by itself
+    # once it has joined, so the choice stays as long as this process runs, and as long as one of the servers that k3s
+    # knows still has its address: k3s learns there of servers that have moved.
+    best = min(servers, key=lambda s: (s.peer not in view.alive, s.peer != decision.init, s.peer))
+    # A Kubernetes that does not run yet, as after a change of role, need not keep a server that is gone.
+    # And a changed plan must not start a Kubernetes that an operator has stopped.
+    is_up = local.engine.state in (EngineState.READY, EngineState.STOPPED) or local.joined in {
+        _url(s) for s in servers if s.peer in view.alive
+    }
+    stays = local.joined is not None and is_up and not local.known.isdisjoint(map(_url, servers))
+    return Join(local.joined if local.joined and stays else _url(best), token), ""
+
+
+def find_rejoin(view: View, decision: Decision, local: LocalState) -> str | None:
+    """Return the API server of another master for the first master to rejoin, a living one if possible; None for none.
+
+    The choice stays as long as that master is up, so that the plan does not change. It also stays while no other
+    machine answers, since then the others may expel this node.
+    """
+    masters = (roles.masters(view, decision) & view.alive) - {view.me}
+    up = sorted(_url(s) for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters)
+    return local.joined if local.joined in up else next(iter(up), local.joined)
+
+
+def live_servers(view: View, decision: Decision) -> tuple[Address, ...]:
+    """Return the API servers of the masters that are alive, at their own addresses, the first master's first."""
+    masters = roles.masters(view, decision) & (view.alive | {view.me})
+    servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
+    servers.sort(key=lambda s: (s.peer != decision.init, s.peer))
+    return tuple(dict.fromkeys(Address(s.node_ip or s.endpoint, s.port) for s in servers))
+
+
+def _url(server: ApiServer) -> str:
+    host = f"[{server.endpoint}]" if ":" in server.endpoint else server.endpoint
+    return f"https://{host}:{server.port}"
+
+
+def remembered(local: LocalState, server: str | None, view: View, decision: Decision) -> LocalState:
+    """Remember the API server through which this node joins, and the other servers that Kubernetes learns of there."""
+    if server is None:
+        return replace(local, joined=None, known=frozenset())
+    offered = frozenset(_url(s) for s in view.servers if s.cluster_id == decision.cluster_id)
+    known = local.known | offered if server == local.joined else offered | {server}
+    return replace(local, joined=server, known=known)

@@ -1,0 +1,32 @@
+"""The local state of a node, which its controller carries from one step to the next."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from kairos_core.cluster.durable_state import DurableState
+from kairos_core.cluster.election import Candidacy
+from kairos_core.cluster.join_token_versions import JoinToken
+from kairos_core.model import Attachment, EngineState, EngineStatus, PeerId
+from kairos_core.settings import SecretStr
+
+
+@dataclass(frozen=True, slots=True)
+class LocalState:
+    """The local state of this process. `reconcile` returns the next one."""
+
+    durable: DurableState
+    candidacy: Candidacy = field(default_factory=Candidacy)
+    attachment: Attachment | None = None
+    tls_names: tuple[str, ...] = ()  # further addresses of this machine under which an API server is reached
+    joined: str | None = None  # the API server that this process joined through; kept, so nothing restarts
+    known: frozenset[str] = frozenset()  # API servers that Kubernetes has learned of since
+    queued: float | None = None  # since when this master waits for its turn to join (monotonic)
+    unserved: float | None = None  # since when no master is ready (monotonic)
+    absent: Mapping[PeerId, float] = field(default_factory=dict)  # since when masters are silent (monotonic)
+    engine: EngineStatus = field(default_factory=lambda: EngineStatus(EngineState.ABSENT))
+    join_token: JoinToken | None = None  # the newest that masters share, ourselves among them
+    worker_token: SecretStr | None = None  # what workers join with in its place, where masters share such a one
+    is_dismissed: bool = False  # this process has removed Kubernetes from the machine
+    is_stopped: bool = False  # this process has stopped Kubernetes, and everything is still there

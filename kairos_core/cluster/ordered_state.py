@@ -1,0 +1,77 @@
+"""Reads what the operator has ordered for one cluster, and drafts the cluster of a new generation. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from kairos_core.cluster import roles
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import OrderedState, View
+from kairos_core.model import PeerId, Role
+from kairos_core.trust.signed_orders import GENERATION, LEAD, OPERATOR, REVOKE, ROLE, OrderBook
+
+_Value = TypeVar("_Value")
+
+
+class OrderedStateReader:
+    """Reads the mandate of one cluster from a book, anew only when the book has changed."""
+
+    def __init__(self, book: OrderBook, network_id: str) -> None:
+        self._book, self._network_id = book, network_id
+        self._version, self._mandate = -1, OrderedState()
+
+    def read(self) -> OrderedState:
+        """Return the mandate. Orders whose bodies this version cannot read are left out."""
+        if self._version != self._book.version:
+            self._version = self._book.version
+            self._mandate = OrderedState(
+                roles=self._by_peer(ROLE, lambda body: Role(body["role"])),
+                spares=frozenset(peer for peer, may in self._by_peer(LEAD, lambda body: body["may"]).items() if may),
+                operators=frozenset(self._by_peer(OPERATOR, lambda body: body["until"])),
+                revoked=self._by_peer(REVOKE, lambda body: str(body.get("node", ""))),
+                cluster=self._latest_cluster(),
+            )
+        return self._mandate
+
+    def _by_peer(self, kind: str, read: Callable[[Mapping[str, Any]], _Value]) -> dict[PeerId, _Value]:
+        found = {}
+        for subject, order in self._book.of(kind).items():
+            with suppress(ValueError, KeyError):
+                found[PeerId.parse(subject)] = read(order.body)
+        return found
+
+    def _latest_cluster(self) -> Decision | None:
+        found = []
+        for subject, order in self._book.of(GENERATION).items():
+            if subject.partition("/")[0] == self._network_id:
+                with suppress(ValueError, KeyError, TypeError):
+                    found.append(Decision.decode(order.body))
+        return max(found, key=lambda decision: decision.generation, default=None)
+
+
+def draft_generation(view: View, cluster_id: str, ha_masters: int | None) -> Decision | None:
+    """Return the cluster of the next generation for the operator to sign; None if no node can begin it.
+
+    The order takes the place of an election, which invented voters could win. Masters are the living nodes that the
+    operator has named, if there are any. A node's own wish to be one counts for nothing.
+    """
+    assert view.mandate is not None
+    named = frozenset(filter(view.mandate.may_lead, view.candidates()))
+    view = replace(
+        view,
+        alive=named or view.alive,
+        nodes={
+            p: replace(node, wish=None) if node.wish and node.wish.is_master else node for p, node in view.nodes.items()
+        },
+        overrides={peer: Role.MASTER if role.is_master else role for peer, role in view.overrides.items()},
+        reports={},
+    )
+    generation = view.generation + 1
+    first = next(iter(roles.initialisers(view, generation)), None)
+    if first is None:
+        return None
+    ha = () if ha_masters is None else roles.first_ha(view, first, ha_masters, generation)
+    return Decision(cluster_id, first, view.nodes[first].incarnation, ha, ha_masters, generation)

@@ -1,0 +1,79 @@
+"""Hides peers from the readers of the ledger: such a peer is in no roster, holds no lease, and gets no secret. Pure.
+
+Its entries stay in the ledger until they expire, so digests agree with nodes that do not hide it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import TypeVar
+
+from kairos_core.cluster.view import View
+from kairos_core.ledger.buckets import VALUES, Policy, policy_of
+from kairos_core.ledger.entry import Entry
+from kairos_core.model import PeerId, Role
+from kairos_core.trust.signed_orders import REVOKE
+
+_Row = TypeVar("_Row")
+
+
+class PeerFilter:
+    """The hidden peers of one node, which never hides itself."""
+
+    def __init__(self, me: PeerId) -> None:
+        self.hidden: frozenset[PeerId] = frozenset()
+        self._me = me
+        self._by_reason: dict[str, frozenset[PeerId]] = {}
+
+    def hide(self, reason: str, peers: Iterable[PeerId]) -> bool:
+        """Set the peers that are hidden for one reason; say whether that changes what readers see."""
+        before = self.hidden
+        self._by_reason[reason] = frozenset(peers) - {self._me}
+        self.hidden = frozenset().union(*self._by_reason.values())
+        return self.hidden != before
+
+    def entries(self, entries: Iterable[Entry]) -> Iterable[Entry]:
+        """Leave out the entries of hidden peers, except what they wrote for all; see also `is_revoked_value`."""
+        if not self.hidden:
+            return entries
+        return (
+            each
+            for each in entries
+            if each.author not in self.hidden
+            or (policy_of(each.bucket) is Policy.LWW and not self.is_revoked_value(each))
+        )
+
+    def is_revoked_value(self, entry: Entry) -> bool:
+        """Return whether an entry is a value, such as a DNS record, that a revoked machine wrote."""
+        return entry.bucket == VALUES and entry.author in self._by_reason.get(REVOKE, ())
+
+    def view(self, view: View) -> View:
+        """Return a view without the hidden peers. They still count among those that may have voted.
+
+        A vote of theirs counts where a visible node has cast the same: that node may have decided by it.
+        Assignments stay: the masters of today may have been assigned by one that is hidden now.
+        """
+        hidden = self.hidden
+        if not hidden:
+            return view
+        votes = {(each.ballot, each.value) for each in self._rows(view.registers).values()}
+        return replace(
+            view,
+            hidden_voters=view.voters() & hidden,
+            hidden_votes={p: r for p, r in view.registers.items() if p in hidden and (r.ballot, r.value) in votes},
+            overrides={**view.overrides, **dict.fromkeys(view.revoked, Role.NONE)},
+            alive=view.alive - hidden,
+            nodes=self._rows(view.nodes),
+            reports=self._rows(view.reports),
+            prepares=self._rows(view.prepares),
+            registers=self._rows(view.registers),
+            proposals=self._rows(view.proposals),
+            claims=self._rows(view.claims),
+            servers=tuple(server for server in view.servers if server.peer not in hidden),
+            departures={place: row for place, row in view.departures.items() if place[-1] not in hidden},
+            farewells={place: row for place, row in view.farewells.items() if place[-1] not in hidden},
+        )
+
+    def _rows(self, table: Mapping[PeerId, _Row]) -> Mapping[PeerId, _Row]:
+        return {peer: row for peer, row in table.items() if peer not in self.hidden}

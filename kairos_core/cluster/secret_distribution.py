@@ -1,0 +1,65 @@
+"""Chooses the secrets that a master seals to others, and to whom. Pure.
+
+Where workers join with a token of their own, the one of masters, which administers the cluster, is for masters alone:
+
+    server-token   joins masters; sealed to masters
+    worker-token   joins workers and nobody else; sealed to every node. Masters start their server with it
+    join-token     for versions that do not read `server-token`: what a master joins with, if a master is one of
+                   those; else what a worker joins with
+
+An engine whose workers have no token of their own has one for all: `join-token`, sealed to every node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from kairos_core.cluster import roles
+from kairos_core.cluster.local_state import LocalState
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import View
+from kairos_core.model import EngineStatus, PeerId, Role
+from kairos_core.settings import SecretStr
+
+SERVER_TOKEN, WORKER_TOKEN, JOIN_TOKEN, KUBECONFIG = "server-token", "worker-token", "join-token", "kubeconfig"
+
+Share = Mapping[str, tuple[PeerId, ...]]
+"""The recipients of each secret, by its name in the ledger."""
+
+
+def tokens_to_share(view: View, decision: Decision, local: LocalState) -> Share:
+    """Return the join tokens that this master seals, each with its recipients."""
+    nodes = {peer: node for peer, node in view.nodes.items() if node.kind == "node" and peer != view.me}
+    members = {peer for peer in nodes if view.wish_of(peer) is not Role.NONE}
+    if local.engine.worker_token is None and local.worker_token is None:
+        return {JOIN_TOKEN: tuple(sorted(members))}
+    masters = members & roles.masters(view, decision)
+    older = {peer for peer in members if SERVER_TOKEN not in nodes[peer].reads}
+    recipients = {SERVER_TOKEN: masters, WORKER_TOKEN: members, JOIN_TOKEN: older & masters or older}
+    return {name: tuple(sorted(peers)) for name, peers in recipients.items()}
+
+
+def text_to_share(name: str, share: Share, engine: EngineStatus, masters: Collection[PeerId], token: str) -> str | None:
+    """Return the text of a secret, None while there is none; "" takes back what was shared before.
+
+    `token` is the join token of masters, as they share it. Other nodes get it only where there is none for workers.
+    """
+    if name == KUBECONFIG:
+        return _text(engine.kubeconfig)
+    if name == WORKER_TOKEN:
+        return _worker_token(engine)
+    if name != JOIN_TOKEN or SERVER_TOKEN not in share:
+        return token or None
+    if not share[name]:
+        return ""
+    return token if set(share[name]) <= set(masters) else _worker_token(engine)
+
+
+def _worker_token(engine: EngineStatus) -> str:
+    """Return the workers' join token, unless a faulty engine has reported the administrator's credentials as that."""
+    text = _text(engine.worker_token) or ""
+    return "" if text == _text(engine.kubeconfig) or "client-key-data" in text else text
+
+
+def _text(secret: SecretStr | None) -> str | None:
+    return secret.get_secret_value() if secret else None

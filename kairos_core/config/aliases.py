@@ -1,0 +1,99 @@
+"""Rewrites synonyms that people use in their files to the one key that the models know."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from kairos_core.config.error_messages import dotted
+from kairos_core.config.introspection import Model, fields
+from kairos_core.config.migration import Rewriting
+from kairos_core.config.yaml.characters import PLAIN_SPACES, plain_flags
+from kairos_core.config.yaml.loader import MEND
+from kairos_core.config.yaml.tree import YamlNode, with_node
+
+ENABLE = (("p2p", "auto"), ("p2p", "auto", "ha"), ("kubevip",))
+"""Blocks whose key is `enable`; `enabled` is accepted too."""
+
+ENABLED = (("k3s",), ("k3s-agent",), ("k0s",), ("k0s-worker",))
+"""Blocks whose key is `enabled`; `enable` is accepted too."""
+
+
+def unify_switches(tree: Rewriting) -> None:
+    """Rewrite `enable` and `enabled` to the one that each block knows, as newer versions of Kairos do."""
+    for paths, known, other in ((ENABLE, "enable", "enabled"), (ENABLED, "enabled", "enable")):
+        for path in paths:
+            tree.move((*path, other), (*path, known))
+
+
+def indent_margin(tree: Rewriting, blocks: Mapping[str, Sequence[str]], foreign: frozenset[str]) -> None:
+    """Move keys at the left margin into the empty block above them, if no top-level block has their names.
+
+    `blocks` has the keys that each of our blocks takes. `network_token` belongs to `p2p` wherever it stands.
+    """
+    above, file = "", -1
+    for key, node in tree.root.children.items():
+        if key in blocks:
+            above, file = (key if node.value is None else ""), node.mark.order
+            continue
+        below = blocks[above] if above and node.mark.order == file and key not in foreign else ()
+        block = "p2p" if key == "network_token" else above if key in below else ""
+        if block:
+            tree.move((key,), (block, key))
+            where = f"{key} stands at the left margin and is taken for {block}.{key}"
+            tree.warnings.append(f"{node.mark}: {where}. Move it below {block}, two spaces further in.")
+
+
+def sort_strays(tree: Rewriting, sections: Mapping[str, Model]) -> None:
+    """Move keys one level deeper where a plugin's model expects them (`Settings.STRAYS`)."""
+    for section, model in sections.items():
+        path = tuple(section.split("."))
+        block = tree.root.at(path)
+        for target, names in getattr(model, "STRAYS", {}).items():
+            for key, node in (block.children if block is not None else {}).items():
+                if key.lower() in names and key not in fields(model):
+                    tree.move((*path, key), (*path, target, key))
+                    there = dotted((*path, target, key))
+                    tree.warnings.append(f"{node.mark}: {dotted((*path, key))} is taken for {there}. Write it there.")
+
+
+def mend_arguments(tree: Rewriting, blocks: Sequence[str]) -> None:
+    """Replace unusual spaces in `args` by plain ones, and typographic dashes before their flags by hyphens."""
+    for block in blocks:
+        path = (block, "args")
+        arguments = tree.root.at(path)
+        if arguments is None or not isinstance(arguments.value, list):
+            continue
+        items = [_mended(tree, item, dotted((*path, number))) for number, item in enumerate(arguments.value)]
+        tree.root = with_node(tree.root, path, replace(arguments, value=items))
+
+
+def _mended(tree: Rewriting, item: YamlNode, name: str) -> YamlNode:
+    if not isinstance(item.value, str) or item.value.isascii():
+        return item
+    spaced = item.value.translate(PLAIN_SPACES)
+    if spaced != item.value:
+        where = f"{item.mark}: {name} has no-break spaces or invisible characters, at which no program splits words"
+        tree.warnings.append(f"{where}; plain spaces are meant, and taken. Type it anew.")
+    text = plain_flags(spaced)
+    if text != spaced:
+        where = f"{item.mark}: {name} begins with typographic dashes, which no program knows"
+        tree.warnings.append(f"{where}; hyphens are meant, and taken. Write -- instead.")
+    return item if text == item.value else replace(item, value=text, text=text)
+
+
+def remarks(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
+    """Yield the remarks of the reader about values in our blocks, as warnings."""
+    for block in blocks:
+        node = root.at((block,))
+        if node is not None:
+            yield from _remarks(node, (block,))
+
+
+def _remarks(node: YamlNode, path: tuple[str | int, ...]) -> Iterator[str]:
+    if node.remark:
+        yield f"{node.mark}: {dotted(path)}: {node.remark}. {MEND}"
+    for key, child in node.children.items():
+        yield from _remarks(child, (*path, key))
+    for number, item in enumerate(node.value if isinstance(node.value, list) else ()):
+        yield from _remarks(item, (*path, number))

@@ -1,0 +1,101 @@
+"""Warnings for `Config.warnings`: settings that are valid and probably not what the operator wants."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from kairos_core.config.cidr_overlap import shared_ranges
+from kairos_core.config.sections import P2P, CloudConfig
+from kairos_core.config.values import DEFAULT_TUNNEL
+from kairos_core.config.yaml.tree import YamlNode
+
+REFERENCE_TUNNEL = "edgevpn0"
+
+_KUBERNETES = ("k3s", "k3s-agent", "k0s", "k0s-worker")
+"""Blocks that without a network start Kubernetes on this machine alone, where they are enabled."""
+
+_NODE_NAME = re.compile(r"""--node-name[= ]++["']?([^\s"']++)""")
+_NO_NAME = re.compile(r"[^A-Za-z0-9.-]|^[.-]|[.-]$|\.[.-]|-\.|^.{254}")
+"""Matches a node name that Kubernetes refuses (RFC 1123). Capitals pass: k3s turns them into small letters."""
+
+
+def advice(config: CloudConfig, root: YamlNode) -> Iterator[str]:
+    """Yield a sentence for each setting that has no effect, or a worse one than it seems; `root` is the file."""
+    if config.p2p is None and not wants_kubernetes(root):
+        yield "there is no p2p block: this machine joins no network. Set p2p.network_token."
+    if config.p2p is not None:
+        yield from _control_plane(config.p2p)
+        yield from _vpn(config.p2p, root)
+        yield from _not_yet(config.p2p)
+    if config.kubevip.enable and config.kubevip.eip is None:
+        yield "kubevip.enable is true, but there is no elastic IP: kube-vip stays off. Set kubevip.eip."
+    yield from shared_ranges(config)
+    yield from _tunnel(config, root)
+    yield from _node_names(config)
+    if config.k3s_agent.embedded_registry:
+        yield "k3s-agent.embedded_registry has no effect: servers share images. Set k3s.embedded_registry."
+
+
+def wants_kubernetes(root: YamlNode) -> bool:
+    """Say whether a block of Kubernetes is enabled."""
+    nodes = (root.at((block, "enabled")) for block in _KUBERNETES)
+    return any(node is not None and node.value is True for node in nodes)
+
+
+def _control_plane(p2p: P2P) -> Iterator[str]:
+    ha = p2p.auto.ha
+    if not p2p.auto.enabled and ha.enabled:
+        yield "p2p.auto.ha has no effect, because p2p.auto.enable is false."
+        return
+    if ha.enable is False and ha.master_nodes:
+        yield "p2p.auto.ha.master_nodes has no effect, because p2p.auto.ha.enable is false."
+    if ha.enable and ha.master_nodes is None:
+        yield (
+            "p2p.auto.ha.enable is true without p2p.auto.ha.master_nodes: there will be one master. "
+            "Set master_nodes to the number of additional ones, for example 2."
+        )
+    masters = p2p.auto.ha_masters + 1
+    if masters > 1 and masters % 2 == 0 and ha.external_db is None:
+        yield (
+            f"p2p.auto.ha.master_nodes: {masters - 1} makes {masters} masters; etcd survives no more losses "
+            f"than with {masters - 1}. Use an even number of additional masters."
+        )
+
+
+def _vpn(p2p: P2P, root: YamlNode) -> Iterator[str]:
+    written = root.at(("p2p", "vpn", "use"))
+    if written is not None and written.value and not p2p.vpn.create:
+        yield "p2p.vpn.use: true has no effect, because p2p.vpn.create is false."
+    if p2p.vpn.firewall and not p2p.vpn.used:
+        yield "p2p.vpn.firewall has no effect, because Kubernetes does not use the VPN. Remove it."
+
+
+def _tunnel(config: CloudConfig, root: YamlNode) -> Iterator[str]:
+    """Warn of settings that name the reference's tunnel, which has another name here."""
+    written = root.at(("p2p", "vpn", "interface"))
+    ours = str(written.value) if written is not None and written.value else DEFAULT_TUNNEL
+    if ours == REFERENCE_TUNNEL:
+        return
+    blocks = {"k3s.args": config.k3s.args, "k3s-agent.args": config.k3s_agent.args}
+    places = [name for name, arguments in blocks.items() if any(REFERENCE_TUNNEL in text for text in arguments)]
+    for name in (*places, *(["kubevip.interface"] if config.kubevip.interface == REFERENCE_TUNNEL else [])):
+        yield (
+            f"{name}: {REFERENCE_TUNNEL} is what EdgeVPN calls its interface; here it is {ours}. Leave it out, "
+            "since Kairos names it itself, or write that."
+        )
+
+
+def _node_names(config: CloudConfig) -> Iterator[str]:
+    for block, arguments in (("k3s.args", config.k3s.args), ("k3s-agent.args", config.k3s_agent.args)):
+        for name in filter(_NO_NAME.search, _NODE_NAME.findall(" ".join(arguments))):
+            yield (
+                f"{block}: Kubernetes takes no node called {name[:64]!r}: letters, digits, - and . only, a letter or "
+                "digit at both ends. Change --node-name, or leave it out."
+            )
+
+
+def _not_yet(p2p: P2P) -> Iterator[str]:
+    """Warn of settings of the reference that have no effect in this version."""
+    if p2p.dynamic_roles:
+        yield "p2p.dynamic_roles has no effect: a role stays with its node until `kairos role set` changes it."

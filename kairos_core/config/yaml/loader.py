@@ -1,0 +1,67 @@
+"""Reads a file into its tree, and repairs text that a word processor, a chat or a terminal has changed.
+
+A file of valid YAML without suspect lines is read as it is. Otherwise it is repaired where there is only one way to
+understand it, and the operator gets a warning: other programs read the same file, and repair nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from kairos_core.config.yaml.composer import compose
+from kairos_core.config.yaml.encoding import MAX_TEXT
+from kairos_core.config.yaml.repair import FENCE, Repaired, fenced, repair
+from kairos_core.config.yaml.tree import YamlNode, printable
+from kairos_core.errors import ConfigError
+
+MEND = "Mend it: other programs that read this file stumble over it."
+
+
+@dataclass(frozen=True, slots=True)
+class Document:
+    """The tree of one file, and the warnings about its text."""
+
+    root: YamlNode
+    warnings: tuple[str, ...] = ()
+
+
+def read_document(name: str, text: str, order: int = 0) -> Document:
+    """Read one file. Raises ConfigError with the file, the line and the fault."""
+    try:
+        first = compose(name, text, order)
+    except ConfigError:
+        if len(text) > MAX_TEXT:
+            raise
+        repaired = repair(text)
+        if not repaired.changes:
+            raise
+        return _composed(name, text, order, repaired)
+    repaired = repair(text, first.suspects) if first.suspects else Repaired(text, {})
+    if not repaired.changes:
+        return Document(first.root)
+    try:
+        return Document(compose(name, repaired.text, order).root, _warnings(name, repaired))
+    except ConfigError:  # the line is right as it stands, or its meaning is unknown
+        return Document(first.root, _warnings(name, repaired))
+
+
+def _composed(name: str, text: str, order: int, repaired: Repaired) -> Document:
+    """Read a repaired text; where that is no YAML either, the code block between its prose."""
+    try:
+        return Document(compose(name, repaired.text, order).root, _warnings(name, repaired))
+    except ConfigError:
+        inside = fenced(text)
+        if inside is None or FENCE not in repaired.changes:
+            raise
+        inner = repair(inside)
+        warnings = (*_warnings(name, Repaired("", {FENCE: repaired.changes[FENCE]})), *_warnings(name, inner))
+        return Document(compose(name, inner.text, order).root, warnings)
+
+
+def _warnings(name: str, repaired: Repaired) -> tuple[str, ...]:
+    return tuple(f"{printable(name)}, {_lines(lines)}: {what}. {MEND}" for what, lines in repaired.changes.items())
+
+
+def _lines(lines: Sequence[int]) -> str:
+    return f"line {lines[0]}" + (f" and {len(lines) - 1} more" if len(lines) > 1 else "")

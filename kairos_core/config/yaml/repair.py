@@ -1,0 +1,277 @@
+"""Repairs YAML text that a word processor, a chat or a terminal has changed, line by line.
+
+Used for files that are no valid YAML, or have suspect lines. Lines keep their numbers. The text of block scalars
+(`content: |`) stays, since it belongs to other programs. One pass, in linear time.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from dataclasses import dataclass, field
+
+from kairos_core.config.yaml.characters import (
+    CLOSING,
+    DASHES,
+    OPENING,
+    SPACES,
+    ZERO_WIDTH,
+    is_quoted_typographically,
+)
+
+_SPACE = re.compile(f"[{SPACES}]")
+_NOTHING = re.compile(f"[{ZERO_WIDTH}]")
+_UNUSUAL = SPACES + ZERO_WIDTH
+_WHITE = " \t" + _UNUSUAL
+_LINE = re.compile(
+    rf"(?P<indent>[{_WHITE}]*+)(?P<items>(?:[-{DASHES}][{_WHITE}]++)?+(?:-[{_WHITE}]++)*+)"
+    rf"(?:(?P<key>[\w./{OPENING}{CLOSING}-]{{1,100}}+)(?P<colon>[{_WHITE}]*+(?::(?:[{_WHITE}]++|$)|：[{_WHITE}]*+)))?(?P<rest>.*)",
+    re.DOTALL,
+)
+_BREAKS = re.compile("(\r\n|[\n\r\x85\u2028\u2029])")
+_FENCE = re.compile(rf"[{_WHITE}]*+(?:```+|~~~+)[\w {SPACES}-]{{0,30}}")
+_HEREDOC = re.compile(r"[$#>]? ?(?:sudo )?(?:cat|tee) [^<]{0,200}<<-? ?['\"\\]?(\w{1,20})['\"]?.*")
+_BLOCK = re.compile(r"[|>][-+0-9]{0,2}\Z")
+_COMMENT = re.compile(r"\s#")
+_BEFORE_COMMENT = re.compile(f"(?<![{SPACES}])[{SPACES}]++(?=# )")
+_TOKEN = re.compile(
+    rf"[{_WHITE}]*+[\"'{OPENING}{CLOSING}]?([A-Za-z0-9+/]*+={{0,2}})[\"'{OPENING}{CLOSING}]?\\?[{_WHITE}]*+"
+)
+
+_ENTITIES = {
+    "nbsp": " ",
+    "#160": " ",
+    "quot": '"',
+    "#34": '"',
+    "#39": "'",
+    "apos": "'",
+    "amp": "&",
+    "lt": "<",
+    "gt": ">",
+}
+_ENTITY = re.compile(f"&({'|'.join(_ENTITIES)});")
+_GLUED = re.compile(r"([A-Za-z][\w-]{0,40}+):(?=[^\s/:])")
+_ENDS = ("EOF", "EOL", "EOT")
+"""The usual end marks of a here-document, for files whose first line was not copied."""
+
+SPACE = "no-break or other unusual spaces stand where YAML wants plain ones"
+TAB = "a tab stands where YAML wants a space"
+DASH = "a typographic dash stands where YAML wants a hyphen"
+FENCE = "a code fence is left in, which is no YAML"
+ENTITY = "characters stand as in the source of a web page (&nbsp; and the like)"
+GLUED = "a space is missing behind a colon"
+SHELL = "a command of a shell is left in, which is no YAML"
+QUOTES = "typographic quotes stand where YAML wants straight ones"
+TEMPLATE = "a value that begins with {{ stands without quotes"
+TOKEN = "the token is broken into several lines"  # noqa: S105 - a sentence
+
+
+MAX_LINES = 20_000
+"""Lines in a file that is repaired; real ones have hundreds. Raising it costs 20 µs a line where a file is no YAML."""
+
+
+@dataclass(frozen=True, slots=True)
+class Repaired:
+    """The repaired text, and the changed lines by kind of change."""
+
+    text: str
+    changes: dict[str, list[int]]
+
+
+def repair(text: str, only: Collection[int] | None = None) -> Repaired:
+    """Return the repaired text; `only`: change just these lines, counted from 1, and there just the spaces."""
+    parts = _BREAKS.split(text)
+    if len(parts) > 2 * MAX_LINES:
+        return Repaired(text, {})
+    work = _Lines(parts[::2], only)
+    work.run()
+    parts[::2] = work.lines
+    return Repaired("".join(parts), work.changes)
+
+
+def fenced(text: str) -> str | None:
+    """Return the one code block of a text, with empty lines for what stands around it; None without one."""
+    parts = _BREAKS.split(text)
+    fences = [number for number in range(0, len(parts), 2) if _FENCE.fullmatch(parts[number])]
+    if len(fences) != 2:
+        return None
+    first, last = fences
+    inside = (part if number % 2 or first < number < last else "" for number, part in enumerate(parts))
+    return "".join(inside)
+
+
+@dataclass(slots=True)
+class _Lines:
+    lines: list[str]
+    only: Collection[int] | None
+    changes: dict[str, list[int]] = field(default_factory=dict)
+    at: int = 0
+    end: str = ""  # the end mark of a here-document
+    goes_on: bool = False  # the command of the shell, in the next line
+
+    def run(self) -> None:
+        while self.at < len(self.lines):
+            parent = self._line()
+            self.at += 1
+            if parent is not None:
+                self._skip_block(parent)
+
+    def _line(self) -> int | None:
+        """Repair the line; if a block scalar begins here, return the column of its key or item."""
+        line = self.lines[self.at]
+        if self.only is None:
+            if self._is_wrapping(line):
+                return None
+            line = self._unescaped(line)
+        found = _LINE.fullmatch(line)
+        assert found is not None  # it takes any text
+        items, key, rest = self._items(found["items"]), found["key"] or "", self._end(found["rest"])
+        start = self._white(found["indent"])
+        if not (items or key) and rest[:1] in ("", "#") and "\t" in start:
+            self._note(TAB)  # which YAML takes for an indent even on a line that says nothing
+            start = " " * len(start) if rest else ""
+        colon = self._colon(found["colon"] or "")
+        if self.only is None:
+            if not items and not key and _GLUED.match(rest):
+                self._note(GLUED)
+                key, _, rest = rest.partition(":")
+                colon = ":"
+            is_token = key.endswith("network_token") and colon
+            rest = self._token(rest) if is_token else self._value(rest, bool(key or items))
+            colon += " " if colon.endswith(":") and rest else ""
+        self._put(f"{start}{items}{key}{colon}{rest}")
+        owner = _block_owner(f"{key}{colon}{rest}")
+        if owner is None:
+            return None
+        return len(start) + (len(items) if owner else max(0, len(items.rstrip()) - 1))
+
+    def _is_wrapping(self, line: str) -> bool:
+        """Remove a line of a code fence or of a shell command around the file; return whether it was one."""
+        heredoc = _HEREDOC.fullmatch(line)
+        if heredoc:
+            self.end = heredoc[1]
+        is_wrapping = self.goes_on or heredoc is not None or line.rstrip() in (self.end or None, *_ENDS)
+        self.goes_on = (self.goes_on or heredoc is not None) and line.endswith("\\")
+        if is_wrapping or _FENCE.fullmatch(line):
+            self._change(SHELL if is_wrapping else FENCE, "")
+            return True
+        return False
+
+    def _unescaped(self, line: str) -> str:
+        """Return a line without the escapes of a web page's source."""
+        if _ENTITY.search(line):
+            self._note(ENTITY)
+            return _ENTITY.sub(lambda found: _ENTITIES[found[1]], line)
+        return line
+
+    def _skip_block(self, parent: int) -> None:
+        """Pass over the lines of a block scalar; only unusual spaces of its own indent become plain ones."""
+        indent = None
+        while self.at < len(self.lines):
+            line = self.lines[self.at]
+            bare = line.lstrip(_WHITE)
+            width = len(line) - len(bare)
+            if bare and width <= parent:
+                return
+            if bare and indent is None:
+                indent = width
+            if self.only is None and indent is not None and _SPACE.search(line, 0, indent):
+                self._put(_SPACE.sub(" ", line[:indent]) + line[indent:])
+            self.at += 1
+
+    def _white(self, white: str) -> str:
+        """Return white space as YAML knows it. Tabs stay, since their width is unknown."""
+        plain = _NOTHING.sub("", _SPACE.sub(" ", white))
+        if plain != white:
+            self._note(SPACE)
+        return plain
+
+    def _items(self, items: str) -> str:
+        plain = re.sub(f"[{DASHES}]", "-", items)
+        if plain != items:
+            self._note(DASH)
+        plain = self._white(plain)
+        if "\t" in plain:
+            self._note(TAB)
+        return plain.replace("\t", " ")
+
+    def _colon(self, colon: str) -> str:
+        """Return a colon as YAML has it, and the white space behind it."""
+        if "：" in colon:
+            self._note(SPACE)
+            return ": "
+        return self._white(colon).lstrip() if colon.strip(" \t") != ":" else colon
+
+    def _end(self, rest: str) -> str:
+        """Return the text behind the key, without unusual spaces at its end and before a comment."""
+        bare = rest.rstrip(_WHITE)
+        plain = _BEFORE_COMMENT.sub(" ", bare) if "#" in bare else bare
+        if plain != rest.rstrip(" \t"):
+            self._note(SPACE)
+        return plain
+
+    def _value(self, rest: str, is_value: bool) -> str:
+        """Return a value, in quotes if its beginning requires them."""
+        if not is_value or not rest or rest[0] not in "{\"'" + OPENING:
+            return rest
+        comment = _COMMENT.search(rest)
+        shorter = rest[: comment.start()] if comment else rest
+        for bare in (shorter.rstrip(), rest) if rest[0] == "{" else (rest, shorter.rstrip()):  # the comment may go
+            if bare.startswith("{{") and "}}" in bare:
+                self._note(TEMPLATE)
+                return _quoted(bare)
+            if is_quoted_typographically(bare):
+                self._note(QUOTES)
+                return _quoted(bare[1:-1])
+        return rest
+
+    def _token(self, rest: str) -> str:
+        """Return the value of `network_token`, joined with its parts in the lines below."""
+        begin = rest.partition(" #")[0].rstrip()
+        first = _TOKEN.fullmatch("" if _BLOCK.match(begin) else begin)
+        if first is None:
+            return self._value(rest, is_value=True)
+        parts, last = [first[1]], self.at
+        for number in range(self.at + 1, len(self.lines)):
+            more = _TOKEN.fullmatch(self.lines[number])
+            if more is None or more[0].strip() in (self.end or None, *_ENDS):
+                break
+            parts.append(more[1])
+            last = number if more[0].strip(_WHITE) else last
+        if last == self.at:
+            return self._value(rest, is_value=True)
+        self._note(TOKEN)
+        self.lines[self.at + 1 : last + 1] = [""] * (last - self.at)
+        return f'"{"".join(parts)}"'
+
+    def _change(self, kind: str, line: str) -> None:
+        self._note(kind)
+        self._put(line)
+
+    def _note(self, kind: str) -> None:
+        if self.only is None or self.at + 1 in self.only:
+            lines = self.changes.setdefault(kind, [])
+            if not lines or lines[-1] != self.at + 1:
+                lines.append(self.at + 1)
+
+    def _put(self, line: str) -> None:
+        if self.only is None or self.at + 1 in self.only:
+            self.lines[self.at] = line
+
+
+def _block_owner(text: str) -> str | None:
+    """Return the key that a block scalar belongs to, "" for an item of a list, None where none begins."""
+    bare = text.partition(" #")[0].rstrip()
+    found = _BLOCK.search(bare[-3:])
+    if found is None:
+        return None
+    words = bare[: len(bare) - len(found[0])].split()[-3:]
+    while words and words[-1][0] in "&!":
+        words.pop()
+    if words and not words[-1].endswith(":"):
+        return None
+    return words[-1] if words else ""
+
+
+def _quoted(value: str) -> str:
+    return "'" + value.replace("'", "''") + "'"

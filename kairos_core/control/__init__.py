@@ -1,0 +1,1 @@
+"""The operations that the HTTP API can request from a running agent."""

@@ -1,0 +1,399 @@
+"""Implements `Control` for the running node: status, the ledger in JSON, and the orders of an operator."""
+
+from __future__ import annotations
+
+import base64
+import logging
+import time
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from kairos_core.agent.agent import Node
+from kairos_core.agent.traffic import Traffic, TunnelMeter, total
+from kairos_core.cluster import roles
+from kairos_core.cluster.api_servers import ranked_servers
+from kairos_core.cluster.election import guarantee
+from kairos_core.cluster.fencing import DISPUTED, is_disputed
+from kairos_core.cluster.role_authorization import may_set
+from kairos_core.cluster.view import View
+from kairos_core.control.interface import NO_KEY, Control, NodeStatus
+from kairos_core.control.machine_table import MachineTable
+from kairos_core.control.peer_paths import find_paths
+from kairos_core.doctor.network_conflicts import examine_host_networks
+from kairos_core.errors import ControlError, KairosError, NetworkError, StoreError
+from kairos_core.gossip.wire import Life
+from kairos_core.health.cluster_checks import ClusterFacts, examine
+from kairos_core.health.connectivity import examine_reach
+from kairos_core.health.duplicate_nodes import examine_addresses, examine_copies
+from kairos_core.health.etcd_latency import examine_distance
+from kairos_core.health.events import Event
+from kairos_core.health.ledger_usage import quota_warning
+from kairos_core.health.peer_paths import examine_paths
+from kairos_core.health.summary import judge
+from kairos_core.host.lan_addresses import is_linked
+from kairos_core.interfaces import Discovery, Network
+from kairos_core.interfaces.job import Job
+from kairos_core.kubernetes.kubeconfig import rewrite_kubeconfig, server_address
+from kairos_core.ledger.buckets import CARRIED, ROLES, Policy, policy_of
+from kairos_core.ledger.entry import Entry
+from kairos_core.model import API_PORT, Finding, PeerId, Role, Severity
+from kairos_core.runtime.admin_requests import NEEDS_ORDER, order_adoption, order_generation, order_leave
+from kairos_core.runtime.connectivity import read_reaches
+from kairos_core.runtime.remote_leave import LEAVE_REQUEST, check_leave_request
+
+if TYPE_CHECKING:
+    from kairos_core.runtime.order_preview import OrderPreview
+    from kairos_core.trust.signed_orders import OrderBook
+
+logger = logging.getLogger(__name__)
+
+_NAT = "NAT"
+"""The check of a discovery whose message the status shows."""
+
+
+class AgentControl(Control):
+    """The `Control` of one node."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._driver, self._reconciler = node.driver, node.reconciler
+        self._tunnels = TunnelMeter(time.monotonic)
+
+    def status(self) -> NodeStatus:
+        view, actions = self._reconciler.look(), self._reconciler.actions
+        decision, examination = actions.decision, self._examination()
+        states, of_machines = {name: self._state(name) for name in self._networks}, self._of_machines()
+        table = MachineTable(self._node, examination.situation, find_paths(self._node, states.values()))
+        return NodeStatus(
+            me=table.row(view.me),
+            network_id=self._reconciler.spec.rules.network_id,
+            phase=actions.phase,
+            cluster_id=decision.cluster_id if decision else None,
+            guarantee=guarantee(view, self._reconciler.spec.rules, is_decided=decision is not None),
+            machines=table.rows(),
+            entries=len(self._driver.ledger),
+            drops=dict(sorted(self._driver.gossip.drops.items())),
+            plugins=tuple(self._plugin_rows()),
+            warnings=tuple(self._warnings(of_machines)),
+            milestones=dict(self._reconciler.milestones),
+            generation=view.generation,
+            digest=self._driver.ledger.digest.hex(),
+            networks={name: figures(state) for name, state in states.items()},
+            verdict=self._at_the_door or judge(examination.situation, self._findings(examination, of_machines)),
+            quorum=self._reconciler.spec.rules.quorum,
+            expected=self._reconciler.spec.rules.expected or 0,
+            nat=next((finding.message for finding in self._of_discoveries() if finding.check == _NAT), ""),
+        )
+
+    @property
+    def _networks(self) -> Mapping[str, Network]:
+        made = [network for network, _ in self._node.parts.networks]
+        return dict(zip(self._node.parts.chosen.get("network", ()), made, strict=True))
+
+    def network(self, name: str) -> Mapping[str, Any]:
+        self._network(name)
+        return self._state(name)
+
+    def _state(self, name: str) -> Mapping[str, Any]:
+        try:
+            return self._networks[name].state()
+        except Exception as error:  # a plugin's mistake must not hide the rest of the status
+            logger.exception("the network %s cannot say how it does", name)
+            return {"failed": 1, "error": f"the network {name} failed with {error!r}; see the agent's log"}
+
+    async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
+        trust, guest = self._node.trust, order.get("peer_add")
+        if trust and isinstance(guest, Mapping) and not trust.approvals.guest(guest.get("name"), guest.get("key")):
+            raise ControlError(f"a guest {NEEDS_ORDER} kairos vpn peer add")
+        try:
+            answer = await self._network(network).order(order)
+            await self._driver.saved()
+        except NetworkError as error:
+            raise ControlError(str(error)) from error
+        except StoreError as error:
+            raise StoreError(f"done, but not saved on this machine yet: {error}") from error
+        return answer
+
+    def _network(self, name: str) -> Network:
+        network = self._networks.get(name)
+        if network is None:
+            used = ", ".join(self._networks) or "none"
+            raise ControlError(f"this node has no network {name!r}; it has: {used}. See: kairos plugins list")
+        return network
+
+    def history(self) -> Sequence[Event]:
+        return tuple(self._reconciler.history.events)
+
+    def _plugin_rows(self) -> list[dict[str, str]]:
+        chosen = self._node.parts.chosen
+        return [
+            {
+                "kind": record.kind,
+                "name": record.name,
+                "distribution": record.distribution,
+                "version": record.version,
+                "state": record.state,
+                "reason": record.reason,
+                "chosen": "yes" if record.name in chosen.get(record.kind, ()) else "",
+            }
+            for record in self._node.plugins.records
+        ]
+
+    def _warnings(self, of_machines: Sequence[Finding]) -> list[str]:
+        clock = self._driver.clock.warning
+        found = (f"{each.message}. To mend it: {each.remedy}" for each in of_machines)
+        return [*self._node.parts.warnings, *([clock] if clock else []), *found, *self._errors()]
+
+    def _of_machines(self) -> Sequence[Finding]:
+        """Return the findings on copied machines, far masters, host networks, a full ledger and a full pool."""
+        view, node, quota = self._reconciler.look(), self._node, self._quota_warning()
+        around = examine_host_networks(node.config, node.plugins) if node.kind == "node" else ()
+        members, decision = self._driver.gossip.membership.members.values(), self._reconciler.actions.decision
+        round_trips = {member.peer: member.round_trip for member in members if member.round_trip is not None}
+        among = (*examine_copies(view), *examine_addresses(view), *examine_distance(view, decision, round_trips))
+        eras = node.doorkeeper.examine() if node.doorkeeper else ()
+        return (*eras, *among, *around, *([quota] if quota else ()), *node.leases.examine())
+
+    def _of_discoveries(self) -> Iterator[Finding]:
+        return (each for name, way in self._node.parts.discoveries.items() for each in _examined(name, way))
+
+    def _quota_warning(self) -> Finding | None:
+        nodes = self._reconciler.look().nodes
+        return quota_warning(
+            self._driver.ledger, self._driver.me, lambda peer: nodes[peer].name if peer in nodes else peer.short
+        )
+
+    def _errors(self) -> list[str]:
+        driver, reconciler = self._driver, self._reconciler
+        errors = (
+            reconciler.attachments.error,
+            reconciler.save_error,
+            reconciler.refusal,
+            driver.store_error,
+            self._node.trust.save_error if self._node.trust else None,
+            driver.store_damage,
+            self._node.failover.error,
+            *self._node.jobs.errors.values(),
+        )
+        return [sentence for sentence in (*errors, *self._node.discovery_errors.values()) if sentence]
+
+    def doctor(self) -> tuple[Finding, ...]:
+        if waiting := self._at_the_door:
+            return (waiting, *self._of_discoveries())
+        examination = self._examination()
+        findings = self._findings(examination, self._of_machines())
+        verdict = judge(examination.situation, findings)
+        # A network that is not attached examines the machine instead, which takes longer.
+        rest = () if self._is_attached else (each for name in self._networks for each in self._examined(name))
+        paths = find_paths(self._node, map(self._state, self._networks))
+        named = ((examination.view.nodes[peer].name, path) for peer, path in paths.items())
+        ways = (*self._of_discoveries(), *examine_paths(named))
+        return (verdict, *findings, *rest, *ways)
+
+    def _findings(self, examination: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
+        """Return the findings on the network. Cheap."""
+        names = self._networks if self._is_attached else ()
+        of_jobs = (each for name, job in self._node.parts.jobs.items() for each in _examined(name, job))
+        found = (*examine(examination), *of_machines, *of_jobs)
+        of_others = examine_reach(examination.situation, read_reaches(self._driver, examination.view))
+        return (*found, *(finding for name in names for finding in self._examined(name)), *of_others)
+
+    @property
+    def _is_attached(self) -> bool:
+        return self._reconciler.attachments.used is not None
+
+    def _examination(self) -> ClusterFacts:
+        reconciler, members = self._reconciler, self._driver.gossip.membership.members
+        view = reconciler.look()
+        unheard = (peer for peer in view.nodes if peer not in members or members[peer].life is Life.UNKNOWN)
+        return ClusterFacts(
+            view=view,
+            spec=reconciler.spec,
+            actions=reconciler.actions,
+            clock=self._driver.clock.warning,
+            plugins=tuple(self._plugin_rows()),
+            warnings=self._errors(),
+            advice=self._node.parts.warnings,
+            arriving=frozenset(unheard) - {view.me},
+            is_linked=is_linked(),
+        )
+
+    def _examined(self, name: str) -> Sequence[Finding]:
+        return _examined(name, self._networks[name])
+
+    def traffic(self) -> Traffic:
+        return self._node.meter.whole()
+
+    def traffic_by_peer(self) -> Mapping[PeerId, Traffic]:
+        gossip = self._node.meter.by_peer(self._driver.gossip.membership.members.values())
+        tunnels = self._tunnel_traffic().values()
+        return {peer: total([own, *(each.get(str(peer)) for each in tunnels)]) for peer, own in gossip.items()}
+
+    def traffic_by_lane(self) -> Mapping[str, Traffic]:
+        networks = {name: total(tunnels.values()) for name, tunnels in self._tunnel_traffic().items()}
+        return {**self._node.meter.by_lane(), **networks}
+
+    def _tunnel_traffic(self) -> Mapping[str, Mapping[str, Traffic]]:
+        return self._tunnels.read({name: self._state(name) for name in self._networks})
+
+    def ledger(self, bucket: str | None = None) -> Mapping[str, Mapping[str, Any]]:
+        tables: dict[str, dict[str, Any]] = {}
+        for name, key, value in self.entries(bucket):
+            tables.setdefault(name, {})[key] = value
+        return tables
+
+    def entries(self, bucket: str | None = None) -> Iterator[tuple[str, str, Any]]:
+        found: dict[str, list[Entry]] = {}
+        for entry in self._driver.entries(bucket):
+            if bucket is not None or entry.bucket != CARRIED:  # its originals are there too
+                found.setdefault(entry.bucket, []).append(entry)
+        for name, entries in found.items():
+            for entry in entries:
+                yield name, entry.key, as_json(entry.decoded())
+
+    def value(self, bucket: str, key: str) -> Any:
+        entry = self._driver.get(bucket, key)
+        return as_json(entry.decoded()) if entry else None
+
+    async def put(self, bucket: str, key: str, value: Any) -> None:
+        if policy_of(bucket) is not Policy.LWW:
+            raise ControlError(
+                f"the bucket {bucket!r} is not open to writing: each entry of it belongs to the node that its key "
+                "names. Programs keep their own values in the bucket 'values'"
+            )
+        try:
+            self._driver.publish(bucket, key, value)
+            await self._driver.saved()
+        except ValueError as error:
+            raise ControlError(str(error)) from error
+        except StoreError as error:
+            raise StoreError(f"written, but not saved on this machine yet: {error}") from error
+
+    async def delete(self, bucket: str, key: str) -> None:
+        await self.put(bucket, key, None)
+
+    async def watch(self) -> AsyncIterator[tuple[str, str, Any]]:
+        async for entry in self._driver.watch():
+            yield entry.bucket, entry.key, as_json(entry.decoded())
+
+    async def set_role(self, peer: PeerId, role: Role | None) -> None:
+        view = self._reconciler.look()
+        if view.mandate is not None and view.mandate.roles.get(peer) != role:
+            raise ControlError(f"a role {NEEDS_ORDER} kairos role set {peer.short} {role or 'auto'}")
+        if view.mandate is None and peer not in view.nodes:
+            raise ControlError(f"no node of this network is called {peer}. See: kairos role list")
+        self._check_may_set(peer, role)
+        await self.put(ROLES, str(peer), {"role": role.value} if role else None)
+
+    def _check_may_set(self, peer: PeerId, role: Role | None) -> None:
+        """Refuse to set a role that no node would heed. Raises ControlError."""
+        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        if role is None or decision is None or view.mandate is not None:
+            return
+        if not may_set(view, roles.masters(view, decision), self._driver.me, peer, role):
+            raise ControlError(
+                "this machine is a worker, and no worker makes a master or takes that role away. Run the command on a "
+                "master, or beside: kairos bridge"
+            )
+
+    def order_book(self) -> OrderBook | None:
+        return self._node.trust.book if self._node.trust else None
+
+    def drafts(self) -> OrderPreview:
+        return self._node.trust.drafts(self._reconciler) if self._node.trust else super().drafts()
+
+    def members(self) -> Mapping[str, Any]:
+        return self._node.doorkeeper.describe() if self._node.doorkeeper else super().members()
+
+    @property
+    def _at_the_door(self) -> Finding | None:
+        """The reason why this machine is kept out. It replaces the verdict, since all else follows from it."""
+        return self._node.doorkeeper.waiting if self._node.doorkeeper else None
+
+    def give_orders(self, raws: Sequence[bytes]) -> None:
+        if self._node.trust is None:
+            raise ControlError(NO_KEY)
+        self._node.trust.give(raws)
+
+    async def new_generation(self, *, force: bool = False) -> int:
+        return await order_generation(self._driver, self._reconciler, force=force)
+
+    async def adopt(self, cluster_id: str) -> None:
+        await order_adoption(self._reconciler, cluster_id)
+
+    async def leave(self, *, at_once: bool = False) -> None:
+        await order_leave(self._reconciler, at_once=at_once)
+
+    async def ask_to_leave(self, peer: PeerId) -> None:
+        if peer == self._driver.me:
+            await self.leave()
+            return
+        if self._node.trust is not None:
+            raise ControlError(f"only signed orders count. On that machine: kairos leave. Or: kairos revoke {peer}")
+        check_leave_request(self._reconciler.look(), self._reconciler.actions.decision, peer)
+        await self.put(ROLES, str(peer), LEAVE_REQUEST)
+
+    def kubeconfig(self) -> str:
+        return self._kubeconfig(is_direct=False)
+
+    def direct_kubeconfig(self) -> str:
+        return self._kubeconfig(is_direct=True)
+
+    def _kubeconfig(self, *, is_direct: bool) -> str:
+        actions, view = self._reconciler.actions, self._reconciler.look()
+        decision = actions.decision
+        if decision is None:
+            raise ControlError(f"there is no cluster yet: {actions.message or actions.phase}. See: kairos status")
+        if not actions.local.durable.served and is_disputed(view, decision):
+            raise ControlError(DISPUTED)
+        masters = roles.masters(view, decision)
+        order = sorted(masters, key=lambda peer: (peer not in view.alive, peer != decision.init, peer))
+        text = self._reconciler.vault.open(decision.cluster_id, "kubeconfig", order)
+        if text is None:
+            raise ControlError(self._why_none(view))
+        servers = ranked_servers(view, decision)
+        local = None if is_direct else self._node.failover.local_address(view, decision)
+        endpoint, port = (servers[0].endpoint, servers[0].port) if servers else (None, API_PORT)
+        try:
+            url = f"https://{local}" if local else server_address(endpoint, None, None, port)
+            name = self._reconciler.spec.rules.network_id
+            return rewrite_kubeconfig(text, url, name, masters=[server.endpoint for server in servers])
+        except KairosError as error:
+            raise ControlError(str(error)) from error
+
+    def _why_none(self, view: View) -> str:
+        role = self._reconciler.actions.role
+        if role is Role.WORKER:
+            return (
+                "this node is a worker, and the kubeconfig is sealed to masters and operators. Run the command on a "
+                "master, or beside: kairos bridge"
+            )
+        if view.mandate is not None and self._node.kind == "operator" and view.me not in view.mandate.operators:
+            return f"the kubeconfig of a bridge {NEEDS_ORDER} kairos get-kubeconfig"
+        ready = [report for report in view.reports.values() if report.engine == "ready"]
+        if not ready:
+            return "no master is ready yet, so there is no kubeconfig. Watch: kairos status"
+        return "no master has sealed the kubeconfig to this node yet; try again in a few seconds"
+
+
+def _examined(name: str, provider: Network | Discovery | Job) -> Sequence[Finding]:
+    try:
+        return provider.examine()
+    except Exception as error:  # a plugin's mistake must not hide the rest
+        logger.exception("the plugin %s cannot say what is wrong", name)
+        return [Finding(name, Severity.WRONG, f"it failed with {error!r}", "see the agent's log")]
+
+
+def figures(state: Mapping[str, Any]) -> dict[str, float]:
+    """Return the numbers in a network's state, for the status and for metrics."""
+    numbers = {name: value for name, value in state.items() if isinstance(value, int | float)}
+    return {name: value for name, value in numbers.items() if not isinstance(value, bool)}
+
+
+def as_json(value: Any) -> Any:
+    """Return a ledger value with JSON types: bytes become base64 text."""
+    if isinstance(value, bytes):
+        return base64.b64encode(value).decode()
+    if isinstance(value, dict):
+        return {str(key): as_json(item) for key, item in value.items()}
+    return [as_json(item) for item in value] if isinstance(value, list) else value

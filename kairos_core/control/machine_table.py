@@ -1,0 +1,65 @@
+"""Builds the rows of the status' table of machines, from the view, the membership table and the history."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from kairos_core.agent.agent import Node
+from kairos_core.cluster import leases, roles
+from kairos_core.cluster.view import NodeEntry, Report
+from kairos_core.control.interface import MachineStatus
+from kairos_core.health.connectivity import Connectivity
+from kairos_core.health.peer_paths import PeerPath
+from kairos_core.health.summary import MachineState, Situation, machine_states
+from kairos_core.model import PeerId, Role
+from kairos_core.runtime.connectivity import read_reaches
+
+
+class MachineTable:
+    """The machines of the network at one moment."""
+
+    def __init__(self, node: Node, situation: Situation, paths: Mapping[PeerId, PeerPath]) -> None:
+        driver, self._paths = node.driver, paths
+        self._reconciler, self._view, self._decision = node.reconciler, situation.view, situation.decision
+        self._members = driver.gossip.membership.members
+        self._leases = node.leases.node_addresses()
+        self._states, self._reaches = machine_states(situation), read_reaches(driver, situation.view)
+
+    def rows(self) -> tuple[MachineStatus, ...]:
+        """Return all machines, by name."""
+        return tuple(sorted(map(self.row, self._view.nodes), key=lambda machine: (machine.name, machine.peer)))
+
+    def row(self, peer: PeerId) -> MachineStatus:
+        """Return one machine, which need not have introduced itself yet."""
+        view, path = self._view, self._paths.get(peer, PeerPath())
+        node, member, vote = view.nodes.get(peer) or NodeEntry(peer), self._members.get(peer), view.registers.get(peer)
+        report = self._reconciler.report if peer == view.me else view.reports.get(peer, Report())
+        address = report.address or leases.held_by(peer, self._leases)
+        return MachineStatus(
+            peer=peer,
+            name=node.name,
+            kind=node.kind,
+            role=self._role(node, report),
+            address=str(address) if address else None,
+            underlay=str(member.address) if member and member.address else None,
+            alive=peer in view.alive,
+            engine=report.engine,
+            message=report.message,
+            os=node.os,
+            arch=node.arch,
+            version=node.version,
+            path=path.kind,
+            relayed_by=path.relay,
+            path_reason=path.reason,
+            state=self._states.get(peer, MachineState.WAITING),
+            silent_since=None if peer in view.alive else self._reconciler.history.silent_since.get(peer),
+            has_voted=vote is not None and vote.value is not None,
+            reach=self._reaches.get(peer, Connectivity()),
+        )
+
+    def _role(self, node: NodeEntry, report: Report) -> Role | None:
+        if report.role in set(Role):
+            return Role(report.role)
+        if self._decision is not None and node.kind == "node":
+            return roles.role_of(self._view, self._decision, node.peer)
+        return None

@@ -1,0 +1,1 @@
+"""The network token, rotating keys, identities, and the encryption of datagrams. No I/O."""

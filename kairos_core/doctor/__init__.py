@@ -1,0 +1,1 @@
+"""The checks of this machine that `kairos doctor` runs, and the support bundle."""

@@ -1,0 +1,101 @@
+"""Finds configuration files that show a secret to every user of the machine: one rule for all commands that warn of it.
+
+A value counts as a secret by its name or its form, as in `redaction`. Not every value that a repr hides is one, since
+most variables and arguments are harmless.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import shlex
+import stat
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from kairos_core.config import Config
+from kairos_core.host.redaction import MIN_SECRET_LENGTH, redacted
+from kairos_core.model import Finding, Severity
+from kairos_core.registry.builtin_names import core_blocks
+from kairos_core.settings import SecretStr
+
+Document = tuple[str, str]
+"""The name of a file and its text."""
+
+_AT_MOST = 4
+"""Names of settings that are shown for one file; more would only make the sentence longer."""
+
+
+def public_documents(documents: Iterable[Document]) -> list[Document]:
+    """Return the files whose mode lets every user read them. Closed directories above them do not count."""
+    return [(name, text) for name, text in documents if _is_public(Path(name))]
+
+
+def secrecy(public: Iterable[Document], config: Config) -> Finding:
+    """Return the finding on secrets of this configuration in files that every user may read. Pure."""
+    secrets = secret_settings(config)
+    held = {name: _held(text, secrets) for name, text in public}
+    exposed = sorted(name for name, settings in held.items() if settings)
+    if not exposed:
+        return Finding("secrecy", Severity.OK, "no other user can read a secret of the configuration")
+    message = "; ".join(f"{name} holds {_listed(held[name])}, and every user can read it" for name in exposed)
+    return Finding("secrecy", Severity.WRONG, message, f"chmod 600 {shlex.join(exposed)}")
+
+
+def secret_settings(config: Config) -> dict[str, str]:
+    """Return the setting of each secret of a configuration, by the secret. Pure."""
+    found: dict[str, str] = {}
+    for name, value in (*core_blocks(config).items(), *config.settings.items()):
+        for setting, text in _texts(name, value):
+            if len(text) >= MIN_SECRET_LENGTH and _is_secret(setting, text):
+                found.setdefault(text, setting)
+    return found
+
+
+def _held(text: str, secrets: Mapping[str, str]) -> list[str]:
+    """Return the settings whose secrets a text holds, each in one line or folded as YAML allows."""
+    whole = "".join(text.split())
+    return sorted({setting for secret, setting in secrets.items() if "".join(secret.split()) in whole})
+
+
+def _listed(settings: Sequence[str]) -> str:
+    shown = ", ".join(settings[:_AT_MOST])
+    return f"{shown} and {len(settings) - _AT_MOST} further secrets" if len(settings) > _AT_MOST else shown
+
+
+def _is_secret(setting: str, text: str) -> bool:
+    return redacted(f"{setting}: {text}") != f"{setting}: {text}"
+
+
+def _texts(name: str, value: Any) -> Iterator[tuple[str, str]]:
+    """Yield each text in a value, with the name of its setting ("p2p.network_token", "k3s.args --token")."""
+    if isinstance(value, SecretStr):
+        yield name, value.get_secret_value()
+    elif isinstance(value, str):
+        yield name, value
+    elif isinstance(value, Mapping):
+        for key, each in value.items():
+            yield from _texts(f"{name}.{key}", each)
+    elif isinstance(value, list | tuple):
+        yield from _arguments(name, [each for each in value if isinstance(each, str)])
+        for each in value:
+            yield from _texts(name, each)
+    elif dataclasses.is_dataclass(value):
+        for field in dataclasses.fields(value):
+            yield from _texts(f"{name}.{field.name}", getattr(value, field.name))
+
+
+def _arguments(name: str, items: Iterable[str]) -> Iterator[tuple[str, str]]:
+    """Yield the value of each flag: `--flag=value`, and `--flag value` in one item or two."""
+    words = [word for item in items for word in item.split()]
+    for word, following in zip(words, [*words, ""][1:], strict=True):
+        flag, equals, value = word.partition("=")
+        if flag.startswith("-"):
+            yield f"{name} {flag}", value if equals else following
+
+
+def _is_public(path: Path) -> bool:
+    try:
+        return bool(stat.S_IMODE(path.stat().st_mode) & 0o004)
+    except OSError:
+        return False

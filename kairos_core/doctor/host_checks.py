@@ -1,0 +1,234 @@
+"""The checks of `kairos doctor` on this machine. They work without an agent."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from kairos_core.agent.assembly import make_engine
+from kairos_core.agent.firewall_job import port_filter_of
+from kairos_core.agent.plan_preview import plans_of, possible_roles, preview_roles
+from kairos_core.config import Config
+from kairos_core.doctor.file_permissions import Document, public_documents, secrecy
+from kairos_core.errors import ConfigError, KairosError
+from kairos_core.firewall.required_ports import examine_firewall, openings_of
+from kairos_core.firewall.rules import examine_closed, examine_open, is_own
+from kairos_core.host.lan_addresses import LanAddress, lan_addresses
+from kairos_core.host.listening_ports import Port, check_ports
+from kairos_core.host.nftables import find_nft, read_ruleset
+from kairos_core.host.ufw import read_ufw
+from kairos_core.interfaces import Engine
+from kairos_core.model import EngineState, Finding, NodePlan, Preview, Severity
+from kairos_core.registry.builtin_names import overlay_port, wants_firewall
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import PluginRegistry
+from kairos_core.registry.selection import selected_names
+from kairos_core.service.systemd import examine_drop_ins
+
+BORN = 1735689600
+"""2025-01-01 as Unix time: a clock before it was never set. Kairos did not exist then."""
+
+MIN_FREE_BYTES = 1 << 30
+"""Bytes that should be free where state, containers and images lie; below it the kubelet evicts pods."""
+
+USUAL_PORT = 7373
+"""The port of the transport unless its settings name another."""
+
+AGENT = frozenset(("kairos", "kairos_core.cli"))
+"""The names of an agent's program in a command line."""
+
+
+@dataclass(frozen=True, slots=True)
+class MachineFacts:
+    """The facts about this machine that the checks need; `ruleset` is None where the firewall could not be read."""
+
+    lan: Sequence[LanAddress]
+    unix_now: float
+    is_root: bool
+    ruleset: Sequence[Mapping[str, Any]] | None
+    free: int
+    public: Sequence[Document] = field(repr=False)  # the configuration files that every user may read
+    ufw: str = ""  # its own list of rules
+    has_nft: bool = field(default=True, kw_only=True)
+
+
+def look(documents: Sequence[Document], state: Path) -> MachineFacts:
+    """Gather the facts about this machine; `documents` are the files of its configuration."""
+    existing = next(each for each in (state, *state.parents) if each.exists())
+    return MachineFacts(
+        lan=lan_addresses(),
+        unix_now=time.time(),
+        is_root=os.geteuid() == 0,
+        ruleset=read_ruleset(),
+        free=shutil.disk_usage(existing).free,
+        public=public_documents(documents),
+        ufw=read_ufw(),
+        has_nft=find_nft() is not None,
+    )
+
+
+def examine_machine(
+    machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]] = ()
+) -> Iterator[Finding]:
+    """Yield the findings on this machine, apart from plugins; `previews` are the plans that it may run."""
+    yield _lan(machine)
+    yield _clock(machine)
+    yield secrecy(machine.public, config)
+    yield _firewall(machine, config, previews)
+    yield _room(machine)
+
+
+def examine_kubernetes_ports(
+    machine: MachineFacts, config: Config, plugins: PluginRegistry, previews: Sequence[tuple[NodePlan, Preview]]
+) -> Iterator[Finding]:
+    """Yield a finding on whether Kubernetes' ports are closed to everything but the VPN."""
+    if previews:
+        ports = port_filter_of(config, plugins, previews)
+        if wants_firewall(config) and ports.is_effective:
+            yield examine_closed(ports, machine.ruleset, has_nft=machine.has_nft)
+        else:
+            yield from examine_open(ports, machine.ruleset, machine.lan)
+
+
+def examine_peer_ports(config: Config) -> Finding:
+    """Report the process that holds the port of the transport: the agent, if it runs.
+
+    Where no port is configured the agent takes another one, which is worth no more than a note.
+    """
+    number = _peer_port(config)
+    remedy = "set another p2p.transport.port"
+    if number is None:
+        remedy = "look whether p2p.peers elsewhere name this machine: the agent takes any free port"
+    ports = [Port(each, USUAL_PORT if number is None else number, "peers", remedy) for each in ("tcp", "udp")]
+    return check_ports("peer ports", ports if number != 0 else (), AGENT, must=number is not None)
+
+
+def examine_plugins(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
+    """Yield the findings of the discoveries, the networks and the engine that this machine would use."""
+    assert config.p2p is not None
+    yield from _discoveries(config, plugins)
+    for kind in (Kind.NETWORK, Kind.ENGINE):
+        try:
+            offers = plugins.select(kind, selected_names(kind, config, config.p2p, plugins))
+        except KairosError as error:
+            yield Finding(kind.noun, Severity.WRONG, str(error), "kairos plugins list")
+            continue
+        for offer in offers:
+            try:
+                provider = offer.create(config.settings)
+                yield from provider.examine(_plans(config, plugins)) if kind is Kind.ENGINE else provider.examine()
+            except KairosError as error:
+                yield Finding(offer.name, Severity.WRONG, str(error))
+
+
+def _discoveries(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
+    assert config.p2p is not None
+    try:
+        offers = plugins.select(Kind.DISCOVERY, selected_names(Kind.DISCOVERY, config, config.p2p, plugins))
+    except KairosError as error:
+        yield Finding(Kind.DISCOVERY.noun, Severity.WRONG, str(error), "kairos plugins list")
+        return
+    for offer in offers:
+        with suppress(ConfigError):  # the agent leaves out one that lacks a setting, and says so
+            yield from offer.create(config.settings).examine()
+
+
+def possible_previews(config: Config, plugins: PluginRegistry) -> tuple[tuple[NodePlan, Preview], ...]:
+    """Return plan and preview for each role that this machine may get; none where that cannot be told."""
+    try:
+        return preview_roles(config, plugins, possible_roles(config, plugins))
+    except KairosError:  # `examine_plugins` reports it
+        return ()
+
+
+def examine_service(previews: Iterable[tuple[NodePlan, Preview]], root: Path = Path("/")) -> Iterator[Finding]:
+    """Yield a finding for drop-ins that change the service of Kubernetes."""
+    finding = examine_drop_ins(dict.fromkeys(preview.service for _, preview in previews), root)
+    yield from [finding] if finding else []
+
+
+def examine_health(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
+    """Yield a finding on the state of the Kubernetes that an agent has left on this machine; none where there is none.
+
+    Only for machines without a running agent, which would know more.
+    """
+    try:
+        engine = make_engine(config, plugins)
+    except KairosError:  # `examine_plugins` has reported it
+        return
+    if engine is not None:
+        try:
+            finding = asyncio.run(_health(engine))
+        except KairosError as error:
+            finding = Finding("Kubernetes", Severity.WRONG, str(error), "run as root")
+        yield from [finding] if finding else []
+
+
+async def _health(engine: Engine) -> Finding | None:
+    status, service = await engine.status(), await engine.service()
+    if service is None or status.state is EngineState.ABSENT:
+        return None
+    if status.state is EngineState.READY:
+        return Finding("Kubernetes", Severity.OK, status.message)
+    if status.state is EngineState.STOPPED:
+        return Finding("Kubernetes", Severity.NOTE, status.message, "kairos engine start")
+    if not await service.is_running():
+        remedy = "kairos engine start; what went before is in: kairos engine logs"
+    elif status.state is EngineState.FAILED:
+        remedy = "mend that, and then: kairos engine restart"
+    else:
+        remedy = "wait a minute or two; if it stays so: kairos engine logs, and kairos engine restart"
+    return Finding("Kubernetes", Severity.WRONG, status.message, remedy)
+
+
+def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
+    """Return the plans that the network may give this machine; none where that cannot be told, which others report."""
+    try:
+        return plans_of(config, plugins, possible_roles(config, plugins))
+    except KairosError:
+        return ()
+
+
+def _lan(machine: MachineFacts) -> Finding:
+    if not machine.lan:
+        message = "no interface that leads to a LAN has an address"
+        return Finding("LAN", Severity.WRONG, message, "plug in a cable, or start DHCP: ip address")
+    shown = ", ".join(f"{each.host} on {each.interface}" for each in machine.lan[:4])
+    return Finding("LAN", Severity.OK, shown)
+
+
+def _clock(machine: MachineFacts) -> Finding:
+    if machine.unix_now < BORN:
+        day = time.strftime("%Y-%m-%d", time.gmtime(machine.unix_now))
+        message = f"this machine's clock says {day}, so it was never set; certificates are not valid yet"
+        return Finding("date", Severity.WRONG, message, "timedatectl set-ntp true")
+    return Finding("date", Severity.OK, time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(machine.unix_now)))
+
+
+def _peer_port(config: Config) -> int | None:
+    """Return the port that the transport's settings name, 0: any free one, None: the usual one if it is free."""
+    port: int | None = getattr(config.settings.get("p2p.transport"), "port", None)
+    return port
+
+
+def _firewall(machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]]) -> Finding:
+    port = _peer_port(config) or USUAL_PORT
+    # A port that is not fixed needs no rule: both ends send first, and answers are let in.
+    fixed = overlay_port(config)
+    openings = openings_of((f"{port}/tcp", f"{port}/udp", *([f"{fixed}/udp"] if fixed else [])), previews)
+    ruleset = machine.ruleset and [entry for entry in machine.ruleset if not is_own(entry)]
+    return examine_firewall(ruleset, machine.ufw, openings, machine.lan)
+
+
+def _room(machine: MachineFacts) -> Finding:
+    text = f"{machine.free / (1 << 30):.1f} GiB are free"
+    if machine.free < MIN_FREE_BYTES:
+        return Finding("disk", Severity.WRONG, f"{text}; pods are evicted soon", "make room in /var/lib")
+    return Finding("disk", Severity.OK, text)

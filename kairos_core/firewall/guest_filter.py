@@ -1,0 +1,198 @@
+"""Enforces the rules of restricted guests with an nftables table, for any VPN plugin. Source: nft(8).
+
+A guest has a tunnel to every node, so every node filters. The VPN checks source addresses, so they identify the guest.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import time
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, collapse_addresses, ip_network
+from pathlib import Path
+from typing import Any
+
+from kairos_core.errors import KairosError, NetworkError
+from kairos_core.firewall.rules import INSTALL_NFT
+from kairos_core.guest_access import INTERNET, NODES, AccessRule, GuestAccess
+from kairos_core.host.commands import Command
+from kairos_core.host.netlink import interface_addresses
+from kairos_core.host.nftables import find_nft
+from kairos_core.model import Finding, Severity
+from kairos_core.vpn_settings import NEVER_ROUTED, Prefix, VpnSettings
+
+logger = logging.getLogger(__name__)
+
+TABLE_PREFIX = "kairos_guests_"
+"""Starts the name of a table, and of its script in the state directory. Without a script, nft is never run."""
+
+CHECK_INTERVAL = 4.0
+"""Seconds for which a table counts as loaded, or a failure is not retried. `nft flush ruleset` deletes the table, and
+guests are unrestricted until the next check."""
+
+NFT_TIMEOUT = 20.0
+
+_PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "198.18.0.0/15")))
+_FAMILIES = {4: "ip", 6: "ip6"}
+_PING = {4: "icmp type echo-request", 6: "icmpv6 type echo-request"}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FilteredGuest:
+    """A restricted guest: its rules, and all addresses and networks from which the VPN accepts its packets."""
+
+    access: GuestAccess
+    sources: frozenset[Prefix]
+
+
+class GuestFilter:
+    """The table of one VPN interface. To fail closed, a plugin repeats these steps in order:
+
+    1. Accept no source address from the guests that `blocked` returns, and wait until that is in effect.
+    2. Call `load`, also every few seconds without a change. If it returns True, start again.
+    """
+
+    def __init__(
+        self, settings: VpnSettings, state_directory: Path, *, address: IPv4Address, ula: IPv6Network | None
+    ) -> None:
+        """`address` is this node's in the VPN, and `ula` the prefix of the VPN's IPv6 addresses."""
+        self._settings, self._address = settings, address
+        self._own = [ip_network(address), *([ip_network(ula.network_address + int(address))] if ula else [])]
+        self._file = state_directory / (TABLE_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", settings.interface))
+        self._covered: frozenset[Prefix] = frozenset()
+        self._script, self._error, self._checked_at = "", "", 0.0
+        self.is_in_use = self._file.exists()
+        """Whether the table may be loaded, perhaps by an earlier agent."""
+
+    def blocked(self, guests: Mapping[bytes, FilteredGuest]) -> set[bytes]:
+        """Return the keys of the guests whose packets would pass unfiltered now."""
+        return {key for key, guest in guests.items() if not guest.sources <= self._covered}
+
+    async def load(self, guests: Mapping[bytes, FilteredGuest]) -> bool:
+        """Make the table match these guests; return whether `blocked` has changed. `examine` reports failures."""
+        if not (guests or self.is_in_use):
+            return False
+        script = self._make_script(guests.values()) if guests else ""
+        if script == self._script and time.monotonic() - self._checked_at < CHECK_INTERVAL:
+            return False
+        before, sources = self._covered, frozenset(each for guest in guests.values() for each in guest.sources)
+        self._covered &= sources
+        self.is_in_use = True
+        try:
+            await self._apply(script)
+        except (KairosError, OSError) as error:
+            if str(error) != self._error:
+                logger.warning("restricted guests cannot reach this node: %s", error)
+            self._covered, self._error = frozenset(), str(error)
+        else:
+            self._covered, self._error, self.is_in_use = sources, "", bool(guests)
+        self._script, self._checked_at = script, time.monotonic()
+        return self._covered != before
+
+    def describe(self, access: GuestAccess) -> dict[str, Any]:
+        """Return the fields that a guest has in the network's state."""
+        return {"allow": access.texts, "blocked": access.is_restricted and bool(self._error)}
+
+    def examine(self) -> Iterator[Finding]:
+        """Yield a finding while guests are blocked because their rules cannot be loaded."""
+        if self._error and self._script:
+            remedy = INSTALL_NFT if find_nft() is None else "use a kernel with nf_tables and connection tracking"
+            yield Finding("VPN guests", Severity.WRONG, f"restricted guests are blocked: {self._error}", remedy)
+
+    @staticmethod
+    async def remove(state_directory: Path) -> None:
+        """Delete the tables of the agent with this state directory. Call it only after the interface is gone."""
+        for file in state_directory.glob(f"{TABLE_PREFIX}*"):  # noqa: ASYNC240 - a small directory
+            try:
+                await _delete(file)
+            except (KairosError, OSError) as error:
+                logger.warning("%s. As root, run: nft delete table inet %s", error, file.name)
+
+    async def _apply(self, script: str) -> None:
+        if not script:
+            await _delete(self._file)
+        elif script != self._script or self._error or not await self._is_loaded():
+            self._file.touch(0o600)
+            self._file.write_text(script)  # it can be too long for an argument
+            await _nft("-f", str(self._file))
+
+    async def _is_loaded(self) -> bool:
+        try:
+            return "jump" in await _nft(f"list chain inet {self._file.name} prerouting")
+        except NetworkError:
+            return False
+
+    def _make_script(self, guests: Collection[FilteredGuest]) -> str:
+        """Return the commands that replace the table in one transaction.
+
+        Priority -150 is after connection tracking and before DNAT, so rules see the address that the guest asked for.
+        An allowed packet returns, so where the sources of two guests overlap, it must pass the rules of both.
+        """
+        groups: dict[GuestAccess, set[Prefix]] = {}
+        for guest in guests:
+            groups.setdefault(guest.access, set()).update(guest.sources)
+        entry = f'iifname "{self._settings.interface}"'
+        everyone = [source for sources in groups.values() for source in sources]
+        chains = {
+            "prerouting": [
+                "type filter hook prerouting priority -150; policy accept;",
+                *(f"{entry} {match} jump guests" for _, match in _matches("saddr", everyone)),
+            ],
+            "guests": ["ct direction reply return", "ct state related meta l4proto { icmp, ipv6-icmp } return"],
+        }
+        for number, (access, sources) in enumerate(groups.items()):
+            chains["guests"] += [f"{match} jump rules_{number}" for _, match in _matches("saddr", sources)]
+            allowed = (line for rule in access.rules or () for line in self._allow(rule))
+            chains[f"rules_{number}"] = [*allowed, "counter drop"]
+        body = "".join(f"chain {name} {{\n" + "\n".join(lines) + "\n}\n" for name, lines in chains.items())
+        return f"{_deletion(self._file)}table inet {self._file.name} {{\n{body}}}\n"
+
+    def _allow(self, rule: AccessRule) -> Iterator[str]:
+        for version, match in self._destinations(rule.target):
+            if rule.ports is None:
+                yield f"{match} return"
+            else:
+                yield f"{match} meta l4proto {{ {rule.protocol or 'tcp, udp'} }} th dport {{ {rule.ports} }} return"
+                yield f"{match} {_PING[version]} return"
+
+    def _destinations(self, target: str | Prefix) -> Iterator[tuple[int, str]]:
+        if target == INTERNET:  # an exit node carries only IPv4, and its LAN may have public addresses
+            offered = (route for route in self._settings.routes if route.prefixlen)
+            local = (*offered, self._settings.pool, *(card.own.network for card in interface_addresses()))
+            return _matches("daddr !=", [each for each in (*_PRIVATE, *NEVER_ROUTED, *local) if each.version == 4])
+        if isinstance(target, str):
+            return _matches("daddr", self._own if target == NODES else ())
+        return _matches("daddr", [target, *(self._own if self._address in target else ())])
+
+
+def _matches(field: str, networks: Iterable[Prefix]) -> Iterator[tuple[int, str]]:
+    """Yield each IP version of these networks, with a match for them."""
+    # Rebuilt from numbers: the zone of an IPv6 network is text from a peer.
+    plain: list[Any] = [type(each)((int(each.network_address), each.prefixlen)) for each in networks]
+    for version, family in _FAMILIES.items():
+        if merged := ", ".join(map(str, collapse_addresses(each for each in plain if each.version == version))):
+            yield version, f"{family} {field} {{ {merged} }}"
+
+
+def _deletion(file: Path) -> str:
+    """Return commands that delete a script's table, and succeed whether or not it exists."""
+    return f"add table inet {file.name}\ndelete table inet {file.name}\n"
+
+
+async def _delete(file: Path) -> None:
+    if find_nft() is not None:
+        await _nft(_deletion(file))
+    file.unlink(missing_ok=True)  # noqa: ASYNC240 - one small file
+
+
+async def _nft(*arguments: str) -> str:
+    """Run nft and return its output. Raises KairosError."""
+    if (nft := find_nft()) is None:
+        raise NetworkError("nft is missing")
+    code, output, errors = await Command((nft, *arguments), timeout=NFT_TIMEOUT).complete()
+    if code:
+        reason = errors.strip().partition("\n")[0]
+        raise NetworkError(f"nft failed ({reason})")
+    return output

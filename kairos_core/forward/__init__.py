@@ -1,0 +1,1 @@
+"""TCP port forwarding between peers."""

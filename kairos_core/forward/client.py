@@ -1,0 +1,185 @@
+"""Accepts local TCP connections, and carries each to one port of a peer; dials again when the stream has ended."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import time
+from collections.abc import Callable, Sequence
+from itertools import count
+
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError, TransportError
+from kairos_core.forward.channel import refuse
+from kairos_core.forward.multiplexer import MAX_CHANNELS, Multiplexer
+from kairos_core.forward.wire import Frame, FrameKind, Reason, decode_frame, encode_control
+from kairos_core.gossip.wire import DIAL
+from kairos_core.interfaces import Stream
+from kairos_core.interfaces.job import Member
+from kairos_core.model import Address, PeerId
+from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.runtime.sessions import SESSION_TIME, Sessions
+
+logger = logging.getLogger(__name__)
+
+FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
+"""The bounds, in seconds, of the growing pause between attempts to reach the peer."""
+
+WARN_AGAIN = 10.0
+"""Seconds until a warning is repeated. Stops a program that retries in a loop from filling the log."""
+
+MAX_LISTED = 8
+"""Machines that an error names."""
+
+_REFUSALS: dict[int, str] = {
+    Reason.REFUSED: "nothing listens on this port of its VPN address. Start the service, and not on 127.0.0.1 alone",
+    Reason.UNREACHABLE: "this port of its VPN address does not answer. Check the service and the firewall there",
+    Reason.NO_VPN: "the machine has no VPN address, and a forward reaches no other. See kairos status there",
+    Reason.BUSY: "too many forwarded connections are open. Close some, or use the VPN: kairos bridge",
+    Reason.NOT_ADMITTED: "the machine does not count this one as a member. See kairos status there",
+    Reason.DISABLED: "the machine accepts no forwards. Set p2p.incoming_forwards there, or use the VPN",
+    Reason.PORT_NOT_ALLOWED: "the machine accepts no forwards to this port. Add it to p2p.incoming_forwards there",
+}
+
+
+def find_machine(name: str, members: Sequence[Member]) -> PeerId:
+    """Return the living machine with this name, VPN address or peer id. Raises TransportError with the remedy."""
+    plain = name.lower().removesuffix(".kairos")
+    named = [each for each in members if name in (str(each.peer), each.address)]
+    named = named or [each for each in members if each.name.lower() == plain]
+    usable = [each for each in named if each.alive and each.is_in_vpn]
+    if len(usable) == 1:
+        return usable[0].peer
+    if usable:
+        peers = ", ".join(str(each.peer) for each in usable[:MAX_LISTED])
+        raise TransportError(f"{len(usable)} machines have this name. Give the peer id of one in its place: {peers}")
+    if any(each.alive for each in named):
+        raise TransportError(_REFUSALS[Reason.NO_VPN])
+    if named:
+        raise TransportError("the machine does not answer. Check its power, its network and its agent")
+    known = sorted(ascii(each.name) for each in members if each.is_in_vpn)
+    if known:
+        more = ", …" if len(known) > MAX_LISTED else ""
+        raise TransportError(f"no machine has this name. Choose one of {', '.join(known[:MAX_LISTED])}{more}")
+    raise TransportError("no machine of this token's VPN was found. Check the token, or name a node with --peer")
+
+
+class ForwardClient:
+    """Forwards to `remote`, whose host is a machine's name, VPN address or peer id.
+
+    The first machine that answers is used permanently: any member can take its name while it is away.
+    """
+
+    def __init__(
+        self, remote: Address, driver: GossipDriver, sessions: Sessions, members: Callable[[], Sequence[Member]]
+    ) -> None:
+        self._remote, self._driver, self._sessions, self._members = remote, driver, sessions, members
+        self._peer: PeerId | None = None
+        self._multiplexer: Multiplexer | None = None
+        self._trouble = "the machine does not answer"
+        self._warned = ("", 0.0)
+
+    async def reach(self, timeout: float | None) -> Stream:
+        """Return a stream on which the peer has answered DIAL. Raises TransportError after `timeout` seconds."""
+        pause = FIRST_PAUSE
+        try:
+            async with asyncio.timeout(timeout):
+                while (stream := await self._try_dial()) is None:
+                    await asyncio.sleep(pause)
+                    pause = min(1.3 * pause, LONGEST_PAUSE)
+        except TimeoutError:
+            raise TransportError(f"cannot forward to {self._remote}: {self._trouble}") from None
+        return stream
+
+    async def run(self, stream: Stream, listener: socket.socket) -> None:
+        """Forward the connections of a non-blocking listener until cancelled; `stream` comes from `reach`."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._accept(listener))
+            while True:
+                await self._carry(stream)
+                await asyncio.sleep(FIRST_PAUSE)
+                stream = await self.reach(None)
+                logger.warning("%s is reached again", self._remote)
+
+    async def _try_dial(self) -> Stream | None:
+        try:
+            async with asyncio.timeout(SESSION_TIME):
+                stream = await self._sessions.open(self._find_peer())
+                try:
+                    await _dial(stream)
+                except BaseException:
+                    await stream.close()
+                    raise
+        except (TransportError, ProtocolError, TimeoutError) as error:
+            self._trouble = str(error) or "the machine does not answer"
+            return None
+        self._peer = stream.peer
+        return stream
+
+    def _find_peer(self) -> PeerId:
+        members = self._members()
+        if self._peer is None:
+            return find_machine(self._remote.host, members)
+        if not any(each.peer == self._peer and each.alive for each in members):
+            raise TransportError(
+                f"the machine {self._peer.short} does not answer. If it was reinstalled, restart this forward"
+            )
+        return find_machine(str(self._peer), members)
+
+    async def _carry(self, stream: Stream) -> None:
+        self._multiplexer = Multiplexer(stream, self._driver, set())
+        try:
+            await self._multiplexer.run(self._notice)
+        except (TransportError, ProtocolError) as error:
+            self._trouble = f"{error}. Trying again"
+            self._warn(self._trouble)
+        finally:
+            self._multiplexer = None
+            await stream.close()
+
+    async def _accept(self, listener: socket.socket) -> None:
+        for number in count():
+            try:
+                connection, _ = await asyncio.get_running_loop().sock_accept(listener)
+            except OSError as error:
+                self._warn(f"cannot accept a connection: {error.strerror}")
+                await asyncio.sleep(FIRST_PAUSE)
+            else:
+                self._open(number % (1 << 32), connection)
+                await asyncio.sleep(0)  # an accept that need not wait does not yield
+
+    def _open(self, number: int, connection: socket.socket) -> None:
+        multiplexer = self._multiplexer
+        if multiplexer is None or len(multiplexer.channels) >= MAX_CHANNELS or number in multiplexer.channels:
+            self._warn(self._trouble if multiplexer is None else _REFUSALS[Reason.BUSY])
+            refuse(connection)
+            return
+        multiplexer.enqueue(encode_control(FrameKind.OPEN, number, self._remote.port))
+        multiplexer.add(number, connection).start()
+
+    def _notice(self, frame: Frame) -> None:
+        if frame.kind is FrameKind.OPEN:
+            raise ProtocolError(Drop.MALFORMED, "only the caller opens channels")
+        if frame.number in _REFUSALS:
+            self._warn(_REFUSALS[frame.number])
+
+    def _warn(self, trouble: str) -> None:
+        last, said_at = self._warned
+        if trouble != last or time.monotonic() - said_at > WARN_AGAIN:
+            self._warned = (trouble, time.monotonic())
+            logger.warning("cannot forward to %s: %s", self._remote, trouble)
+
+
+async def _dial(stream: Stream) -> None:
+    """Turn a greeted stream into one of frames. Raises TransportError or ProtocolError."""
+    await stream.send(DIAL)
+    try:
+        answer = await stream.receive()
+    except TransportError:
+        raise TransportError(
+            "the machine hangs up when asked to forward, as older versions of Kairos do. Upgrade it, or use the VPN: "
+            "kairos bridge"
+        ) from None
+    if answer != DIAL:
+        raise TransportError(_REFUSALS.get(decode_frame(answer).number, "the machine refuses to forward"))

@@ -1,0 +1,120 @@
+"""Carries the channels of one stream: one task receives, one sends for all channels in turn, one watches the peer."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from collections import deque
+from collections.abc import Callable
+
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError, TransportError
+from kairos_core.forward.channel import Channel
+from kairos_core.forward.wire import Frame, FrameKind, decode_frame, window_among
+from kairos_core.host.memory import expect_large_buffers
+from kairos_core.interfaces import Stream
+from kairos_core.ledger.buckets import PEERS
+from kairos_core.model import PeerId
+from kairos_core.runtime.gossip_driver import GossipDriver
+
+MAX_CHANNELS = 256
+"""Connections on one stream. Stops one caller from taking all places of a target."""
+
+MAX_QUEUED = 32 * MAX_CHANNELS
+"""Frames that wait to be sent. Stops a peer that asks and never reads from filling our memory."""
+
+FRAME_SIZE = 256 << 10
+"""Bytes in one DATA frame. Raising it saves turns of the event loop; other channels then wait longer for theirs."""
+
+WATCH_INTERVAL = 1.0
+"""Seconds between two checks of the peer: the longest time that connections outlast its ban."""
+
+DEAD_GRACE = 10.0
+"""Seconds that connections wait for a peer that gossip holds dead. Raising it lets them survive longer outages."""
+
+
+def is_admitted(driver: GossipDriver, peer: PeerId) -> bool:
+    """Say whether a peer counts as a member now; a stream proves only that it had a key when it connected."""
+    is_barred = driver.is_shunned(peer) or peer in driver.screen.hidden
+    return not is_barred and driver.get(PEERS, str(peer)) is not None
+
+
+class Multiplexer:
+    """One end of a stream after DIAL. `everywhere` holds the channels of all streams, which share memory."""
+
+    def __init__(self, stream: Stream, driver: GossipDriver, everywhere: set[Channel]) -> None:
+        self.peer = stream.peer
+        self.channels: dict[int, Channel] = {}
+        self._stream, self._driver, self._everywhere = stream, driver, everywhere
+        self._queue: deque[bytes | Channel] = deque()
+        self._has_work = asyncio.Event()
+
+    async def run(self, notice: Callable[[Frame], None]) -> None:
+        """Carry frames until the stream fails, then reset all channels. `notice` sees each OPEN and RESET.
+
+        Raises TransportError or ProtocolError. The caller closes the stream.
+        """
+        expect_large_buffers()
+        tasks = [asyncio.create_task(work) for work in (self._receive(notice), self._send(), self._watch())]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            done.pop().result()
+        finally:
+            for task in tasks:
+                task.cancel()
+            try:
+                await asyncio.gather(*tasks, return_exceptions=True)
+            finally:
+                for channel in list(self.channels.values()):
+                    channel.close()
+
+    def add(self, number: int, connection: socket.socket) -> Channel:
+        """Make a channel that owns a socket."""
+        channel = self.channels[number] = Channel(number, connection, self)
+        self._everywhere.add(channel)
+        return channel
+
+    def release(self, channel: Channel) -> None:
+        del self.channels[channel.number]
+        self._everywhere.remove(channel)
+
+    def window(self) -> int:
+        return window_among(len(self._everywhere))
+
+    def enqueue(self, item: bytes | Channel) -> None:
+        self._queue.append(item)
+        self._has_work.set()
+
+    async def _receive(self, notice: Callable[[Frame], None]) -> None:
+        while len(self._queue) < MAX_QUEUED:
+            frame = decode_frame(await self._stream.receive())
+            if frame.kind in (FrameKind.OPEN, FrameKind.RESET):
+                notice(frame)
+            # Frames may cross our RESET, so an unknown channel is no fault.
+            if frame.kind is not FrameKind.OPEN and (channel := self.channels.get(frame.channel)):
+                channel.receive(frame)
+        raise ProtocolError(Drop.GREEDY, "it does not read our answers")
+
+    async def _send(self) -> None:
+        buffer, unbroken = memoryview(bytearray(FRAME_SIZE)), 0
+        while await self._has_work.wait():
+            while self._queue:
+                item = self._queue.popleft()
+                if message := item if isinstance(item, bytes) else item.pull(buffer):
+                    await self._stream.send(message)
+                    unbroken += len(message)
+                if unbroken >= FRAME_SIZE:  # a send that need not wait does not yield, and gossip must go on
+                    unbroken = 0
+                    await asyncio.sleep(0)
+            self._has_work.clear()
+
+    async def _watch(self) -> None:
+        alive_at = time.monotonic()
+        while is_admitted(self._driver, self.peer):
+            if self.peer in self._driver.gossip.membership.alive_peers:
+                alive_at = time.monotonic()
+            elif time.monotonic() - alive_at > DEAD_GRACE:
+                raise TransportError(f"{self.peer.short} does not answer")
+            await asyncio.sleep(WATCH_INTERVAL)
+        raise TransportError(f"{self.peer.short} is no longer a member")

@@ -1,0 +1,90 @@
+"""The wire format of forwarded TCP connections, which share one stream as its channels.
+
+After the HELLOs the caller sends DIAL, and the target answers DIAL or a RESET; an older version closes the stream.
+Every further message is a frame, `kind u8 | channel u32 | body`:
+
+    1 OPEN    port u32     caller only: connect to this port of your VPN address
+    2 CREDIT  bytes u32    you may send this many more bytes; the target's first one says that it has connected
+    3 DATA    bytes        never more than the credit
+    4 END     0 u32        no more DATA in this direction: TCP's FIN
+    5 RESET   reason u32   the channel is over in both directions: TCP's RST
+
+Credit keeps a slow reader from holding up the other channels, as in SSH (RFC 4254, section 5.2).
+"""
+
+from __future__ import annotations
+
+import struct
+from enum import IntEnum
+from typing import NamedTuple
+
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError
+
+HEADER = struct.Struct("!BI")
+_CONTROL = struct.Struct("!BII")
+
+MIN_WINDOW, MAX_WINDOW = 64 << 10, 4 << 20
+"""The bounds of a channel's credit in bytes. A channel carries at most its window in each round trip."""
+
+SHARED_WINDOW = 16 << 20
+"""Bytes of credit that the channels of a process divide. Raising it lets stalled readers hold more memory."""
+
+
+class FrameKind(IntEnum):
+    """The first byte of a frame."""
+
+    OPEN = 1
+    CREDIT = 2
+    DATA = 3
+    END = 4
+    RESET = 5
+
+
+class Reason(IntEnum):
+    """The cause of a RESET. Unknown numbers count as BROKEN."""
+
+    BROKEN = 0
+    REFUSED = 1
+    UNREACHABLE = 2
+    NO_VPN = 3
+    BUSY = 4
+    NOT_ADMITTED = 5
+    DISABLED = 6
+    PORT_NOT_ALLOWED = 7
+
+
+class Frame(NamedTuple):
+    """A decoded frame. DATA has a payload, which is a view of the message; the other kinds have a number."""
+
+    kind: FrameKind
+    channel: int
+    number: int = 0
+    payload: memoryview = memoryview(b"")
+
+
+def encode_control(kind: FrameKind, channel: int, number: int = 0) -> bytes:
+    """Encode a frame of any kind but DATA."""
+    return _CONTROL.pack(kind, channel, number)
+
+
+def decode_frame(message: bytes) -> Frame:
+    """Decode a frame without copying its payload. Raises ProtocolError (truncated, unknown_kind, malformed)."""
+    if len(message) <= HEADER.size:
+        raise ProtocolError(Drop.TRUNCATED, "frame")
+    kind, channel = HEADER.unpack_from(message)
+    if kind == FrameKind.DATA:
+        return Frame(FrameKind.DATA, channel, payload=memoryview(message)[HEADER.size :])
+    if not FrameKind.OPEN <= kind <= FrameKind.RESET:
+        raise ProtocolError(Drop.UNKNOWN_KIND, f"frame {kind}")
+    if len(message) != _CONTROL.size:
+        raise ProtocolError(Drop.MALFORMED, "frame")
+    *_, number = _CONTROL.unpack(message)
+    if kind == FrameKind.OPEN and not 0 < number < 65536:
+        raise ProtocolError(Drop.MALFORMED, "port")
+    return Frame(FrameKind(kind), channel, number)
+
+
+def window_among(channels: int) -> int:
+    """Return the window of one channel while this many are open."""
+    return max(MIN_WINDOW, min(MAX_WINDOW, SHARED_WINDOW // max(channels, 1)))

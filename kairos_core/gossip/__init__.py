@@ -1,0 +1,1 @@
+"""Membership, failure detection (SWIM), and the replication of the ledger between peers. No I/O."""

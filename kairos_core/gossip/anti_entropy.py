@@ -1,0 +1,244 @@
+"""Anti-entropy: two ledgers that differ reach the same entries by a few datagrams, or by a stream if they differ much.
+
+An ACK whose digest is not ours starts a comparison. We ask for the first cells of the peer's sketch, then for twice as
+many until the difference can be decoded from them (`sketch`). Then we send the entries that the peer lacks and ask for
+those that we lack. We compare with one peer at a time: else all peers would send an empty node the same ledger at once.
+
+A peer that lies costs little. Each round asks for a bounded number of cells, and a peer whose rounds bring us no new
+entry is compared with more and more rarely.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from math import inf
+
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError
+from kairos_core.gossip.callbacks import Send
+from kairos_core.gossip.dissemination import Disseminator, WantStream
+from kairos_core.gossip.membership import MemberState
+from kairos_core.gossip.wire import MAX_CELLS, Cells, Compare
+from kairos_core.ledger.ledger import Ledger
+from kairos_core.ledger.sketch import CELLS, decode_cells
+from kairos_core.model import Address, PeerId
+
+FIRST_CELLS = 32
+"""Cells that the first round asks for: 512 bytes, enough for ten differences. Raising it costs more where little
+differs."""
+
+QUIET_TIME = 0.4
+"""Seconds without a new entry after which a difference counts as loss, and not as entries still on their way."""
+
+LOSS_TIMEOUT = 2.0
+"""Seconds after which a difference counts as loss even where new entries never cease."""
+
+CELLS_TIMEOUT = 1.0
+"""Seconds to wait for cells before asking again, and for a stream to begin."""
+
+MAX_TRIES = 2
+"""Requests for the same cells before the two ledgers are compared over a stream instead."""
+
+FILL_TIMEOUT = 2.0
+"""Seconds after the last new entries of a stream for which that stream counts as going on. Meanwhile we compare with
+nobody, and ask peers that compare with us to come later. Else each peer would send its ledger again to a node that
+takes seconds to verify a large one. Raising it forgives slower machines, and waits longer for a peer that fell
+silent."""
+
+STREAM_TIMEOUT = 10.0
+"""Seconds until a stream that was to reconcile two ledgers counts as lost."""
+
+RETRY_AFTER, MAX_RETRY_AFTER = 2.0, 32.0
+"""Seconds until we compare with a peer again: doubled after each round without a new entry, until our digests
+are equal. Stops a false digest, and that of a ledger with entries that we refuse, from keeping us busy."""
+
+MAX_GIVEN_BYTES = 16 * 1024
+"""Bytes of entries that datagrams carry. More goes over a stream, which does not outrun the receiver."""
+
+MAX_WANTED = 64
+"""Entries that we ask for by datagrams. More are asked for over a stream."""
+
+
+@dataclass
+class Comparison:
+    """One comparison under way: the cells received so far, all of the peer's ledger with the digest `digest`."""
+
+    member: MemberState
+    address: Address
+    deadline: float = inf
+    size: int = FIRST_CELLS
+    digest: bytes = b""
+    tries: int = 1
+    blocks: dict[int, list[int]] = field(default_factory=dict)
+
+    def missing(self) -> list[tuple[int, int]]:
+        """Return the blocks (start, count) of the prefix that have not arrived yet."""
+        small = range(FIRST_CELLS, min(self.size, MAX_CELLS), FIRST_CELLS)
+        starts = [0, *small, *range(MAX_CELLS, self.size, MAX_CELLS)]
+        return [(at, FIRST_CELLS if at < MAX_CELLS else MAX_CELLS) for at in starts if at not in self.blocks]
+
+    def prefix(self) -> list[int]:
+        return [cell for at in sorted(self.blocks) for cell in self.blocks[at]]
+
+
+class AntiEntropy:
+    """Compares our ledger with those of peers, and asks for a stream where they differ much."""
+
+    def __init__(
+        self, ledger: Ledger, disseminator: Disseminator, ours: bytes, send: Send, want_stream: WantStream
+    ) -> None:
+        self._ledger, self._disseminator, self._ours, self._send = ledger, disseminator, ours, send
+        self._want_stream = want_stream
+        self._current: Comparison | None = None
+        self._streaming_until = -1e9
+        self._filling_until = -1e9
+        self._is_new = True  # we have agreed with nobody yet
+        self._differed: float | None = None  # since when our digest differs from some peer's
+        self._last_change = -1e9
+        self._fruitless: dict[PeerId, tuple[int, float]] = {}  # comparisons without a new entry, next one
+
+    # -- what happens -------------------------------------------------------------------------------------------
+
+    def changed(self, sender: PeerId | None, now: float) -> None:
+        """Note that an entry of `sender` (None: of this node) has changed the ledger."""
+        self._last_change = now
+        if sender in self._fruitless:
+            self._fruitless[sender] = (0, min(self._fruitless[sender][1], now + RETRY_AFTER))
+
+    def filled(self, now: float) -> None:
+        """Note that a stream has brought many new entries, and may bring more: compare with nobody meanwhile."""
+        self._filling_until = now + FILL_TIMEOUT
+
+    def synced(self) -> None:
+        """Note that a peer calls the reconciliation of both ledgers over a stream finished."""
+        self._streaming_until = self._filling_until = -1e9
+        self._is_new = False
+
+    def forget(self, peer: PeerId) -> None:
+        self._fruitless.pop(peer, None)
+
+    def compare(self, member: MemberState, digest: bytes, address: Address, now: float) -> None:
+        """Take the digest in a peer's ACK, and start a comparison if the ledgers differ by loss."""
+        if digest == self._ledger.digest:
+            self._fruitless.pop(member.peer, None)
+            self._differed, self._is_new = None, False
+            return
+        if self._differed is None:
+            self._differed = now
+        # A newcomer lacks old entries, which nobody pushes any more.
+        is_loss = self._is_new or now - self._last_change > QUIET_TIME or now - self._differed > LOSS_TIMEOUT
+        if is_loss and self._is_free(now) and self._fruitless.get(member.peer, (0, now))[1] <= now:
+            self._note_try(member.peer, now)
+            self._current = Comparison(member, address)
+            self._ask(self._current, now)
+
+    def may_stream(self, now: float) -> bool:
+        """Say whether a stream may be opened now, and count it as under way if so."""
+        if now < max(self._streaming_until, self._filling_until):
+            return False
+        self._streaming_until = now + STREAM_TIMEOUT
+        return True
+
+    # -- messages -----------------------------------------------------------------------------------------------
+
+    def receive_compare(self, member: MemberState, asked: Compare, source: Address, now: float) -> None:
+        """Answer a COMPARE with cells of our sketch. Raises ProtocolError (greedy, malformed)."""
+        cells = self._ledger.sketch.encode(asked.start, asked.count)
+        if now < self._filling_until:
+            self._send(Cells(self._ledger.digest, asked.start, b""), source)
+            return
+        if not cells:
+            raise ProtocolError(Drop.MALFORMED, "cells from beyond the sketch")
+        if not self._disseminator.budget.has(member.peer, 0.0, now):
+            raise ProtocolError(Drop.GREEDY)
+        self._disseminator.budget.spend(member.peer, len(cells), now)
+        self._yield_to(member, now)
+        self._send(Cells(self._ledger.digest, asked.start, cells), source)
+
+    def receive_cells(self, member: MemberState, message: Cells, now: float) -> None:
+        """Take the cells that answer our COMPARE. Raises ProtocolError (replayed, malformed, bad_sketch)."""
+        current = self._current
+        if current is None or current.member is not member:
+            raise ProtocolError(Drop.REPLAYED, "cells")
+        if not message.cells or (current.digest and current.digest != message.digest):
+            self._current = None  # the peer's ledger is moving on; so will the next comparison
+            return
+        wanted = dict(current.missing())
+        cells = decode_cells(message.cells)
+        if message.start not in wanted:
+            return
+        if len(cells) != wanted[message.start]:
+            raise ProtocolError(Drop.MALFORMED, "cells")
+        current.digest = message.digest
+        current.blocks[message.start] = cells
+        if not current.missing():
+            self._decode(current, now)
+
+    def _decode(self, current: Comparison, now: float) -> None:
+        try:
+            difference = self._ledger.sketch.difference(current.prefix())
+        except ProtocolError:
+            self._current = None
+            raise
+        if difference is not None:
+            self._current = None
+            self._settle(current, difference, now)
+        elif current.size >= CELLS:
+            self._current = None
+            self._stream(current, (), (), now)
+        else:
+            current.size, current.tries = 2 * current.size, 1
+            self._ask(current, now)
+
+    def _settle(self, current: Comparison, difference: set[bytes], now: float) -> None:
+        """Send the entries that the peer lacks and ask for those that we lack: by datagrams if they are few."""
+        self._is_new = False
+        ids = sorted(difference)  # a set of bytes has another order in each process; a seed must replay
+        held = {short_id: entry for short_id in ids if (entry := self._ledger.find(short_id))}
+        lacking = tuple(short_id for short_id in ids if not self._ledger.knows(short_id))
+        if len(lacking) <= MAX_WANTED and sum(len(entry.raw) for entry in held.values()) <= MAX_GIVEN_BYTES:
+            self._disseminator.ask(lacking, current.address, now)
+            self._disseminator.give(current.member, held.values(), current.address, now)
+        else:
+            self._stream(current, tuple(held), lacking, now)
+
+    def _yield_to(self, member: MemberState, now: float) -> None:
+        """Let a peer that compares with us go on; of two nodes that began at once, the lesser tag goes on."""
+        times, due = self._fruitless.get(member.peer, (0, 0.0))
+        self._fruitless[member.peer] = (times, max(due, now + CELLS_TIMEOUT))
+        if self._current is not None and self._current.member is member and member.tag < self._ours:
+            self._current = None
+
+    # -- time ---------------------------------------------------------------------------------------------------
+
+    def handle_timer(self, now: float) -> None:
+        """Ask again for cells that were lost; after MAX_TRIES requests, ask for a stream."""
+        current = self._current
+        if current is None or now < current.deadline:
+            return
+        if current.tries < MAX_TRIES:
+            current.tries += 1
+            self._ask(current, now)
+        else:
+            self._current = None
+            self._stream(current, (), (), now)
+
+    def next_timer(self) -> float:
+        """Return when `handle_timer` has something to do (monotonic seconds)."""
+        return self._current.deadline if self._current else inf
+
+    def _is_free(self, now: float) -> bool:
+        return self._current is None and now >= max(self._streaming_until, self._filling_until)
+
+    def _note_try(self, peer: PeerId, now: float) -> None:
+        times, _ = self._fruitless.get(peer, (0, 0.0))
+        self._fruitless[peer] = (times + 1, now + min(MAX_RETRY_AFTER, RETRY_AFTER * 2.0**times))
+
+    def _ask(self, current: Comparison, now: float) -> None:
+        current.deadline = now + CELLS_TIMEOUT * current.member.timeout_scale
+        for start, count in current.missing():
+            self._send(Compare(start, count), current.address)
+
+    def _stream(self, current: Comparison, give: tuple[bytes, ...], want: tuple[bytes, ...], now: float) -> None:
+        if self.may_stream(now):
+            self._want_stream(current.member, current.address, give, want)

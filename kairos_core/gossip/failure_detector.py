@@ -1,0 +1,410 @@
+"""The failure detector: one probe a second, through others when it fails, and suspicion before anybody is dead.
+
+Source: Das, Gupta, Motivala 2002, "SWIM", sections 3.1 and 4.2. Each second this node pings one living member, in
+the order of `probe_order`. A member that does not answer is pinged again, also by HELPERS other members for us. When
+the second is over it is a suspect, and dead if it has not refuted that in time. Two ideas are of Dadgar, Phillips,
+Currey 2018, "Lifeguard" (arXiv:1707.00788): a suspect is the first to be told; and a node that was slow itself suspects
+nobody for that. An answer that comes after its probe has timed out still counts, and lengthens the timeouts
+(`late_answers`).
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import Collection
+from itertools import count
+from math import inf
+from random import Random
+
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError
+from kairos_core.gossip.callbacks import ProbeCallbacks
+from kairos_core.gossip.late_answers import MAX_DELAY, LateAnswers
+from kairos_core.gossip.membership import Membership, MemberState
+from kairos_core.gossip.membership_updates import UpdateQueue
+from kairos_core.gossip.probe_targets import HELPERS, MAX_RELAYS, ask_for_help, distances, review_witness
+from kairos_core.gossip.relayed_probes import RelayedProber
+from kairos_core.gossip.wire import Ack, Life, MembershipUpdate, Ping, Probe, Reached, Updates
+from kairos_core.model import Address, PeerId
+from kairos_core.rate_limit import RateLimiter
+
+PROBE_INTERVAL = 1.0
+"""Seconds between probes, and until a probe has failed. Lowering it finds dead members sooner; a probe costs 2 x 86
+bytes."""
+
+DIRECT_TIMEOUT = 0.4
+"""Seconds without an ACK until a member is pinged again, also through others. Raising it asks for less help on slow
+links."""
+
+PROBE_BURST = 256
+"""Members probed out of turn in one second: the new ones, and the dead when one of them returned. Raising it knows a
+large network sooner after joining, in larger bursts."""
+
+SUSPECT_PROBERS = 64
+"""Peers, about, that probe a suspect themselves when they hear of it. Raising it declares fewer living members dead
+where much is lost, and costs that many probes for each suspicion."""
+
+DEAD_PROBE_PAUSE = 3.0
+"""Seconds between probes of all the dead. Stops a peer that comes and goes from making us probe them without end."""
+
+MAX_MISSES = 4
+"""Unanswered probes in a row after which a member that was never alive counts as dead."""
+
+MISSES_BEFORE_STREAM = 2
+"""Unanswered probes after which we open a stream to a member that is not alive: it may not know our tag yet."""
+
+STREAM_RATE, STREAM_BURST = 8.0, 16.0
+"""Streams asked for after unanswered probes, each second and at once. Where many machines start at the same moment,
+answers are late and not lost; a handshake with each machine would make them later still."""
+
+MAX_TIMER_DELAY = 0.5
+"""Seconds by which a timer may be late. If it is later, this process was stalled, and answers may wait in its
+socket."""
+
+UPDATE_FANOUT = 3
+"""Peers that membership updates are pushed to at once; probes carry them to the others. Raising it takes fewer hops."""
+
+
+class FailureDetector:
+    """Detects which members are alive, and reports each change to `callbacks`."""
+
+    def __init__(
+        self, membership: Membership, random: Random, ours: bytes, callbacks: ProbeCallbacks, drops: Counter[str]
+    ) -> None:
+        self.incarnation = 0
+        self._callbacks = callbacks
+        self._detours = RelayedProber(random, self._ping, callbacks.find_detour, callbacks.addresses)
+        self._table, self._random, self._ours, self._send = membership, random, ours, callbacks.send
+        self._drops, self._queue = drops, UpdateQueue()
+        self._next_round = 0.0
+        self._next_dead = 0.0
+        self._tried_dead = -1e9
+        self._burst_ends, self._burst = 0.0, 0
+        self._agenda: list[tuple[float, int, MemberState]] = []
+        self._order = count()
+        self._relays: dict[int, tuple[MemberState, int, Address, float]] = {}
+        self._calls = RateLimiter(STREAM_RATE, STREAM_BURST)
+        self._late = LateAnswers()
+
+    # -- what comes in ------------------------------------------------------------------------------------------
+
+    def begin(self, member: MemberState, now: float) -> None:
+        """Probe a member that the ledger has just named."""
+        member.next_probe, member.timeout_scale = now, max(member.timeout_scale, self._late.shared_scale)
+        self._schedule(member)
+
+    def saw(self, member: MemberState, address: Address | None, now: float, incarnation: int | None = None) -> None:
+        """Take proof that a member is alive; `address` is its source, None for an answer through another member."""
+        was_alive, was_dead = member.alive, member.life is Life.DEAD
+        if self._table.saw(member, now, incarnation):
+            self._tell(member.update, now)
+        # The rounds look at it from here on, once we know its incarnation: without it our suspicion says nothing.
+        member.end_probe()
+        member.next_probe = inf if member.incarnation else now
+        self._schedule(member)
+        if address is not None:
+            member.prefer(address, now)
+            member.witness = None
+        if not was_alive:
+            self._callbacks.lived(member)
+        if was_dead:
+            self._try_the_dead(now, member.witness)
+
+    def receive_ping(self, member: MemberState, ping: Ping, source: Address, now: float) -> None:
+        """Answer a ping. It may be a replay and proves nothing, so we ping a sender that we do not know alive."""
+        self.receive_updates(ping.updates, now)
+        self._compare(member, ping, now)
+        carried = self._queue.to_carry(_update_of(member))
+        self._send(Ack(ping.nonce, self.incarnation, self._callbacks.digest(), carried), source)
+        if member.life is not Life.ALIVE:
+            member.learn([source])
+            if member.probe is None:
+                self.begin(member, now)
+        self._detours.test(member, source)
+
+    def receive_push(self, member: MemberState, source: Address, now: float) -> None:
+        """Ask a member that does not live for us, and sends entries, where they came from.
+
+        Of a member behind a NAT the ledger names addresses that lead nowhere from here.
+        """
+        if not member.alive and member.address != source:
+            member.prefer(source, now)
+            member.probe = None
+            self.begin(member, now)
+        self._detours.test(member, source)
+
+    def receive_ack(self, member: MemberState, ack: Ack, source: Address, now: float) -> None:
+        """Take an ACK. Raises ProtocolError (replayed) where its nonce is of no ping of ours."""
+        relay = self._relays.pop(ack.nonce, None)
+        if relay is not None and relay[0] is member:
+            self._send(Reached(relay[1], ack.incarnation, member.tag), relay[2])
+        elif ack.nonce == member.search:
+            member.search = None
+        elif member.probe is not None and member.probe[0] == ack.nonce:
+            member.took(now - member.probed_at)
+            self._late.record(member, (now - member.probed_at) / PROBE_INTERVAL, now)
+            member.probe, member.overdue = None, ()
+        else:
+            self._accept_late(member, ack, now)
+        self.saw(member, source, now, ack.incarnation)
+        self.receive_updates(ack.updates, now)
+
+    def _accept_late(self, member: MemberState, ack: Ack, now: float) -> None:
+        """Accept the answer to a probe that has ended, once. Raises ProtocolError (replayed)."""
+        delay = now - dict(member.overdue).get(ack.nonce, -inf)
+        if delay > MAX_DELAY or ack.incarnation < member.incarnation:
+            raise ProtocolError(Drop.REPLAYED, "ack")
+        member.overdue = ()
+        self._late.record(member, delay / PROBE_INTERVAL, now)
+
+    def receive_probe(self, asking: Probe, source: Address, now: float) -> None:
+        """Ping a member for another member that gets no answer from it."""
+        member = self._table.by_tag(asking.tag)
+        if member is None or member.address is None or len(self._relays) >= MAX_RELAYS:
+            return
+        nonce = self._random.getrandbits(32)
+        self._relays[nonce] = (member, asking.nonce, source, now + PROBE_INTERVAL * member.timeout_scale)
+        self._ping(member, nonce, member.address)
+        if self._table.size > SUSPECT_PROBERS:  # our own round may not come to the member for minutes
+            self._probe_later(member, now)
+
+    def receive_reached(self, reached: Reached, now: float) -> None:
+        """Take a REACHED: a member has answered the ping that another sent for us. Raises ProtocolError (replayed)."""
+        member = self._table.by_tag(reached.tag)
+        if member is None or member.probe is None or member.probe[0] != reached.nonce:
+            raise ProtocolError(Drop.REPLAYED, "reached")
+        self.saw(member, None, now, reached.incarnation)
+
+    def receive_updates(self, items: tuple[MembershipUpdate, ...], now: float) -> None:
+        """Take membership updates from others, and refute those that call this node suspect or dead."""
+        for update in items:
+            member = self._table.by_tag(update.tag)
+            if update.tag == self._ours:
+                self._refute(update, now)
+            elif member is not None:
+                self._hear(member, update, now)
+
+    def _refute(self, update: MembershipUpdate, now: float) -> None:
+        if update.life is not Life.ALIVE and self.incarnation <= update.incarnation < (1 << 32) - 1:
+            self.incarnation = update.incarnation + 1
+            self._tell(MembershipUpdate(Life.ALIVE, self.incarnation, self._ours), now)
+
+    def _hear(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
+        before = member.life
+        try:
+            if not self._table.believe(member, update, now):
+                self._doubt(member, update, now)
+                return
+        except ProtocolError as error:
+            self._drops[error.drop] += 1
+            return
+        if member.life is update.life:
+            self._tell(update, now)
+        if (
+            member.life is Life.SUSPECT
+            and before is Life.ALIVE
+            and self._random.random() * self._table.size < SUSPECT_PROBERS
+        ):
+            leisure = 0.0 if update.life is Life.DEAD else self._table.suspicion - PROBE_INTERVAL
+            member.next_probe = now + leisure * self._random.random()
+        if member.life is Life.DEAD and before is not Life.DEAD:
+            self._lost(member, now)
+        if member.alive and before is Life.DEAD:
+            member.next_probe = inf
+            self._callbacks.lived(member)
+            self._try_the_dead(now)
+        self._schedule(member)
+
+    def _doubt(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
+        """Probe a member that others call suspect or dead in an older incarnation than the one that we know.
+
+        The member has refuted them, or died while it did. A node that heard the refutation refuses the older update,
+        and would notice a death in its own round only: after as many seconds as there are members.
+        """
+        is_outdated = update.life is not Life.ALIVE and update.incarnation < member.incarnation
+        is_due = member.probe is None and member.next_probe == inf and now - member.heard > PROBE_INTERVAL
+        if is_outdated and is_due and member.life is Life.ALIVE:
+            # Many nodes spread their pings, so that hundreds do not come at once.
+            leisure = self._table.suspicion if self._table.size > SUSPECT_PROBERS else 0.0
+            member.next_probe = now + leisure * self._random.random()
+            self._schedule(member)
+
+    def _compare(self, sender: MemberState, ping: Ping, now: float) -> None:
+        """Probe a member that is alive for us and not for the sender of a ping, or the other way round."""
+        member = self._table.odd_one(ping.nonce, ping.census)
+        if member is not None and member is not sender and not member.alive:
+            member.witness = sender
+        self._probe_later(member, now)
+
+    def _probe_later(self, member: MemberState | None, now: float) -> None:
+        """Probe a member in doubt, after a wait in which an update or an ACK may arrive and cancel the probe."""
+        if member is not None and member.probe is None and member.next_probe == inf:
+            member.next_probe = now + self._table.suspicion * (1.0 + self._random.random())
+            self._schedule(member)
+
+    def _try_the_dead(self, now: float, witness: MemberState | None = None) -> None:
+        """Probe all dead members, since one has returned: the same broken link may have cut off others too."""
+        if now < self._tried_dead + DEAD_PROBE_PAUSE:
+            return
+        self._tried_dead = now
+        for member in list(self._table.dead.values()):
+            member.next_probe, member.witness = min(member.next_probe, now), member.witness or witness
+            self._schedule(member)
+
+    # -- time ---------------------------------------------------------------------------------------------------
+
+    def next_timer(self) -> float:
+        """Return when `handle_timer` has something to do (monotonic seconds)."""
+        while self._agenda and self._agenda[0][0] != self._agenda[0][2].due:
+            heapq.heappop(self._agenda)  # the member was rescheduled since
+        agenda = self._agenda[0][0] if self._agenda else inf
+        rounds = self._next_round if self._table.size > 1 else inf
+        dead = self._next_dead if self._table.dead else inf
+        return min(agenda, rounds, dead, self._queue.due)
+
+    def handle_timer(self, now: float, unix_now: float) -> None:
+        """Send the probes, pings and updates that are due, and declare suspects dead whose time is up."""
+        while self._agenda and self._agenda[0][0] <= now:
+            due, _, member = heapq.heappop(self._agenda)
+            if due == member.due and self._table.members.get(member.peer) is member:
+                self._look_at(member, now)
+        if now >= self._next_round and self._table.size > 1:
+            self._next_round = now + PROBE_INTERVAL
+            self._relays = {nonce: relay for nonce, relay in self._relays.items() if relay[3] > now}
+            self._late.update(self._table.members.values(), now)
+            living = self._next_living(now, unix_now)
+            if living is not None:
+                self._start(living, now)
+        if now >= self._next_dead and self._table.dead:
+            self._probe_dead(now)
+        for items in self._queue.to_push(now):
+            for member in self.some_living(UPDATE_FANOUT):
+                if member.address:
+                    self._send(Updates(items), member.address)
+
+    def some_living(self, wanted: int, without: Collection[PeerId | None] = ()) -> list[MemberState]:
+        """Return up to that many living members, drawn at random."""
+        places = range(self._table.size - 1)
+        drawn = self._random.sample(places, min(len(places), wanted + len(without)))
+        return [member for member in map(self._table.living, drawn) if member.peer not in without][:wanted]
+
+    def _next_living(self, now: float, unix_now: float) -> MemberState | None:
+        """Return the member of this turn, or a later one if that is being probed or has just answered."""
+        for distance in distances(int(unix_now / PROBE_INTERVAL), self._table.size - 1):
+            member = self._table.ahead(distance)
+            if member.probe is None and now - member.heard > PROBE_INTERVAL / 2:
+                return member
+        return None
+
+    def _probe_dead(self, now: float) -> None:
+        """Probe one dead member, rarely: all living nodes together send about two such probes each second."""
+        self._next_dead = now + PROBE_INTERVAL * min(30.0, max(1.0, self._table.size / 2))
+        member = self._random.choice(list(self._table.dead.values()))
+        if member.probe is None:
+            self._start(member, now)
+
+    def _look_at(self, member: MemberState, now: float) -> None:
+        """Do all that is due for one member, and schedule its next turn."""
+        late = now - member.due
+        if late > MAX_TIMER_DELAY and (member.probe or member.life is Life.SUSPECT):
+            member.suspected = max(member.suspected, now - self._table.suspicion + PROBE_INTERVAL)
+            if member.probe:
+                # Hundreds may not be known to be alive: a node that is short of time spreads their probes.
+                patience = DIRECT_TIMEOUT if member.alive else PROBE_INTERVAL * (1.0 + self._random.random())
+                member.probe = (member.probe[0], now + patience, member.probe[2])
+        if member.probe and member.probe[1] <= now:
+            self._unanswered(member, now)
+        if member.life is Life.SUSPECT and self._dead_at(member) <= now:
+            self._table.become(member, Life.DEAD)
+            self._tell(member.update, now)
+            self._lost(member, now)
+        if member.probe is None and member.next_probe <= now:
+            if self._has_room(now):
+                self._start(member, now)
+            else:
+                member.next_probe = self._burst_ends
+        self._schedule(member)
+
+    def _has_room(self, now: float) -> bool:
+        if now >= self._burst_ends:
+            self._burst_ends, self._burst = now + PROBE_INTERVAL, 0
+        self._burst += 1
+        return self._burst <= PROBE_BURST
+
+    def _start(self, member: MemberState, now: float) -> None:
+        if (address := self._detours.begin(member)) is None:
+            member.next_probe = inf
+            return
+        nonce = self._random.getrandbits(32)
+        is_last = member.life is Life.DEAD  # a dead member is pinged once, without a second try
+        member.probe = (nonce, now + (PROBE_INTERVAL if is_last else DIRECT_TIMEOUT) * member.timeout_scale, is_last)
+        member.next_probe, member.probed_at = inf, now
+        self._ping(member, nonce, address)
+        if is_last:
+            self._detours.ping(member, nonce)
+            ask_for_help(member, nonce, self._send)
+        self._schedule(member)
+
+    def _unanswered(self, member: MemberState, now: float) -> None:
+        """Go on to the next step of a probe: a second try with help, or the end."""
+        assert member.probe is not None
+        nonce, _, is_last = member.probe
+        # Another address may lead to the member: the one that gave no answer goes to the end.
+        member.candidates.append(member.candidates.pop(0))
+        if not is_last:
+            self._detours.ping(member, nonce)
+            member.probe = (nonce, now + (PROBE_INTERVAL - DIRECT_TIMEOUT) * member.timeout_scale, True)
+            if member.alive:
+                self._ping(member, nonce, member.candidates[0])
+                ask_for_help(member, nonce, self._send, self.some_living(HELPERS, without=(member.peer,)))
+            elif self._has_room(now):
+                self._ping(member, nonce, member.candidates[0])
+                ask_for_help(member, nonce, self._send)
+            return
+        member.end_probe()
+        member.misses += 1
+        review_witness(member, self._table)
+        if member.alive:
+            if member.life is Life.ALIVE:
+                self._table.suspect(member, now)
+                self._tell(member.update, now)
+            member.next_probe = now
+        elif member.life is Life.UNKNOWN:
+            member.next_probe = now + (member.misses - 1) * PROBE_INTERVAL
+            if member.misses >= MAX_MISSES:
+                member.next_probe = inf
+                self._table.become(member, Life.DEAD)
+        if member.misses == MISSES_BEFORE_STREAM and not member.alive:
+            if self._calls.has(None, 1.0, now):
+                self._calls.spend(None, 1.0, now)
+                self._callbacks.call(member)
+            else:
+                member.misses -= 1  # its turn will come
+
+    def _lost(self, member: MemberState, now: float) -> None:
+        member.next_probe, member.probe, member.misses = inf, None, 0
+        self._next_dead = max(self._next_dead, now + PROBE_INTERVAL)
+        self._callbacks.died(member)
+
+    def _dead_at(self, suspect: MemberState) -> float:
+        return suspect.suspected + self._table.suspicion * suspect.timeout_scale
+
+    def _schedule(self, member: MemberState) -> None:
+        suspicion = self._dead_at(member) if member.life is Life.SUSPECT else inf
+        due = min(member.probe[1] if member.probe else member.next_probe, suspicion)
+        if due != member.due and due < inf:
+            heapq.heappush(self._agenda, (due, next(self._order), member))
+        member.due = due
+
+    def _ping(self, member: MemberState, nonce: int, address: Address) -> None:
+        carried = self._queue.to_carry(_update_of(member))
+        self._send(Ping(nonce, self.incarnation, self._table.census(nonce), carried), address)
+
+    def _tell(self, update: MembershipUpdate, now: float) -> None:
+        self._queue.add(update, self._table.size, now)
+
+
+def _update_of(member: MemberState) -> MembershipUpdate | None:
+    """Return the update that a suspect or dead member must hear first, to refute it in time; None for others."""
+    return member.update if member.life in (Life.SUSPECT, Life.DEAD) else None

@@ -1,0 +1,277 @@
+"""The membership table: the state of each peer, and the rules by which membership updates change it.
+
+Source: Das, Gupta, Motivala 2002, "SWIM", section 4.2; suspicion and the order of updates are from there. A member is
+unknown (the ledger names it), alive, suspect, or dead. Of two updates the one with the greater incarnation holds, and
+within one incarnation the worse state. Only the member itself raises its incarnation, and so refutes an update about
+it. Direct proof (an answer to our fresh nonce, a message on an authenticated stream) comes before the updates of
+others.
+
+An update may be lost on its way to one node of a thousand. So each ping carries a census: the exclusive or of the tags
+of the peers that its sender sees alive. Two nodes that see the same peers alive compute the same census. Where they
+differ in one peer, the two censuses differ by the tag of that peer, and the node that finds it probes the peer. Where
+they differ in many peers, a census of all shows nothing. So the nonce of the ping draws a sample: all peers, or about a
+half, a quarter, … of them. However many differ, up to a hundred or so, a sample in six or better holds just one.
+Source: Eppstein, Goodrich, Uyeda, Varghese 2011, "What's the Difference?", section 3.2 (strata; ours have one cell, and
+are drawn anew each time).
+
+Liveness stays beside the ledger and never enters a merge. `probing` asks the questions; this table only remembers.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from math import log10
+
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError
+from kairos_core.gossip.wire import TAG, Life, MembershipUpdate
+from kairos_core.model import Address, PeerId
+
+SUSPICION = 1.2
+"""Seconds, times log10 of the members, at least 1.5, that a suspect has to refute the suspicion. Raising it forgives
+more loss and longer stalls, and finds dead members later; an update needs time in proportion to log10 of the members to
+reach all (SWIM, section 4.2)."""
+
+MIN_SUSPICION = 1.5
+"""Seconds, in small networks: time for another probe with help, which takes one."""
+
+PROOF = 3.0
+"""Seconds for which an answer from a peer's own address keeps a detour from taking its place. Raising it stays longer
+with a direct path that has just broken."""
+
+MAX_ROUND_TRIP_GROWTH = 1.25
+"""The most by which one probe raises a member's round trip. Raising it believes single slow answers."""
+
+MAX_CANDIDATES = 8
+"""Addresses tried for one peer. Stops a member from making us send to addresses of its choosing."""
+
+DEPTHS = 8
+"""Sizes of a census's sample, from all of the living down to one in 128. Raising it finds the differences between two
+that differ in more than a hundred peers, and a single one later: it shows in a quarter of the pings now."""
+
+_MASK = (1 << 64) - 1
+
+MAX_LEAP = 1 << 20
+"""The most by which an update may raise a known incarnation. An incarnation is the wall time of a start in seconds, so
+this is 12 days. Stops a member from using up another's incarnations by one false message."""
+
+
+@dataclass(slots=True, eq=False)
+class MemberState:
+    """One peer: its addresses and its state. Times are monotonic seconds."""
+
+    peer: PeerId
+    tag: bytes
+    candidates: list[Address] = field(default_factory=list)
+    life: Life = Life.UNKNOWN
+    incarnation: int = 0
+    heard: float = -1e9
+    suspected: float = -1e9  # since when
+    misses: int = 0
+    next_probe: float = float("inf")
+    due: float = float("inf")  # when `probing` has to look at it next
+    probe: tuple[int, float, bool] | None = None  # nonce, deadline, whether no second try follows
+    probed_at: float = -1e9  # when that probe began
+    overdue: tuple[tuple[int, float], ...] = ()  # nonce and start of the last probes without a direct answer
+    timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
+    search: int | None = None  # nonce of the ping that looks for a direct path, while a detour is in use
+    direct_at: float = -1e9  # when an address that is no detour last worked
+    round_trip: float | None = None  # seconds, by probes
+    witness: MemberState | None = field(default=None, repr=False)  # a peer that reaches it while we do not
+
+    def took(self, seconds: float) -> None:
+        """Take the time of an answered probe. A slow answer counts little: it may have waited for a busy machine."""
+        known = self.round_trip
+        self.round_trip = seconds if known is None else min(seconds, known * MAX_ROUND_TRIP_GROWTH)
+
+    def end_probe(self) -> None:
+        """End the current probe, and remember it in case its answer still comes."""
+        if self.probe is not None:
+            self.probe, self.overdue = None, (*self.overdue[-3:], (self.probe[0], self.probed_at))
+
+    @property
+    def alive(self) -> bool:
+        """Whether the peer counts as alive: a suspect does until its time to refute is up."""
+        return self.life in (Life.ALIVE, Life.SUSPECT)
+
+    @property
+    def address(self) -> Address | None:
+        """The address that answered last, else the first to try."""
+        return self.candidates[0] if self.candidates else None
+
+    @property
+    def update(self) -> MembershipUpdate:
+        """The membership update that we send about this peer."""
+        return MembershipUpdate(self.life, self.incarnation, self.tag)
+
+    def learn(self, addresses: Iterable[Address]) -> None:
+        """Add addresses to try, behind those known."""
+        known = dict.fromkeys((*self.candidates, *addresses))
+        self.candidates = list(known)[:MAX_CANDIDATES]
+
+    def prefer(self, address: Address, now: float) -> None:
+        """Put the address that just worked first; a detour only where no direct one has worked lately."""
+        if address.is_detour and now < self.direct_at + PROOF:
+            self.learn([address])
+            return
+        if not address.is_detour:
+            self.direct_at = now
+        if self.address != address:
+            others = (known for known in self.candidates if known != address)
+            self.candidates = [address, *others][:MAX_CANDIDATES]
+
+
+class Membership:
+    """The table of peers, without this node. `ours` is the tag of this node, its place in the ring."""
+
+    def __init__(self, ours: bytes) -> None:
+        self.members: dict[PeerId, MemberState] = {}
+        self.dead: dict[PeerId, MemberState] = {}
+        self._ours = ours
+        self._by_tag: dict[bytes, MemberState] = {}
+        self._ring: list[bytes] = []  # the tags of the living, in order
+        self._census = int.from_bytes(ours)  # of the whole ring and us
+        self._alive_peers: frozenset[PeerId] | None = None  # None: a peer died or came back, compute it anew
+
+    def add(self, peer: PeerId, tag: bytes, addresses: Sequence[Address]) -> tuple[MemberState, bool]:
+        """Add a peer, or further addresses of a known one; return it, and whether it is new."""
+        member = self.members.get(peer)
+        is_new = member is None
+        if member is None:
+            member = self.members[peer] = self._by_tag[tag] = MemberState(peer, tag)
+        member.learn(addresses)
+        return member, is_new
+
+    def forget(self, peer: PeerId) -> None:
+        """Drop a peer whose ledger entry is gone."""
+        member = self.members.get(peer)
+        if member is not None:
+            self.become(member, Life.UNKNOWN)
+            del self.members[peer], self._by_tag[member.tag]
+
+    def by_tag(self, tag: bytes) -> MemberState | None:
+        return self._by_tag.get(tag)
+
+    def alive(self) -> list[MemberState]:
+        """Return the peers that are alive, as far as we know. The cost grows with their number."""
+        return [self._by_tag[tag] for tag in self._ring]
+
+    @property
+    def alive_peers(self) -> frozenset[PeerId]:
+        """The ids of the peers that are alive, as far as we know; the same object until that changes."""
+        if self._alive_peers is None:
+            self._alive_peers = frozenset(member.peer for member in self.alive())
+        return self._alive_peers
+
+    @property
+    def size(self) -> int:
+        """The number of living nodes, this one included."""
+        return len(self._ring) + 1
+
+    def living(self, place: int) -> MemberState:
+        """Return the living peer at a place from 0 to size - 2 in the order of tags, in constant time."""
+        return self._by_tag[self._ring[place]]
+
+    def ahead(self, distance: int) -> MemberState:
+        """Return the living peer that follows this node in the ring after `distance` others. There must be one."""
+        return self.living((bisect_left(self._ring, self._ours) + distance) % len(self._ring))
+
+    def neighbours(self) -> tuple[MemberState | None, MemberState | None]:
+        """Return the predecessor and the successor of this node in the ring of living peers.
+
+        The ring is ordered by tags, so all nodes agree on it: an entry that each passes to a neighbour reaches all.
+        """
+        if not self._ring:
+            return None, None
+        at = bisect_left(self._ring, self._ours)
+        return self.living(at - 1), self.living(at % len(self._ring))
+
+    def census(self, nonce: int) -> bytes:
+        """Return the exclusive or of the tags of the living, ours too, in the sample that a nonce draws.
+
+        The nonce's last three bits are the sample's depth; the others, with a one behind, are a factor. The tags whose
+        product with it, modulo 2^64, is below 2^(64 - depth) are in the sample. Costs 0.1 us for each that lives.
+        """
+        depth = nonce % DEPTHS
+        if depth == 0:
+            return self._census.to_bytes(TAG)
+        factor, bound = nonce // DEPTHS << 1 | 1, 1 << (64 - depth)
+        counted = 0
+        for tag in (*self._ring, self._ours):
+            number = int.from_bytes(tag)
+            if number * factor & _MASK < bound:
+                counted ^= number
+        return counted.to_bytes(TAG)
+
+    def odd_one(self, nonce: int, census: bytes) -> MemberState | None:
+        """Return the member that is alive for us and not for the sender of a census, or the other way round.
+
+        None where no member differs, or several do. The chance that two differences look like the tag of a third member
+        is the number of members in 2^64.
+        """
+        differs = int.from_bytes(self.census(nonce)) ^ int.from_bytes(census)
+        return self._by_tag.get(differs.to_bytes(TAG)) if differs else None
+
+    @property
+    def suspicion(self) -> float:
+        """Seconds that a suspect has to refute, in a network of the present size."""
+        return max(MIN_SUSPICION, SUSPICION * log10(self.size + 1))
+
+    def become(self, member: MemberState, life: Life) -> None:
+        """Set the state of a member, in the table, the ring and the census."""
+        was_alive, member.life = member.alive, life
+        if member.alive is not was_alive:
+            self._alive_peers = None
+            self._census ^= int.from_bytes(member.tag)
+        if member.alive and not was_alive:
+            insort(self._ring, member.tag)
+        elif was_alive and not member.alive:
+            del self._ring[bisect_left(self._ring, member.tag)]
+        if life is Life.DEAD:
+            self.dead[member.peer] = member
+        else:
+            self.dead.pop(member.peer, None)
+
+    def saw(self, member: MemberState, now: float, incarnation: int | None = None) -> bool:
+        """Take proof that a member is alive; return whether it has refuted a suspicion, of which others should hear."""
+        was, then = member.life, member.incarnation
+        member.heard, member.misses = now, 0
+        if incarnation is not None:
+            member.incarnation = incarnation
+        self.become(member, Life.ALIVE)
+        return was in (Life.SUSPECT, Life.DEAD) and member.incarnation > then
+
+    def suspect(self, member: MemberState, now: float) -> None:
+        """Begin to suspect a living member."""
+        if member.life is Life.ALIVE:
+            self.become(member, Life.SUSPECT)
+            member.suspected = now
+
+    def believe(self, member: MemberState, update: MembershipUpdate, now: float) -> bool:
+        """Apply a membership update; return whether it was new to us. Raises ProtocolError (bad_news)."""
+        # A member that we met on a stream only has told us no incarnation yet.
+        if member.incarnation and update.incarnation > member.incarnation + MAX_LEAP:
+            raise ProtocolError(Drop.BAD_NEWS, "incarnation")
+        if update.life is Life.ALIVE:
+            return self._believe_alive(member, update)
+        # A member that was never alive for us cannot die for us; a dead one stays dead until a greater incarnation.
+        if not member.alive or update.incarnation < member.incarnation:
+            return False
+        is_news = update.incarnation > member.incarnation or member.life < update.life
+        if update.life is Life.DEAD and now - member.heard > self.suspicion:
+            member.incarnation = update.incarnation
+            self.become(member, Life.DEAD)
+        elif is_news and member.life is Life.ALIVE:  # others call it dead, but it has just answered us: probe it
+            member.incarnation = update.incarnation
+            self.suspect(member, now)
+        return is_news
+
+    def _believe_alive(self, member: MemberState, update: MembershipUpdate) -> bool:
+        if update.incarnation <= member.incarnation and member.life is not Life.UNKNOWN:
+            return False
+        member.incarnation = update.incarnation
+        if member.life is not Life.UNKNOWN:  # the unknown are proven by our own probe
+            self.become(member, Life.ALIVE)
+        return True

@@ -1,0 +1,58 @@
+"""Membership updates on their way out: pushed to a few peers, then piggybacked on probes and answers until all know.
+
+Source: Das, Gupta, Motivala 2002, "SWIM", section 4.1 (each update is piggybacked a multiple of log n times).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import ceil, log10
+
+from kairos_core.gossip.wire import MAX_UPDATES, MembershipUpdate
+
+REPEATS = 3
+"""Times, for each power of ten of members, that an update is piggybacked after it was pushed. Raising it makes it surer
+that all members know, at 13 bytes a time."""
+
+MAX_PIGGYBACKED = 6
+"""Updates in one probe or answer: 78 bytes. Raising it spreads the news of many failures sooner."""
+
+PUSH_DELAY = 0.02
+"""Seconds that updates are gathered before they are pushed; a failed switch makes many at once."""
+
+
+class UpdateQueue:
+    """The membership updates that a node has yet to send. One for each peer: the newest."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[bytes, tuple[MembershipUpdate, int]] = {}  # with sends left; least sent ones first
+        self._fresh: dict[bytes, MembershipUpdate] = {}
+        self.due = float("inf")
+
+    def add(self, update: MembershipUpdate, members: int, now: float) -> None:
+        """Send this update from now on; it replaces an older one about the same peer."""
+        self._waiting.pop(update.tag, None)
+        self._waiting[update.tag] = (update, REPEATS * ceil(log10(members + 1)))
+        self._fresh[update.tag] = update
+        self.due = min(self.due, now + PUSH_DELAY)
+
+    def to_carry(self, first: MembershipUpdate | None = None) -> tuple[MembershipUpdate, ...]:
+        """Return the updates to piggyback on a probe or answer, `first` before all; each goes out a few times.
+
+        `first` is the update about the receiver itself, which must know of a suspicion first, to refute it.
+        """
+        taken = list(self._waiting.items())[: MAX_PIGGYBACKED - (first is not None)]
+        for tag, (update, left) in taken:
+            del self._waiting[tag]
+            if left > 1:
+                self._waiting[tag] = (update, left - 1)
+        carried = [update for _, (update, _) in taken]
+        return (first, *carried) if first is not None else tuple(carried)
+
+    def to_push(self, now: float) -> Iterable[tuple[MembershipUpdate, ...]]:
+        """Yield the updates that are new since the last push, if a push is due, in as few messages as hold them."""
+        if now < self.due:
+            return
+        items, self._fresh, self.due = list(self._fresh.values()), {}, float("inf")
+        for at in range(0, len(items), MAX_UPDATES):
+            yield tuple(items[at : at + MAX_UPDATES])

@@ -1,0 +1,396 @@
+"""The gossip of one node, as a state machine: datagrams, clock readings and entries in; datagrams and events out.
+
+`Gossip` only hands each message to the part that handles it: `dissemination` spreads new entries, `anti_entropy`
+repairs differences, `probing` and `membership` detect failures, `introduction` lets strangers meet.
+
+    receive_datagram(data, source)  ->  handle_timer()  ->  datagrams_to_send(), next_event(), next_timer()
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from random import Random
+
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.seal import DatagramSeal, nonce_of
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError
+from kairos_core.gossip.anti_entropy import AntiEntropy
+from kairos_core.gossip.blocklist import Blocklist
+from kairos_core.gossip.callbacks import ProbeCallbacks
+from kairos_core.gossip.dissemination import Disseminator
+from kairos_core.gossip.failure_detector import FailureDetector
+from kairos_core.gossip.join import Introducer, addresses_of
+from kairos_core.gossip.membership import Membership, MemberState
+from kairos_core.gossip.wire import (
+    Ack,
+    Bulk,
+    Cells,
+    Compare,
+    Datagram,
+    Have,
+    Ping,
+    Probe,
+    Pull,
+    Push,
+    Reached,
+    Updates,
+    Who,
+    decode_datagram,
+    encode_datagram,
+    tag_of,
+)
+from kairos_core.ledger.buckets import PEERS
+from kairos_core.ledger.entry import SHORT_ID, SIGNATURE, Entry, entry_id
+from kairos_core.ledger.ledger import Change, Ledger
+from kairos_core.model import Address, PeerId
+
+REPLAY_MEMORY = 4096
+"""Nonces remembered in each of two generations. A datagram that is replayed later proves nothing anyway."""
+
+FEW = 4
+"""Entries that one stream may bring and that are still pushed, like those of datagrams. A newcomer brings its own few
+entries, which all nodes must know at once. Raising it spreads larger newcomers sooner, and pushes more unasked."""
+
+HARM = frozenset(
+    (Drop.TRUNCATED, Drop.OVERSIZED, Drop.MALFORMED, Drop.NOT_CANONICAL, Drop.BAD_SIGNATURE, Drop.FORGED_AUTHOR)
+)
+"""The faults of an entry that a failing disk has damaged: it was valid when it was saved."""
+
+MAX_START = (1 << 32) - (1 << 24)
+"""The greatest incarnation to start with: it leaves room to refute suspicions, whatever the clock says."""
+
+
+@dataclass(frozen=True, slots=True)
+class PeerAlive:
+    peer: PeerId
+
+
+@dataclass(frozen=True, slots=True)
+class PeerDead:
+    peer: PeerId
+
+
+@dataclass(frozen=True, slots=True)
+class SyncWanted:
+    """Our ledger differs from this peer's by more than datagrams should carry: reconcile over a stream.
+
+    `give` and `want` name entries by their short ids; where both are empty, the whole ledgers are compared.
+    """
+
+    peer: PeerId
+    address: Address
+    give: tuple[bytes, ...] = ()
+    want: tuple[bytes, ...] = ()
+
+
+Event = PeerAlive | PeerDead | SyncWanted | Change
+
+
+class Gossip:
+    """One node's part in the gossip network. Opens no socket, never waits, and reads no clock."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        keyring: Keyring,
+        ledger: Ledger,
+        random: Random,
+        find_detour: Callable[[PeerId], Address | None] = lambda _: None,
+    ) -> None:
+        self.identity, self.ledger = identity, ledger
+        self.drops = ledger.drops
+        self._keyring, self._random = keyring, random
+        self._seal, self._epoch = DatagramSeal(), (-1, 0)
+        self._tag = tag_of(identity.peer_id, ledger.network)
+        self._out: deque[tuple[bytes, Address]] = deque()
+        self._events: deque[Event] = deque()
+        self._nonces: tuple[set[bytes], set[bytes]] = (set(), set())
+        self.membership = Membership(self._tag)
+        self._prober = FailureDetector(
+            self.membership, random, self._tag, self._probe_callbacks(find_detour), self.drops
+        )
+        self._disseminator = Disseminator(ledger, self.membership, self._prober, self._send, self._want_stream)
+        self._anti_entropy = AntiEntropy(ledger, self._disseminator, self._tag, self._send, self._want_stream)
+        self._blocklist = Blocklist()
+        self._banned: dict[bytes, PeerId] = {}  # by tag
+        self._introducer = Introducer(identity.peer_id, ledger, self._prober, self._disseminator, self._send)
+        ledger.changed = self._events.append
+
+    def _probe_callbacks(self, find_detour: Callable[[PeerId], Address | None]) -> ProbeCallbacks:
+        return ProbeCallbacks(
+            send=self._send,
+            lived=lambda member: self._events.append(PeerAlive(member.peer)),
+            died=lambda member: self._events.append(PeerDead(member.peer)),
+            call=self._call,
+            digest=lambda: self.ledger.digest,
+            find_detour=find_detour,
+            addresses=self._addresses,
+        )
+
+    # -- what comes in ------------------------------------------------------------------------------------------
+
+    def receive_datagram(self, data: bytes, source: Address, now: float, unix_now: float) -> None:
+        """Take a datagram from the transport. Never raises: a faulty one is counted in `drops`."""
+        self._use_keys(unix_now)
+        try:
+            plaintext = self._seal.open(data)
+            self._check_replay(nonce_of(data))
+            tag, message = decode_datagram(plaintext)
+            if tag == self._tag:
+                if isinstance(message, Push):  # a copy of this machine has its identity, and must be noticed
+                    self._take_pushed(message.entries, self.identity.peer_id, source, now, unix_now)
+                raise ProtocolError(Drop.LOOPED)
+            if tag in self._banned:
+                raise ProtocolError(Drop.REVOKED)
+            member = self.membership.by_tag(tag)
+            if member is None:
+                self._receive_from_stranger(tag, message, source, now, unix_now)
+            elif isinstance(message, Push):
+                self._prober.receive_push(member, source, now)
+                self._take_pushed(message.entries, member.peer, source, now, unix_now)
+            else:
+                self._receive(member, message, source, now)
+        except ProtocolError as error:
+            self.drops[error.drop] += 1
+
+    def _receive_from_stranger(
+        self, tag: bytes, message: Datagram, source: Address, now: float, unix_now: float
+    ) -> None:
+        entry = self._introducer.receive_from_stranger(tag, message, source)
+        if entry is not None:
+            self._take_pushed((entry.raw,), entry.author, source, now, unix_now)
+            member = self.membership.by_tag(tag)
+            if member is not None:
+                member.prefer(source, now)  # the addresses in its entry may not lead there from here
+                self._disseminator.newcomers.add(member, now)
+
+    def _check_replay(self, nonce: bytes) -> None:
+        young, old = self._nonces
+        if nonce in young or nonce in old:
+            raise ProtocolError(Drop.REPLAYED)
+        if len(young) >= REPLAY_MEMORY:
+            young, old = set(), young
+        young.add(nonce)
+        self._nonces = (young, old)
+
+    def _receive(self, member: MemberState, message: Datagram, source: Address, now: float) -> None:
+        match message:
+            case Ping():
+                self._prober.receive_ping(member, message, source, now)
+            case Ack():
+                self._prober.receive_ack(member, message, source, now)
+                self._anti_entropy.compare(member, message.digest, source, now)
+            case Who():
+                self._introducer.receive_who(member, message, source, now)
+                self._anti_entropy.compare(member, message.digest, source, now)
+            case Have(ids):
+                self._disseminator.ask(ids, source, now)
+            case Pull(ids):
+                self._disseminator.receive_pull(member, ids, source, now)
+            case Bulk(ids):
+                self._disseminator.receive_bulk(member, ids, source, now)
+            case Compare():
+                self._anti_entropy.receive_compare(member, message, source, now)
+            case Cells():
+                self._anti_entropy.receive_cells(member, message, now)
+            case Updates(updates):
+                self._prober.receive_updates(updates, now)
+            case Probe():
+                self._prober.receive_probe(message, source, now)
+            case Reached():
+                self._prober.receive_reached(message, now)
+
+    def _take_pushed(self, raws: Iterable[bytes], sender: PeerId, source: Address, now: float, unix_now: float) -> None:
+        for raw in raws:
+            if self._blocklist.has(source, now):
+                raise ProtocolError(Drop.SHUNNED)
+            short_id = entry_id(raw[:-SIGNATURE], self.ledger.network)[:SHORT_ID]
+            if self.ledger.knows(short_id):  # most of them: not worth decoding
+                continue
+            is_asked = self._disseminator.is_asked(short_id, now)
+            change = self._taken(raw, unix_now, lambda: self._blocklist.blame(source, now), is_asked=is_asked)
+            if change is not None:
+                self._changed(change, sender, now)
+                self._disseminator.disseminate(change.entry, sender, now)
+
+    def take_entries(self, raws: Iterable[bytes], now: float, unix_now: float, *, sender: PeerId) -> None:
+        """Take entries that came over a stream, and announce the new ones."""
+        self._use_keys(unix_now)
+        self.heard(sender, now)
+        taken = []
+        for raw in raws:
+            if self.is_shunned(sender, now):
+                self.drops[Drop.SHUNNED] += 1
+            elif change := self._taken(raw, unix_now, lambda: self._blocklist.blame(sender, now)):
+                taken.append(change)
+        for change in taken:
+            self._changed(change, sender, now)
+        if len(taken) <= FEW:
+            for change in taken:
+                self._disseminator.disseminate(change.entry, sender, now)
+        else:
+            self._anti_entropy.filled(now)
+            self._disseminator.announce([change.entry for change in taken], sender, now)
+
+    def ban(self, peers: Collection[PeerId]) -> None:
+        """Forget revoked peers and refuse their datagrams and streams. Their entries stay, so that digests agree."""
+        self._banned = {tag_of(peer, self.ledger.network): peer for peer in peers}
+        for peer in peers:
+            self._forget(peer)
+
+    def is_shunned(self, peer: PeerId, now: float) -> bool:
+        """Say whether a peer is banned or on the blocklist for forged entries, and so gets no stream now."""
+        return self._blocklist.has(peer, now) or peer in self._banned.values()
+
+    def restore(self, raws: Collection[bytes], now: float, unix_now: float) -> int:
+        """Take the entries saved on this machine without passing them on; return how many the disk has damaged."""
+        self._use_keys(unix_now)
+        harmed = 0
+        saved = set(raws)
+        self.ledger.changed = lambda change: None if change.entry.raw in saved else self._events.append(change)
+        for raw in raws:
+            try:
+                change = self.ledger.take(raw, unix_now, is_ours=True)
+            except ProtocolError as error:
+                if error.drop in HARM:
+                    harmed += 1
+                else:
+                    self.drops[error.drop] += 1
+                continue
+            if change is not None:
+                self._learn_member(change.entry, now)
+        self.ledger.changed = self._events.append
+        return harmed
+
+    def _taken(
+        self, raw: bytes, unix_now: float, blame: Callable[[], None] = lambda: None, *, is_asked: bool = True
+    ) -> Change | None:
+        try:
+            return self.ledger.take(raw, unix_now, is_asked=is_asked)
+        except ProtocolError as error:
+            self.drops[error.drop] += 1
+            if error.drop == Drop.BAD_SIGNATURE:
+                blame()
+            return None
+
+    def expire(self, unix_now: float) -> list[Entry]:
+        """Forget entries past their lease, and the silent peers whose `peers` entries expired; return the entries."""
+        over = self.ledger.expire(unix_now)
+        for entry in over:
+            member = self.membership.members.get(entry.author) if entry.bucket == PEERS else None
+            if member is not None and not member.alive:
+                self._forget(entry.author)
+        return over
+
+    def write(self, entry: Entry, now: float, unix_now: float) -> Change:
+        """Sign, place and spread an entry of our own. Raises ValueError (see Ledger.write)."""
+        self._use_keys(unix_now)
+        change = self.ledger.write(self.identity, entry, unix_now)
+        self._changed(change, None, now)
+        self._disseminator.disseminate(change.entry, None, now)
+        return change
+
+    def hail(self, address: Address, unix_now: float) -> None:
+        """Introduce this node to the node at an address that a discovery found."""
+        self._use_keys(unix_now)
+        self._introducer.hail(address)
+
+    def met(self, peer: PeerId, address: Address | None, now: float) -> None:
+        """Count a peer as alive, since an authenticated stream with it works; `address` is where it listens.
+
+        None where the stream does not tell: it came by a detour.
+        """
+        if peer != self.identity.peer_id and peer not in self._banned.values():
+            known = [address] if address is not None else []
+            member, _ = self.membership.add(peer, tag_of(peer, self.ledger.network), known)
+            if not member.alive:
+                self._disseminator.newcomers.add(member, now)
+            has_detour = member.address is not None and member.address.is_detour  # a stream says nothing about UDP
+            self._prober.saw(member, None if has_detour else address, now)
+
+    def heard(self, peer: PeerId, now: float) -> None:
+        """Count a peer as alive, since it has just spoken on an authenticated stream."""
+        member = self.membership.members.get(peer)
+        if member is not None and member.alive:
+            self._prober.saw(member, None, now)
+
+    def synced(self, peer: PeerId, now: float) -> None:
+        """Let anti-entropy go on, since a reconciliation with a peer has ended."""
+        self._anti_entropy.synced()
+
+    # -- time -------------------------------------------------------------------------------------------------
+
+    def handle_timer(self, now: float, unix_now: float) -> None:
+        """Do all that is due: probes, missed answers, late announcements, lost comparisons."""
+        self._use_keys(unix_now)
+        self._prober.handle_timer(now, unix_now)
+        self._disseminator.handle_timer(now)
+        self._anti_entropy.handle_timer(now)
+
+    def next_timer(self) -> float:
+        """Return when `handle_timer` should be called next (monotonic seconds)."""
+        return min(self._prober.next_timer(), self._disseminator.next_timer(), self._anti_entropy.next_timer())
+
+    # -- what goes out ----------------------------------------------------------------------------------------
+
+    def datagrams_to_send(self) -> Iterable[tuple[bytes, Address]]:
+        """Yield each sealed datagram that waits to be sent, once, with its destination."""
+        self._disseminator.push_new()
+        while self._out:
+            yield self._out.popleft()
+
+    def next_event(self) -> Event | None:
+        """Return the next event, None when there is none."""
+        return self._events.popleft() if self._events else None
+
+    def _use_keys(self, unix_now: float) -> None:
+        """Take the keys of the current epoch. Each public call that may send a datagram begins with this."""
+        epoch = (self._keyring.epoch(unix_now), self._keyring.switches)
+        if epoch != self._epoch:
+            self._seal.use(self._keyring.accepted(unix_now))
+            self._epoch = epoch
+        if not self._prober.incarnation:  # by the clock, so that a restart refutes older updates
+            self._prober.incarnation = max(1, min(int(unix_now), MAX_START))
+
+    def _send(self, message: Datagram, destination: Address) -> None:
+        nonce = self._random.randbytes(12)
+        self._out.append((self._seal.seal(encode_datagram(self._tag, message), nonce), destination))
+
+    # -- what follows -------------------------------------------------------------------------------------------
+
+    def _changed(self, change: Change, sender: PeerId | None, now: float) -> None:
+        self._anti_entropy.changed(sender, now)
+        self._learn_member(change.entry, now)
+
+    def _learn_member(self, entry: Entry, now: float) -> None:
+        if entry.bucket != PEERS or entry.author == self.identity.peer_id:
+            return
+        if entry.is_deleted or entry.author in self._banned.values():
+            self._forget(entry.author)
+            return
+        tag = tag_of(entry.author, self.ledger.network)
+        ours = self._addresses()  # in two sites, the same address may be in each LAN
+        addresses = [address for address in addresses_of(entry) if address not in ours]
+        member, is_new = self.membership.add(entry.author, tag, addresses)
+        if is_new:
+            self._prober.begin(member, now)
+
+    def _forget(self, peer: PeerId) -> None:
+        self.membership.forget(peer)
+        self._anti_entropy.forget(peer)
+
+    def _addresses(self) -> Collection[Address]:
+        """Return the addresses that this node has published."""
+        own = self.ledger.held(PEERS, str(self.identity.peer_id))
+        return addresses_of(own) if own is not None else ()
+
+    def _call(self, member: MemberState) -> None:
+        if member.address is not None:
+            self._events.append(SyncWanted(member.peer, member.address))
+
+    def _want_stream(self, member: MemberState, to: Address, give: Sequence[bytes], want: Sequence[bytes]) -> None:
+        self._events.append(SyncWanted(member.peer, to, tuple(give), tuple(want)))

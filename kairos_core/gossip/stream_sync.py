@@ -1,0 +1,55 @@
+"""Set reconciliation of two ledgers over a stream: the messages of the caller, and the listener's answers.
+
+The caller OFFERs the ids of all entries that it holds. The listener sends the ENTRIES that the caller lacks, and WANTs
+those that it lacks itself. The caller sends those and says DONE. Both ledgers end as the union. A caller that knows the
+difference already (`anti_entropy`) sends and WANTs only that, and the listener says DONE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError
+from kairos_core.gossip.wire import Done, Entries, Message, Offer, Want, in_batches, split_ids
+from kairos_core.ledger.entry import SHORT_ID
+from kairos_core.ledger.ledger import Ledger
+from kairos_core.ledger.quota import MAX_ENTRIES
+
+
+def offer(ledger: Ledger) -> Offer:
+    """Return the caller's first message: as many ids as the listener takes."""
+    return Offer(b"".join(islice(ledger.short_ids(), MAX_ENTRIES)))
+
+
+def settle(ledger: Ledger, give: Iterable[bytes], want: Iterable[bytes]) -> Iterator[Message]:
+    """Yield the messages of a caller that knows which entries differ: ids of entries to send, and ids to ask for."""
+    yield from _entries(ledger, give)
+    yield Want(b"".join(want))
+
+
+def answer(ledger: Ledger, message: Message) -> Iterator[Message]:
+    """Yield the answers to a peer's message; none for ENTRIES and DONE.
+
+    Raises ProtocolError (oversized, malformed).
+    """
+    match message:
+        case Offer(ids):
+            if len(ids) > MAX_ENTRIES * SHORT_ID:
+                raise ProtocolError(Drop.OVERSIZED, "offer")
+            theirs = dict.fromkeys(split_ids(ids))  # in their order: a set's would differ from run to run
+            lacking = [i for i in list(ledger.short_ids()) if i not in theirs]
+            yield from _entries(ledger, lacking)
+            yield Want(b"".join(i for i in theirs if not ledger.knows(i)))
+        case Want(ids):
+            yield from _entries(ledger, split_ids(ids))
+            yield Done()
+        case Entries() | Done():
+            return
+        case _:
+            raise ProtocolError(Drop.MALFORMED, "unexpected message")
+
+
+def _entries(ledger: Ledger, ids: Iterable[bytes]) -> Iterator[Entries]:
+    return in_batches(entry.raw for i in ids if (entry := ledger.find(i)))

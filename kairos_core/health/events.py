@@ -1,0 +1,85 @@
+"""Records the recent events of a cluster, by comparing each view with the one before. Pure."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from kairos_core.health.summary import Situation
+from kairos_core.model import EngineState, PeerId, Role, Severity
+
+MAX_EVENTS = 100
+"""Events that an agent remembers. Raising it looks further back, for 250 bytes each."""
+
+_Change = tuple[Severity, str]
+_ROLES: dict[str, str] = {role: "is a master" if role.is_master else "is a worker" for role in Role}
+_ROLES[Role.NONE] = "goes without Kubernetes"
+_ENGINES: dict[str, _Change] = {
+    EngineState.READY: (Severity.OK, "runs Kubernetes"),
+    EngineState.FAILED: (Severity.WRONG, "cannot run Kubernetes"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """A change in the cluster, and the Unix time at which this node saw it."""
+
+    at: float
+    verdict: Severity
+    message: str
+
+
+class History:
+    """The last `MAX_EVENTS` events since the agent started, and the Unix time at which each machine fell silent."""
+
+    def __init__(self) -> None:
+        self.events: deque[Event] = deque(maxlen=MAX_EVENTS)
+        self.silent_since: dict[PeerId, float] = {}
+        self._before: Situation | None = None
+
+    def note(self, now: Situation, unix_now: float) -> None:
+        """Record the differences from the last situation. A table of the view that is unchanged costs nothing."""
+        before, self._before = self._before, now
+        if before is not None:
+            changes = (*self._liveness(before, now, unix_now), *_decision(before, now), *_reports(before, now))
+            self.events.extend(Event(unix_now, *change) for change in changes)
+
+    def _liveness(self, before: Situation, now: Situation, unix_now: float) -> Iterator[_Change]:
+        if before.view.nodes is now.view.nodes and before.view.alive == now.view.alive:
+            return
+        known, nodes = before.nodes, now.nodes
+        were_here, here = known & before.view.alive, nodes & now.view.alive
+        gone, come, lost = known - nodes, here - were_here, (were_here & nodes) - here
+        back = come.intersection(self.silent_since)
+        for peer in gone | back:
+            self.silent_since.pop(peer, None)
+        self.silent_since.update(dict.fromkeys(lost, unix_now))
+        for situation, peers, verdict, of_one, of_many in (
+            (before, gone, Severity.NOTE, "has left", "have left"),
+            (now, come - back, Severity.OK, "is here", "are here"),
+            (now, back, Severity.OK, "answers again", "answer again"),
+            (now, lost, Severity.WRONG, "does not answer", "do not answer"),
+        ):
+            if peers:
+                yield verdict, f"{situation.names_of(peers)} {of_one if len(peers) == 1 else of_many}"
+
+
+def _decision(before: Situation, now: Situation) -> Iterator[_Change]:
+    if now.decision is not None and now.decision != before.decision:
+        yield Severity.OK, f"{now.name_of(now.decision.init)} is the first master of cluster {now.decision.cluster_id}"
+
+
+def _reports(before: Situation, now: Situation) -> Iterator[_Change]:
+    """Yield changes of role and engine. A machine's first report is no change: it may be months old."""
+    if before.view.reports is now.view.reports:
+        return
+    for peer, report in now.view.reports.items():
+        old = before.view.reports.get(peer, report)
+        if old is report or peer not in now.view.nodes or now.view.nodes[peer].kind != "node":
+            continue
+        if report.role != old.role and report.role in _ROLES:
+            yield Severity.NOTE, f"{now.name_of(peer)} {_ROLES[report.role]}"
+        if report.engine != old.engine and report.engine in _ENGINES and report.phase != "leaving":
+            verdict, words = _ENGINES[report.engine]
+            yield verdict, f"{now.name_of(peer)} {words}"

@@ -1,0 +1,47 @@
+"""The findings of `kairos status` and `kairos doctor` on the network's secret and on the door. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from kairos_core.model import Finding, PeerId, Severity
+from kairos_core.trust.enrollment import PendingMachine
+from kairos_core.trust.secret_rotation import SecretRotation
+from kairos_core.trust.secret_versions import orders_to_adopt
+
+DOOR, SECRET = "door", "network secret"
+
+MAX_NAMED = 3
+
+
+def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
+    """Say why this machine is kept out; None for a member."""
+    if not holder.is_waiting:
+        return None
+    if me in holder.book.revoked:
+        remedy = "to use it again, give it a new identity: kairos uninstall --purge"
+        return Finding(DOOR, Severity.WRONG, "the operator has revoked this machine", remedy)
+    why = "its network asks for approval" if holder.needs_approval else "the network's secret was rotated without it"
+    remedy = f"where the operator's key is: kairos admit {me}"
+    return Finding(DOOR, Severity.WRONG, f"this machine waits at the door: {why}", remedy)
+
+
+def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> Iterator[Finding]:
+    """Yield the findings of a member that need the operator."""
+    revoked, lineage = holder.book.revoked, holder.lineage
+    if revoked & lineage.recipients or (revoked and not holder.eras):
+        message = "a revoked machine still has the network's secret, and can come back under a new identity"
+        yield Finding(SECRET, Severity.WRONG, message, "kairos rotate")
+    elif len(lineage.heads) > 1:
+        message = (
+            f"{len(lineage.heads)} rotations crossed while the network was split: machines that they left out could "
+            "get in by pooling their secrets"
+        )
+        yield Finding(SECRET, Severity.NOTE, message, "kairos rotate")
+    if holder.is_inherited or orders_to_adopt(holder.book):
+        message = "the operator's key was replaced, and new machines cannot verify the orders of the former key"
+        yield Finding(SECRET, Severity.NOTE, message, "with the new key, against this agent: kairos operator adopt")
+    if visitors:
+        names = ", ".join(f"{each.name} ({each.peer.short})" for each in visitors[:MAX_NAMED])
+        more = f" and {len(visitors) - MAX_NAMED} more" if len(visitors) > MAX_NAMED else ""
+        yield Finding(DOOR, Severity.NOTE, f"waiting at the door: {names}{more}", "kairos admit NODE, if it is yours")

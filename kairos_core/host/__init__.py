@@ -1,0 +1,1 @@
+"""Access to this machine: network interfaces, files, nftables and processes."""

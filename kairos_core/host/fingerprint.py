@@ -1,0 +1,100 @@
+"""The fingerprint of a machine, kept in the file `machine` beside its identity, to notice a copied disk.
+
+The fingerprint is the machine id (machine-id(5)) and the hardware addresses of the network cards. Neither proves by
+itself that a disk was copied: a copied system has the machine id of the original, a new card or a repaired machine has
+another address, and a container may have both anew at each start. So a fingerprint that differs only raises the
+question, and the network answers it: see `twins`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import socket
+from dataclasses import dataclass
+from pathlib import Path
+
+from kairos_core.host.files import write_whole
+from kairos_core.host.lan_interfaces import is_lan_interface
+
+logger = logging.getLogger(__name__)
+
+_FILE = "machine"
+_NONE = "00:00:00:00:00:00"
+
+
+@dataclass(frozen=True, slots=True)
+class Fingerprint:
+    """The marks that tell this machine from others. `system` is a hash of the machine id, which stays private."""
+
+    system: str
+    cards: frozenset[str]
+
+    @property
+    def digest(self) -> str:
+        """The fingerprint in 16 characters, for the `peers` entry."""
+        return hashlib.sha256(" ".join((self.system, *sorted(self.cards))).encode()).hexdigest()[:16]
+
+    def is_like(self, other: Fingerprint) -> bool:
+        """Say whether two fingerprints may be of one machine: same system, and a common card if both know cards."""
+        is_unknown = not self.cards or not other.cards
+        return self.system == other.system and (is_unknown or bool(self.cards & other.cards))
+
+
+def read_fingerprint(root: Path = Path("/")) -> Fingerprint:
+    """Return the fingerprint of this machine."""
+    cards = set()
+    for path in (root / "sys/class/net").glob("*/address"):
+        try:
+            cards.add(path.read_text().strip() if is_lan_interface(path.parent.name) else _NONE)
+        except OSError:  # the card was removed meanwhile, or has no address
+            continue
+    system = hashlib.sha256(f"kairos machine {machine_id()}".encode()).hexdigest()[:32]
+    return Fingerprint(system, frozenset(cards - {_NONE, ""}))
+
+
+class FingerprintFile:
+    """The saved fingerprint of the machine to which the identity in a state directory belongs."""
+
+    def __init__(self, state: Path, fingerprint: Fingerprint | None = None) -> None:
+        """Compare this machine with the file; without a file (a new identity, or an older version) write one."""
+        self.fingerprint = fingerprint or read_fingerprint()
+        self._file = state / _FILE
+        recorded = self._read()
+        self.is_elsewhere = recorded is not None and not recorded.is_like(self.fingerprint)
+        """Whether the saved fingerprint differs: the identity is from another machine, or this one was changed."""
+        self._recorded = recorded
+        if recorded is None:
+            self.settle()
+
+    def settle(self) -> None:
+        """Save the fingerprint of this machine."""
+        self.is_elsewhere = False
+        if self._recorded is not None and self._recorded.is_like(self.fingerprint) and not self.fingerprint.cards:
+            return  # the kernel has found no card yet; keep the cards in the file
+        if self._recorded == self.fingerprint:
+            return
+        self._recorded = self.fingerprint
+        content = json.dumps({"system": self.fingerprint.system, "cards": sorted(self.fingerprint.cards)})
+        try:
+            write_whole(self._file, content.encode())
+        except OSError as error:
+            logger.warning("cannot write %s: %s. The question is asked again at the next start", self._file, error)
+
+    def _read(self) -> Fingerprint | None:
+        try:
+            document = json.loads(self._file.read_text())
+            return Fingerprint(str(document["system"]), frozenset(map(str, document["cards"])))
+        except (OSError, ValueError, KeyError, TypeError):
+            return None
+
+
+def machine_id() -> str:
+    """Return the machine id (machine-id(5)); without one, a stand-in made from the host name."""
+    try:
+        found = Path("/etc/machine-id").read_text().strip()
+    except OSError:
+        found = ""
+    return found or hashlib.sha256(os.fsencode(socket.gethostname())).hexdigest()[:32]

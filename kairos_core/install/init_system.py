@@ -1,0 +1,177 @@
+"""The init system of this machine, with the operations that the agent's service needs."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import replace
+from pathlib import Path
+
+from kairos_core.errors import ServiceError
+from kairos_core.host.commands import START_STOP_TIMEOUT, Command
+from kairos_core.install import relay_service
+from kairos_core.install.definition import SERVICE, AgentService, Part, RelayService
+from kairos_core.install.openrc_script import openrc_parts
+from kairos_core.install.systemd_unit import systemd_parts
+from kairos_core.service.definition import log_file
+from kairos_core.service.detection import InitSystem, installed_init_system, running_init_system
+from kairos_core.service.openrc import MISSING, STOPPED, Script
+from kairos_core.service.systemd import RELOAD, Unit
+
+NONE = (
+    "no init system {verb} {where}: neither systemd nor OpenRC, so nothing would start the agent. In a container, make "
+    "`kairos start` its program; elsewhere, let what starts your other services run `kairos start`."
+)
+
+
+class Init(ABC):
+    """An init system: the parts of a service of ours, and the commands to start and stop it. First the agent's."""
+
+    name: str
+    service = SERVICE
+    program = "agent"  # what the service runs, for people
+    blank: AgentService | RelayService = AgentService(("kairos",))  # for the paths of its parts
+    definition: str  # the file that defines the service, and records what it was made from
+    log: str = ""  # the file to which the service's log goes
+
+    @property
+    @abstractmethod
+    def log_command(self) -> str:
+        """The command that shows why the service does not come up."""
+
+    @abstractmethod
+    def for_relay(self) -> Init:
+        """Return the same init system, for the relay's service."""
+
+    @abstractmethod
+    def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
+        """Return the files and links of the service. Pure."""
+
+    @abstractmethod
+    def reload(self) -> None:
+        """Let the init system read changed files. Raises ServiceError."""
+
+    @abstractmethod
+    def is_running(self) -> bool:
+        """Say whether the service runs at this moment, or is about to."""
+
+    @abstractmethod
+    def start(self, *, afresh: bool) -> None:
+        """Start the service, and with `afresh` also one that runs; return when it is up. Raises ServiceError."""
+
+    @abstractmethod
+    def stop(self) -> None:
+        """Stop the service; nothing happens when none runs. Raises ServiceError."""
+
+
+class SystemdInit(Init):
+    """systemd, by systemctl."""
+
+    name, definition = "systemd", Unit(SERVICE).file
+
+    @property
+    def log_command(self) -> str:
+        return f"journalctl -u {self._unit} -n 50"
+
+    def for_relay(self) -> Init:
+        return SystemdRelay()
+
+    def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
+        if isinstance(service, RelayService):
+            return relay_service.relay_systemd_parts(service)
+        return systemd_parts(service)
+
+    def reload(self) -> None:
+        _run(RELOAD)
+
+    def is_running(self) -> bool:
+        _, shown = _run(self._unit.show("ActiveState"))
+        return shown.strip() in ("active", "activating", "reloading")
+
+    def start(self, *, afresh: bool) -> None:
+        _run(self._unit.command("restart" if afresh else "start"), see=self.log_command)
+
+    def stop(self) -> None:
+        _run(self._unit.stop())
+        _run(self._unit.reset_failed())
+
+    @property
+    def _unit(self) -> Unit:
+        return Unit(self.service)
+
+
+class OpenRcInit(Init):
+    """OpenRC, by rc-service."""
+
+    name, definition, log = "OpenRC", Script(SERVICE).file, log_file(SERVICE)
+
+    @property
+    def log_command(self) -> str:
+        return f"tail -n 50 {self.log}"
+
+    def for_relay(self) -> Init:
+        return OpenRcRelay()
+
+    def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
+        if isinstance(service, RelayService):
+            return relay_service.relay_openrc_parts(service)
+        return openrc_parts(service)
+
+    def reload(self) -> None:
+        """Do nothing: OpenRC looks at the times of its scripts by itself."""
+
+    def is_running(self) -> bool:
+        code, _ = _run(Script(self.service).status(accept=range(256)))
+        return code not in (MISSING, STOPPED)  # other codes: starting, stopping, or restarting after a crash
+
+    def start(self, *, afresh: bool) -> None:
+        script = Script(self.service)
+        _run(script.restart() if afresh else script.start(), see=self.log_command)
+
+    def stop(self) -> None:
+        _run(Script(self.service).stop())
+
+
+class SystemdRelay(SystemdInit):
+    """systemd, for the relay's service."""
+
+    service, program, definition = relay_service.NAME, "relay", Unit(relay_service.NAME).file
+    blank = RelayService(("kairos",))
+
+
+class OpenRcRelay(OpenRcInit):
+    """OpenRC, for the relay's service."""
+
+    service, program, definition = relay_service.NAME, "relay", Script(relay_service.NAME).file
+    blank, log = RelayService(("kairos",)), log_file(relay_service.NAME)
+
+
+_INITS: dict[InitSystem, type[Init]] = {InitSystem.SYSTEMD: SystemdInit, InitSystem.OPENRC: OpenRcInit}
+
+
+def running_init(root: Path = Path("/")) -> Init | None:
+    """Return the init system that runs this machine, None when there is none, as in most containers."""
+    system = running_init_system(root)
+    return _INITS[system]() if system else None
+
+
+def installed_init(root: Path = Path("/")) -> Init | None:
+    """Return the init system that is installed in an image."""
+    system = installed_init_system(root)
+    return _INITS[system]() if system else None
+
+
+def find_init(root: Path, *, must_run: bool) -> Init:
+    """Return the init system of a machine; of an image (`must_run` False) also one that does not run yet.
+
+    Raises ServiceError when there is none.
+    """
+    found = running_init(root) or (None if must_run else installed_init(root))
+    if found is None:
+        where = "this machine" if root == Path("/") else str(root)
+        raise ServiceError(NONE.format(verb="runs" if must_run else "is installed on", where=where))
+    return found
+
+
+def _run(command: Command, see: str = "") -> tuple[int, str]:
+    """Run a command with the time that a start may take, since an operator waits until the service is up."""
+    return replace(command, timeout=START_STOP_TIMEOUT).run_blocking(see)

@@ -1,0 +1,107 @@
+"""Writes and removes the files and links of the agent's service. Files of other owners are set aside meanwhile."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+
+from kairos_core.errors import ServiceError
+from kairos_core.install.definition import Part, ServiceFile, ServiceLink
+from kairos_core.service.definition import MARK
+from kairos_core.service.installed_files import aside_path, remove_and_restore, replace_file, replace_link, under_root
+
+
+class ServiceFiles:
+    """The file system under a root: that of this machine, or of an image."""
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        self.root = root
+
+    def path(self, name: str) -> Path:
+        """Return an absolute path as it is under the root."""
+        return under_root(self.root, name)
+
+    def differing(self, parts: Iterable[Part]) -> tuple[Part, ...]:
+        """Return the parts that are missing on disk, or differ there. Raises ServiceError."""
+        return tuple(part for part in parts if not self._is_there(part))
+
+    def write(self, part: Part) -> None:
+        """Write a part. It never exists half written, nor with a wider mode. Raises ServiceError."""
+        path = self.path(part.path)
+        try:
+            if not isinstance(part, ServiceFile):
+                replace_link(path, part.target)
+            elif part.yours and path.is_file():
+                path.chmod(part.mode)
+            else:
+                self._set_aside(path)
+                replace_file(path, part)
+        except OSError as error:
+            raise _refused("write", path, error) from None
+
+    def remove(self, part: Part, *, also_yours: bool) -> list[str]:
+        """Remove a part and restore the file that it replaced; return a phrase for each step done.
+
+        An operator's file is removed if it is unchanged, or with `also_yours`. Raises ServiceError.
+        """
+        path = self.path(part.path)
+        try:
+            if not os.path.lexists(path) or not (_is_ours(path, part) or (also_yours and _is_yours(part))):
+                return []
+            if not remove_and_restore(path):
+                return [f"removed {path}"]
+        except OSError as error:
+            raise _refused("remove", path, error) from None
+        return [f"removed {path}, and put back the one that was there before"]
+
+    def read(self, name: str) -> str:
+        """Return the text of a file, "" when there is none. Raises ServiceError."""
+        try:
+            return self.path(name).read_text(errors="replace")
+        except FileNotFoundError:
+            return ""
+        except OSError as error:
+            raise _refused("read", self.path(name), error) from None
+
+    def _is_there(self, part: Part) -> bool:
+        path = self.path(part.path)
+        try:
+            if not isinstance(part, ServiceFile):
+                return _leads(path, part)
+            if path.is_symlink() or path.stat().st_mode & 0o7777 != part.mode:
+                return False
+            return part.yours or path.read_text() == part.content
+        except (FileNotFoundError, UnicodeDecodeError):
+            return False
+        except OSError as error:
+            raise _refused("read", path, error) from None
+
+    def _set_aside(self, path: Path) -> None:
+        """Rename a file of another owner: a unit written by hand, say, or the mask of `systemctl mask`."""
+        if os.path.lexists(path) and (path.is_symlink() or MARK not in path.read_text(errors="replace")):
+            path.rename(aside_path(path))
+
+
+def _is_ours(path: Path, part: Part) -> bool:
+    if not isinstance(part, ServiceFile):
+        return _leads(path, part)
+    if part.yours:
+        return path.read_text(errors="replace") == part.content
+    return not path.is_symlink() and MARK in path.read_text(errors="replace")
+
+
+def _is_yours(part: Part) -> bool:
+    return isinstance(part, ServiceFile) and part.yours
+
+
+def _leads(path: Path, link: ServiceLink) -> bool:
+    """Say whether a link leads to its target, also through another path, as systemctl or rc-update may write it."""
+    if not path.is_symlink():
+        return False
+    return os.path.normpath(os.path.join(os.path.dirname(link.path), os.readlink(path))) == link.target
+
+
+def _refused(verb: str, path: Path, error: OSError) -> ServiceError:
+    advice = "Run as root." if isinstance(error, PermissionError) else "Check the disk, and whether it is read-only."
+    return ServiceError(f"cannot {verb} {path}: {error.strerror}. {advice}")

@@ -1,0 +1,71 @@
+"""Deletes nodes that join after a revocation and belong to no member: a stolen join token may have made them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from datetime import datetime
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import quote
+
+from kairos_core.errors import EngineError
+from kairos_core.kubernetes.credentials import parse_kubeconfig
+from kairos_core.kubernetes.health import NAMES, request_server, silence
+from kairos_core.kubernetes.node_pods import NodePods
+
+SPARED = frozenset(("node-role.kubernetes.io/control-plane", "node-restriction.kubernetes.io/kairos-keep"))
+"""Labels of nodes that are never deleted. No kubelet may set them (kubernetes.io, the admission plugin
+NodeRestriction)."""
+
+
+class UnknownNodes:
+    """Finds strangers, and deletes one at the second look: the name of a new member may come later than its node."""
+
+    def __init__(self) -> None:
+        self._suspects: set[str] = set()
+        self._deleted: set[str] = set()  # until their pods are gone too
+
+    async def sweep(self, kubeconfig: str, members: Mapping[str, str], since: float) -> list[str]:
+        """Look at the nodes created after `since` (unix seconds); return the deleted ones. Raises EngineError.
+
+        `members` are addresses by node name. A member without a node of its name may have set another in the
+        arguments of its engine, so it is recognised by its address.
+        """
+        try:
+            nodes = [item["metadata"] for item in (await _request(kubeconfig, "GET", accept=NAMES))["items"]]
+            renamed = {members[name] for name in members.keys() - {node["name"] for node in nodes}}
+            unknown = [node["name"] for node in nodes if node["name"] not in members and _is_new_worker(node, since)]
+            suspects = {name for name in unknown if renamed.isdisjoint(await _addresses(kubeconfig, name))}
+            due, self._suspects = sorted(suspects & self._suspects), suspects
+            for name in due:
+                await _request(kubeconfig, "DELETE", name)
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            raise EngineError(f"cannot look for nodes of strangers: {silence(error)}") from None
+        self._deleted |= set(due)
+        self._deleted -= members.keys()
+        for name in sorted(self._deleted):  # a node's pods outlive it, and with them its access to their Secrets
+            await NodePods(kubeconfig, name).remove()
+            self._deleted.remove(name)
+        return due
+
+
+def _is_new_worker(metadata: Mapping[str, Any], since: float) -> bool:
+    created = datetime.fromisoformat(metadata["creationTimestamp"]).timestamp()
+    return created >= int(since) and SPARED.isdisjoint(metadata.get("labels", ()))
+
+
+async def _addresses(kubeconfig: str, name: str) -> list[str]:
+    status = (await _request(kubeconfig, "GET", name)).get("status", {})
+    return [each["address"] for each in status.get("addresses", ())]
+
+
+async def _request(kubeconfig: str, method: str, name: str = "", accept: str = "application/json") -> Any:
+    """Return the answer about one node or all; empty for a node that is gone. Raises OSError, ValueError."""
+    path = f"/api/v1/nodes/{quote(name, safe='')}".rstrip("/")
+    status, text = await request_server(parse_kubeconfig(kubeconfig), f"{method} {path}", {"Accept": accept}, "")
+    if status == HTTPStatus.NOT_FOUND:
+        return {}
+    if status >= HTTPStatus.MULTIPLE_CHOICES:
+        raise ValueError(f"status {status} for {method} {path}")
+    return json.loads(text)

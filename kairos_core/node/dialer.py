@@ -1,0 +1,166 @@
+"""Decides which addresses a node opens streams to, and with which errand."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TypeVar
+
+from kairos_core.drops import Drop
+from kairos_core.gossip.state_machine import Gossip
+from kairos_core.model import Address, PeerId
+from kairos_core.rate_limit import RateLimiter
+
+MAX_WAITING = 128
+"""Addresses that are dialled or wait for it. Stops a flood of invented announcements from filling our memory."""
+
+DIAL_AGAIN = 5.0
+"""Seconds until an address that did not lead to a peer is dialled again."""
+
+MAX_REMEMBERED = 1024
+"""Addresses of which we remember where they led. Stops the same flood."""
+
+ENOUGH = 10
+"""Living peers from which on members that the ledger names are left to its probes. Without this bound a thousand nodes
+that discover each other would open a million streams; lowering it meets a network in more hops."""
+
+DISCOVERY_RATE = 0.1
+"""Discovered addresses that are dialed each second once ENOUGH peers are known. The others get only a datagram, which
+introduces two nodes just as well. Most are further addresses of known peers, and a TLS handshake costs ten times
+more."""
+
+
+@dataclass(frozen=True, slots=True)
+class SyncRequest:
+    """The task of a session: ids of entries to give and to want, or both empty to compare the whole ledgers."""
+
+    give: tuple[bytes, ...] = ()
+    want: tuple[bytes, ...] = ()
+
+
+WHOLE = SyncRequest()
+
+
+@dataclass(frozen=True, slots=True)
+class Dial:
+    """A stream to open."""
+
+    address: Address
+    errand: SyncRequest | None  # None where the address was only discovered
+    is_heard: bool  # whether it is for a peer that we hear from just now
+
+
+class Dialer:
+    """The dials of one node: those to begin, those under way, and where earlier ones led."""
+
+    def __init__(self, gossip: Gossip) -> None:
+        self.has_greeted = False
+        self.dials: tuple[Dial, ...] = ()  # for the next `Ready`
+        self._gossip = gossip
+        self._dialling: dict[tuple[Address, bool], None] = {}  # oldest first
+        self._waiting: dict[Address, SyncRequest] = {}  # for when the errand that is run there is done
+        self._not_before: dict[Address, float] = {}
+        self._leads_to: dict[Address, PeerId] = {}
+        self._limit = RateLimiter(DISCOVERY_RATE, 1.0)
+        self._within_limit: Address | None = None  # the last address that the limit let through
+
+    def found(self, address: Address, now: float) -> bool:
+        """Dial a discovered address, unless it leads to a peer that we know or will know without.
+
+        Returns whether to send it a hello.
+        """
+        if not self._is_needed(address) or now < self.not_before(address):
+            return False
+        if self._has_enough:
+            if not self._limit.has(None, 1.0, now):
+                return True
+            self._limit.spend(None, 1.0, now)
+            self._within_limit = address
+        return self._begin(address, None, is_heard=False)
+
+    @property
+    def _has_enough(self) -> bool:
+        return self.has_greeted and len(self._gossip.membership.members) > ENOUGH
+
+    def reconcile(self, address: Address, errand: SyncRequest = WHOLE) -> None:
+        """Open a session to an address; while an errand is run there, further ones wait for its end.
+
+        What was dialled before the network healed may hang for another ten seconds: an errand with a peer that we hear
+        from does not wait for that.
+        """
+        self._begin(address, errand, is_heard=errand != WHOLE or self.lives(address))
+
+    def not_before(self, address: Address) -> float:
+        """Return the time until which discoveries of an address are ignored, since a dial there has failed."""
+        return self._not_before.get(address, 0.0)
+
+    def lives(self, address: Address) -> bool:
+        """Say whether a living peer has an address."""
+        return any(member.alive and member.address == address for member in self._gossip.membership.members.values())
+
+    def is_wanted(self, dial: Dial) -> bool:
+        """Say whether a dial that had to wait for a socket is still of use: the ledger may have been faster."""
+        if dial.errand is not None:
+            return True
+        if len(self._gossip.membership.members) > ENOUGH and dial.address != self._within_limit:
+            return not self.has_greeted and dial.address == self._first_discovered()
+        return self._is_needed(dial.address)
+
+    def _first_discovered(self) -> Address | None:
+        return next((address for address, is_heard in self._dialling if not is_heard), None)
+
+    def connected(self, dial: Dial, peer: PeerId) -> None:
+        """Remember the peer that has answered a dial."""
+        remember(self._leads_to, dial.address, peer)
+
+    def failed(self, dial: Dial, now: float) -> None:
+        """Remember that no peer has answered a dial."""
+        remember(self._not_before, dial.address, now + DIAL_AGAIN)
+
+    def ended(self, dial: Dial) -> None:
+        """End a dial, whatever its outcome, and begin the errand that has waited for that."""
+        self._dialling.pop((dial.address, dial.is_heard), None)
+        if dial.is_heard and dial.address in self._waiting:
+            self._begin(dial.address, self._waiting.pop(dial.address), is_heard=True)
+
+    def _is_needed(self, address: Address) -> bool:
+        if not self.has_greeted:  # datagrams say nothing of clocks
+            return True
+        membership = self._gossip.membership
+        known = self._leads_to.get(address)
+        has_enough = membership.size > ENOUGH
+        return not any(
+            address in member.candidates or member.peer == known
+            for member in membership.members.values()
+            if member.alive or has_enough
+        )
+
+    def _begin(self, address: Address, errand: SyncRequest | None, *, is_heard: bool) -> bool:
+        if (address, is_heard) in self._dialling:
+            if is_heard and errand is not None:
+                self._waiting[address] = _together(self._waiting.get(address), errand)
+            return False
+        if len(self._dialling) >= MAX_WAITING:
+            self._gossip.drops[Drop.TOO_MANY_SESSIONS] += 1
+            return False
+        self._dialling[address, is_heard] = None
+        self.dials += (Dial(address, errand, is_heard),)
+        return True
+
+
+def _together(one: SyncRequest | None, other: SyncRequest) -> SyncRequest:
+    """Return what does both; to compare the whole ledgers does everything."""
+    if one is None or WHOLE in (one, other):
+        return other if one is None else WHOLE
+    give, want = dict.fromkeys((*one.give, *other.give)), dict.fromkeys((*one.want, *other.want))
+    return SyncRequest(tuple(give), tuple(want))
+
+
+_Value = TypeVar("_Value")
+
+
+def remember(table: dict[Address, _Value], address: Address, value: _Value) -> None:
+    """Put a value into a table that keeps the last MAX_REMEMBERED addresses."""
+    table.pop(address, None)
+    table[address] = value
+    if len(table) > MAX_REMEMBERED:
+        del table[next(iter(table))]

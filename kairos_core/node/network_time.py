@@ -1,0 +1,145 @@
+"""Network time: the wall time that a node uses, from its own clock, or from its peers where its own is far off.
+
+Keys and leases need clocks that roughly agree, and machines without a clock battery start with any time. In each
+session both peers send the time of their own clocks (HELLO); the node takes the upper median of all these, its own
+included. So one wrong clock among three is outvoted, and of two the later wins: a clock that was without power is
+behind. Nodes never send corrected times, so an error cannot feed on itself.
+
+A peer's time is outdated once either clock is set. So a node asks again when its own clock jumps, and from time to time
+for as long as it is outvoted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator
+from itertools import chain, islice
+from math import inf
+
+from kairos_core.model import PeerId
+
+TOLERANCE = 60.0
+"""Seconds that the own clock may be off and still be used. Raising it brings entries nearer to being refused
+(`kairos_core.ledger.hybrid_clock.MAX_AHEAD`); lowering it corrects the time for trifles."""
+
+MORE_CLOCKS = 32
+"""Clocks to ask where two disagree. Raising it outvotes more wrong ones, at a stream each."""
+
+MAX_CLOCKS = 256
+"""Clocks remembered. Stops a member that invents peers from filling our memory; more decides no better."""
+
+FIRST_RECHECK, LAST_RECHECK = 30.0, 3600.0
+"""Seconds until an outvoted node asks its peers again: the interval doubles from the first value to the last."""
+
+
+class NetworkTime:
+    """A wall clock that other clocks can correct."""
+
+    def __init__(self) -> None:
+        self._own = self._monotonic = 0.0  # the last readings
+        self._heard: dict[PeerId, float] = {}  # the wall time at which our monotonic clock was zero, by their clocks
+        self._low, self._high = -inf, inf  # the two of these between which our own clock is the median
+        self._outdated: set[PeerId] = set()  # peers to ask again; their last time counts until they answer
+        self._recheck_at, self._recheck_after = -inf, FIRST_RECHECK
+        self._has_jumped = False
+
+    def read(self, own: float, monotonic: float) -> float:
+        """Take readings of this machine's wall clock and monotonic clock, and return `unix_now`."""
+        is_steady = self._agrees(own - monotonic)
+        self._own, self._monotonic = own, monotonic
+        if not is_steady and self._heard:
+            self._has_jumped, self._recheck_after = True, FIRST_RECHECK
+            self._outdate()
+        return own + self.offset
+
+    @property
+    def unix_now(self) -> float:
+        """The wall time that this node uses, at the last reading."""
+        return self._own + self.offset
+
+    def own_ms(self) -> int:
+        """Return the uncorrected time of our own clock in milliseconds, as HELLO carries it."""
+        return max(0, int(self._own * 1000))
+
+    @property
+    def offset(self) -> float:
+        """Seconds to add to our own clock; 0.0 as long as it is right within TOLERANCE."""
+        zero = self._own - self._monotonic
+        if self._low - zero > TOLERANCE:
+            return self._low - zero
+        return self._high - zero if zero - self._high > TOLERANCE else 0.0
+
+    def heard(self, peer: PeerId, unix_ms: int, alive: Container[PeerId] | None = None) -> bool:
+        """Take the time of a peer's clock; return whether that changes the time of this node.
+
+        If all peers that are `alive` agree with our clock, absent ones that were behind no longer count: they cannot
+        report that their clocks were set.
+        """
+        before = self.offset
+        self._heard.pop(peer, None)
+        self._heard[peer] = unix_ms / 1000 - self._monotonic
+        if len(self._heard) > MAX_CLOCKS:
+            del self._heard[next(iter(self._heard))]
+        if alive is not None and self.offset < 0:
+            self._forget_absent(peer, alive)
+        self._outdated = (self._outdated & self._heard.keys()) - {peer}
+        zeros, middle = [-inf, *sorted(self._heard.values()), inf], (len(self._heard) + 1) // 2
+        self._low, self._high = zeros[middle : middle + 2]
+        return abs(self.offset - before) > TOLERANCE
+
+    def take_jump(self) -> bool:
+        """Return True once after the wall clock was set or the machine slept; all peers are then to be asked again."""
+        has_jumped, self._has_jumped = self._has_jumped, False
+        return has_jumped
+
+    def recheck(self) -> bool:
+        """Return True if our clock is outvoted and all peers are due to be asked again. Call it regularly."""
+        if not self.offset:
+            self._recheck_after = FIRST_RECHECK
+            return False
+        if is_due := self._monotonic >= self._recheck_at:
+            self._outdate()
+        return is_due
+
+    def unheard(self, peers: Iterable[PeerId]) -> Iterator[PeerId]:
+        """Yield the peers to ask for the time: none while all clocks agree, else so many that MORE_CLOCKS are heard.
+
+        Otherwise the few that were heard might be the wrong ones. Outdated peers are asked in any case.
+        """
+        wanted = 0 if all(map(self._agrees, self._heard.values())) else max(0, MORE_CLOCKS - len(self._heard))
+        if not wanted and not self._outdated:
+            return iter(())
+        known = list(peers)
+        outdated = islice((peer for peer in known if peer in self._outdated), MORE_CLOCKS)
+        return chain(outdated, islice((peer for peer in known if peer not in self._heard), wanted))
+
+    def _agrees(self, zero: float) -> bool:
+        return abs(zero - (self._own - self._monotonic)) <= TOLERANCE
+
+    def _outdate(self) -> None:
+        self._outdated = set(self._heard)
+        self._recheck_at = self._monotonic + self._recheck_after
+        self._recheck_after = min(2 * self._recheck_after, LAST_RECHECK)
+
+    def _forget_absent(self, sender: PeerId, alive: Container[PeerId]) -> None:
+        if all(self._agrees(zero) for peer, zero in self._heard.items() if peer == sender or peer in alive):
+            earliest = self._own - self._monotonic - TOLERANCE
+            self._heard = {peer: zero for peer, zero in self._heard.items() if zero >= earliest}
+
+    @property
+    def warning(self) -> str | None:
+        """Say in a sentence that our own clock is wrong; None when it is not."""
+        offset = self.offset
+        if not offset:
+            return None
+        side = "behind" if offset > 0 else "ahead of"
+        return (
+            f"the clock of this machine is {_span(abs(offset))} {side} the network's, whose time this node goes by "
+            "now. Set the clock, for example with: timedatectl set-ntp true"
+        )
+
+
+def _span(seconds: float) -> str:
+    minutes = round(seconds / 60)
+    days, hours, minutes = minutes // 1440, minutes // 60 % 24, minutes % 60
+    parts = [f"{days} days"] * bool(days) + [f"{hours} h"] * bool(hours) + [f"{minutes} min"]
+    return " ".join(parts)

@@ -1,0 +1,294 @@
+"""Runs the controller of a node and keeps the order of its actions: save, then publish, share, report and apply.
+
+    step, recall, adopt, leave ──> Ready.durable ──> saved ───────> entries, datagrams, Ready.actions
+                                                 └─> save_failed ─> nothing: the node is as it was
+
+A promise that others have seen and that a crash has erased can decide two clusters. So a new durable state has no
+effect, not even on this node's own status, until the driver reports that it is on disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from math import inf
+from random import Random
+from typing import Any
+
+from kairos_core.cluster import roles
+from kairos_core.cluster.actions import Actions, Spec
+from kairos_core.cluster.controller import reconcile
+from kairos_core.cluster.durable_state import DurableState, Leaving, adopted, forgotten
+from kairos_core.cluster.election import Moment
+from kairos_core.cluster.local_state import LocalState
+from kairos_core.cluster.node_removal import NodeRemoval, with_secrets_of
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.secret_distribution import SERVER_TOKEN
+from kairos_core.cluster.view import GENERATION_BYTES, MAX_OWN, OrderedState, RemovalStatus, Report, View, shortened
+from kairos_core.cluster.view_builder import Electorate, ViewBuilder
+from kairos_core.ledger.buckets import FAREWELLS, GENERATIONS, PEERS, REPORTS
+from kairos_core.model import Attachment, EngineState, EngineStatus, Role
+from kairos_core.node.join_tokens import JoinTokens
+from kairos_core.node.ready import Level
+from kairos_core.node.replica import Replica
+from kairos_core.node.sealed_secrets import SealedSecrets
+
+MERGE_CHANGES = 0.01
+"""Seconds that changes are gathered before a run of the controller, so that changes that come together cause one
+run."""
+
+RESTS = 9
+"""The pause after a run of the controller, as a multiple of its duration: so the controller takes a tenth of a
+processor at most. Raising it saves time in large networks, whose ledgers take long to read and change often; lowering
+it lets their nodes act sooner."""
+
+SMALL_NETWORK, REPORT_PAUSE, MAX_REPORT_PAUSE = 10, 0.5, 60.0
+"""A report that only describes progress follows the last one after a pause: REPORT_PAUSE seconds for each peer beyond
+SMALL_NETWORK. Every node verifies every report, and "14 of 50 nodes are here" changes once for each node that joins:
+without the pause, the work of the whole network would grow with the cube of its size."""
+
+SAVE_AGAIN = 5.0
+"""Seconds until a failed save of the durable state (a full disk) is tried again."""
+
+
+def pause_after(took: float) -> float:
+    """Return the seconds from a change to the next run of the controller, given the duration of the last."""
+    return max(MERGE_CHANGES, RESTS * took)
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """The state of a machine's networks and of its Kubernetes, as the driver sees it before a step."""
+
+    attachment: Attachment | None = None
+    lan: tuple[str, ...] = ()
+    address: str | None = None  # for people and tables
+    network_error: str | None = None
+    engine: EngineStatus | None = None  # None without an engine
+    is_dismissed: bool = False
+    is_stopped: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """The inputs that the steering asks for when it needs them."""
+
+    random: Random
+    """Seals secrets too: outside simulations it must be a SystemRandom."""
+    marks: Callable[[], Mapping[str, Any]] = dict
+    """Returns the fields of the `peers` entry that describe the machine: addresses, system, version."""
+    mandate: Callable[[], OrderedState | None] = lambda: None
+    """Reads the operator's orders."""
+
+
+class Reconciler:
+    """The controller's state between its runs. One save is under way at most."""
+
+    def __init__(self, replica: Replica, spec: Spec, durable: DurableState, sources: Sources) -> None:
+        self.spec, self.vault = spec, SealedSecrets(replica, sources.random.randbytes)
+        self.actions = Actions(LocalState(durable))
+        self.view = View(me=replica.me)
+        self.report = Report()  # of this process: the ledger may still hold the last one's
+        self.refusal: str | None = None  # why an entry for other nodes could not be written
+        self._replica, self._sources = replica, sources
+        self._withheld: Callable[[], None] | None = None  # the effects of the state that is being saved
+        self._complaints: set[str] = set()
+        self._reported_at = -inf
+        self._views = ViewBuilder(spec.rules.network_id)
+        replica.ledger.follow(self._views.note)
+
+    def look(self) -> View:
+        """Read the ledger as it is now."""
+        alive = self._replica.gossip.membership.alive_peers
+        generation, decision = self.actions.local.durable.generation, self.actions.decision
+        masters = frozenset(roles.masters(self.view, decision)) if decision else frozenset()
+        electorate = Electorate(self.spec.rules.quorum, masters, self._sources.mandate())
+        view = self._views.view(self._replica.me, alive, self._replica.unix_now, generation, electorate)
+        return self._replica.screen.view(view)
+
+    # -- save before publish --------------------------------------------------------------------------------------
+
+    def _after_save(self, durable: DurableState, effects: Callable[[], None]) -> None:
+        """Ask the driver to save a state, and withhold its effects. Each change of the durable state comes by here."""
+        if self._withheld is not None:
+            raise RuntimeError("a save is under way. Report its end first, by `saved` or `save_failed`")
+        self._replica.output.durable, self._withheld = durable, effects
+
+    def saved(self) -> None:
+        """Let `Ready.durable` take effect, since it is on disk."""
+        effects, self._withheld = self._withheld, None
+        assert effects is not None
+        effects()
+
+    def save_failed(self) -> None:
+        """Discard `Ready.durable` with its effects. The driver steps again after SAVE_AGAIN seconds."""
+        self._withheld = None
+
+    # -- inputs ---------------------------------------------------------------------------------------------------
+
+    @property
+    def may_step(self) -> bool:
+        """Whether `step` acts: not during a save, nor at the door, where it would found a cluster of its own."""
+        durable = self.actions.local.durable
+        is_inside = self._replica.is_admitted or durable.ballots.decided or durable.leaving.value
+        return self._withheld is None and bool(is_inside)
+
+    def step(self, seen: Observation) -> None:
+        """Run the controller once."""
+        if not self.may_step:
+            return
+        self.view = self.look()
+        before, decision = self.actions.local, self.actions.decision
+        tokens = JoinTokens.read(self.vault, self.view, decision)
+        local = replace(
+            before,
+            attachment=seen.attachment,
+            tls_names=seen.lan,
+            join_token=tokens.newest(self._replica.me, decision),
+            worker_token=tokens.of_workers,
+            engine=seen.engine or before.engine,
+            is_dismissed=seen.is_dismissed,
+            is_stopped=seen.is_stopped,
+        )
+        actions = reconcile(self.view, self.spec, local, Moment(self._replica.now, self._sources.random.random))
+        if actions.local.durable == before.durable:
+            self._act(actions, tokens, seen)
+        else:
+            self._after_save(actions.local.durable, lambda: self._act(actions, tokens, seen))
+
+    def recall(self) -> None:
+        """Check this node's old entries for signs of a lost disk, before new ones replace them."""
+        before, node = self.actions.local.durable, self.look().nodes.get(self._replica.me)
+        durable = forgotten(before, node.incarnation if node else "")
+        if durable != before:
+            self._after_save(durable, lambda: self._keep(durable))
+
+    def adopt(self, decision: Decision) -> None:
+        """Give up the cluster that this node has, and join this one."""
+        durable = adopted(self.actions.local.durable, decision)
+
+        def join() -> None:
+            local = replace(self.actions.local, joined=None, join_token=None)
+            self.actions = replace(self.actions, local=local, decision=decision)
+            self._keep(durable)
+            self.introduce()
+
+        self._after_save(durable, join)
+
+    def leave(self, how: Leaving) -> None:
+        """Let this machine leave the network for good."""
+        durable = replace(self.actions.local.durable, leaving=how)
+        self._after_save(durable, lambda: self._keep(durable))
+
+    def ask_for_generation(self, generation: int) -> None:
+        """Ask all nodes to give up this node's cluster and decide anew. Raises ValueError, OverflowError."""
+        decision = self.actions.decision
+        value = [generation.to_bytes(GENERATION_BYTES), {"gives_up": decision.cluster_id if decision else ""}]
+        self._replica.publish(GENERATIONS, f"{self.spec.rules.network_id}/{self._replica.me}", value)
+
+    def bid_farewell(self, who: NodeRemoval, farewell: RemovalStatus) -> None:
+        """Publish the outcome of an expulsion for the node that leaves."""
+        key = f"{who.cluster_id}/{who.peer}/{self._replica.me}"
+        farewell = with_secrets_of(farewell, self.look().farewells.get((who.cluster_id, who.peer, self._replica.me)))
+        self._say(FAREWELLS, key, farewell.content)
+        self._replica.output.is_changed = True
+
+    def introduce(self) -> None:
+        """Publish this node's `peers` entry: its name, its roles and its machine. Raises ValueError."""
+        spec, durable = self.spec, self.actions.local.durable
+        value = {
+            "network_id": spec.rules.network_id,
+            "name": spec.name,
+            "kind": spec.kind,
+            "wish": spec.wish.value if spec.wish else "",
+            "incarnation": durable.incarnation,
+            "serves": durable.served,
+            "node": durable.node_name or "",
+            "seal_key": self.vault.public_key,
+            "reads": [SERVER_TOKEN],
+            **({"site": spec.site} if spec.site else {}),
+            **self._sources.marks(),
+        }
+        self._replica.publish(PEERS, str(self._replica.me), value)
+
+    # -- the effects of a saved state -----------------------------------------------------------------------------
+
+    def _keep(self, durable: DurableState) -> None:
+        self.actions = replace(self.actions, local=replace(self.actions.local, durable=durable))
+        self._replica.output.is_changed = True
+
+    def _act(self, actions: Actions, tokens: JoinTokens, seen: Observation) -> None:
+        before, self.actions = self.actions, actions
+        if _introduction(actions.local.durable) != _introduction(before.local.durable):
+            self.introduce()
+        self.refusal = None
+        self._publish(actions, tokens)
+        if (report_at := self._report(actions, seen)) < actions.wake_at:
+            self.actions = replace(actions, wake_at=report_at)
+        self._replica.output.actions = self.actions
+
+    def _publish(self, actions: Actions, tokens: JoinTokens) -> None:
+        for publication in actions.publish:
+            self._say(publication.bucket, publication.key, publication.value)
+        decision, engine = actions.decision, actions.local.engine
+        masters = roles.masters(self.view, decision) if decision and actions.share else set()
+        for name, recipients in actions.share.items():
+            plaintext = tokens.text(name, actions.share, engine, self._replica.me, masters)
+            if plaintext is not None and decision is not None:
+                try:
+                    self.vault.share(decision.cluster_id, name, plaintext, recipients, self.view)
+                except ValueError as error:
+                    self._complain(error)
+
+    def _say(self, bucket: str, key: str, value: Any) -> None:
+        try:
+            self._replica.publish(bucket, key, value)
+        except ValueError as error:
+            self._complain(error)
+
+    def _complain(self, error: ValueError) -> None:
+        """Log a refusal by the ledger once, since each run would repeat it. The status shows it meanwhile."""
+        self.refusal = str(error)
+        if str(error) not in self._complaints:
+            self._complaints.add(str(error))
+            self._replica.log(Level.ERROR, str(error))
+
+    def _report(self, actions: Actions, seen: Observation) -> float:
+        """Publish this node's report, for the status tables of others and for the assignment of masters.
+
+        Returns when to run again for a report that has to wait.
+        """
+        said, phase = (seen.network_error or actions.message)[:MAX_OWN], actions.phase
+        content = {
+            "role": actions.role.value if actions.role else "",
+            "engine": actions.local.engine.state.value if seen.engine else "",
+            "phase": phase,
+            "address": seen.address or "",
+        }
+        before, self.report = self.report, Report(**content, message=said)
+        if (before.phase, shortened(before.message)) != (phase, shortened(said)):
+            self._replica.log(Level.INFO, said if said.startswith(phase) else f"{phase}: {said}")
+        content["message"] = shortened(said)
+        current = self._replica.get(REPORTS, str(self._replica.me))
+        if current is not None and current.content == content:
+            return inf
+        peers = len(self._replica.gossip.membership.members)
+        due = self._reported_at + min(MAX_REPORT_PAUSE, REPORT_PAUSE * (peers - SMALL_NETWORK))
+        if self._replica.now < due and current is not None and _essentials(current.content) == _essentials(content):
+            return due
+        self._reported_at = self._replica.now
+        self._say(REPORTS, str(self._replica.me), content)
+        return inf
+
+
+def _essentials(report: Any) -> tuple[object, ...]:
+    """Return the parts of a report that never wait: whether the node is ready or has failed, and a master's role."""
+    if not isinstance(report, dict):
+        return ()
+    role, engine = report.get("role"), report.get("engine")
+    return role if role != Role.WORKER else "", engine if engine in (EngineState.READY, EngineState.FAILED) else ""
+
+
+def _introduction(durable: DurableState) -> tuple[str, str, str | None]:
+    """Return the parts of the durable state that the `peers` entry shows."""
+    return durable.incarnation, durable.served, durable.node_name

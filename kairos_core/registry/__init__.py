@@ -1,0 +1,1 @@
+"""Finds and loads plugins, and selects the providers that a node uses."""

@@ -1,1 +1,0 @@
-"""Carries TCP connections over a stream, without a tunnel: `caller` listens, `target` connects."""

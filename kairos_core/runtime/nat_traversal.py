@@ -1,0 +1,54 @@
+"""Asks the discoveries for addresses: detours to peers through a relay, and ports that a router forwards."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from typing import TypeVar
+
+from kairos_core.interfaces import Discovery
+from kairos_core.model import Address, PeerId, Reachability
+
+T = TypeVar("T")
+
+logger = logging.getLogger(__name__)
+
+GOSSIP = "gossip"
+"""The name of the transport's own service."""
+
+
+class NatTraversal:
+    """Returns the answer of the first discovery that has one."""
+
+    def __init__(self, discoveries: Mapping[str, Discovery]) -> None:
+        self._discoveries, self._failed = discoveries, set[str]()
+
+    def find(self, service: str, port: int, peer: PeerId) -> Address | None:
+        """Return a detour to a service of a peer (see `Discovery.detour`); None where there is none."""
+        answers = self._ask(lambda discovery: discovery.detour(service, port, peer))
+        return next((detour for detour in answers if detour.is_detour), None)
+
+    def mapped(self, port: int) -> Address | None:
+        """Return the external address from which a router forwards to a port (see `Discovery.mapped`)."""
+        return next(self._ask(lambda discovery: discovery.mapped(port)), None)
+
+    def relay_to(self, peer: PeerId) -> str | None:
+        """Return the name of the relay behind the detours to a peer."""
+        return next(self._ask(lambda discovery: discovery.relay_to(peer)), None)
+
+    def reachability(self, port: int) -> Reachability | None:
+        """Return how UDP from other networks reaches the node's socket, which has this port."""
+        found = next(self._ask(lambda discovery: discovery.reachability()), None)
+        return Reachability.FORWARDED if found is not Reachability.BLOCKED and self.mapped(port) else found
+
+    def _ask(self, question: Callable[[Discovery], T | None]) -> Iterator[T]:
+        for name, discovery in self._discoveries.items():
+            try:
+                answer = question(discovery)
+            except Exception:  # a plugin's mistake must not end the gossip, which asks
+                if name not in self._failed:
+                    logger.exception("the discovery %s cannot say which addresses it knows", name)
+                self._failed.add(name)
+                continue
+            if answer is not None:
+                yield answer

@@ -1,0 +1,93 @@
+"""Chooses the LAN address of this machine that Kubernetes uses where there is no VPN, and keeps it.
+
+Until Kubernetes is to run here, the choice follows the peers that are found: only they show which interface leads to
+the others. From then on the address is kept in the file `lan-address`, over restarts too: Kubernetes restarts when the
+address changes, and etcd does not know a further master under another one.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+from kairos_core.config import Config
+from kairos_core.host.files import write_whole
+from kairos_core.host.lan_addresses import attachment_of, lan_attachment, lan_attachment_of
+from kairos_core.ledger.buckets import REPORTS
+from kairos_core.model import Address, Attachment, PeerId
+from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.service.settings import ServiceSettings
+
+logger = logging.getLogger(__name__)
+
+LOOKED_AT = 8
+"""Peers whose addresses are looked at to find the interface that leads to the others. Raising it finds a second
+interface more surely."""
+
+_FILE = "lan-address"
+_NODE_IP = re.compile(r"(?:--?node-ip|(?<!\S)-i)[= ]+[\"']?([0-9a-fA-F.:]{2,45})")
+
+
+class NodeAddress:
+    """The LAN address of this machine that Kubernetes uses."""
+
+    def __init__(
+        self, driver: GossipDriver, state: Path, is_in_use: Callable[[], bool], wanted: tuple[str, ...] = ()
+    ) -> None:
+        """`is_in_use` says whether a Kubernetes is to run here, or does."""
+        self.wanted = wanted
+        """The node addresses in the operator's arguments."""
+        self._driver, self._file, self._is_in_use = driver, state / _FILE, is_in_use
+        self._kept: str | None = None
+        self._seen: frozenset[PeerId] | None = None  # the living peers at the last choice
+
+    def choose(self) -> Attachment:
+        """Return the attachment to the LAN; an empty one where there is no address yet."""
+        self._seen = self._driver.gossip.membership.alive_peers
+        wanted = (attachment for host in self.wanted if (attachment := attachment_of(host)).interface)
+        chosen = next(wanted, None) or lan_attachment_of(self._kept or self._remembered())
+        if chosen.interface is None:
+            chosen = lan_attachment(self._towards())
+        self.keep(chosen)
+        return chosen
+
+    def is_outdated(self) -> bool:
+        """Say whether to choose anew: the living peers have changed, and no Kubernetes uses the address yet."""
+        return self._driver.gossip.membership.alive_peers is not self._seen and not self._is_in_use()
+
+    def keep(self, attachment: Attachment) -> None:
+        """Keep an address once Kubernetes uses it."""
+        if attachment.node_ip and attachment.node_ip != self._kept and self._is_in_use():
+            self._kept = attachment.node_ip
+            try:
+                write_whole(self._file, attachment.node_ip.encode())
+            except OSError as error:
+                logger.warning("cannot write %s: %s. The address is chosen anew at a restart", self._file, error)
+
+    def _remembered(self) -> str:
+        """Return the address that the agent before this one gave to Kubernetes; "" for none."""
+        try:
+            return self._file.read_text()[:64].strip()
+        except (OSError, ValueError):
+            return self._reported()
+
+    def _reported(self) -> str:
+        """Return the address in this node's last report, for agents that kept no file; "" if a peer has it too."""
+        report = self._driver.get(REPORTS, str(self._driver.me))
+        said = report.content if report is not None and isinstance(report.content, dict) else {}
+        host = str(said.get("address", "")) if said.get("engine") in ("starting", "ready") else ""
+        return "" if any(address.host == host for address in self._towards()) else host
+
+    def _towards(self) -> list[Address]:
+        """Return the addresses of the living peers, else of those in the saved ledger."""
+        membership = self._driver.gossip.membership
+        members = membership.alive() or list(membership.members.values())
+        return [address for member in members[:LOOKED_AT] for address in member.candidates]
+
+
+def wanted_addresses(config: Config) -> tuple[str, ...]:
+    """Return the node addresses that the arguments of Kubernetes name (`--node-ip`), in the order of their blocks."""
+    blocks = (block.in_force for block in config.settings.values() if isinstance(block, ServiceSettings))
+    return tuple(dict.fromkeys(host for block in blocks for host in _NODE_IP.findall(" ".join(block.args))))

@@ -1,0 +1,87 @@
+"""Tells the operator's commands what they need to know before they sign an order. Changes nothing."""
+
+from __future__ import annotations
+
+import secrets
+from base64 import b64encode
+from contextlib import suppress
+from typing import Any
+
+from kairos_core.cluster import roles
+from kairos_core.cluster.ordered_state import draft_generation
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import View
+from kairos_core.errors import ControlError
+from kairos_core.ledger.buckets import DECISIONS, VALUES
+from kairos_core.ledger.entry import pack
+from kairos_core.model import PeerId
+from kairos_core.runtime.admin_requests import check_is_lost
+from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.runtime.reconciler_driver import ReconcilerDriver
+
+
+class OrderPreview:
+    """Answers with JSON types, as `api.orders` describes them."""
+
+    def __init__(self, driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
+        self._driver, self._reconciler = driver, reconciler
+        self._network_id = reconciler.spec.rules.network_id
+
+    def subject(self, peer: PeerId) -> dict[str, Any]:
+        """Describe a node: its names, the cluster that it follows, and how far its expulsion is."""
+        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        node, masters = view.nodes.get(peer), roles.masters(view, decision) if decision else set()
+        said = (row for (_, leaver, author), row in view.farewells.items() if leaver == peer and author in masters)
+        farewell = max(said, key=lambda each: (len(each.secrets or ()), each.is_done), default=None)
+        claim = self._latest_claim(peer)
+        return {
+            "peer": str(peer),
+            "name": node.name if node else "",
+            "node": node.node if node else "",
+            "is_me": peer == view.me,
+            "is_master": peer in masters,
+            "alive": peer in view.alive,
+            "cluster": self._described(view, claim) if claim else None,
+            "expulsion": dict(farewell.content) if farewell else None,
+            "values": sorted(entry.key for entry in self._driver.entries(VALUES) if entry.author == peer),
+            "time": int(self._driver.clock.now()),
+        }
+
+    def undisputed(self) -> dict[str, Any] | None:
+        """Describe the cluster if all nodes follow it and the operator has not confirmed one yet."""
+        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        if decision is None or view.confirmed is not None or set(view.claims.values()) != {decision}:
+            return None
+        return self._described(view, decision)
+
+    def next_generation(self, *, force: bool) -> dict[str, Any]:
+        """Describe a new cluster in place of a lost one. Raises ControlError."""
+        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        if not force:
+            check_is_lost(view, decision)
+        ha_masters = self._reconciler.spec.rules.ha_masters
+        if ha_masters is None and decision is not None:  # a bridge may have the token alone
+            ha_masters = decision.masters
+        draft = draft_generation(view, f"{self._network_id}-{secrets.token_hex(6)}", ha_masters)
+        if draft is None:
+            raise ControlError("no living node may be the first master. Name one: kairos role set NODE master")
+        return self._described(view, draft)
+
+    def _latest_claim(self, peer: PeerId) -> Decision | None:
+        """Return a node's cluster of any generation: one that began before the network had a key is in no view."""
+        claims = []
+        for entry in self._driver.entries(DECISIONS):
+            if (entry.author, entry.key.partition("/")[0]) == (peer, self._network_id):
+                with suppress(ValueError, KeyError, TypeError):
+                    claims.append(Decision.decode(entry.content))
+        return max(claims, key=lambda claim: claim.generation, default=None)
+
+    def _described(self, view: View, decision: Decision) -> dict[str, Any]:
+        masters = (decision.init, *decision.ha)
+        return {
+            "cluster_id": decision.cluster_id,
+            "generation": decision.generation,
+            "masters": [f"{view.nodes[p].name} ({p.short})" if p in view.nodes else p.short for p in masters],
+            "subject": f"{self._network_id}/{decision.generation}",
+            "body": b64encode(pack(decision.encode())).decode(),
+        }

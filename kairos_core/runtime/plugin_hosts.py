@@ -1,0 +1,383 @@
+"""The plugins' views of the node: a beacon for discoveries, a host for the transport, a host for networks."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kairos_core.cluster import leases as addresses
+from kairos_core.crypto.keyring import Keyring, NetworkKey
+from kairos_core.drops import Drop
+from kairos_core.errors import NetworkError, ProtocolError
+from kairos_core.interfaces import (
+    Discovery,
+    DiscoveryHost,
+    NetworkHost,
+    PeerLink,
+    RendezvousNames,
+    Stream,
+    TransportHost,
+)
+from kairos_core.interfaces.discovery_host import Receive, Send
+from kairos_core.ledger.buckets import LEASES
+from kairos_core.model import Address, PeerId, PodNetworks
+from kairos_core.node.replica import INTRODUCTION
+from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.runtime.last_lease import LastLease
+from kairos_core.runtime.leases import Leases
+
+if TYPE_CHECKING:
+    from kairos_core.trust.approvals import Approvals
+
+logger = logging.getLogger(__name__)
+
+KRPC = b"d"
+"""The first byte of a datagram of KRPC, a bencoded dictionary. Ours begin with their version, which is 1."""
+
+ALONE = 30.0
+"""Seconds without any peer after which the clock-free name is announced too: our clock may be wrong."""
+
+LEASE_PAUSE = 0.15
+"""Seconds between claiming an address and using it: time for a simultaneous claim of the same to arrive."""
+
+LONGEST_LEASE_PAUSE = 2.0
+"""Seconds to which that pause grows while claims keep losing."""
+
+
+@dataclass(frozen=True, slots=True)
+class SharedResources:
+    """The parts of the node that it lends to its discoveries."""
+
+    host: NodeTransportHost
+    send: Send
+    knock: Callable[[Address], None]
+    state_directory: Path
+    seen: Callable[[Address | None], None] = lambda _: None
+
+    @contextlib.contextmanager
+    def lane(self, receive: Receive) -> Iterator[Send]:
+        """Lend the socket. Raises NetworkError when another discovery has it."""
+        with self.host.lane(receive):
+            yield self.send
+
+
+@dataclass(frozen=True, slots=True)
+class NodeCallbacks:
+    """The answers that other parts of the node give to its discoveries and networks."""
+
+    waits: Callable[[], bool] = lambda: False
+    """Says whether this node votes, and no cluster is decided yet."""
+    goes_on: Callable[[], bool] = lambda: False
+    """Says whether there is a Kubernetes on this machine that goes on when the agent ends."""
+    pods: Callable[[], PodNetworks | None] = PodNetworks
+    """Says where the pods of this machine have their addresses."""
+    detour: Callable[[str, int, PeerId], Address | None] = lambda _service, _port, _peer: None
+    mapped: Callable[[int], Address | None] = lambda _port: None
+    discoveries: Collection[Discovery] = ()
+    """The discoveries, which may know where others see a socket of this machine."""
+    approvals: Approvals | None = None
+    wanted_addresses: tuple[str, ...] = ()
+    """The node addresses in the operator's arguments."""
+    leases: Leases | None = field(default=None, kw_only=True)
+    """The node's knowledge of VPN addresses. None: only the ledger is read."""
+
+
+BARE = NodeCallbacks()
+"""The surroundings in a node without Kubernetes, discoveries and orders."""
+
+
+class NodeDiscoveryHost(DiscoveryHost):
+    """Announces this node's port under the names of the epoch."""
+
+    def __init__(  # noqa: PLR0913 - the last two are optional
+        self,
+        keyring: Keyring,
+        driver: GossipDriver,
+        port: int,
+        found: Callable[[Address], None],
+        loan: SharedResources | None = None,
+        *,
+        around: NodeCallbacks = BARE,
+    ) -> None:
+        self.port = port
+        self._keyring, self._driver, self._found, self._loan = keyring, driver, found, loan
+        self._started = time.monotonic()
+        self._around = around
+
+    @property
+    def is_waiting(self) -> bool:
+        return self._around.waits()
+
+    @property
+    def is_needed(self) -> bool:
+        return self._around.goes_on()
+
+    @property
+    def mapped(self) -> Address | None:
+        return self._around.mapped(self.port)
+
+    @property
+    def is_alone(self) -> bool:
+        return self._driver.gossip.membership.size == 1
+
+    @property
+    def me(self) -> PeerId | None:
+        return self._driver.me
+
+    @property
+    def peers(self) -> Collection[PeerId]:
+        return self._driver.gossip.membership.members.keys()
+
+    @property
+    def state_directory(self) -> Path | None:
+        return self._loan.state_directory if self._loan is not None else None
+
+    def names(self) -> RendezvousNames:
+        is_alone = not self._driver.gossip.membership.alive() and time.monotonic() - self._started > ALONE
+        rendezvous = self._keyring.rendezvous(self._driver.clock.now(), join=is_alone)
+        return RendezvousNames(rendezvous.announce, rendezvous.accept)
+
+    async def changed(self) -> None:
+        before = self.names()
+        while self.names() == before:  # what changes is the wall clock, which tells nobody
+            now = self._driver.clock.now()
+            await asyncio.sleep(min(10.0, max(0.1, self._keyring.epoch_ends(now) - now)))
+
+    def found(self, address: Address) -> None:
+        self._found(address)
+
+    def knock(self, address: Address) -> None:
+        (self._loan.knock if self._loan is not None else self._found)(address)
+
+    def seen(self, address: Address | None) -> None:
+        if self._loan is not None:
+            self._loan.seen(address)
+
+    def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
+        publish_topic(self._driver, topic, value)
+
+    def published(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
+        return read_topic(self._driver, topic)
+
+    def dropped(self, drop: str) -> None:
+        self._driver.gossip.drops[drop] += 1
+
+    def secret(self, purpose: str) -> bytes:
+        return self._keyring.secret("discovery " + purpose)
+
+    def lane(self, receive: Receive) -> contextlib.AbstractContextManager[Send]:
+        return self._loan.lane(receive) if self._loan is not None else super().lane(receive)
+
+
+def publish_topic(driver: GossipDriver, topic: str, value: Mapping[str, Any] | None) -> None:
+    """Write this node's entry of a topic. Raises NetworkError."""
+    try:
+        driver.publish(topic, str(driver.me), value)
+    except ValueError as error:  # a limit of the ledger
+        raise NetworkError(str(error)) from error
+
+
+def read_topic(driver: GossipDriver, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
+    """Return each node's entry of a topic."""
+    return {entry.author: entry.content for entry in driver.entries(topic) if isinstance(entry.content, dict)}
+
+
+class NodeTransportHost(TransportHost):
+    """Passes what arrives to the driver and the sessions."""
+
+    def __init__(
+        self, driver: GossipDriver, keyring: Keyring, receive: Receive, accept: Callable[[Stream], None]
+    ) -> None:
+        self.identity, self._clock = driver.gossip.identity, driver.clock
+        self._keyring, self._drops = keyring, driver.gossip.drops
+        self.receive, self.accept = receive, accept
+        self._lane: Receive | None = None
+
+    def network_keys(self) -> tuple[NetworkKey, ...]:
+        return self._keyring.accepted(self._clock.now())
+
+    @contextlib.contextmanager
+    def lane(self, receive: Receive) -> Iterator[None]:
+        """Hand the datagrams that are KRPC to a discovery. Raises NetworkError when another one gets them."""
+        if self._lane is not None:
+            raise NetworkError(
+                "another discovery has the node's lane for KRPC. Name one of the two in p2p.plugins.disabled"
+            )
+        self._lane = receive
+        try:
+            yield
+        finally:
+            self._lane = None
+
+    def datagram_received(self, data: bytes, source: Address) -> None:
+        if self._lane is None or not data.startswith(KRPC):
+            self.receive(data, source)
+            return
+        try:
+            self._lane(data, source)
+        except ProtocolError as error:
+            self._drops[error.drop] += 1
+        except Exception:  # a plugin's mistake must not end the lane, nor let a stranger fill the log
+            if not self._drops[Drop.UNHANDLED]:
+                logger.exception("a discovery failed with a datagram")
+            self._drops[Drop.UNHANDLED] += 1
+
+    def stream_accepted(self, stream: Stream) -> None:
+        self.accept(stream)
+
+    def dropped(self, drop: str) -> None:
+        self._drops[drop] += 1
+
+
+class NodeNetworkHost(NetworkHost):
+    """A network's window on the ledger. One for each attachment; `guard` returns when a lease is lost."""
+
+    def __init__(
+        self, driver: GossipDriver, keyring: Keyring, state_directory: Path, around: NodeCallbacks = BARE
+    ) -> None:
+        self.identity = driver.gossip.identity
+        self.state_directory = state_directory
+        self._driver, self._keyring = driver, keyring
+        self._last_lease = LastLease(state_directory, driver.me)
+        self._leases = around.leases or Leases(driver)
+        self._leased: list[tuple[IPv4Network, IPv4Address]] = []
+        self._around, self._is_lost = around, False
+        self.is_outdated = False
+        """Whether the attachment is to be renewed, with the address that it has."""
+
+    @property
+    def is_needed(self) -> bool:
+        return self._around.goes_on() and not self._is_lost
+
+    @property
+    def pods(self) -> PodNetworks | None:
+        return self._around.pods()
+
+    async def outside_of(self, udp: socket.socket) -> Address | None:
+        for discovery in self._around.discoveries:
+            if (address := await discovery.outside_of(udp)) is not None:
+                return address
+        return None
+
+    def mapped(self, port: int) -> Address | None:
+        return self._around.mapped(port)
+
+    def secret(self, purpose: str) -> bytes:
+        return self._keyring.secret("network " + purpose)
+
+    def current_secret(self, purpose: str) -> bytes:
+        return self._keyring.current_secret("network " + purpose)
+
+    def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
+        publish_topic(self._driver, topic, value)
+
+    def published(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
+        entries = read_topic(self._driver, topic)
+        return self._around.approvals.filter(topic, entries) if self._around.approvals else entries
+
+    def links(self) -> tuple[PeerLink, ...]:
+        members = self._driver.gossip.membership.members.values()
+        return tuple(PeerLink(member.peer, member.address, member.alive) for member in members)
+
+    def leases(self, pool: IPv4Network) -> Mapping[IPv4Address, PeerId]:
+        return self._leases.holders(pool)
+
+    async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None, *, guest: str = "") -> IPv4Address:
+        self._leases.pool = pool
+        await self._introduction()
+        if not guest and not self._claimed(pool, guest):  # at the door we cannot see which addresses are free
+            await self._driver.admitted.wait()
+        pause = LEASE_PAUSE
+        while True:
+            address = self._candidate(pool, wanted, guest)
+            if self._claim(pool, address, guest):
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, LONGEST_LEASE_PAUSE)
+            if self.leases(pool).get(address) == self._driver.me:
+                if not guest:
+                    self._leased.append((pool, address))
+                    self._last_lease.save(address)
+                self._release_others(pool, address, guest)
+                return address
+
+    def release(self, pool: IPv4Network, guest: str) -> None:
+        self._release_others(pool, None, guest)
+
+    def changes(self) -> AsyncIterator[None]:
+        return self._driver.changes()
+
+    def dropped(self, drop: str, count: int = 1) -> None:
+        self._driver.gossip.drops[drop] += count
+
+    def detour(self, service: str, port: int, peer: PeerId) -> Address | None:
+        return self._around.detour(service, port, peer)
+
+    def renew(self) -> None:
+        self.is_outdated = True
+        self._driver.wake()
+
+    async def guard(self) -> None:
+        """Watch over the attachment; return when a lease is lost to another node, or it is to be renewed."""
+        async for _ in self._driver.changes():
+            if self.is_outdated:
+                return
+            if any(self.leases(pool).get(address) != self._driver.me for pool, address in self._leased):
+                self._is_lost = True
+                return
+
+    async def _introduction(self) -> None:
+        """Wait for the first peer's ledger, so that we see the leases that exist."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(INTRODUCTION):
+                await self._driver.introduced.wait()
+
+    def _candidate(self, pool: IPv4Network, wanted: IPv4Address | None, guest: str) -> IPv4Address:
+        """Withdraw the claims that we have lost, and return the address to claim. Raises NetworkError."""
+        me, held = self._driver.me, self.leases(pool)
+        for address in self._claimed(pool, guest):
+            if held.get(address) != me:
+                self._driver.publish(LEASES, f"{address}/{me}", None)
+        mine = self._claimed(pool, guest)
+        if wanted is not None and wanted not in pool:
+            raise NetworkError(f"the address {wanted} is not one of {pool}. Choose one of the pool, or another pool")
+        if mine and wanted in (None, *mine):
+            return wanted or min(mine)
+        last = None if guest else self._last_lease.load()
+        if last and wanted in (None, last) and pool[0] < last < pool[-1] and self._leases.would_regain(last):
+            return last
+        if wanted is not None:
+            self._leases.require_available(pool, wanted, guest)
+            return wanted
+        reserved = self._leases.reserved(pool)
+        own = None if guest else addresses.held_by(me, reserved)
+        return own or addresses.free_address(pool, me, {**reserved, **held}) or self._leases.last_resort(pool)
+
+    def _claim(self, pool: IPv4Network, address: IPv4Address, guest: str) -> bool:
+        """Publish a claim unless we have one; return whether it is new."""
+        if address in self._claimed(pool, guest):
+            return False
+        # Older versions compare only weights. This keeps them from giving a node's address to a bridge.
+        claim = addresses.Claim(address, self._driver.me, 0, -1 if self._leases.is_bridge else 0, guest)
+        if address in self._leases.abandoned(pool):
+            self._leases.outweigh(claim, (each for each in self._leases.claims() if each.address == address))
+        else:
+            self._driver.publish(LEASES, claim.holding.key, claim.value)
+        return True
+
+    def _claimed(self, pool: IPv4Network, guest: str) -> list[IPv4Address]:
+        """Return what this node claims for a guest; for the empty name, what it claims for itself."""
+        mine = (claim for claim in self._leases.claims() if claim.peer == self._driver.me and claim.guest == guest)
+        return [claim.address for claim in mine if claim.address in pool]
+
+    def _release_others(self, pool: IPv4Network, kept: IPv4Address | None, guest: str) -> None:
+        for address in self._claimed(pool, guest):
+            if address != kept:
+                self._driver.publish(LEASES, f"{address}/{self._driver.me}", None)

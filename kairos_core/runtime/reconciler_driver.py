@@ -1,0 +1,201 @@
+"""Drives the pure node's steering: gives it observations, saves its promises, and hands its plans to the engine."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import replace
+
+from kairos_core.cluster.actions import Actions, Spec
+from kairos_core.cluster.durable_state import DurableState, Leaving
+from kairos_core.cluster.join_target import live_servers
+from kairos_core.cluster.node_removal import NodeRemoval
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import RemovalStatus, Report, View
+from kairos_core.errors import StoreError
+from kairos_core.health.events import History
+from kairos_core.health.summary import Situation
+from kairos_core.interfaces import Engine
+from kairos_core.node.ready import Ready
+from kairos_core.node.reconciler import SAVE_AGAIN, Observation, Reconciler, pause_after
+from kairos_core.runtime.engines import EngineRunner
+from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.runtime.networks import Attachments
+from kairos_core.runtime.node_removal import NodeRemovalDriver
+
+logger = logging.getLogger(__name__)
+
+
+class ReconcilerDriver:
+    """Runs the controller of one node whenever something has changed, or when it asked to be woken."""
+
+    def __init__(
+        self,
+        driver: GossipDriver,
+        steering: Reconciler,
+        save: Callable[[DurableState], None],
+        attachments: Attachments,
+        engine: Engine | None,
+    ) -> None:
+        self.steering, self.vault, self.attachments = steering, steering.vault, attachments
+        self.engine = EngineRunner(engine, driver.wake) if engine is not None else None
+        self.expeller = NodeRemovalDriver(engine, self._bid_farewell) if engine is not None else None
+        self.left = asyncio.Event()  # the cluster has no trace of this machine, which may leave now
+        self.milestones: dict[str, float] = {"started": time.time()}
+        self.history = History()
+        self.save_error: str | None = None
+        self._driver, self._save = driver, save
+        self._wake: asyncio.TimerHandle | None = None
+        self._turn = asyncio.Lock()
+
+    @property
+    def spec(self) -> Spec:
+        """The role and the rules that this node is configured for."""
+        return self.steering.spec
+
+    @property
+    def actions(self) -> Actions:
+        """The controller's last actions that have taken effect."""
+        return self.steering.actions
+
+    @property
+    def view(self) -> View:
+        """The view of the controller's last run."""
+        return self.steering.view
+
+    @property
+    def report(self) -> Report:
+        """This node's report, with its whole message."""
+        return self.steering.report
+
+    @property
+    def refusal(self) -> str | None:
+        """The reason why an entry for other nodes could not be written."""
+        return self.steering.refusal
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        took = 0.0
+        async for _ in self._driver.changes(urgent=True):
+            await asyncio.sleep(pause_after(took))
+            began = time.thread_time()
+            try:
+                await self._once()
+                self.save_error = None
+            except StoreError as error:
+                # Nothing is published that is not saved: the node stands still until the disk works again.
+                if self.save_error is None:
+                    logger.error("%s", error)
+                self.save_error = str(error)
+                self._wake_in(SAVE_AGAIN)
+            except Exception:  # a mistake of ours must not end the node: the next look may go well
+                logger.exception("the controller failed")
+                self._wake_in(SAVE_AGAIN)
+            took = time.thread_time() - began
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether this node votes, and no cluster is decided yet."""
+        return self.spec.rules.votes and self.actions.decision is None
+
+    def look(self) -> View:
+        """Read the ledger as it is now."""
+        self._driver.tick()
+        return self.steering.look()
+
+    async def recall(self) -> None:
+        """Check this node's old entries for signs of a lost disk, before new ones replace them. Raises StoreError."""
+        async with self._turn:
+            self._driver.tick()
+            self.steering.recall()
+            await self._flush()
+
+    async def adopt(self, decision: Decision) -> None:
+        """Give up the cluster that this node has, and join this one. On return that is saved. Raises StoreError."""
+        async with self._turn:
+            self._driver.tick()
+            self.steering.adopt(decision)
+            await self._flush()
+
+    async def leave(self, how: Leaving) -> None:
+        """Let this machine leave the network for good. On return that is saved. Raises StoreError."""
+        async with self._turn:
+            self._driver.tick()
+            self.steering.leave(how)
+            await self._flush()
+
+    async def _once(self) -> None:
+        async with self._turn:
+            if self.steering.may_step:
+                self._driver.tick()
+                self.steering.step(self._observe())
+                if (actions := (await self._flush()).actions) is not None:
+                    self._carry_out(actions)
+
+    def _observe(self) -> Observation:
+        attached, runner = self.attachments, self.engine
+        attached.settle()
+        seen = Observation(attached.used, attached.lan, attached.address, attached.error)
+        if runner is None:
+            return seen
+        return replace(seen, engine=runner.status, is_dismissed=runner.is_dismissed, is_stopped=runner.is_stopped)
+
+    async def _flush(self) -> Ready:
+        """Save the state that the last input asks for, if any, and return the `Ready` after it. Raises StoreError."""
+        try:
+            ready = self._driver.flush()
+            if ready.durable is None:
+                return ready
+            await asyncio.get_running_loop().run_in_executor(None, self._save, ready.durable)
+        except BaseException:  # cancelled too: the steering must not wait for ever
+            self.steering.save_failed()
+            raise
+        self._driver.tick()
+        self.steering.saved()
+        return self._driver.flush()
+
+    def _carry_out(self, actions: Actions) -> None:
+        self._command(actions)
+        self._note_milestones(actions)
+        self.history.note(Situation(self.view, actions.decision), time.time())
+        if actions.phase == "left":
+            self.left.set()
+        self._wake_in(actions.wake_at - time.monotonic())
+
+    def _command(self, actions: Actions) -> None:
+        """Give the engine and the expeller their orders."""
+        if self.engine is not None and actions.decision is not None:
+            self.engine.use_servers(live_servers(self.view, actions.decision))
+        if self.engine is not None and actions.dismiss:
+            self.engine.dismiss()
+        elif self.engine is not None and actions.stop:
+            self.engine.stop()
+        elif self.engine is not None and actions.plan is not None:
+            self.engine.follow(actions.plan)
+        if self.expeller is not None:
+            self.expeller.kubeconfig = actions.local.engine.kubeconfig
+            self.expeller.want(actions.expel)
+
+    def _bid_farewell(self, who: NodeRemoval, farewell: RemovalStatus) -> None:
+        self._driver.tick()
+        self.steering.bid_farewell(who, farewell)
+        self._driver.flush()
+
+    def _note_milestones(self, actions: Actions) -> None:
+        reached = {
+            "discovered": bool(self._driver.gossip.membership.alive()),
+            "role": actions.role is not None,
+            "attached": self.attachments.used is not None,
+            "engine": actions.local.engine.state.value == "ready",
+        }
+        for name, is_reached in reached.items():
+            if is_reached:
+                self.milestones.setdefault(name, time.time())
+
+    def _wake_in(self, seconds: float) -> None:
+        if self._wake is not None:
+            self._wake.cancel()
+        delay = min(max(seconds, 0.0), 3600.0)
+        self._wake = asyncio.get_running_loop().call_later(delay, self._driver.wake)

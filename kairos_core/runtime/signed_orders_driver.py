@@ -1,0 +1,126 @@
+"""Drives the pure node's governance, and keeps the operator's orders in a file."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from kairos_core.errors import ProtocolError, StoreError
+from kairos_core.host.files import write_whole
+from kairos_core.model import PeerId
+from kairos_core.node.signed_orders import SignedOrders
+from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.runtime.order_preview import OrderPreview
+from kairos_core.runtime.reconciler_driver import ReconcilerDriver
+from kairos_core.trust.approvals import Approvals
+from kairos_core.trust.signed_orders import OrderBook
+
+logger = logging.getLogger(__name__)
+
+
+class OrderFile:
+    """The saved orders of a machine: one in each line, so a damaged line costs no other."""
+
+    def __init__(self, state: Path, network: bytes, operator: PeerId, former: Iterable[PeerId] = ()) -> None:
+        """Load the orders into `book`. Raises StoreError when their file is there and cannot be read."""
+        self.book = OrderBook(operator, network, former)
+        self.error: str | None = None  # of the last save
+        self._file = state / f"orders-{network.hex()[:8]}"
+        self._load()
+
+    def save(self, raws: Iterable[bytes]) -> bool:
+        """Replace the saved orders, and say whether that has worked."""
+        try:
+            write_whole(self._file, "".join(f"{raw.hex()}\n" for raw in raws).encode())
+        except OSError as error:
+            self.error = f"{self._file} cannot be saved: {error.strerror}. Free some space, or check the disk"
+            logger.error("%s", self.error)
+        else:
+            self.error = None
+        return self.error is None
+
+    def _load(self) -> None:
+        try:
+            lines = self._file.read_bytes().split()
+        except FileNotFoundError:
+            return
+        except OSError as error:
+            raise StoreError(f"cannot read {self._file}: {error.strerror}. Check its owner and the disk") from error
+        for number, line in enumerate(lines, 1):
+            try:
+                self.book.restore(bytes.fromhex(line.decode()))
+            except (ValueError, ProtocolError):
+                logger.error("line %d of %s is damaged or signed by another key, and is left out", number, self._file)
+
+
+def record_operator(state: Path, network: bytes, operator: PeerId, of_token: PeerId | None) -> list[PeerId]:
+    """Return all operator's keys that this machine has trusted, and save `operator` among them. Raises StoreError.
+
+    The token's key needs no record.
+    """
+    file, keys = state / f"operators-{network.hex()[:8]}", [of_token] if of_token else []
+    try:
+        for word in file.read_text(errors="replace").split() if file.exists() else ():
+            with suppress(ValueError):  # the orders of a damaged key are logged as left out
+                keys.append(PeerId.parse(word))
+    except OSError as error:
+        raise StoreError(f"cannot read {file}: {error.strerror}. Check its owner and the disk") from error
+    if operator not in keys:
+        keys.append(operator)
+        try:
+            write_whole(file, "".join(f"{key}\n" for key in dict.fromkeys(keys)).encode())
+        except OSError as error:  # a full disk must not stop the agent; the next start tries again
+            logger.error("cannot save %s: %s. Free some space, or check the disk", file, error.strerror)
+    return list(dict.fromkeys(keys))
+
+
+class SignedOrdersDriver:
+    """Connects the governance of one node to its disk and its event loop."""
+
+    def __init__(self, governance: SignedOrders, file: OrderFile, driver: GossipDriver, *, guards_routes: bool) -> None:
+        self.book, self.approvals = governance.book, Approvals(governance.book, guards_routes)
+        self._governance, self._file, self._driver = governance, file, driver
+
+    @property
+    def save_error(self) -> str | None:
+        """The reason why the orders are not on disk."""
+        return self._file.error
+
+    def drafts(self, reconciler: ReconcilerDriver) -> OrderPreview:
+        """Return the answers that the operator's commands need before they sign."""
+        return OrderPreview(self._driver, reconciler)
+
+    def give(self, raws: Sequence[bytes]) -> None:
+        """Take all of the operator's orders or none; publish and save them. Raises ControlError, StoreError."""
+        self._driver.tick()
+        self._governance.give(raws)
+        self.flush()
+        if self.save_error:
+            raise StoreError(f"the order is given, but {self.save_error}")
+
+    def flush(self) -> None:
+        """Carry out the node's `Ready` after an input that may have brought orders."""
+        if (raws := self._driver.flush().orders) is not None:
+            is_on_disk = self._file.save(raws)
+            self._driver.tick()
+            self._governance.saved(is_on_disk=is_on_disk)
+            self._driver.flush()
+
+    async def run(self) -> None:
+        """Run the timer of the governance until cancelled."""
+        while True:
+            self._driver.tick()
+            self._governance.handle_timer()
+            self.flush()
+            await self._driver.until(self._governance.next_timer)
+
+    async def sweep(self, reconciler: ReconcilerDriver) -> None:
+        """Wait for a revocation, then keep strangers out of Kubernetes until cancelled."""
+        async for _ in self._driver.changes():
+            if self.book.revoked:
+                break
+        from kairos_core.runtime.unknown_nodes import sweep_strangers  # noqa: PLC0415 - few networks ever need it
+
+        await sweep_strangers(reconciler, self.book, self._driver.clock)

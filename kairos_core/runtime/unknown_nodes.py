@@ -1,0 +1,51 @@
+"""Lets a ready master delete the nodes of strangers, from the first revocation on."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+
+from kairos_core.cluster.view import Report
+from kairos_core.errors import EngineError
+from kairos_core.kubernetes.unknown_nodes import UnknownNodes
+from kairos_core.ledger.entry import LEASE
+from kairos_core.model import EngineState
+from kairos_core.node.network_time import NetworkTime
+from kairos_core.runtime.reconciler_driver import ReconcilerDriver
+from kairos_core.trust.signed_orders import REVOKE, OrderBook, revoked_at
+
+logger = logging.getLogger(__name__)
+
+SWEEP_INTERVAL = 5.0
+"""Seconds between two lists of the nodes. A stranger stays up to twice as long; lowering it loads the API server."""
+
+MAX_AGE = LEASE / 2
+"""Seconds after its creation from which a node is left alone: it may be that of a member which the ledger forgot."""
+
+
+def sweep_start(book: OrderBook, known_for: float, unix_now: float, offset: float = 0.0) -> float:
+    """Return the creation time from which unknown nodes are deleted: that of the first revocation.
+
+    The result and `unix_now` are by this machine's clock, like Kubernetes' timestamps; `offset` leads from there to
+    network time. Whatever a revocation says, it is at least as old as the `known_for` seconds since this node saw it.
+    """
+    stated = min(map(revoked_at, book.of(REVOKE).values())) - offset
+    return max(min(stated, unix_now - known_for), unix_now - MAX_AGE)
+
+
+async def sweep_strangers(reconciler: ReconcilerDriver, book: OrderBook, clock: NetworkTime | None = None) -> None:
+    """Run from the moment at which the book holds a revocation until cancelled."""
+    strangers, started = UnknownNodes(), time.monotonic()
+    while True:
+        await asyncio.sleep(SWEEP_INTERVAL)
+        engine, view = reconciler.actions.local.engine, reconciler.view
+        if engine.state is not EngineState.READY or engine.kubeconfig is None:
+            continue
+        members = {n.node.lower(): view.reports.get(peer, Report()).address for peer, n in view.nodes.items() if n.node}
+        since = sweep_start(book, time.monotonic() - started, time.time(), clock.offset if clock else 0.0)
+        try:
+            for name in await strangers.sweep(engine.kubeconfig.get_secret_value(), members, since):
+                logger.warning("deleted the node %s, which is no member's. Close port 6443 to strangers", name)
+        except EngineError as error:
+            logger.error("%s", error)

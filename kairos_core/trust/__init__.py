@@ -1,0 +1,1 @@
+"""Signed orders, secret rotation, and the enrollment of new machines. No I/O."""

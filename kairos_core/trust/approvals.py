@@ -1,0 +1,56 @@
+"""Leaves the guests and routes that the operator has not approved out of what networks read. Pure.
+
+The node filters, and not each VPN plugin, so that plugins which know nothing of orders obey them too.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from kairos_core.guest_access import read_guests, write_guests
+from kairos_core.ledger.buckets import VPN_PEERS
+from kairos_core.model import PeerId
+from kairos_core.trust.signed_orders import GUEST, ROUTES, Order, OrderBook
+
+VPN = "vpn"
+"""The topic in which a node offers the networks behind it."""
+
+Topic = Mapping[PeerId, Mapping[str, Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class Approvals:
+    """The orders on the VPN. `guards_routes`: this node has `p2p.vpn.accept_routes: approved`."""
+
+    book: OrderBook
+    guards_routes: bool = False
+
+    def filter(self, topic: str, entries: Topic) -> Topic:
+        """Return the entries of a topic with their approved parts only."""
+        if topic == VPN_PEERS:
+            return {peer: self._with_guests(value) for peer, value in entries.items()}
+        if topic == VPN and self.guards_routes:
+            return {peer: _with_routes(value, self.book.get(ROUTES, str(peer))) for peer, value in entries.items()}
+        return entries
+
+    def guest(self, name: object, key: object) -> Order | None:
+        """Return the order that admits a guest of this name and public key (bytes, or base64)."""
+        order = self.book.get(GUEST, b64encode(key).decode() if isinstance(key, bytes) else str(key))
+        return order if order is not None and name and order.body.get("name") == name else None
+
+    def _with_guests(self, entry: Mapping[str, Any]) -> dict[str, Any]:
+        """Return an entry with only approved guests. An order's `allow` replaces that of the admitting node."""
+        guests = {
+            name: {**_with_routes(guest, order), **({"allow": order.body["allow"]} if "allow" in order.body else {})}
+            for name, guest in read_guests(entry).items()
+            if isinstance(guest, dict) and (order := self.guest(name, guest.get("key")))
+        }
+        return {field: value for field, value in entry.items() if field != "restricted"} | write_guests(guests)
+
+
+def _with_routes(value: Mapping[str, Any], order: Order | None) -> Mapping[str, Any]:
+    offered, approved = value.get("routes"), order.body.get("routes", ()) if order else ()
+    return {**value, "routes": [route for route in offered if route in approved] if isinstance(offered, list) else []}

@@ -1,0 +1,115 @@
+"""Reads the operator's orders from the ledger, and chooses those that this node publishes there. Pure.
+
+Entries live for a day, and the operator is offline. So every node keeps all orders, and sees to it that its ledger
+holds a copy of each: `orders/<hash of the order>/<carrier>`. Where there is none, it waits for a moment that differs
+from node to node, and publishes one. No node relies on a chosen carrier, since a hostile member can invent identities
+until it is chosen. Such a member
+
+- cannot delete or shadow a copy: only its author writes a key, and a copy counts only if it has the order's very bytes;
+- cannot crowd an order out: a full ledger still takes an order that is news, and this node's own copies.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from itertools import islice
+
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError
+from kairos_core.ledger.buckets import ORDERS
+from kairos_core.ledger.entry import LEASE, Entry
+from kairos_core.ledger.ledger import Ledger
+from kairos_core.model import PeerId
+from kairos_core.trust.signed_orders import Order, OrderBook
+
+COPIES = 3
+"""Copies of an order beyond which carriers withdraw theirs. Raising it costs every node memory."""
+
+LEASE_LEFT = LEASE / 4
+"""Seconds that another's copy must still be valid to count: living authors renew theirs long before."""
+
+LEAST_WAIT, WAIT_PER_NODE, LONGEST_WAIT = 2.0, 0.5, 60.0
+"""Seconds before a missing copy is published: at least, for each living node, and at most. Lowering them lets more
+nodes publish the same order; raising them lets newcomers wait longer."""
+
+MAX_COPIES_AT_ONCE = 32
+"""Entries that one plan publishes: well within what readers take from one author at once."""
+
+
+class OrderPublisher:
+    """Keeps a book of orders and the ledger in step."""
+
+    def __init__(self, ledger: Ledger, book: OrderBook, me: PeerId) -> None:
+        self.book, self._me, self._drops = book, me, ledger.drops
+        self._copies: dict[bytes, dict[str, Entry]] = {}  # by signed order, then by key
+        self._due: dict[bytes, float] = {}  # when this node publishes an order that has no copy (monotonic)
+        ledger.is_exempt = self._is_exempt
+        ledger.follow(self._note)
+
+    @property
+    def next_plan(self) -> float:
+        """The monotonic time at which a missing copy is due."""
+        return min(self._due.values(), default=float("inf"))
+
+    def give(self, raw: bytes) -> Order | None:
+        """Take an order from the operator, which the next plan publishes without waiting. Raises ProtocolError."""
+        order = self.book.take(raw)
+        self._due[raw] = float("-inf")
+        return order
+
+    def plan(self, living: int, now: float, unix_now: float) -> dict[str, bytes | None]:
+        """Return the values to publish in `orders` by key; None deletes. `living` is the number of living peers."""
+        self.book.expire(unix_now)
+        valid = dict.fromkeys(order.raw for order in self.book if not self.book.is_inherited(order))
+        missing = (raw for raw in valid if not self._carriers(raw, unix_now))
+        self._due = {raw: self._due[raw] if raw in self._due else now + self._wait(raw, living) for raw in missing}
+        changes: dict[str, bytes | None] = {self._key(raw): raw for raw, due in self._due.items() if due <= now}
+        for raw, copies in self._copies.items():
+            for key in (key for key, entry in copies.items() if entry.author == self._me):
+                if raw not in valid or self._me not in self._carriers(raw, unix_now)[:COPIES]:
+                    changes[key] = None
+        return dict(islice(changes.items(), MAX_COPIES_AT_ONCE))
+
+    def _carriers(self, raw: bytes, unix_now: float) -> list[PeerId]:
+        copies = self._copies.get(raw, {}).values()
+        return sorted({e.author for e in copies if e.author == self._me or e.expires_at > unix_now + LEASE_LEFT})
+
+    def _key(self, raw: bytes) -> str:
+        return f"{hashlib.blake2b(raw, digest_size=8).hexdigest()}/{self._me}"
+
+    def _wait(self, raw: bytes, living: int) -> float:
+        share = int.from_bytes(hashlib.blake2b(raw, digest_size=2, key=self._me.public_key).digest()) / (1 << 16)
+        return LEAST_WAIT + share * min(LONGEST_WAIT, WAIT_PER_NODE * living)
+
+    def _note(self, entry: Entry, *, stands: bool) -> None:
+        raw = _order_in(entry)
+        if raw is None:
+            return
+        if not stands:
+            copies = self._copies.get(raw, {})
+            if copies.pop(entry.key, None) and not copies:
+                del self._copies[raw]
+            return
+        try:
+            self.book.take(raw)
+        except ProtocolError:
+            self._drops[Drop.BAD_ORDER] += 1
+        else:
+            self._copies.setdefault(raw, {})[entry.key] = entry
+            if entry.author == self._me:
+                self._due.pop(raw, None)
+
+    def _is_exempt(self, entry: Entry, unix_now: float) -> bool:
+        """Say whether a full ledger takes an entry all the same: that happens twice for an order at most."""
+        raw = _order_in(entry)
+        if raw is None or entry.author == self._me:
+            return raw is not None
+        try:
+            order = self.book.check(raw)
+        except ProtocolError:
+            return False
+        return order is not None and not order.is_over(unix_now)
+
+
+def _order_in(entry: Entry) -> bytes | None:
+    return entry.content if entry.bucket == ORDERS and isinstance(entry.content, bytes) else None

@@ -1,0 +1,100 @@
+"""Keeps one node's keyring at the secret that the operator's orders name, and tells members from outsiders. Pure.
+
+The node saves no secret: its identity opens the saved orders again at each start. A node that cannot open all heads
+*waits at the door*. It then uses a key that nobody shares, since the old one is what a thief has.
+"""
+
+from __future__ import annotations
+
+import hmac
+
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import Terms
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError
+from kairos_core.ledger.entry import Entry, pack, unpack
+from kairos_core.model import PeerId
+from kairos_core.trust.secret_versions import SecretHistory, era_id, has_inherited_secret, read_lineage
+from kairos_core.trust.signed_orders import ERA, REVOKE, OrderBook
+
+PROOF = "proof"
+"""The field of a `peers` entry by which its author shows that it has the current secret."""
+
+
+class SecretRotation:
+    """The secrets that one node has. Call `update` at the start, and whenever new orders are saved."""
+
+    def __init__(self, keyring: Keyring, book: OrderBook, terms: Terms, *identities: Identity) -> None:
+        """`identities` open secrets: the node's own, and on a bridge the operator's key."""
+        self.book, self.lineage, self.is_waiting = book, SecretHistory(), False
+        self.eras: tuple[str, ...] = ()
+        """The names of the eras whose secrets make the current one; none while the first token holds."""
+        self.is_inherited = False
+        """Whether a former operator's key made the current secret."""
+        self.needs_approval = terms.approve
+        self.keyring, self._identities = keyring, identities
+        self._of_token = {era_id(secret): secret for secret in terms.secrets}
+
+    def update(self) -> bool:
+        """Read the orders again; return whether the keyring has switched to another secret."""
+        before = self.keyring.switches
+        secrets = self._secrets()
+        self.eras, self.is_inherited = tuple(sorted(secrets)), has_inherited_secret(self.book)
+        self.is_waiting = None in secrets.values() or (self.needs_approval and not secrets)
+        if self.is_waiting:
+            self.keyring.switch(self._identities[0].secret("waiting", self.book.network))
+        elif secrets:
+            self.keyring.switch(b"".join(secrets[name] or b"" for name in self.eras))
+        return self.keyring.switches != before
+
+    def _secrets(self) -> dict[str, bytes | None]:
+        lineage = read_lineage(self.book)
+        if not self._of_token.keys() <= lineage.ids:  # the token is newer than these orders
+            return dict(self._of_token)
+        self.lineage = lineage
+        self.book.retire(lineage.past)
+        return {
+            era.id: self._of_token.get(era.id) or next(filter(None, map(era.open, self._identities)), None)
+            for era in lineage.heads
+        }
+
+    def proof(self, peer: PeerId, operator: PeerId | None = None) -> bytes:
+        """Return the proof that a peer has the current secret, and trusts `operator` (default: this node's key)."""
+        subject = (operator or self.book.operator).public_key + peer.public_key
+        return hmac.digest(self.keyring.current_secret("membership"), subject, "sha256")[:16]
+
+    def is_proven(self, introduction: Entry | None, operator: PeerId | None = None) -> bool:
+        """Say whether a `peers` entry shows that its author has the current secret."""
+        if introduction is None or not isinstance(introduction.content, dict):
+            return False
+        proof = introduction.content.get(PROOF)
+        return isinstance(proof, bytes) and hmac.compare_digest(proof, self.proof(introduction.author, operator))
+
+    def counts(self, peer: PeerId, introduction: Entry | None) -> bool:
+        """Say whether a peer is a member: it shows the current secret, or gets it when it returns.
+
+        A machine that was cut off during a rotation may bring entries of identities that a thief made with the old
+        token. Those have neither. A member may still trust a former operator's key.
+        """
+        keys = (self.book.operator, *self.book.former)
+        return not self.eras or peer in self.lineage.recipients or any(self.is_proven(introduction, k) for k in keys)
+
+    def bundle(self) -> bytes:
+        """Encode the orders that the door hands out: those of the heads, and the revocations.
+
+        A reader stops at the first order of another key, so inherited orders and others are never mixed.
+        """
+        heads = self.lineage.heads
+        orders = [order for era in heads for order in (self.book.of(ERA)[era.id], *era.seals)]
+        orders += self.book.of(REVOKE).values()
+        raws = sorted(order.raw for order in orders if self.book.is_inherited(order) == self.is_inherited)
+        return pack(raws) if heads else b""
+
+
+def decode_bundle(bundle: bytes) -> list[bytes]:
+    """Return the orders in a door's bundle, not yet verified. Raises ProtocolError (malformed)."""
+    raws = unpack(bundle)
+    if not isinstance(raws, list) or not all(isinstance(raw, bytes) for raw in raws):
+        raise ProtocolError(Drop.MALFORMED, "orders at the door")
+    return raws

@@ -1,0 +1,179 @@
+"""Orders: statements that the operator has signed, and the book in which a node keeps the valid ones. Pure.
+
+    order  = msgpack [1, kind, subject, serial u64, body]
+    signed = order | Ed25519("kairos order 1" | network id | order)
+
+An order proves itself, so any member may pass it on, and none can change it. Of two orders with one kind and subject
+the higher serial holds. No order undoes a revocation. Kinds that this version does not know are kept and passed on.
+
+After the operator's key is replaced, the orders that a node has saved stay in force there as *inherited* ones.
+Otherwise it would forget its revocations and fall back to the first secret. A former key may be stolen, so its orders
+are never accepted from the network, and any order of the current key replaces an inherited one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from kairos_core.crypto.identity import Identity, is_signed_by
+from kairos_core.drops import Drop
+from kairos_core.errors import ProtocolError
+from kairos_core.ledger.entry import SIGNATURE, pack, unpack
+from kairos_core.model import PeerId
+
+REVOKE = "revoke"  # <peer id> {name, node, at}: this machine is no member any more
+ERA = "era"  # the network has a new secret
+SEAL = "seal"  # that secret, sealed to machines
+ADMIT = "admit"  # a machine at the door may come in
+ROLE = "role"  # <peer id> {role}: the role of a node; "" lets the network decide
+LEAD = "lead"  # <peer id> {may}: this node may take the place of a lost master
+GENERATION = "generation"  # <network id>/<generation> {a decision}: this is the cluster of that generation
+OPERATOR = "operator"  # <peer id> {until}: this bridge gets the kubeconfig
+GUEST = "guest"  # <public key> {name, routes, allow}: this stock WireGuard peer may use the VPN
+ROUTES = "routes"  # <peer id> {routes}: this node may offer these subnets
+VALUE = "value"  # <key> {value}: the operator's own entry of `values`; an empty body withdraws it
+
+FORMAT = 1
+MAX_ORDER = 16_000
+"""Bytes of a signed order: it must fit the value of one ledger entry."""
+
+OF_ERAS = (ERA, SEAL, ADMIT)
+"""The kinds that describe a secret. It is derived from the key that signed them."""
+
+_CONTEXT = b"kairos order 1"
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """One order of the operator. `raw` holds its signed bytes, and is empty before it is signed."""
+
+    kind: str
+    subject: str
+    serial: int
+    body: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    raw: bytes = field(default=b"", repr=False)
+
+    def is_over(self, unix_now: float) -> bool:
+        """Say whether the time in the body's `until` has passed. A revocation never ends."""
+        until = self.body.get("until")
+        return self.kind != REVOKE and isinstance(until, int) and until <= unix_now
+
+
+def sign_order(order: Order, key: Identity, network: bytes) -> Order:
+    """Return the order with its signed bytes. Raises ValueError when it is over a limit."""
+    text = pack([FORMAT, order.kind, order.subject, order.serial, dict(order.body)])
+    try:
+        return decode_order(text + key.sign(_CONTEXT + network + text))
+    except ProtocolError as error:
+        raise ValueError(f"cannot sign the order {order.kind} {order.subject}: {error}") from error
+
+
+def decode_order(raw: bytes) -> Order:
+    """Decode an order without verifying its signature. Raises ProtocolError (oversized, malformed)."""
+    if len(raw) > MAX_ORDER:
+        raise ProtocolError(Drop.OVERSIZED, "order")
+    match unpack(raw[:-SIGNATURE]):
+        case [int(version), str(kind), str(subject), int(serial), dict(body)] if version == FORMAT and serial >= 0:
+            return Order(kind, subject, serial, body, raw)
+    raise ProtocolError(Drop.MALFORMED, "order")
+
+
+def era_of(order: Order) -> str:
+    """Return the name of the era that an order of the kind ERA, SEAL or ADMIT belongs to."""
+    return order.subject.partition(".")[0]
+
+
+def revoked_at(order: Order) -> float:
+    """Return the network time of a revocation. Older ones have only their serial, from the clock of the signer."""
+    at = order.body.get("at")
+    return at if isinstance(at, int) else order.serial / 1000
+
+
+class OrderBook:
+    """The verified orders of one network. Its content does not depend on the sequence in which they came."""
+
+    def __init__(self, operator: PeerId, network: bytes, former: Iterable[PeerId] = ()) -> None:
+        """`former` are the keys that this node trusted before `operator`."""
+        self.operator, self.network = operator, network
+        self.former = tuple(key for key in former if key != operator)
+        self._inherited: set[bytes] = set()
+        self.revoked: frozenset[PeerId] = frozenset()
+        self.version = 0
+        """Grows with each change, so that readers know when to look again."""
+        self._past_eras: frozenset[str] = frozenset()
+        self._orders: dict[str, dict[str, Order]] = {}
+
+    def __iter__(self) -> Iterator[Order]:
+        return (order for orders in self._orders.values() for order in orders.values())
+
+    def of(self, kind: str) -> Mapping[str, Order]:
+        """Return the orders of one kind by subject."""
+        return self._orders.get(kind, {})
+
+    def get(self, kind: str, subject: str) -> Order | None:
+        """Return the order that holds for a subject."""
+        return self.of(kind).get(subject)
+
+    def signed_values(self, prefix: str = "") -> dict[str, Any]:
+        """Return the operator's values whose keys begin with a prefix, by the rest of their keys."""
+        found = (order for key, order in self.of(VALUE).items() if key.startswith(prefix) and "value" in order.body)
+        return {order.subject.removeprefix(prefix): order.body["value"] for order in found}
+
+    def is_inherited(self, order: Order) -> bool:
+        """Return True if a former key signed this order of the book."""
+        return order.raw in self._inherited
+
+    def restore(self, raw: bytes) -> None:
+        """Take a saved order, which a former key may have signed. Never for a peer's bytes. Raises ProtocolError."""
+        if not any(self._is_signed(key, raw) for key in self.former):
+            self.take(raw)
+            return
+        order = decode_order(raw)
+        if order.kind != OPERATOR and self.get(order.kind, order.subject) is None:  # a grant ends with its key
+            self._inherited.add(raw)
+            self._keep(order)
+
+    def check(self, raw: bytes) -> Order | None:
+        """Verify an order and return it; None, at no cost, if the book has it or a later one. Raises ProtocolError."""
+        order = decode_order(raw)
+        held = self.get(order.kind, order.subject)
+        if held is not None and held.raw == raw:
+            return None
+        if held is not None and not self.is_inherited(held) and (held.serial, held.raw) > (order.serial, raw):
+            return None
+        if not self._is_signed(self.operator, raw):
+            raise ProtocolError(Drop.BAD_ORDER)
+        return None if self._is_obsolete(order) else order
+
+    def take(self, raw: bytes) -> Order | None:
+        """Verify an order and keep it; return it if it is news. Raises ProtocolError."""
+        order = self.check(raw)
+        if order is not None:
+            self._keep(order)
+        return order
+
+    def retire(self, past_eras: frozenset[str]) -> None:
+        """Name all eras that a later one follows. No node needs their orders: they are neither taken nor kept."""
+        self._past_eras = past_eras
+
+    def expire(self, unix_now: float) -> None:
+        """Forget the orders whose time has passed, and the obsolete ones."""
+        for order in [order for order in self if order.is_over(unix_now) or self._is_obsolete(order)]:
+            del self._orders[order.kind][order.subject]
+            self.version += 1
+
+    def _is_signed(self, key: PeerId, raw: bytes) -> bool:
+        return is_signed_by(key, _CONTEXT + self.network + raw[:-SIGNATURE], raw[-SIGNATURE:])
+
+    def _keep(self, order: Order) -> None:
+        self._orders.setdefault(order.kind, {})[order.subject] = order
+        if order.kind == REVOKE:
+            with suppress(ValueError):
+                self.revoked |= {PeerId.parse(order.subject)}
+        self.version += 1
+
+    def _is_obsolete(self, order: Order) -> bool:
+        return order.kind in OF_ERAS and era_of(order) in self._past_eras

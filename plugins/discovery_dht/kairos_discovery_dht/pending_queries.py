@@ -1,0 +1,76 @@
+"""The KRPC queries that wait for a reply, and this node's external address as the replies tell it. Pure."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from random import Random
+
+from kairos_core import Address, ProtocolError
+from kairos_discovery_dht.bencode import Value
+from kairos_discovery_dht.drops import DhtDrop
+from kairos_discovery_dht.krpc import Failure, Reply, encode_query
+from kairos_discovery_dht.lookup import LOST
+from kairos_discovery_dht.nat import Reports
+from kairos_discovery_dht.rate_limit import Allowance
+
+TO_ALL = 150
+"""Queries in ten seconds, to all hosts of a family. Raising it ends lookups sooner where many nodes are dead."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Question:
+    address: Address
+    until: float
+    then: Callable[[Reply, float], None]
+
+
+class Questions:
+    """Sends KRPC queries, and gives each reply to the callback of its query."""
+
+    def __init__(self, me: bytes, random: Random, to_one: int) -> None:
+        """`me` is this node's ID, `to_one` the limit on queries in ten seconds to one host."""
+        self.me = me
+        self.unsent: deque[tuple[bytes, Address]] = deque()
+        """Datagrams to send; the driver takes them out."""
+        self.reports = Reports()
+        """Where the replying nodes see this one (BEP 42)."""
+        self._random = random
+        self._waiting: dict[bytes, _Question] = {}  # the oldest first, since all wait equally long
+        self._allowance = Allowance(to_one, TO_ALL)
+
+    def ask(
+        self,
+        address: Address,
+        method: bytes,
+        arguments: Mapping[bytes, Value],
+        now: float,
+        then: Callable[[Reply, float], None] = lambda _, __: None,
+    ) -> None:
+        """Send a query, unless the rate limit is reached; `then` gets the reply, if one comes."""
+        if not self._allowance.spend(address, now):
+            return
+        transaction = self._random.randbytes(4)
+        self._waiting[transaction] = _Question(address, now + LOST, then)
+        self.unsent.append((encode_query(transaction, self.me, method, arguments), address))
+
+    def receive(self, answer: Reply | Failure, source: Address, now: float) -> None:
+        """Take a reply or an error. Raises ProtocolError (dht_unasked) if it belongs to no waiting query."""
+        question = self._waiting.get(answer.transaction)
+        if question is None or question.address != source:  # too late, or forged with a guessed transaction ID
+            raise ProtocolError(DhtDrop.UNASKED)
+        del self._waiting[answer.transaction]
+        if isinstance(answer, Reply):
+            if answer.seen is not None:
+                self.reports.note(source.host, answer.seen)
+            question.then(answer, now)
+
+    def lost(self, now: float) -> Iterator[Address]:
+        """Yield the nodes that have not replied to a query in time, and forget these queries."""
+        while self._waiting:
+            transaction, question = next(iter(self._waiting.items()))
+            if question.until > now:
+                return
+            del self._waiting[transaction]
+            yield question.address

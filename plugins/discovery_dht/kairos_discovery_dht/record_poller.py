@@ -1,0 +1,130 @@
+"""The repeated lookup of one page, and the write to those nodes that lack its newest version. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
+from random import Random
+
+from kairos_core import Address
+from kairos_discovery_dht.address_record import NONCE, Page
+from kairos_discovery_dht.bencode import Value
+from kairos_discovery_dht.krpc import Contact, Reply
+from kairos_discovery_dht.lookup import Lookup
+from kairos_discovery_dht.pending_queries import Questions
+
+ANNOUNCED = 1500.0
+"""Seconds until an announcement is repeated: nodes keep it for 45 minutes, some for 30."""
+
+FALLBACK, MAX_FALLBACK = 5.0, 300.0
+"""Seconds for which announcements (BEP 5) replace a page that no node stores; the time doubles at each failure. Then
+the page is tried again: the lookup may only have been unlucky, and the other members still use the page."""
+
+
+class Reading:
+    """Looks a page up from time to time. `found` is called with each address on the page, as soon as it is known."""
+
+    def __init__(self, page: Page, questions: Questions, found: Callable[[Address, bool], None]) -> None:
+        """`found` gets an address, and whether a member wrote it: announcements (BEP 5) are not signed."""
+        self.page, self.due, self.rounds = page, 0.0, 0
+        """`due` is when the next lookup begins, `rounds` the number of lookups since our address last changed."""
+        self.is_answered = False
+        """Whether any node has replied in the last lookup."""
+        self._questions, self._found = questions, found
+        self._lookup: Lookup | None = None
+        self._closest: list[tuple[Contact, bytes | None]] = []  # of the last lookup: the next begins there
+        self._silent: set[Address] = set()  # in the last lookup: the next hardly waits for them
+        self._announced = float("-inf")
+        self._versions: dict[Address, int] = {}  # the sequence number that each node holds
+        self._takes_no_page = False  # whether nodes replied, and none gave us a write token
+        self._fallback, self._fallback_end = FALLBACK, 0.0
+
+    @property
+    def is_running(self) -> bool:
+        return self._lookup is not None
+
+    def begin(self, known: Iterable[Contact], now: float, entries: Collection[Address] = ()) -> None:
+        """Begin a lookup at these nodes and those that the last one found. `entries` as in `Lookup`."""
+        target = self.page.announcement if self._takes_no_page else self.page.target
+        first = [*known, *(contact for contact, _ in self._closest)]
+        self._lookup = Lookup(target, first, entries, self._silent, needs_token=True)
+        self._versions.clear()
+        self.proceed(now)
+
+    def add(self, first: Iterable[Contact], entries: Collection[Address]) -> None:
+        """Let a lookup that nobody has answered yet begin at these nodes too."""
+        if self._lookup is not None and not self._lookup.has_answers:
+            self._lookup.add(first, entries)
+
+    def proceed(self, now: float) -> bool:
+        """Send the queries that the lookup wants; say whether it is over and `end` should be called."""
+        if self._lookup is None:
+            return False
+        for address in self._lookup.next(now):
+            then = partial(self._take, self._lookup, address)
+            if address in self._lookup.entries:  # some of these hosts know no other query
+                self._questions.ask(address, b"find_node", {b"target": self._lookup.target}, now, then)
+            elif self._takes_no_page:
+                self._questions.ask(address, b"get_peers", {b"info_hash": self._lookup.target}, now, then)
+            else:
+                known: dict[bytes, Value] = {b"seq": self.page.version} if self.page.version else {}
+                self._questions.ask(address, b"get", {b"target": self._lookup.target, **known}, now, then)
+        return self._lookup.is_done(now)
+
+    def end(self, now: float, random: Random) -> None:
+        """Write the page to nodes with an older version or none; if no node stores it, announce this node (BEP 5)."""
+        assert self._lookup is not None
+        lookup, self._lookup = self._lookup, None
+        closest, self._silent = lookup.closest(), lookup.silent()
+        self.rounds, self.is_answered = self.rounds + 1, lookup.has_node_answers
+        self._closest = [*closest] or self._closest
+        if self._takes_no_page:
+            self._announce(now)
+            if now >= self._fallback_end:
+                self._takes_no_page, self._closest = False, []
+        elif self.is_answered and not closest:
+            self._takes_no_page, self._closest = True, []
+            self._fallback_end, self._fallback = now + self._fallback, min(2 * self._fallback, MAX_FALLBACK)
+        else:
+            self._fallback = FALLBACK
+            self.write(now, random)
+
+    def write(self, now: float, random: Random) -> None:
+        """Write the page, with all records that we know, to those nodes of the last lookup that lack this version."""
+        if self.page.records and not self.page.is_written:
+            self.page.write(random.randbytes(NONCE), random.getrandbits(16))
+        for contact, token in self._closest if self.page.item else ():
+            if token is not None and self._versions.get(contact.address, -1) < self.page.version:
+                self._questions.ask(contact.address, b"put", {**self.page.item, b"token": token}, now)
+
+    def _announce(self, now: float) -> None:
+        """Announce our external address to the nodes closest to the info-hash (BEP 5, announce_peer)."""
+        if now < self._announced + ANNOUNCED:
+            return
+        for contact, token in self._closest:
+            if token is not None:
+                place: dict[bytes, Value] = {b"info_hash": self.page.announcement, b"implied_port": 1, b"port": 1}
+                self._questions.ask(contact.address, b"announce_peer", {**place, b"token": token}, now)
+                self._announced = now
+
+    def next_timer(self, now: float) -> float:
+        """Return when `proceed` or the next lookup is due (monotonic seconds)."""
+        return self.due if self._lookup is None else self._lookup.next_timer(now)
+
+    def tell(self) -> None:
+        """Call `found` with the address of each member on the page that has not left."""
+        for record in self.page.records.values():
+            if record.address is not None:
+                self._found(record.address, True)
+
+    def _take(self, lookup: Lookup, address: Address, reply: Reply, now: float) -> None:
+        lookup.answered(Contact(reply.id, address), reply.nodes, reply.token, now)
+        self._silent.discard(address)  # its reply may come after the end
+        for value in reply.values:
+            self._found(value, False)
+        version = reply.item.get(b"seq")
+        is_ours = b"v" not in reply.item or self.page.read(reply.item)
+        self._versions[address] = version if isinstance(version, int) and is_ours else -1
+        if b"v" in reply.item and is_ours:
+            lookup.has_item = True
+            self.tell()

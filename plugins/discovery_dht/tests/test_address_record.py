@@ -1,0 +1,124 @@
+from dataclasses import replace
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from hypothesis import given
+from hypothesis import strategies as st
+from kairos_discovery_dht.address_record import MAX_RECORDS, Page, Record, signed_text
+from kairos_discovery_dht.bencode import Value, encode
+from kairos_discovery_dht.krpc import Contact, encode_reply, pack_contacts
+
+from kairos_core import MAX_DATAGRAM, Address
+
+SECRET = b"s" * 32
+HERE = Address("198.51.100.7", 7373)
+
+
+def record(number: int, since: int = 1000) -> Record:
+    return Record(number.to_bytes(6), since, Address(f"198.51.100.{number % 250 + 1}", 7373))
+
+
+def written(*records: Record, secret: bytes = SECRET, nonce: int = 1) -> Page:
+    page = Page(secret)
+    page.add(*records)
+    page.write(nonce.to_bytes(12), nonce)
+    return page
+
+
+def test_a_member_reads_what_another_has_written() -> None:
+    page, six = Page(SECRET), Record(b"sixsix", 7, Address("2001:db8::7", 1))
+    assert page.read(written(record(1), six).item)
+    assert page.records == {each.who: each for each in (record(1), six)}
+    assert page.is_written
+
+
+def test_the_signature_is_that_of_the_specification() -> None:
+    """The first test vector of BEP 44: what is signed, and the place of a key's items."""
+    assert signed_text(1, b"Hello World!") == b"3:seqi1e1:v12:Hello World!"
+
+
+def test_another_secret_is_another_place_and_reads_nothing() -> None:
+    stranger = Page(b"x" * 32)
+    assert stranger.target != Page(SECRET).target
+    assert stranger.announcement != Page(SECRET).announcement
+    assert not stranger.read(written(record(1)).item)
+
+
+def test_a_page_does_not_tell_how_many_stand_on_it() -> None:
+    sizes = {len(bytes(written(*map(record, range(1, count))).item[b"v"])) for count in (1, 2, 25)}  # type: ignore[arg-type]
+    assert len(sizes) == 1
+
+
+def test_a_full_page_fits_with_eight_nodes_into_a_datagram() -> None:
+    full = written(*map(record, range(1, 30)))
+    assert len(full.records) == MAX_RECORDS
+    nodes = pack_contacts([Contact(b"n" * 20, HERE)] * 8)
+    ipv6 = Address("2001:db8::7", 7373)
+    assert len(encode_reply(b"four", b"m" * 20, ipv6, {**full.item, **nodes, b"token": b"t" * 8})) <= MAX_DATAGRAM
+    assert len(encode(full.item[b"v"])) <= 1000
+
+
+@pytest.mark.parametrize("field", [b"v", b"sig", b"seq"])
+def test_a_forged_page_is_ignored(field: bytes) -> None:
+    item = dict(written(record(1)).item)
+    value = item[field]
+    item[field] = value + 1 if isinstance(value, int) else bytes(len(value))  # type: ignore[arg-type]
+    page = Page(SECRET)
+    assert not page.read(item)
+    assert (page.records, page.version) == ({}, 0)
+
+
+def test_a_page_that_somebody_signed_with_a_key_of_his_own_is_ignored() -> None:
+    key, value = Ed25519PrivateKey.from_private_bytes(b"k" * 32), bytes(700)
+    item: dict[bytes, Value] = {b"v": value, b"seq": 1, b"sig": key.sign(signed_text(1, value))}
+    assert not Page(SECRET).read(item | {b"k": key.public_key().public_bytes_raw()})
+
+
+def test_a_replayed_page_takes_nobody_off_and_brings_nobody_back() -> None:
+    old = written(record(1), record(2))
+    page = Page(SECRET)
+    page.read(old.item)
+    gone = replace(record(2), since=1001, address=None)
+    page.add(gone, record(3))
+    page.write(bytes(12), 0)
+    newest = page.item
+    page.read(old.item)
+    assert page.records == {each.who: each for each in (record(1), gone, record(3))}
+    assert page.item is newest
+
+
+def test_where_there_is_no_room_the_gone_and_the_oldest_give_way() -> None:
+    page = Page(SECRET)
+    page.add(*(record(number, 1000 + number) for number in range(1, MAX_RECORDS + 1)))
+    page.add(replace(record(90, 5000), address=None))
+    assert len(page.records) == MAX_RECORDS
+    assert all(each.address for each in page.records.values())
+    page.add(record(91, 6000))
+    assert record(1).who not in page.records
+    assert record(91).who in page.records
+
+
+def test_a_node_that_was_started_again_stands_there_once_and_who_is_silent_does_not_count() -> None:
+    page = Page(SECRET)
+    page.add(record(1, 10_000), Record(b"before", 9_000, record(1).address), record(2, 10_500), record(3, 1_000))
+    assert b"before" not in page.records
+    assert len(page.records) == 3
+    assert (page.others(record(1).who), page.others(b"nobody")) == (1, 2)
+
+
+@given(st.lists(st.tuples(st.integers(1, 9), st.integers(0, 9)), max_size=12))
+def test_in_whatever_order_versions_meet_all_know_the_same(changes: list[tuple[int, int]]) -> None:
+    records = [record(number, since) for number, since in changes]
+    one, other = Page(SECRET), Page(SECRET)
+    one.add(*records)
+    for each in reversed(records):
+        other.add(each)
+    assert one.records == other.records
+
+
+JUNK = st.none() | st.integers() | st.binary(max_size=70) | st.just(bytes(700))
+
+
+@given(st.fixed_dictionaries({}, optional={b"v": JUNK, b"seq": JUNK, b"sig": JUNK | st.just(bytes(64)), b"k": JUNK}))
+def test_rubbish_is_no_page(item: dict[bytes, Value]) -> None:
+    assert not Page(SECRET).read(item)

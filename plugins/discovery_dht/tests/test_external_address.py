@@ -1,0 +1,54 @@
+import asyncio
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from kairos_discovery_dht.external_address import ask_mirrors
+from kairos_discovery_dht.krpc import Query, decode_message, encode_reply
+
+from kairos_core import Address
+
+SEEN = Address("203.0.113.5", 40012)
+
+
+@contextmanager
+def node(host: str, seen: Address) -> Iterator[Address]:
+    """Answer at an address of the loopback interface as a DHT node that sees this."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        udp.bind((host, 0))
+        udp.setblocking(False)
+
+        def answer() -> None:
+            data, source = udp.recvfrom(2048)
+            query = decode_message(data)
+            assert isinstance(query, Query)
+            udp.sendto(encode_reply(query.transaction, bytes(20), seen, {}), source)
+
+        asyncio.get_running_loop().add_reader(udp, answer)
+        try:
+            yield Address(host, udp.getsockname()[1])
+        finally:
+            asyncio.get_running_loop().remove_reader(udp)
+
+
+@pytest.mark.parametrize(
+    ("ports", "found"), [((40012, 40012), SEEN), ((40012, 40013), None), ((40012,), None), ((), None)]
+)
+@pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
+async def test_what_two_nodes_see_alike_is_where_the_socket_is(ports, found, family):
+    with socket.socket(family, socket.SOCK_DGRAM) as udp, ExitStack() as stack:
+        if family == socket.AF_INET6:
+            udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        udp.bind(("", 0))
+        nodes = [
+            stack.enter_context(node(f"127.0.0.{at}", Address(SEEN.host, port))) for at, port in enumerate(ports, 1)
+        ]
+        assert await ask_mirrors(udp, nodes) == found
+        assert udp.getblocking()
+
+
+async def test_the_only_node_of_a_dht_is_enough_where_the_caller_says_so():
+    with socket.socket(type=socket.SOCK_DGRAM) as udp, node("127.0.0.1", SEEN) as only:
+        udp.bind(("127.0.0.1", 0))
+        assert await ask_mirrors(udp, [only], agreeing=1) == SEEN

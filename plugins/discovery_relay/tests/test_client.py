@@ -1,0 +1,307 @@
+"""Members and a real relay in one process. The members' detours have the same hosts, and ports of their own."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import Any
+
+import pytest
+from kairos_discovery_relay.client import health_probes, link
+from kairos_discovery_relay.discovery import RelayDiscovery
+from kairos_discovery_relay.frames import (
+    CHALLENGE_SIZE,
+    HELLO_SIZE,
+    MAGIC,
+    MAX_DATA,
+    Frame,
+    FrameReader,
+    Kind,
+    encode_frame,
+)
+from kairos_discovery_relay.settings import RelaySettings
+
+from kairos_core import Address, NetworkError, Severity
+from kairos_testing.discoveries import FakeBeacon
+from kairos_testing.ports import free_port
+
+
+async def until(is_so: Callable[[], Any]) -> None:
+    async with asyncio.timeout(60):
+        while not is_so():  # noqa: ASYNC110 - nothing wakes us
+            await asyncio.sleep(0.01)
+
+
+class Node(FakeBeacon):
+    """A node with a transport that can be looked into: a UDP and a TCP socket on one port."""
+
+    def __init__(self, network: str) -> None:
+        port = free_port()  # one that the kernel chooses for TCP may be taken for UDP
+        self.tcp = socket.create_server(("127.0.0.1", port))
+        self.udp = socket.socket(type=socket.SOCK_DGRAM)
+        self.udp.bind(("127.0.0.1", port))
+        for each in (self.udp, self.tcp):
+            each.setblocking(False)
+        super().__init__(network, port)
+
+    def to(self, other: Node, service: str = "gossip", port: int = 0) -> tuple[str, int]:
+        """Return the detour to another node's service."""
+        found = self.discovery.detour(service, port or self.port, other.me)
+        assert found is not None
+        assert found.is_detour
+        return found.host, found.port
+
+    async def receive(self) -> tuple[bytes, Any]:
+        async with asyncio.timeout(60):
+            return await asyncio.get_running_loop().sock_recvfrom(self.udp, 1 << 16)
+
+
+@asynccontextmanager
+async def member(*relays: int, network: str = "ours") -> AsyncIterator[Node]:
+    """Run the discovery of a node with the relays at these ports."""
+    node = Node(network)
+    node.discovery = RelayDiscovery(RelaySettings(relays=tuple(f"127.0.0.1:{port}" for port in relays)))
+    task = asyncio.create_task(node.discovery.run(node))
+    try:
+        yield node
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+        node.udp.close()
+        node.tcp.close()
+
+
+async def met(one: Node, other: Node) -> None:
+    """Wait until two nodes have detours to each other."""
+    await until(lambda: one.discovery.detour("gossip", one.port, other.me))
+    await until(lambda: other.discovery.detour("gossip", other.port, one.me))
+
+
+async def test_datagrams_reach_the_other_nodes_transport_and_the_answer_finds_back(running):
+    async with running() as site, member(site.port) as one, member(site.port) as two:
+        await met(one, two)
+        one.udp.sendto(b"hello", one.to(two))
+        assert await two.receive() == (b"hello", two.to(one))
+        two.udp.sendto(b"you too", two.to(one))
+        assert await one.receive() == (b"you too", one.to(two))
+
+
+async def test_each_service_has_detours_of_its_own(running):
+    async with running() as site, member(site.port) as one, member(site.port) as two:
+        await met(one, two)
+        with socket.socket(type=socket.SOCK_DGRAM) as here, socket.socket(type=socket.SOCK_DGRAM) as there:
+            for each in (here, there):
+                each.bind(("127.0.0.1", 0))
+                each.setblocking(False)
+            back = two.to(one, "vpn", there.getsockname()[1])
+            here.sendto(b"packet", one.to(two, "vpn", here.getsockname()[1]))
+            async with asyncio.timeout(60):
+                assert await asyncio.get_running_loop().sock_recvfrom(there, 99) == (b"packet", back)
+            assert back[1] != two.to(one)[1]
+
+
+async def test_datagrams_that_the_kernel_takes_at_once_arrive_one_by_one_and_whole(running):
+    async with running() as site, member(site.port) as one, member(site.port) as two:
+        await met(one, two)
+        sent = [bytes([number]) * 1000 for number in range(20)] + [b"the last is shorter"]
+        one.udp.sendmsg([b"".join(sent)], [(17, 103, (1000).to_bytes(2, "little"))], 0, one.to(two))  # UDP_SEGMENT
+        assert [(await two.receive())[0] for _ in sent] == sent
+        one.udp.sendto(bytes(60_000), one.to(two))
+        assert len((await two.receive())[0]) == 60_000
+
+
+async def test_only_the_service_itself_may_use_its_detours(running):
+    async with running() as site, member(site.port) as one, member(site.port) as two:
+        await met(one, two)
+        with socket.socket(type=socket.SOCK_DGRAM) as other:
+            other.sendto(b"from another program", one.to(two))
+        one.udp.sendto(b"from the node", one.to(two))
+        assert (await two.receive())[0] == b"from the node"
+
+
+async def test_a_stream_comes_from_the_callers_detour_and_each_direction_ends_by_itself(running):
+    async with running() as site, member(site.port) as one, member(site.port) as two:
+        await met(one, two)
+        reader, writer = await asyncio.open_connection(*one.to(two))
+        accepted, source = await asyncio.get_running_loop().sock_accept(two.tcp)
+        assert source[0] == two.to(one)[0]
+        there = await asyncio.open_connection(sock=accepted)
+        writer.write(bytes(1 << 20))
+        writer.write_eof()
+        assert len(await there[0].read()) == 1 << 20
+        there[1].write(b"thanks")
+        there[1].close()
+        assert await reader.read() == b"thanks"
+        writer.close()
+
+
+async def test_a_stream_to_a_member_that_has_left_ends_at_once(running):
+    async with running() as site, member(site.port) as one:
+        async with member(site.port) as two:
+            await met(one, two)
+            detour = one.to(two)
+        await until(lambda: not one.discovery.detour("gossip", one.port, two.me))
+        reader, writer = await asyncio.open_connection(*detour)
+        with suppress(ConnectionError):
+            assert await reader.read() == b""
+        writer.close()
+        assert one.drops["relay_absent"] == 1
+
+
+async def test_the_node_is_told_of_members_that_it_does_not_know_and_of_no_others(running):
+    async with running() as site, member(site.port, network="theirs") as stranger, member(site.port) as one:
+        async with member(site.port) as two:
+            await until(lambda: one.addresses and two.addresses)
+            assert one.addresses == {Address(*one.to(two))}
+            one.known.add(two.me)
+            one.addresses.clear()
+            await asyncio.sleep(0)
+            async with member(site.port) as three:
+                await until(lambda: one.addresses)
+                assert one.addresses == {Address(*one.to(three))}
+        assert not stranger.addresses
+        assert one.discovery.detour("gossip", one.port, stranger.me) is None
+
+
+async def test_of_two_relays_the_other_takes_over_when_one_ends(running):
+    async with running() as first, AsyncExitStack() as stack:
+        second = await stack.enter_async_context(running())
+        ports = first.port, second.port
+        async with member(*ports) as one, member(*ports) as two:
+            await until(lambda: first.relay.rooms.members == second.relay.rooms.members == 2)
+            await met(one, two)
+            one.udp.sendto(b"first", one.to(two))
+            assert (await two.receive())[0] == b"first"
+            await stack.aclose()
+            await until(lambda: "not reached" in one.discovery.examine()[1].message)
+            one.udp.sendto(b"second", one.to(two))
+            assert (await two.receive())[0] == b"second"
+
+
+async def test_the_doctor_says_which_relay_answers_and_how_many_are_reached_by_it(running):
+    async with running() as site, member(site.port, 9) as one, member(site.port) as two:
+        await met(one, two)
+        two.udp.sendto(b"hello", two.to(one))
+        await one.receive()
+        up, down = one.discovery.examine()
+        assert (up.verdict, down.verdict) == (Severity.OK, Severity.NOTE)
+        assert "1 other nodes are there, 1 of them reached through it" in up.message
+        assert "127.0.0.1:9 is not reached" in down.message
+
+
+async def test_a_learned_relay_that_resolves_to_loopback_is_not_contacted(running):
+    async with running() as site, member() as one:
+        one.relay_hints.report((f"127.1:{site.port}",))  # only the resolver reads this as 127.0.0.1
+        await until(lambda: "resolves to a local address" in one.discovery.examine()[0].message)
+        assert not site.relay.connections
+
+
+async def test_without_relays_nothing_runs():
+    async with member() as one:
+        await asyncio.sleep(0)
+        assert one.discovery.detour("gossip", one.port, one.me) is None
+        [finding] = one.discovery.examine()
+        assert (finding.verdict, "names one" in finding.message) == (Severity.OK, True)
+
+
+async def test_a_beacon_that_lends_no_identity_is_an_error_that_the_node_reports():
+    class Old(FakeBeacon):
+        me = None
+
+    with pytest.raises(NetworkError, match="no peer ID"):
+        await RelayDiscovery(RelaySettings(relays=("127.0.0.1:9",))).run(Old("ours", 7001))
+
+
+ABSENT, HERE = b"nobody..", b"somebody"
+
+
+@pytest.mark.parametrize(
+    ("said", "drop"),
+    [
+        (bytes(100), "relay_malformed"),
+        (encode_frame(Frame(Kind.DATAGRAMS, ABSENT, b"x", size=1)), "relay_absent"),
+        (encode_frame(Frame(Kind.DATAGRAMS, HERE, b"x", lane=77, size=1)), "relay_absent"),
+        (encode_frame(Frame(Kind.DATAGRAMS, HERE, bytes(MAX_DATA), size=1)), "relay_malformed"),
+        (encode_frame(Frame(Kind.DATAGRAMS, HERE, bytes(MAX_DATA), size=65535)), "relay_malformed"),
+        (encode_frame(Frame(Kind.CALLED, ABSENT, bytes(16))), "relay_absent"),
+        (encode_frame(Frame(Kind.CALLED, HERE, b"short")), "relay_malformed"),
+        (b"".join(encode_frame(Frame(Kind.CALLED, HERE, bytes([n]) * 16)) for n in range(100)), "relay_busy"),
+    ],
+    ids=["noise", "absent", "no-service", "too-many", "too-large", "absent-caller", "short-call", "many-calls"],
+)
+async def test_a_hostile_relay_is_counted_and_harms_nothing(said, drop, monkeypatch):
+    monkeypatch.setattr(link, "MIN_RETRY", 0.01)
+
+    async def answer(reader, writer):
+        writer.write(MAGIC + bytes(CHALLENGE_SIZE - len(MAGIC)))
+        try:
+            await reader.readexactly(HELLO_SIZE)
+            writer.write(encode_frame(Frame(Kind.HERE, HERE)) + said)
+            await reader.read()
+        except (asyncio.IncompleteReadError, ConnectionError):
+            pass
+        finally:
+            writer.close()
+
+    server = await asyncio.start_server(answer, "127.0.0.1", 0)
+    async with server, member(server.sockets[0].getsockname()[1]) as one:
+        await until(lambda: one.drops[drop])
+        assert set(one.drops) == {drop}
+    await asyncio.sleep(0.1)  # until the server has seen the end of all connections
+
+
+@asynccontextmanager
+async def withholding(port: int, kind: Kind) -> AsyncIterator[int]:
+    """Run a proxy in front of a relay that keeps a member's frames of one kind for itself; give its port."""
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while data := await reader.read(MAX_DATA):
+            writer.write(data)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        from_relay, to_relay = await asyncio.open_connection("127.0.0.1", port)
+        back, frames = asyncio.create_task(copy(from_relay, writer)), FrameReader()
+        with suppress(OSError):
+            to_relay.write(await reader.readexactly(HELLO_SIZE))
+            while data := await reader.read(MAX_DATA):
+                to_relay.write(b"".join(encode_frame(frame) for frame in frames.feed(data) if frame.kind != kind))
+        back.cancel()
+        writer.transport.abort()
+        to_relay.transport.abort()
+        ended.set()
+
+    ended = asyncio.Event()
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield server.sockets[0].getsockname()[1]
+        await ended.wait()
+
+
+async def test_a_near_relay_that_holds_datagrams_back_is_left_for_a_far_one_that_delivers(running, monkeypatch):
+    monkeypatch.setattr(health_probes, "ROUND", 0.3)
+    async with (
+        running() as near,
+        running() as far,
+        withholding(near.port, Kind.DATAGRAMS) as bad,
+        withholding(far.port, Kind.PING) as good,  # without a PONG it counts as the farthest
+        member(bad, good) as one,
+        member(near.port, far.port) as two,
+    ):
+        await until(lambda: sum("1 other nodes" in finding.message for finding in one.discovery.examine()) == 2)
+        arrival = asyncio.create_task(two.receive())
+        while not arrival.done():
+            one.udp.sendto(b"hello", one.to(two))
+            await asyncio.wait([arrival], timeout=0.05)
+        assert arrival.result()[0] == b"hello"
+
+
+def test_an_echo_that_a_relay_has_delayed_does_not_speak_for_it():
+    ours, theirs = health_probes.Echoes(), health_probes.Echoes()
+    reply = theirs.receive("slow", ours.request_to_send(["slow", "quick"], 0.0), 0.0)
+    ours.receive("quick", reply, 0.1)
+    assert ours.request_to_send(["slow", "quick"], 1.0) is None
+    ours.receive("slow", reply, 2.5)
+    assert ours.request_to_send(["slow", "quick"], 3.0)
+    ours.receive("slow", reply, 3.1)
+    assert ours.silent == {"slow"}

@@ -1,0 +1,57 @@
+"""The ports that k0s needs on this machine. Source: docs.k0sproject.io, pages networking and configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from kairos_core import Disk, EngineError, Finding, Inbound, Port, check_ports
+from kairos_engine_k0s.arguments import kubelet_value
+from kairos_engine_k0s.launch import Launch
+from kairos_engine_k0s.spec import port_of
+
+_OURS = frozenset(("k0s",))
+"""The program that may hold the ports: the API server, etcd and the kubelet are processes that k0s starts."""
+
+_ETCD_CLIENTS = 2379
+"""A port that k0s opens on 127.0.0.1 only."""
+
+
+def examine_launches(disk: Disk, launches: Sequence[Launch]) -> Finding:
+    """Find the process that holds each port of these launches; if k0s runs here, only those of its service count."""
+    here = [launch for launch in launches if launch.service == _service_on(disk)]
+    ports = dict.fromkeys(port for launch in here or launches for port in ports_of(launch))
+    return check_ports("Kubernetes ports", tuple(ports), _OURS, disk.root)
+
+
+def ports_of(launch: Launch) -> Iterator[Port]:
+    """Yield the ports that k0s and its child processes are going to listen on."""
+    spec = launch.spec
+    if launch.is_controller:
+        yield Port("tcp", spec.api_port, "the Kubernetes API", "set k0s.config.spec.api.port")
+    if launch.is_joinable:
+        yield Port("tcp", spec.join_port, "joining controllers", "set k0s.config.spec.api.k0sApiPort")
+        yield Port("tcp", spec.konnectivity_port, "konnectivity", "set k0s.config.spec.konnectivity.agentPort")
+    if launch.is_controller and spec.has_etcd:
+        yield from (Port("tcp", number, "etcd") for number in (_ETCD_CLIENTS, 2380))
+    if launch.runs_pods:
+        remedy = "set --port=NUMBER in --kubelet-extra-args of its args"
+        yield Port("tcp", port_of(kubelet_value(launch.arguments, "port"), 10250), "the kubelet", remedy)
+
+
+def inbound_of(launch: Launch) -> Inbound:
+    """Return the ports that other nodes must reach on this machine, and the networks of pods and services."""
+    spec = launch.spec
+    ports = [f"{port.number}/tcp" for port in ports_of(launch) if port.number != _ETCD_CLIENTS]
+    of_provider = {"kuberouter": "179/tcp", "calico": f"{spec.vxlan_port}/udp"}  # BGP, VXLAN
+    if launch.runs_pods and spec.provider in of_provider:
+        ports.append(of_provider[spec.provider])
+    api = (f"{spec.api_port}/tcp", f"{spec.join_port}/tcp") if launch.is_controller else ()
+    return Inbound(tuple(ports), (*spec.pod_ranges, *spec.service_ranges), api)
+
+
+def _service_on(disk: Disk) -> str:
+    """Return the service that the record on the disk names; none if it cannot be read, as without root."""
+    try:
+        return disk.state().service
+    except EngineError:
+        return ""

@@ -1,0 +1,99 @@
+"""The patterns of k3s' log: the form of its lines, and the errors that no waiting mends. Pure."""
+
+from __future__ import annotations
+
+import re
+from types import MappingProxyType
+
+from kairos_core import LogParser
+
+_FOREIGN = "the join token is wrong: it is that of another cluster, or an old one"
+_MALFORMED = "the join token is damaged: it must be the whole text of server/token, or the password alone"
+
+# Errors that k3s and Kubernetes log at each healthy start, or about single requests: they try again, or do without.
+_NOISE = re.compile(
+    "|".join(
+        (
+            r"^Failed to (set sysctl|check local etcd status|set rlimit|read data from checkpoint)",
+            r"^Failed to (watch|update lease|prepare lease|ensure lease|ensure process|get node when)",
+            r"^Remotedialer proxy error",
+            r"will retry|^Skipping pod synchronization|^Image garbage collection failed once|^[Ee]viction manager: ",
+            r"^Error getting the current node from lister|^Unable to update node status",
+            r"^Kube-proxy configuration may be incomplete",
+            r"^Partial failure issuing cadvisor|^Failed to get the info of the filesystem",
+            r"^Unable to (remove old endpoints|perform initial Kubernetes service)|, requeuing$",
+            r"^apiserver was unable to write a |^timeout or abort while handling|^Error proxying data",
+            r"^Unable to authenticate the request",
+        )
+    )
+)
+
+# Errors of pods and clients say nothing of the node. A registry's "401 Unauthorized", or a server's own refusal of a
+# client, must not pass for a wrong join token. The dump of an object, such as &Container{…}, holds a pod's arguments
+# and environment, and all members see a status.
+_OF_OTHERS = re.compile(
+    "|".join(
+        (
+            r"^Sending HTTP/[\d.]+ \d{3} response to |^Failed to authenticate request from ",
+            r"^RunPodSandbox |^Failed to create sandbox |^CreatePodSandbox |^Error syncing pod",
+            r'^Failed to pull image|^PullImage |^Operation for "\{volumeName:|^Unable to attach or mount volumes',
+            r"&(Container|v1\.\w+)\{",
+        )
+    )
+)
+
+# Kubernetes' own log (k8s.io/klog): severity and date, time, thread, place
+_KLOG = r"^{}\d{{4}} [\d:.]+ +\d+ [^]]+\] (.*)$"
+
+JOURNAL = LogParser(
+    program="k3s",
+    start=re.compile(r'msg="Starting k3s '),
+    # An agent says so only where systemd waits for it (pkg/agent/run.go), and ours does not: see Examiner.
+    is_up=re.compile(r"k3s (agent )?is up and running"),
+    lines=MappingProxyType({"error": re.compile(_KLOG.format("E")), "fatal": re.compile(_KLOG.format("F"))}),
+    last_words=re.compile(r'^Shutdown request received: "?(.*?)"?$'),
+    # Current releases log at level info why a node cannot join; v1.21 logged it as an error.
+    retries=re.compile(r"^Waiting to retrieve (?:agent|kube-proxy) configuration; server is not ready: (.+)"),
+    noise=_NOISE,
+    foreign=_OF_OTHERS,
+    # Wording of k3s v1.19 to v1.35 (pkg/clientaccess, pkg/agent/config, pkg/cluster, pkg/etcd) and of its kubelet.
+    hopeless=MappingProxyType(
+        {
+            "401 Unauthorized": _FOREIGN,
+            ": not authorized": _FOREIGN,
+            "invalid token CA hash length": _MALFORMED,
+            "invalid token format": _MALFORMED,
+            "token CA hash does not match": "the join token belongs to another cluster than this server",
+            "Node password rejected": (
+                "another machine has joined under this node's name: delete that node from the cluster, "
+                "or give this machine another host name"
+            ),
+            "different token": (
+                "the cluster's data was written with another token than the one given now: was it rotated? The new one "
+                "comes from a running master, or by K3S_TOKEN in k3s.env"
+            ),
+            "not a member of the etcd cluster": "etcd knows this master by another address",
+            "etcd disabled": "the first master was not started with --cluster-init, so no second one can join it",
+            "critical configuration value mismatch": (
+                "a setting that all masters must share is another one here than on those that run: compare k3s.args"
+            ),
+            "is invalid: metadata.name": (
+                "Kubernetes does not take the name of this node: letters, digits, - and . only. Rename the machine"
+            ),
+            '"overlayfs" snapshotter cannot be enabled': (
+                "k3s' data directory does not support overlayfs: put it on ext4 or XFS, or set --snapshotter=native in "
+                "k3s.args and k3s-agent.args"
+            ),
+            "must share the same IP version": (
+                "--cluster-cidr, --service-cidr and --node-ip must have the same IP families: set both ranges in "
+                "k3s.args on every node, workers too"
+            ),
+            "not run on a host using cgroup v1": (
+                "this machine has cgroup v1, which this Kubernetes refuses: boot it with "
+                "systemd.unified_cgroup_hierarchy=1"
+            ),
+        }
+    ),
+    # K10 stays visible: so the log still shows that a join token was there.
+    join_token=re.compile(r"(?<=K10)[0-9a-f]{8,}::\S+"),
+)

@@ -1,0 +1,81 @@
+"""The checks whether this machine meets k3s' requirements; they change nothing. Source: docs.k3s.io, requirements."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from kairos_core import Finding, Inbound, Port, Severity, argument_value, check_kernel, check_ports
+from kairos_engine_k3s.arguments import component_value
+from kairos_engine_k3s.config_checks import is_network
+from kairos_engine_k3s.host import examine_host
+from kairos_engine_k3s.launch import Launch
+
+_MODULES = {"vxlan": "flannel"}
+_TUNNELS = {"vxlan": ["8472/udp"], "wireguard-native": ["51820-51821/udp"]}
+_OURS = frozenset(("k3s",))
+
+
+def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Finding]:
+    """Yield a finding for each requirement, met or not. `installs`: Kairos will install a missing k3s."""
+    if program is None and not installs:
+        remedy = "put the k3s binary into /usr/local/bin, or set k3s.install"
+        yield Finding("k3s", Severity.WRONG, "k3s is not installed", remedy)
+    else:
+        yield Finding("k3s", Severity.OK, program or "is installed at the first start")
+    yield from check_kernel(root, _MODULES)
+    yield from examine_host(root, program)
+
+
+def examine_launches(root: Path, launches: Iterable[Launch]) -> Finding:
+    """Find the process that holds each port of these launches; it may be k3s itself."""
+    ports = dict.fromkeys(port for launch in launches for port in ports_of(launch))
+    return check_ports("Kubernetes ports", tuple(ports), _OURS, root)
+
+
+def ports_of(launch: Launch) -> Iterator[Port]:
+    """Yield the ports that k3s is going to listen on. Source: docs.k3s.io, cli/server and cli/agent."""
+    block = "k3s.args" if launch.is_server else "k3s-agent.args"
+    kubelet = _number(component_value(launch.effective, "kubelet-arg", "port"), 10250)
+    yield Port("tcp", kubelet, "the kubelet", f"set --kubelet-arg=port=NUMBER in {block}")
+    if launch.is_server:
+        yield from _server_ports(launch)
+    else:
+        balancer = launch.port_of("lb-server-port", 6444)
+        yield Port("tcp", balancer, "the way to the API servers", "set --lb-server-port in k3s-agent.args")
+    if launch.has_etcd:
+        yield from (Port("tcp", number, "etcd") for number in (2379, 2380))
+
+
+def _server_ports(launch: Launch) -> Iterator[Port]:
+    """Yield the ports of the API and the supervisor. Source: k3s-io/k3s, pkg/daemons/control/server.go (defaults)."""
+    api, remedy = launch.api_port, "set --{} in k3s.args of all masters"
+    yield Port("tcp", api, "the Kubernetes API", remedy.format("https-listen-port"))
+    if launch.port != api:
+        yield Port("tcp", launch.port, "those who join", remedy.format("supervisor-port"))
+    behind = launch.port_of("apiserver-port", api + 1)
+    if behind != api:
+        flag = "https-listen-port" if behind == api + 1 else "apiserver-port"
+        yield Port("tcp", behind, "the API server behind it", remedy.format(flag))
+
+
+def inbound_of(launch: Launch) -> Inbound:
+    """Return the ports that other nodes and pods must reach here, and the networks of pods and services.
+
+    Pods' packets go from node to node by VXLAN unless `--flannel-backend` says otherwise; a worker does not know that
+    flag. Source: docs.k3s.io, installation/requirements.
+    """
+    flags = launch.effective
+    api = tuple(f"{number}/tcp" for number in dict.fromkeys((launch.api_port, launch.port)) if launch.is_server)
+    ports = list(api)
+    ports += ["2379-2380/tcp"] if launch.has_etcd else []
+    ports += [f"{_number(component_value(flags, 'kubelet-arg', 'port'), 10250)}/tcp"]
+    ports += _TUNNELS.get(argument_value(flags, "flannel-backend") or "vxlan", [])
+    ports += ["5001/tcp"] if launch.is_on("embedded-registry") else []
+    networks = (argument_value(flags, "cluster-cidr"), argument_value(flags, "service-cidr"))
+    given = (text or usual for text, usual in zip(networks, ("10.42.0.0/16", "10.43.0.0/16"), strict=True))
+    return Inbound(tuple(ports), tuple(each for text in given for each in text.split(",") if is_network(each)), api)
+
+
+def _number(text: str | None, usual: int) -> int:
+    return int(text) if text and text.isdecimal() else usual

@@ -1,0 +1,172 @@
+"""What is read of k3s' log, and what of it no waiting mends."""
+
+from __future__ import annotations
+
+import pytest
+from kairos_engine_k3s.log_patterns import JOURNAL
+
+
+def _line(level: str, message: str) -> str:
+    return f'time="2026-11-20T15:33:52Z" level={level} msg="{message}"'
+
+
+START = _line("info", "Starting k3s agent v1.33.5+k3s1 (fab4a5c9)")
+REFUSED = _line(
+    "info",
+    "Waiting to retrieve agent configuration; server is not ready: "
+    "https://127.0.0.1:6444/v1-k3s/serving-kubelet.crt: 401 Unauthorized",
+)
+
+
+@pytest.mark.parametrize(
+    "then", [START, _line("info", "k3s agent is up and running"), _line("info", "k3s is up and running")]
+)
+def test_what_was_before_a_start_or_is_mended_is_forgotten(then: str) -> None:
+    assert JOURNAL.last_complaint(f"{START}\n{REFUSED}") is not None
+    assert JOURNAL.last_complaint(f"{START}\n{REFUSED}\n{then}") is None
+
+
+def test_what_waiting_does_not_mend_is_told_apart() -> None:
+    refused = JOURNAL.last_complaint(f"{START}\n{REFUSED}")
+    assert refused
+    assert refused.is_hopeless
+    assert refused.message.startswith("the join token is wrong: ")
+    slow = JOURNAL.last_complaint(f"{START}\n{_line('error', 'failed to get CA certs: connection refused')}")
+    assert slow
+    assert not slow.is_hopeless
+
+
+def test_the_reason_for_a_failed_join_is_reported_although_its_level_is_info() -> None:
+    reason = "failed to get CA certs: context deadline exceeded"
+    line = _line("info", f"Waiting to retrieve agent configuration; server is not ready: {reason}")
+    complaint = JOURNAL.last_complaint(f"{START}\n{line}\n{_line('info', 'Waiting for control-plane node a startup')}")
+    assert complaint
+    assert (complaint.message, complaint.is_hopeless) == (f"k3s says: {reason}", False)
+
+
+def test_kubernetes_own_lines_are_read_too() -> None:
+    error = "E1120 15:33:52.123456    1234 kubelet.go:1511] out of luck"
+    complaint = JOURNAL.last_complaint(f"{START}\n{error}")
+    assert complaint
+    assert complaint.message == "k3s says: out of luck"
+    last_words = "F1120 15:33:51.000000    1234 server.go:302] the cause"
+    complaint = JOURNAL.last_complaint(f"{START}\n{last_words}\n{error}")
+    assert complaint
+    assert complaint.message == "k3s says: the cause"
+
+
+@pytest.mark.parametrize(
+    ("message", "told"),
+    [
+        (
+            "Waiting to retrieve agent configuration; server is not ready: failed to retrieve configuration from "
+            "server: not authorized",
+            "the join token is wrong: ",
+        ),
+        (
+            r"Waiting to retrieve agent configuration; server is not ready: "
+            r"\"overlayfs\" snapshotter cannot be enabled",
+            "k3s' data directory does not support overlayfs",
+        ),
+        (
+            "cluster-cidr: [10.42.0.0/16 fd42::/56] and node-ip: [10.1.0.7], must share the same IP version",
+            "--cluster-cidr, --service-cidr and --node-ip must have the same IP families",
+        ),
+        ("Error: preparing server: failed to bootstrap cluster data: not authorized", "the join token is wrong: "),
+        (
+            "Failed to validate connection to cluster at https://10.1.0.2:6443: invalid token CA hash length",
+            "the join token is damaged: ",
+        ),
+        (
+            "Error: preparing server: failed to bootstrap cluster data: failed to validate server configuration: "
+            "critical configuration value mismatch between servers",
+            "a setting that all masters must share is another one here",
+        ),
+    ],
+)
+def test_the_refusals_of_todays_k3s_are_hopeless_at_any_level(message: str, told: str) -> None:
+    for level in ("info", "error", "fatal"):
+        complaint = JOURNAL.last_complaint(f"{START}\n{_line(level, message)}")
+        assert complaint
+        assert complaint.is_hopeless
+        assert complaint.message.startswith(told)
+
+
+def test_the_reason_of_an_end_may_stand_in_a_line_of_its_own() -> None:
+    end = _line("error", r"Shutdown request received: \"failed to start networking: no interface\"")
+    after = _line("error", "Failed to close the database")
+    complaint = JOURNAL.last_complaint(f"{START}\n{end}\n{after}")
+    assert complaint
+    assert complaint.message == "k3s says: failed to start networking: no interface"
+    assert JOURNAL.last_complaint(f"{START}\n{_line('info', 'Shutdown request received')}") is None
+
+
+def test_an_error_in_a_field_of_its_own_is_part_of_the_message() -> None:
+    for line in (
+        _line("error", "Out of luck") + r' error="dial tcp: no \"route\"" url="wss://10.1.0.2:6443"',
+        r'E1120 15:33:52.123456    1234 kubelet.go:1] "Out of luck" node="a" err="dial tcp: no \"route\""',
+    ):
+        complaint = JOURNAL.last_complaint(f"{START}\n{line}")
+        assert complaint
+        assert complaint.message == 'k3s says: Out of luck: dial tcp: no "route"'
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        _line("error", "Sending HTTP/1.1 503 response to 127.0.0.1:41000: runtime core not ready"),
+        _line("error", "Failed to set sysctl: open /proc/sys/net/netfilter/nf_conntrack_max: permission denied"),
+        _line("error", "Remotedialer proxy error; reconnecting...") + ' error="websocket: close 1006"',
+        'E1120 15:33:52.123456    1234 reflector.go:1] "Failed to watch" err="apiserver not ready" type="*v1.Pod"',
+        'E1120 15:33:52.123456    1234 controller.go:1] "Failed to ensure lease exists, will retry" err="not ready"',
+        'E1120 15:33:52.123456    1234 eviction_manager.go:1] "Eviction manager: failed to get summary stats" err="x"',
+        'E1120 15:33:52.123456    1234 pod_workers.go:1] "Error syncing pod, skipping" err="no image" pod="default/a"',
+        'E1225 18:47:03.307202      68 provider.go:415] "Partial failure issuing cadvisor.ContainerInfoV2"',
+        "E1225 18:41:18.454812      67 controller.go:156] Unable to remove old endpoints from kubernetes service: x",
+        "E1225 18:42:38.821376      67 node_controller.go:212] error syncing 'a': no node modifiers, requeuing",
+        "E1225 18:47:23.109658      68 writers.go:130] apiserver was unable to write a fallback JSON response: timeout",
+        'E1225 18:47:27.075340      68 wrap.go:54] timeout or abort while handling: GET "/apis/coordination.k8s.io"',
+    ],
+)
+def test_what_k3s_calls_an_error_and_does_without_is_not_told(line: str) -> None:
+    assert JOURNAL.last_complaint(f"{START}\n{line}") is None
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "container &Container{Name:db,Image:db:1,Env:[]EnvVar{EnvVar{Name:PASSWORD,Value:x,},},} start failed",
+        "default/db failed with : error storing status for daemon set &v1.DaemonSet{TypeMeta:v1.TypeMeta{}}",
+        'Operation for "{volumeName:kubernetes.io/projected/24b058c0-config podName:24b058c0 nodeName:}" failed.',
+        '"PullImage from image service failed" err="failed to authorize: unexpected status: 401 Unauthorized"',
+        '"Failed to pull image" err="failed to authorize: unexpected status: 401 Unauthorized"',
+        '"Error syncing pod, skipping" err="ErrImagePull: unexpected status: 401 Unauthorized" pod="default/db"',
+    ],
+)
+def test_the_trouble_of_a_pod_is_neither_quoted_nor_taken_for_a_wrong_join_token(message: str) -> None:
+    assert (
+        JOURNAL.last_complaint(f"{START}\nE1225 18:48:30.945675      68 kuberuntime_manager.go:864] {message}") is None
+    )
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "Sending HTTP/1.1 401 response to 10.1.0.9:41000: not authorized",
+        "Failed to authenticate request from 10.1.0.9:41000: invalid bearer token",
+    ],
+)
+def test_a_server_that_refuses_a_client_does_not_blame_its_own_token(message: str) -> None:
+    assert JOURNAL.last_complaint(f"{START}\n{_line('error', message)}") is None
+
+
+def test_the_advice_for_a_rotated_token_names_the_variable_that_k3s_reads() -> None:
+    line = _line("fatal", "bootstrap data already found and encrypted with different token")
+    complaint = JOURNAL.last_complaint(f"{START}\n{line}")
+    assert complaint
+    assert " K3S_TOKEN in k3s.env" in complaint.message
+
+
+def test_join_tokens_are_blotted_out_though_nobody_named_them() -> None:
+    text = f"K10{'a' * 64}::server:pw and https://10.1.0.2:6443"
+    assert JOURNAL.blotted(text, []) == "K10… and https://10.1.0.2:6443"

@@ -1,0 +1,124 @@
+"""What the engine finds missing on a machine: the program, unless it will be installed."""
+
+from __future__ import annotations
+
+import os
+import socket
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
+from kairos_engine_k3s.launch import HOME, launch_of
+from kairos_engine_k3s.preflight import examine, inbound_of, ports_of
+
+from kairos_core import Attachment, Disk, Join, NodePlan, Role, SecretStr, Severity
+from kairos_testing.ports import free_port
+
+JOIN = Join("https://<the address of a master>:6443", SecretStr("(not known yet)"))
+PLANS = {
+    Role.MASTER: NodePlan(Role.MASTER, "a", Attachment(), cluster_token=SecretStr("x")),
+    Role.CLUSTER_INIT: NodePlan(Role.CLUSTER_INIT, "a", Attachment(), cluster_token=SecretStr("x")),
+    Role.HA: NodePlan(Role.HA, "a", Attachment(), join=JOIN),
+    Role.WORKER: NodePlan(Role.WORKER, "a", Attachment(), join=JOIN),
+}
+
+
+def numbers(role: Role, *arguments: str, datastore: str = "") -> list[int]:
+    plan = replace(PLANS[role], datastore=SecretStr(datastore) if datastore else None)
+    launch = launch_of(plan, ServerSettings(args=arguments), AgentSettings(args=arguments))
+    return sorted(port.number for port in ports_of(launch))
+
+
+@pytest.mark.parametrize(
+    ("role", "expected"),
+    [
+        (Role.MASTER, [6443, 6444, 10250]),
+        (Role.CLUSTER_INIT, [2379, 2380, 6443, 6444, 10250]),
+        (Role.HA, [2379, 2380, 6443, 6444, 10250]),
+        (Role.WORKER, [6444, 10250]),
+    ],
+)
+def test_each_role_needs_its_ports(role: Role, expected: list[int]) -> None:
+    assert numbers(role) == expected
+
+
+def test_a_shared_database_needs_no_etcd_and_arguments_move_ports() -> None:
+    assert numbers(Role.CLUSTER_INIT, datastore="postgres://db/k3s") == [6443, 6444, 10250]
+    assert numbers(Role.MASTER, "--https-listen-port=7443", "--kubelet-arg=port=11250") == [7443, 7444, 11250]
+    assert numbers(Role.WORKER, "--lb-server-port", "7444") == [7444, 10250]
+
+
+def test_a_supervisor_and_an_api_server_with_ports_of_their_own_need_them() -> None:
+    assert numbers(Role.MASTER, "--supervisor-port=9345") == [6443, 6444, 9345, 10250]
+    assert numbers(Role.MASTER, "--supervisor-port=9345", "--apiserver-port=6443") == [6443, 9345, 10250]
+    assert numbers(Role.MASTER, "--supervisor-port=0", "--apiserver-port=7000") == [6443, 7000, 10250]
+
+
+@pytest.mark.parametrize(
+    ("role", "arguments", "expected"),
+    [
+        (Role.MASTER, (), ("6443/tcp",)),
+        (Role.MASTER, ("--https-listen-port=7443",), ("7443/tcp",)),
+        (Role.MASTER, ("--supervisor-port=9345",), ("6443/tcp", "9345/tcp")),
+        (Role.WORKER, (), ()),
+    ],
+)
+def test_masters_are_reached_at_the_ports_of_api_and_supervisor(
+    role: Role, arguments: tuple[str, ...], expected: tuple[str, ...]
+) -> None:
+    inbound = inbound_of(launch_of(PLANS[role], ServerSettings(args=arguments), AgentSettings()))
+    assert inbound.api == expected
+    assert set(expected) <= set(inbound.ports)
+
+
+@pytest.mark.parametrize(
+    ("role", "arguments", "expected"),
+    [
+        (Role.MASTER, (), "6443/tcp 10250/tcp 8472/udp 10.42.0.0/16 10.43.0.0/16"),
+        (Role.HA, (), "6443/tcp 2379-2380/tcp 10250/tcp 8472/udp 10.42.0.0/16 10.43.0.0/16"),
+        (Role.WORKER, (), "10250/tcp 8472/udp 10.42.0.0/16 10.43.0.0/16"),
+        (
+            Role.MASTER,
+            ("--flannel-backend=wireguard-native", "--cluster-cidr=10.1.0.0/16,fd42::/56", "--embedded-registry"),
+            "6443/tcp 10250/tcp 51820-51821/udp 5001/tcp 10.1.0.0/16 fd42::/56 10.43.0.0/16",
+        ),
+        (Role.MASTER, ("--service-cidr=nonsense",), "6443/tcp 10250/tcp 8472/udp 10.42.0.0/16"),
+        (Role.MASTER, ("--flannel-backend=none",), "6443/tcp 10250/tcp 10.42.0.0/16 10.43.0.0/16"),
+    ],
+)
+def test_each_role_is_sent_something_by_others(role: Role, arguments: tuple[str, ...], expected: str) -> None:
+    inbound = inbound_of(launch_of(PLANS[role], ServerSettings(args=arguments), AgentSettings(args=arguments)))
+    assert " ".join((*inbound.ports, *inbound.networks)) == expected
+
+
+def test_a_port_of_a_possible_role_that_another_process_holds_is_wrong_until_the_role_is_another(
+    tmp_path: Path,
+) -> None:
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        held.listen()
+        (tmp_path / "proc").symlink_to("/proc")
+        server = ServerSettings(args=(f"--https-listen-port={held.getsockname()[1]}",))
+        agent = AgentSettings(args=(f"--kubelet-arg=port={free_port()}", f"--lb-server-port={free_port()}"))
+        engine = K3sEngine(server, agent, root=tmp_path)
+        plans = [PLANS[Role.MASTER], PLANS[Role.WORKER], NodePlan(Role.WORKER, "no token", Attachment())]
+        found = engine.examine(plans)[-1]
+        assert (found.check, found.verdict) == ("Kubernetes ports", Severity.WRONG)
+        assert f"(process {os.getpid()})" in found.message
+        assert "https-listen-port" in found.remedy
+        Disk(HOME, tmp_path).remember(service="k3s-agent")
+        assert engine.examine(plans)[-1].verdict is Severity.OK
+        assert engine.examine()[-1].verdict is Severity.OK
+
+
+@pytest.mark.parametrize(
+    ("program", "installs", "verdict"),
+    [("/usr/bin/k3s", False, Severity.OK), (None, True, Severity.OK), (None, False, Severity.WRONG)],
+)
+def test_a_missing_k3s_is_wrong_unless_it_will_be_installed(
+    program: str | None, installs: bool, verdict: Severity
+) -> None:
+    [found, *others] = examine(Path("/"), program, installs=installs)
+    assert (found.check, found.verdict) == ("k3s", verdict)
+    assert {each.check for each in others} == {"cgroups", "kernel modules"}

@@ -1,0 +1,105 @@
+"""Reads this machine's LAN addresses, networks and MTU, and sets what the kernel needs to carry others' packets."""
+
+from __future__ import annotations
+
+import logging
+import socket
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from kairos_core import interface_addresses, is_lan_interface
+from kairos_net_wireguard.prefixes import Prefix
+
+_ETHERNET_MTU = 1500
+_STRICT, _LOOSE = 1, 2
+FLANNEL = "flannel"
+"""The prefix of the names of flannel's interfaces."""
+_FORWARDING = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"}
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Lan:
+    """This machine's addresses in the LAN, the smallest MTU there, and the networks of all its interfaces."""
+
+    hosts: tuple[str, ...] = ()
+    mtu: int = _ETHERNET_MTU
+    networks: Mapping[Prefix, str] = field(default_factory=dict)  # each with its interface
+
+
+def read_lan(tunnel: str) -> Lan:
+    """Return what this machine has beside the tunnel. Costs some tenths of a millisecond."""
+    cards = [card for card in interface_addresses() if card.interface not in ("lo", tunnel)]
+    lan = [card for card in cards if is_lan_interface(card.interface) and not (card.is_lone or card.own.is_link_local)]
+    mtus = [_mtu(name) for name in {card.interface for card in lan}]
+    networks = {card.own.network: card.interface for card in cards if not card.own.is_link_local}
+    return Lan(tuple(dict.fromkeys(str(card.own.ip) for card in lan)), min(mtus, default=_ETHERNET_MTU), networks)
+
+
+def has_ipv6(root: Path = Path("/")) -> bool:
+    """Say whether a new interface can have an IPv6 address."""
+    try:
+        return (root / "proc/sys/net/ipv6/conf/default/disable_ipv6").read_text().strip() == "0"
+    except OSError:
+        return False
+
+
+def boot_id() -> str:
+    """Return the start of the kernel's boot_id, which differs after each boot (random(4))."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()[:8]
+    except OSError:
+        return "0"
+
+
+def ensure_forwarding(routes: Iterable[Prefix], *, enable: bool, settings: Path = Path("/proc/sys")) -> None:
+    """Check that the kernel forwards packets for these networks; with `enable`, make it so. Log what is missing.
+
+    Forwarding is never disabled again: by then other programs may need it.
+    """
+    for version in sorted({route.version for route in routes}):
+        switch, name = settings / _FORWARDING[version], _FORWARDING[version].replace("/", ".")
+        if enable:
+            with suppress(OSError):  # a container sees /proc/sys read-only
+                switch.write_text("1")
+        if not (switch.exists() and switch.read_text().strip() != "0"):
+            _log.warning(
+                "p2p.vpn.routes offers networks behind this node, but the kernel does not forward (%s is 0). "
+                "Set p2p.vpn.forward: true, or run: sysctl -w %s=1",
+                *(name, name),
+            )
+
+
+def loosen_reverse_path(tunnel: str, settings: Path = Path("/proc/sys/net/ipv4/conf")) -> str:
+    """Set the reverse path filter (RFC 3704) to loose on the tunnel and flannel's interfaces, where it is strict.
+
+    While one of two nodes sends pods' packets through WireGuard and the other through flannel's tunnel, each receives
+    them on another interface than its route back uses, and a strict filter drops them. Returns the interface where that
+    failed, or the empty text. Source: Documentation/networking/ip-sysctl.rst: the larger of `all` and the interface's.
+    """
+    for _, name in socket.if_nameindex():
+        if name != tunnel and not name.startswith(FLANNEL):
+            continue
+        if max(_filter(settings / "all"), _filter(settings / name)) == _STRICT:
+            with suppress(OSError):  # a container sees /proc/sys read-only
+                (settings / name / "rp_filter").write_text(str(_LOOSE))
+            if _filter(settings / name) != _LOOSE:
+                return name
+    return ""
+
+
+def _filter(settings: Path) -> int:
+    try:
+        return int((settings / "rp_filter").read_text())
+    except (OSError, ValueError):  # the interface is gone
+        return 0
+
+
+def _mtu(interface: str) -> int:
+    try:
+        return int(Path("/sys/class/net", interface, "mtu").read_text())
+    except (OSError, ValueError):
+        return _ETHERNET_MTU

@@ -1,0 +1,80 @@
+"""Phones and routers that a node with the network `vpn` has let in."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from kairos_net_wireguard.guests import StockPeer, add_to_view, admitted_peers, configure, stock_peer_psk
+from kairos_net_wireguard.roster import RosterView, WantedPeer, make_roster
+
+from kairos_core import Address, PeerId, VpnSettings
+
+ONE, TWO = (PeerId(bytes([number]) * 32) for number in (1, 2))
+KEY, PSK = b"p" * 32, b"s" * 32
+ADDRESS = IPv4Address("10.1.0.9")
+PHONE = {"key": KEY, "address": str(ADDRESS)}
+
+
+def admitted(*entries: dict[str, Any], holder: PeerId = ONE, node_keys: Any = ()) -> dict[bytes, StockPeer]:
+    return admitted_peers(dict(zip((ONE, TWO), entries, strict=False)), {ADDRESS: holder}, node_keys)
+
+
+def peer(**more: Any) -> WantedPeer:
+    found = admitted({"peers": {"phone": {**PHONE, **more}}})
+    view = RosterView(me=ONE, own_key=b"", settings=VpnSettings(), psk=PSK, entries={}, links=(), leases={})
+    return configure(make_roster(add_to_view(view, found)).peers, found)[KEY]
+
+
+def test_a_phone_has_its_address_and_a_secret_of_its_own_and_is_left_alone() -> None:
+    found = peer()
+    assert {str(prefix) for prefix in found.allowed} == {"10.1.0.9/32"}
+    assert (found.endpoints, found.keepalive) == ((), 0)
+    assert found.psk == stock_peer_psk(PSK, KEY) != PSK
+
+
+def test_the_secret_is_the_one_that_the_network_vpn_gives_out() -> None:
+    # From `kairos vpn peer show`: HKDF-SHA256 of the network's with the public key.
+    assert stock_peer_psk(PSK, KEY).hex() == "30c48d96b5dc8c7e765e90d1970636b95e7f80ebbf0ad85250f390c75ed54f90"
+
+
+def test_a_router_is_sought_at_its_endpoint() -> None:
+    found = peer(endpoint="192.0.2.9:51820", keepalive=25)
+    assert (found.endpoints, found.keepalive) == ((Address("192.0.2.9", 51820),), 25)
+
+
+def test_it_is_out_as_soon_as_its_lease_its_entry_or_the_trust_in_it_is_gone() -> None:
+    entry = {"peers": {"phone": PHONE}}
+    assert admitted(entry)[KEY].name == "phone"
+    assert admitted(entry, holder=TWO) == {}
+    assert admitted({"peers": {}}) == {}
+    assert admitted(entry, {"dismissed": [ONE.public_key + KEY]}) == {}
+
+
+def test_nobody_can_let_in_the_key_of_a_node() -> None:
+    assert admitted({"peers": {"phone": PHONE}}, node_keys=[KEY]) == {}
+
+
+@pytest.mark.parametrize(
+    "fault", [{"key": b"short"}, {"address": "10.1"}, {"keepalive": -1}, {"endpoint": "x"}, {"routes": 7}]
+)
+def test_a_malformed_peer_is_passed_over(fault: dict[str, Any]) -> None:
+    assert admitted({"peers": {"phone": {**PHONE, **fault}}}) == {}
+
+
+_values = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.binary(max_size=64) | st.text(max_size=12),
+    lambda inner: (
+        st.lists(inner, max_size=9)
+        | st.dictionaries(st.sampled_from(["phone", *PHONE, "routes", "endpoint", "keepalive"]), inner)
+    ),
+)
+
+
+@given(st.dictionaries(st.sampled_from(["peers", "dismissed"]), _values))
+def test_whatever_a_node_writes_does_no_harm(entry: dict[str, Any]) -> None:
+    for found in admitted(entry, {"peers": {"phone": PHONE}}).values():
+        assert len(found.key) == 32

@@ -1,0 +1,67 @@
+"""The kernel's settings for packets of others, in a directory that stands for /proc/sys."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Network
+from pathlib import Path
+
+import pytest
+from kairos_net_wireguard.host import Lan, ensure_forwarding, has_ipv6, loosen_reverse_path
+from kairos_net_wireguard.pod_routes import OwnPods
+
+from kairos_core import PodNetworks
+from kairos_testing.networks import FakeNetworkHost, SharedLedger
+
+ROUTES = (IPv4Network("192.168.5.0/24"),)
+
+
+def write(file: Path, text: str) -> Path:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(text)
+    return file
+
+
+@pytest.mark.parametrize(
+    ("everywhere", "own", "after"), [(0, 0, "0"), (1, 0, "2"), (0, 1, "2"), (2, 1, "1"), (1, 2, "2")]
+)
+def test_a_strict_reverse_path_filter_becomes_loose(tmp_path: Path, everywhere: int, own: int, after: str) -> None:
+    write(tmp_path / "all/rp_filter", f"{everywhere}\n")
+    file = write(tmp_path / "lo/rp_filter", str(own))
+    assert loosen_reverse_path("lo", tmp_path) == ""
+    assert file.read_text() == after
+
+
+def test_a_filter_that_cannot_be_changed_is_named(tmp_path: Path) -> None:
+    write(tmp_path / "all/rp_filter", "1")
+    assert loosen_reverse_path("lo", tmp_path) == "lo"
+
+
+def test_forwarding_is_enabled_only_if_the_operator_says_so(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    switch = write(tmp_path / "net/ipv4/ip_forward", "0\n")
+    ensure_forwarding((), enable=False, settings=tmp_path)
+    assert not caplog.records
+    ensure_forwarding(ROUTES, enable=False, settings=tmp_path)
+    assert "sysctl -w net.ipv4.ip_forward=1" in caplog.text
+    assert switch.read_text() == "0\n"
+    ensure_forwarding(ROUTES, enable=True, settings=tmp_path)
+    assert switch.read_text() == "1"
+    assert len(caplog.records) == 1
+
+
+def test_ipv6_is_there_unless_the_kernel_lacks_it_or_has_it_disabled(tmp_path: Path) -> None:
+    assert not has_ipv6(tmp_path)
+    switch = write(tmp_path / "proc/sys/net/ipv6/conf/default/disable_ipv6", "0\n")
+    assert has_ipv6(tmp_path)
+    switch.write_text("1\n")
+    assert not has_ipv6(tmp_path)
+
+
+def test_pods_that_were_published_before_hold_until_kubernetes_says_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
+    before = {"pods": {"own": ["10.42.1.0/24"], "ranges": ["10.42.0.0/16"]}}
+    pods = OwnPods(SharedLedger().host(1), "kairos0", before)
+    assert pods.prefixes.document == before["pods"]
+    assert pods.routes(set(ROUTES), Lan()) == dict.fromkeys(ROUTES)
+    monkeypatch.setattr(FakeNetworkHost, "pods", PodNetworks("eth0", ("10.42.1.0/24",), ("10.42.0.0/16",)))
+    pods.refresh(Lan())
+    assert not pods.prefixes.own, "Kubernetes does not use this interface"
+    assert not OwnPods(SharedLedger().host(1), "kairos0", {"pods": {"own": 7}}).prefixes.own

@@ -1,0 +1,51 @@
+"""What `kairos doctor` says before the interface is there."""
+
+from __future__ import annotations
+
+import platform
+from pathlib import Path
+
+import pytest
+from kairos_net_wireguard.preflight import examine
+
+from kairos_core import Severity, VpnSettings
+
+
+def verdicts(root: Path, settings: VpnSettings | None = None) -> dict[str, Severity]:
+    return {finding.check: finding.verdict for finding in examine(settings or VpnSettings(), root)}
+
+
+@pytest.mark.parametrize(
+    ("files", "verdict"),
+    [
+        ({"modules.builtin": "kernel/fs/ext4.ko", "modules.dep": "kernel/drivers/net/wireguard/wireguard.ko.xz: a.ko"},
+         Severity.OK),
+        ({"modules.builtin": "kernel/drivers/net/wireguard/wireguard.ko"}, Severity.OK),
+        ({"modules.builtin": "kernel/fs/ext4.ko", "modules.dep": "kernel/a.ko: kernel/b.ko"}, Severity.WRONG),
+        ({}, Severity.NOTE),
+    ],
+)  # fmt: skip
+def test_the_module_is_looked_for_and_not_loaded(tmp_path: Path, files: dict[str, str], verdict: Severity) -> None:
+    folder = tmp_path / "lib/modules" / platform.release()
+    folder.mkdir(parents=True)
+    for name, text in files.items():
+        (folder / name).write_text(text)
+    assert verdicts(tmp_path)["WireGuard"] is verdict
+
+
+@pytest.mark.parametrize(("rights", "verdict"), [("000001ffffffffff", Severity.OK), ("0", Severity.WRONG)])
+def test_the_right_to_configure_networks_is_needed(tmp_path: Path, rights: str, verdict: Severity) -> None:
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/status").write_text(f"Name:\tkairos\nCapEff:\t{rights}\n")
+    assert verdicts(tmp_path)["CAP_NET_ADMIN"] is verdict
+
+
+def test_nothing_is_needed_without_a_vpn(tmp_path: Path) -> None:
+    assert verdicts(tmp_path, VpnSettings(create=False)) == {}
+
+
+def test_a_fixed_port_is_looked_at_unless_the_interface_of_an_agent_has_it(tmp_path: Path) -> None:
+    settings = VpnSettings(port=51820)
+    assert verdicts(tmp_path, settings)["VPN port"] is Severity.OK
+    (tmp_path / "sys/class/net/kairos0").mkdir(parents=True)
+    assert "VPN port" not in verdicts(tmp_path, settings)

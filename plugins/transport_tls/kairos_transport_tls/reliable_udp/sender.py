@@ -1,0 +1,179 @@
+"""Cuts the stream into segments, and sends each until it has arrived: RFC 9002, counted in segments."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from kairos_core import Drop, ProtocolError
+from kairos_transport_tls.reliable_udp.congestion import Congestion, Pacer
+from kairos_transport_tls.reliable_udp.receiver import FIRST_ROOM
+from kairos_transport_tls.reliable_udp.round_trip import RoundTrip
+from kairos_transport_tls.reliable_udp.wire import SEGMENT_SIZE, Acknowledgement, Segment
+
+_REORDERING = 3
+"""Later datagrams that came before a missing one is lost (RFC 9002, 6.1.1). Raising it repairs losses later, and gives
+up fewer segments that were only overtaken. On a path where that happened, time alone tells (RFC 8985)."""
+
+_MAX_PROBE_PAUSE = 3.0
+"""Seconds between two tries on a path that is silent. Lowering it notices sooner that the path is back, and sends more
+to a machine that is gone."""
+
+_COLLAPSE = 3
+"""Probes in a row without an answer, after which the path counts as a new one (RFC 9002, 7.6)."""
+
+
+@dataclass(slots=True)
+class _Sent:
+    serial: int
+    at: float
+    data: bytes
+    is_again: bool  # since it seemed lost
+
+
+class Sender:
+    """The sending half of a pipe."""
+
+    def __init__(self) -> None:
+        self.round_trip = RoundTrip()
+        self._congestion, self._pacer = Congestion(), Pacer()
+        self._unsent = bytearray()
+        self._flight: dict[int, _Sent] = {}  # by segment number, in the order of their serial numbers
+        self._lost: dict[int, bytes] = {}
+        self._is_reordered = False
+        self._number, self._serial, self._limit = 0, 0, FIRST_ROOM
+        self._expected, self._arrived, self._latest = 0, 0, 0  # as the peer said last
+        self._probes, self._is_probing = 0, False  # without an answer; whether one is due
+        self._sent_at, self._lost_at = -math.inf, math.inf
+
+    def write(self, data: bytes) -> None:
+        """Add bytes to the stream."""
+        self._unsent += data
+
+    @property
+    def unsent(self) -> int:
+        """How many bytes have not been sent yet."""
+        return len(self._unsent)
+
+    @property
+    def is_done(self) -> bool:
+        """Say whether all that was written has arrived."""
+        return not (self._unsent or self._flight or self._lost)
+
+    # -- what the peer says -----------------------------------------------------------------------------------------
+
+    def receive(self, said: Acknowledgement, now: float) -> None:
+        """Take an acknowledgement. Raises ProtocolError (malformed) for one of what was never sent."""
+        if said.expected > self._number or said.latest > self._serial:
+            raise ProtocolError(Drop.MALFORMED, "acknowledges what was not sent")
+        self._limit, self._latest = max(self._limit, said.limit), max(self._latest, said.latest)
+        self._probes = 0
+        # Only a window that was used tells whether the path carries more (RFC 9002, 7.8).
+        was_used = len(self._flight) * 2 > self._congestion.window
+        for number in self._newly_arrived(said):
+            sent = self._flight.pop(number, None)
+            if self._lost.pop(number, None) is not None or (sent and sent.is_again and sent.serial > said.latest):
+                self._is_reordered = True
+                self._congestion.found()
+            if sent is None:
+                continue
+            if sent.serial == said.latest:
+                self.round_trip.measure(now - sent.at)
+            if was_used:
+                self._congestion.acknowledged(sent.at, has_queue=self.round_trip.has_queue)
+        self._find_lost(now)
+
+    def _newly_arrived(self, said: Acknowledgement) -> Iterable[int]:
+        if said.expected < self._expected:  # another acknowledgement has overtaken this one
+            return ()
+        numbers = [*range(self._expected, said.expected)]
+        self._arrived >>= said.expected - self._expected
+        self._expected = said.expected
+        fresh = said.arrived & ~self._arrived & ((1 << self._number - said.expected) - 1)
+        self._arrived |= fresh
+        while fresh:
+            lowest = fresh & -fresh
+            numbers.append(said.expected + lowest.bit_length() - 1)
+            fresh ^= lowest
+        return numbers
+
+    def _find_lost(self, now: float) -> None:
+        """Give up segments that later ones have overtaken by three places, or by some time (RFC 9002, 6.1)."""
+        self._lost_at = math.inf
+        until_lost = self.round_trip.until_probe if self._is_reordered else self.round_trip.until_lost
+        lost = []
+        for number, sent in self._flight.items():
+            if sent.serial >= self._latest:
+                break
+            is_overtaken = self._latest - sent.serial >= _REORDERING and not self._is_reordered
+            if not is_overtaken and now < sent.at + until_lost:
+                self._lost_at = sent.at + until_lost
+                break
+            lost.append(number)
+        for number in lost:
+            sent = self._flight.pop(number)
+            self._lost[number] = sent.data
+            self._congestion.lost(sent.at, now, has_queue=self.round_trip.has_queue)
+
+    # -- what is due ------------------------------------------------------------------------------------------------
+
+    def next_timer(self) -> float:
+        """Return when to call `handle_timer`, and then `segments_to_send`."""
+        timer = min(self._lost_at, self._probe_at)
+        return min(timer, self._pacer.opens_at) if self._has_next else timer
+
+    @property
+    def _probe_at(self) -> float:
+        is_waiting = self._flight or (self._unsent and self._number >= self._limit)
+        if self._is_probing or not is_waiting:
+            return math.inf
+        return self._sent_at + min(self.round_trip.until_probe * (1 << self._probes), _MAX_PROBE_PAUSE)
+
+    def handle_timer(self, now: float) -> None:
+        """Find what is lost by now."""
+        if now >= self._lost_at:
+            self._find_lost(now)
+        elif now >= self._probe_at:
+            self._is_probing = True
+            self._probes += 1
+            if self._probes == _COLLAPSE:
+                self._congestion.collapsed()
+
+    @property
+    def _has_next(self) -> bool:
+        """Say whether path and peer have room for another segment, and there is one."""
+        is_there = bool(self._lost) or (bool(self._unsent) and self._number < self._limit)
+        return is_there and len(self._flight) < self._congestion.window
+
+    def segments_to_send(self, now: float) -> Iterator[Segment]:
+        """Yield what is to be sent now: what was lost first."""
+        if self._is_probing and self._flight:  # the oldest again, whatever the window says (RFC 9002, 6.2.4)
+            number, sent = next(iter(self._flight.items()))
+            del self._flight[number]
+            yield self._send(number, sent.data, now, is_again=sent.is_again)
+        while self._has_next and now >= self._pacer.opens_at:
+            is_again = bool(self._lost)
+            if is_again:
+                number = next(iter(self._lost))
+                data = self._lost.pop(number)
+            else:
+                number, data = self._number, bytes(self._unsent[:SEGMENT_SIZE])
+                del self._unsent[:SEGMENT_SIZE]
+                self._number += 1
+            yield self._send(number, data, now, is_again=is_again)
+
+    def _send(self, number: int, data: bytes, now: float, *, is_again: bool) -> Segment:
+        self._pacer.sent(now, self._congestion.window, self.round_trip.smoothed)
+        self._flight[number] = _Sent(self.ping(now), now, data, is_again)
+        return Segment(self._serial, number, data)
+
+    @property
+    def is_asking(self) -> bool:
+        """Say whether the peer must be asked for room, since nothing that is under way will make it tell."""
+        return self._is_probing
+
+    def ping(self, now: float) -> int:
+        """Return the serial number for a datagram that leaves now and wants an answer."""
+        self._serial, self._sent_at, self._is_probing = self._serial + 1, now, False
+        return self._serial

@@ -1,0 +1,68 @@
+"""What the transport carries is counted, by peer and by lane."""
+
+from __future__ import annotations
+
+from kairos_core.agent.traffic import MAX_ACCOUNTS, RECENT, Meter, MeteredTransport, Traffic, TunnelMeter
+from kairos_core.gossip.membership import MemberState
+from kairos_core.interfaces import Transport
+from kairos_core.model import Address, PeerId
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import load_plugins
+from kairos_testing.transports import check_transport
+
+THERE = Address("192.0.2.2", 2)
+PEER = PeerId(bytes(32))
+
+
+def test_bytes_are_counted_for_the_lane_and_the_peer() -> None:
+    meter = Meter(lambda: 0.0)
+    meter.count("datagrams", THERE, sent=10)
+    meter.count("streams", PEER, received=5)
+    meter.count("datagrams", Address("192.0.2.3", 3), received=1)
+    assert (meter.whole().received, meter.whole().sent) == (6, 10)
+    assert meter.by_lane()["streams"].received == 5
+    carried = meter.by_peer([MemberState(PEER, b"tag", [THERE])])[PEER]
+    assert (carried.received, carried.sent) == (5, 10)
+
+
+def test_a_rate_is_that_of_late() -> None:
+    now = 0.0
+    meter = Meter(lambda: now)
+    for _ in range(100):
+        meter.count("datagrams", THERE, sent=50)
+        now += 1.0
+    assert 45 <= meter.whole().send_rate <= 55
+    now += 2 * RECENT
+    meter.whole()
+    now += RECENT
+    assert meter.whole() == Traffic(0, 5000, 0.0, 0.0)
+
+
+def test_a_flood_from_invented_addresses_takes_no_memory() -> None:
+    meter = Meter(lambda: 0.0)
+    for port in range(MAX_ACCOUNTS + 10):
+        meter.count("datagrams", Address("192.0.2.1", port), received=1)
+    assert len(meter._others) == MAX_ACCOUNTS
+    assert meter.whole().received == MAX_ACCOUNTS + 10
+
+
+async def test_a_transport_that_is_counted_is_one_like_others() -> None:
+    meter, plugins = Meter(lambda: 0.0), load_plugins()
+
+    def make() -> Transport:
+        return MeteredTransport(plugins.get(Kind.TRANSPORT, "tls").create(None), meter)
+
+    await check_transport(make)
+    assert all(carried.received and carried.sent for carried in meter.by_lane().values())
+
+
+def test_the_bytes_of_tunnels_never_fall_and_have_rates():
+    meter = TunnelMeter(iter((0.0, 10.0, 20.0, 30.0)).__next__)
+
+    def read(*counters):
+        members = [{"key": "k", "peer": "p", "received": count, "sent": 2 * count} for count in counters]
+        return meter.read({"vpn": {"members": members}, "kubevip": {}})
+
+    assert read(1000) == {"vpn": {"p": Traffic(1000, 2000, 100.0, 200.0)}}
+    assert read(50)["vpn"]["p"] == Traffic(1050, 2100, 5.0, 10.0), "the data plane has started anew"
+    assert read()["vpn"]["p"] == Traffic(1050, 2100, 0.0, 0.0), "the peer has left"

@@ -1,0 +1,48 @@
+"""The page for a browser: whole, under a strict policy, and open to a link on another site where the API is not."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+import kairos_core.api.dashboard
+from kairos_testing.served import ServedNode
+
+WEB = Path(kairos_core.api.dashboard.__file__).with_name("web")
+VISIT = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Dest": "document", "Sec-Fetch-Mode": "navigate"}
+
+
+def test_the_page_is_there_under_a_policy_that_lets_nothing_in_from_elsewhere(agent: ServedNode) -> None:
+    answer = agent.ask("GET", "/")
+    assert answer.status == 200
+    assert answer.headers["content-type"].startswith("text/html")
+    policy = answer.headers["content-security-policy"]
+    assert policy.startswith("default-src 'none'; ")
+    assert "unsafe" not in policy
+    assert "http" not in policy
+
+
+@pytest.mark.parametrize("file", sorted(WEB.iterdir()), ids=lambda file: file.name)
+def test_each_file_is_served_and_names_only_files_that_are_there(agent: ServedNode, file: Path) -> None:
+    text = file.read_text()
+    named = re.findall(r"""(?:from|src=|href=) ?"(?:\./)?([a-z]+\.(?:js|css))\"""", text)
+    assert all((WEB / name).is_file() for name in named)
+    assert not re.search(r"""(src|href)=["']?(https?:)?//""", text), "nothing from elsewhere"
+    assert "innerHTML" not in text, "names of machines are text"
+    if file.suffix == ".html":
+        assert not re.search(r"<script>|<style>| style=| on[a-z]+=", text), "the policy refuses inline code"
+    answer = agent.ask("GET", "/" if file.name == "index.html" else f"/{file.name}")
+    assert answer.body == file.read_bytes()
+
+
+def test_a_link_on_another_site_opens_the_page_and_nothing_else(agent: ServedNode) -> None:
+    assert agent.ask("GET", "/", headers=VISIT, tcp=True).status == 200
+    for method, path in (("GET", "/api/v1/status"), ("POST", "/"), ("GET", "/main.js")):
+        assert agent.ask(method, path, headers=VISIT, tcp=True).status == 403
+    assert agent.ask("GET", "/", headers={**VISIT, "Sec-Fetch-Dest": "iframe"}, tcp=True).status == 403
+
+
+def test_it_weighs_less_than_200_kb() -> None:
+    assert sum(file.stat().st_size for file in WEB.iterdir()) < 200_000

@@ -1,0 +1,35 @@
+"""Names that a machine may have, and Kubernetes may not."""
+
+import pytest
+
+from kairos_core.cluster.node_name import kubernetes_name, own_name
+from kairos_core.cluster.view import NodeEntry, View
+from kairos_core.model import PeerId
+
+ME, OTHER = PeerId(bytes([1]) * 32), PeerId(bytes([2]) * 32)
+
+
+@pytest.mark.parametrize(
+    ("host_name", "name"),
+    [
+        ("rpi_node1", "rpi-node1"),
+        ("Edge-7.example", "Edge-7.example"),
+        ("_edge_", "edge"),
+        ("küche 2", "k-che-2"),
+        ("a..b.", "a.b"),
+        ("\x1b[31m\n", "31m"),
+        ("___", "node"),
+        ("", "node"),
+        ("x" * 62 + "_y", "x" * 62),
+        (".".join(["x" * 63] * 5), ".".join(["x" * 63] * 3 + ["x" * 61])),
+    ],
+)
+def test_a_host_name_becomes_one_that_kubernetes_takes(host_name: str, name: str) -> None:
+    assert kubernetes_name(host_name) == name
+    assert kubernetes_name(name) == name
+
+
+def test_two_machines_whose_names_become_the_same_have_different_ones() -> None:
+    nodes = {ME: NodeEntry(ME, "rpi_1"), OTHER: NodeEntry(OTHER, "rpi-1")}
+    assert own_name("rpi_1", View(ME, nodes=nodes)) == f"rpi-1-{ME.short.lower()}"
+    assert own_name("rpi_1", View(ME, nodes={ME: nodes[ME]})) == "rpi-1"

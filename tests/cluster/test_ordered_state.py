@@ -1,0 +1,103 @@
+from base64 import b64encode
+from dataclasses import replace
+
+from kairos_core.cluster import node_removal, roles
+from kairos_core.cluster.ordered_state import OrderedStateReader, draft_generation
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.peer_filter import PeerFilter
+from kairos_core.cluster.view import NodeEntry, OrderedState, RemovalStatus, Report, View
+from kairos_core.crypto.identity import Identity
+from kairos_core.ledger.entry import MAX_VALUE, pack
+from kairos_core.model import PeerId, Role
+from kairos_core.trust.approvals import Approvals
+from kairos_core.trust.signed_orders import GENERATION, GUEST, LEAD, ROLE, ROUTES, Order, OrderBook, sign_order
+
+KEY = Identity(b"k" * 32)
+A, B, C, D = PEERS = [PeerId(bytes([number]) * 32) for number in range(4)]
+DECISION = Decision("kairos-1", A, "", masters=2)
+
+
+def book_of(*orders):
+    book = OrderBook(KEY.peer_id, bytes(16))
+    for kind, subject, body in orders:
+        book.take(sign_order(Order(kind, str(subject), 1, body), KEY, book.network).raw)
+    return book
+
+
+def view_of(ha=(), epoch=0, **mandate):
+    nodes = {peer: NodeEntry(peer, node=name) for peer, name in zip(PEERS, "abcd", strict=True)}
+    view = View(
+        A, nodes=nodes, alive=frozenset(PEERS), reports={A: Report(engine="ready")}, mandate=OrderedState(**mandate)
+    )
+    screen = PeerFilter(A)
+    screen.hide("revoked", view.revoked)
+    return screen.view(replace(view, assignments={("kairos-1", A): ha}, epochs={("kairos-1", A): epoch}))
+
+
+def test_a_mandate_has_the_latest_cluster_of_its_own_network_id_and_nothing_that_was_taken_back():
+    second = replace(DECISION, generation=2)
+    book = book_of(
+        (GENERATION, "kairos/2", second.encode()),
+        (GENERATION, "kairos/1", DECISION.encode()),
+        (GENERATION, "other/3", replace(DECISION, generation=3).encode()),
+        (ROLE, A, {"role": ""}),
+        (ROLE, B, {"role": "worker"}),
+        (LEAD, C, {"may": False}),
+    )
+    assert OrderedStateReader(book, "kairos").read() == OrderedState(roles={B: Role.WORKER}, cluster=second)
+
+
+def test_the_planned_masters_are_first_come():
+    first = roles.assignment(view_of(), DECISION)
+    assert (len(first), len(roles.assignment(view_of(first, 1), DECISION))) == (1, 2)
+
+
+def test_a_place_that_was_taken_once_goes_to_a_spare_only():
+    assert roles.assignment(view_of((B, C), 2, revoked={C: "c"}), DECISION) == (B,)
+    assert roles.assignment(view_of((B,), 3), DECISION) == (B,)
+    assert roles.role_of(view_of((B,), 3), DECISION, D) is Role.WORKER
+    assert roles.assignment(view_of((B,), 3, spares={D}), DECISION) == (B, D)
+
+
+def test_a_new_generation_begins_on_a_spare_and_no_wish_changes_its_master():
+    view = view_of()
+    for peer in PEERS:
+        wishing = replace(view, nodes={**view.nodes, peer: NodeEntry(peer, wish=Role.MASTER)})
+        assert draft_generation(wishing, "new", None) == draft_generation(view, "new", None)
+        assert draft_generation(view_of(spares={peer}), "new", None).init == peer
+
+
+def test_a_revoked_machine_is_expelled_unless_it_gave_the_name_of_another():
+    expelled = node_removal.expulsions(view_of(revoked={C: "c", D: "A"}), DECISION)
+    assert [(each.node_name, each.is_revoked) for each in expelled] == [("c", True)]
+
+
+def test_listed_secrets_outlast_their_pods_and_fit_an_entry():
+    earlier = RemovalStatus(False, secrets=tuple(f"default/secret-{number:04}" for number in range(2000)))
+    kept = node_removal.with_secrets_of(RemovalStatus(True, secrets=()), earlier)
+    assert (kept.is_done, kept.secrets[0], kept.secrets[-1]) == (True, "default/secret-0000", node_removal.MORE)
+    assert len(pack(kept.content)) < MAX_VALUE
+
+
+def test_a_node_cannot_give_a_guest_more_than_the_order_allows():
+    key = bytes(32)
+    book = book_of((GUEST, b64encode(key).decode(), {"name": "phone", "allow": ["nodes:443"]}))
+    entries = {
+        A: {"peers": {"phone": {"key": key}}},
+        B: {"peers": {}, "restricted": {"phone": {"key": key, "allow": ["nodes"]}}},
+        C: {"peers": {}, "restricted": {"unapproved": {"key": b"1" * 32, "allow": ["nodes"]}}},
+    }
+    ordered = {"peers": {}, "restricted": {"phone": {"key": key, "routes": [], "allow": ["nodes:443"]}}}
+    assert Approvals(book).filter("vpn-peers", entries) == {A: ordered, B: ordered, C: {"peers": {}}}
+
+
+def test_networks_see_approved_guests_and_routes_only():
+    key, good = bytes(32), ["192.168.5.0/24"]
+    offered = {"routes": [*good, "10.0.0.0/8"]}
+    book = book_of((GUEST, b64encode(key).decode(), {"name": "phone", "routes": good}), (ROUTES, A, {"routes": good}))
+    guests = {A: {"peers": {"phone": {"key": key, **offered}, "x": 1}}, B: {"peers": {"phone": {"key": b"1" * 32}}}}
+    seen = Approvals(book).filter("vpn-peers", guests)
+    assert seen == {A: {"peers": {"phone": {"key": key, "routes": good}}}, B: {"peers": {}}}
+    nodes = {A: offered, B: offered}
+    assert Approvals(book).filter("vpn", nodes) == nodes
+    assert Approvals(book, guards_routes=True).filter("vpn", nodes) == {A: {"routes": good}, B: {"routes": []}}

@@ -1,0 +1,79 @@
+"""What is found on an image of Kairos, by the files that such a one has."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from kairos_core.doctor.kairos_image import examine_image, lasting_directory
+from kairos_core.service.systemd import examine_drop_ins
+
+OVERRIDE = "\n[Service]\nExecStart=\nExecStart=/usr/bin/k3s server --cluster-init\n"
+
+
+def write(root: Path, *names: str, text: str = "") -> list[Path]:
+    for name in names:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    return [root / name for name in names]
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    """An image of Kairos that runs, with systemd and a provider."""
+    write(tmp_path, "etc/kairos-release", "usr/lib/systemd/systemd", "system/providers/agent-provider-kairos")
+    (tmp_path / "oem").mkdir()
+    return tmp_path
+
+
+def checks(files: list[Path], root: Path) -> dict[str, str]:
+    return {finding.check: finding.remedy for finding in examine_image(files, root)}
+
+
+def test_a_configuration_lasts_in_oem_and_elsewhere_in_etc(root: Path, tmp_path: Path) -> None:
+    assert lasting_directory(root) == "/oem"
+    assert lasting_directory(root / "oem") == "/etc/kairos"
+
+
+def test_a_file_that_was_written_since_the_boot_is_lost_and_one_of_the_image_is_not(root: Path) -> None:
+    (root / "system/providers/agent-provider-kairos").unlink()
+    ours, built_in = write(root, "etc/kairos/kairos.yaml", "etc/kairos/built-in.yaml")
+    write(root, "run/overlay/etc/.overlay/upper/kairos/kairos.yaml")
+    remedies = checks([ours, built_in], root)
+    assert remedies == {"image": f"mv {ours} {root}/oem/"}
+    subprocess.run(["sh", "-c", remedies["image"]], check=True)
+    assert checks([root / "oem/kairos.yaml", built_in], root) == {}
+
+
+def test_the_provider_is_told_of_until_it_is_held_back(root: Path) -> None:
+    files = write(root, "oem/90_custom.yaml")
+    remedies = checks(files, root)
+    assert list(remedies) == ["provider"]
+    subprocess.run(["sh", "-c", remedies["provider"]], check=True)
+    [drop_in] = (root / "etc/systemd/system/kairos-agent.service.d").iterdir()
+    assert drop_in.read_text() == "[Unit]\nConditionPathExists=!/etc/systemd/system/kairos.service\n"
+    assert checks(files, root) == {}
+
+
+def test_without_systemd_only_another_image_helps(root: Path) -> None:
+    (root / "usr/lib/systemd/systemd").unlink()
+    assert "variant core" in checks(write(root, "oem/90_custom.yaml"), root)["provider"]
+
+
+def test_a_configuration_that_the_provider_does_not_read_is_ours_alone(root: Path) -> None:
+    assert checks(write(root, "opt/kairos.yaml"), root) == {}
+
+
+def test_a_drop_in_that_replaces_the_command_is_found_and_others_stay(root: Path) -> None:
+    write(root, "etc/systemd/system/k3s.service.d/limits.conf", text="[Service]\nLimitCORE=0\n#ExecStart=x\n")
+    assert examine_drop_ins(["k3s", "k3s-agent"], root) is None
+    [file] = write(root, "etc/systemd/system/k3s-agent.service.d/override.conf", text=OVERRIDE)
+    assert examine_drop_ins(["k3s"], root) is None
+    found = examine_drop_ins(["k3s", "k3s-agent"], root)
+    assert found
+    assert str(file) in found.message
+    subprocess.run(["sh", "-c", found.remedy.partition(";")[0]], check=True)
+    assert file.read_text() == "\n[Service]\n"
+    assert examine_drop_ins(["k3s-agent"], root) is None

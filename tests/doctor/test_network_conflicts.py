@@ -1,0 +1,100 @@
+"""A machine whose networks do not suit its configuration says so before Kubernetes starts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from ipaddress import ip_interface
+
+import pytest
+
+from kairos_core.config import parse_config
+from kairos_core.crypto.token import format_token, new_token
+from kairos_core.doctor.network_conflicts import HostNetworks, examine_host_networks, read_host_networks
+from kairos_core.host.netlink import InterfaceAddress
+from kairos_core.model import Finding, Severity
+from kairos_core.registry.registry import load_plugins
+
+TOKEN = format_token(new_token(lambda alphabet: alphabet[0]))
+Found = Callable[..., list[Finding]]
+
+
+@pytest.fixture(scope="module")
+def found() -> Found:
+    """Give a function that examines a machine with these addresses, on eth0, eth1, …, and this configuration."""
+    plugins = load_plugins()
+
+    def examine(addresses: str, text: str = "", *, p2p: str = "", is_routed: bool = True) -> list[Finding]:
+        document = f"p2p: {{network_token: {TOKEN}{p2p}}}\n{text}"
+        config = parse_config([("a.yaml", document)], plugins.sections())
+        cards = [InterfaceAddress(f"eth{place}", ip_interface(each)) for place, each in enumerate(addresses.split())]
+        cards += [
+            InterfaceAddress("lo", ip_interface("127.0.0.1/8")),
+            InterfaceAddress("cni0", ip_interface("10.42.0.1/24")),
+        ]
+        return list(examine_host_networks(config, plugins, HostNetworks(cards, lambda _: is_routed)))
+
+    return examine
+
+
+@pytest.mark.parametrize(
+    ("addresses", "text", "said"),
+    [
+        ("10.42.1.7/24", "", "the LAN 10.42.1.0/24 of eth0 lies in 10.42.0.0/16, which k3s gives to pods"),
+        (
+            "192.168.1.7/24 10.43.0.7/16",
+            "",
+            "the LAN 10.43.0.0/16 of eth1 lies in 10.43.0.0/16, which k3s gives to serv",
+        ),
+        ("10.50.0.7/24", "k3s: {args: [--cluster-cidr=10.50.0.0/16]}", "of eth0 lies in 10.50.0.0/16, which k3s gives"),
+        (
+            "10.0.2.15/24 192.168.56.11/24",
+            "kubevip: {eip: 192.168.99.5}",
+            "192.168.99.5 is in no network of this machine (10.0.2.0/24 of eth0, 192.168.56.0/24 of eth1), so nobody",
+        ),
+        ("192.168.1.7/24", "kubevip: {eip: '192.168.1.9,fd00::9'}", "the elastic IP fd00::9 is in no network"),
+        (
+            "192.168.1.7/24",
+            "k3s: {args: [--node-ip=192.168.1.8]}",
+            "--node-ip=192.168.1.8 is no address of this machine",
+        ),
+    ],
+)
+def test_what_cannot_work_is_wrong(addresses: str, text: str, said: str, found: Found) -> None:
+    [finding] = found(addresses, text)
+    assert finding.verdict is Severity.WRONG
+    assert said in finding.message
+    assert finding.remedy
+
+
+@pytest.mark.parametrize(
+    ("addresses", "text"),
+    [
+        ("192.168.1.7/24 fd00::7/64", "kubevip: {eip: '192.168.1.9,fd00::9'}"),
+        ("10.42.1.7/24", "k3s: {args: [--cluster-cidr 10.50.0.0/16]}"),
+        ("192.168.1.7/24", "kubevip: {eip: 10.9.9.9, config: {enableBGP: true, bgpConfig: {as: 65001}}}"),
+        ("192.168.1.7/24", "kubevip: {eip: 10.9.9.9, enable: false}"),
+        ("192.168.1.7/24", "k3s: {args: [--node-ip=192.168.1.7]}"),
+    ],
+)
+def test_what_works_is_not_mentioned(addresses: str, text: str, found: Found) -> None:
+    assert found(addresses, text) == []
+
+
+def test_only_a_master_needs_the_elastic_ip_in_its_network(found: Found) -> None:
+    assert found("192.168.1.7/24", "kubevip: {eip: 10.9.9.9}", p2p=", role: worker") == []
+
+
+def test_without_kubernetes_nothing_is_said(found: Found) -> None:
+    assert found("10.42.1.7/24", p2p=", role: none") == []
+
+
+def test_a_machine_without_a_default_route_is_told_how_to_reach_services(found: Found) -> None:
+    [finding] = found("192.168.1.7/24", is_routed=False)
+    assert finding.verdict is Severity.NOTE
+    assert "reaches no service of the cluster (10.43.0.0/16)" in finding.message
+    assert finding.remedy.startswith("ip route add 10.43.0.0/16 dev eth0")
+
+
+def test_this_machine_can_be_looked_at() -> None:
+    assert not read_host_networks().is_routed("255.255.255.255"), "a socket may not broadcast unless it asks for it"
+    assert read_host_networks().is_routed("127.0.0.1")

@@ -1,0 +1,113 @@
+"""What a firewall must let in, whether it does, and that the advice does what it says."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from typing import Any
+
+import pytest
+
+from kairos_core.firewall.required_ports import RequiredPorts, examine_firewall, openings_of
+from kairos_core.host.lan_addresses import LanAddress
+from kairos_core.model import Attachment, Finding, Inbound, NodePlan, Preview, Role, Severity
+
+LAN = [LanAddress("eth0", "192.168.1.7")]
+INBOUND = Inbound(("6443/tcp", "2379-2380/tcp", "10250/tcp", "8472/udp"), ("10.42.0.0/16", "10.43.0.0/16"))
+PEERS = ("7373/tcp", "7373/udp")
+
+
+def openings(interface: str, endpoint: str | None = None) -> RequiredPorts:
+    plan = NodePlan(Role.MASTER, "a", Attachment(interface, endpoint=endpoint))
+    return openings_of(PEERS, [(plan, Preview("k3s", "k3s server", (), INBOUND))])
+
+
+def test_on_the_lan_kubernetes_needs_its_ports_and_through_the_vpn_its_interface() -> None:
+    assert openings("eth0") == RequiredPorts((*PEERS, *INBOUND.ports), networks=INBOUND.networks)
+    through = RequiredPorts(PEERS, "kairos0", INBOUND.ports, INBOUND.networks)
+    assert openings("kairos0") == through
+    assert openings("kairos0", "192.168.1.110").ports == (*PEERS, "6443/tcp")
+    assert openings_of(PEERS, ()) == RequiredPorts(PEERS)
+
+
+def test_an_elastic_ip_needs_the_ports_that_the_engine_names_on_the_lan() -> None:
+    plan = NodePlan(Role.MASTER, "a", Attachment("kairos0", endpoint="192.168.1.110"))
+    master, worker = Inbound(api=("7443/tcp", "9345/tcp")), Inbound(api=())
+    previews = [(plan, Preview("k3s", "k3s", (), inbound)) for inbound in (master, master, worker)]
+    assert openings_of(PEERS, previews).ports == (*PEERS, "7443/tcp", "9345/tcp")
+
+
+def listed(rules: str) -> str:
+    """Return a script that makes a firewall in a namespace."""
+    return f"nft 'add table inet t; add chain inet t input {{ type filter hook input priority 0; {rules} }}'"
+
+
+def examined(script: str, needed: RequiredPorts, ufw: str = "") -> Finding:
+    done = subprocess.run(
+        ["unshare", "--net", "sh", "-ec", f"{script}\nnft -j list ruleset"],
+        capture_output=True, text=True, check=True, timeout=20,
+    )  # fmt: skip
+    return examine_firewall(json.loads(done.stdout)["nftables"], ufw, needed, LAN)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("interface", ["eth0", "kairos0"])
+def test_the_commands_for_nftables_let_in_what_was_shut_out(interface: str) -> None:
+    needed = openings(interface)
+    script = listed("policy drop;")
+    found = examined(script, needed)
+    assert found.verdict is Severity.WRONG
+    assert "'inet t input' of nftables shuts out 7373/tcp" in found.message
+    assert ("iifname kairos0 accept" in found.remedy) is (interface == "kairos0")
+    assert ("6443" in found.remedy) is (interface == "eth0")
+    assert examined(f"{script}\n{found.remedy}", needed).verdict is Severity.OK
+
+
+@pytest.mark.system
+def test_where_nothing_is_in_the_way_there_is_no_advice() -> None:
+    found = examined(listed("policy accept;"), openings("eth0"))
+    assert (found.verdict, found.remedy) == (Severity.OK, "")
+
+
+def test_each_firewall_is_told_in_its_own_words() -> None:
+    chain = {"family": "inet", "table": "firewalld", "name": "filter_INPUT", "hook": "input", "policy": "drop"}
+    found = examine_firewall([{"table": {"name": "firewalld"}}, {"chain": chain}], "", openings("kairos0"), LAN)
+    assert found.message.startswith("firewalld shuts out 7373/tcp")
+    assert found.remedy.split("; ") == [
+        "firewall-cmd --permanent --add-port=7373/tcp --add-port=7373/udp",
+        "firewall-cmd --permanent --zone=trusted --add-interface=kairos0",
+        "firewall-cmd --permanent --zone=trusted --add-source=10.42.0.0/16 --add-source=10.43.0.0/16",
+        "firewall-cmd --reload",
+    ]
+
+
+UFW: list[dict[str, Any]] = [
+    {"chain": {"family": "ip", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}},
+    {"chain": {"family": "ip", "table": "filter", "name": "ufw-before-input"}},
+    {"rule": {"family": "ip", "table": "filter", "chain": "INPUT",
+              "expr": [{"xt": {"type": "match", "name": "conntrack"}}, {"accept": None}]}},
+]  # fmt: skip
+ALLOWED = """
+### tuple ### allow tcp 7373,6443,2379:2380,10250 0.0.0.0/0 any 0.0.0.0/0 in
+### tuple ### allow udp 7373,8472 0.0.0.0/0 any 192.168.1.0/24 in comment=6869
+### tuple ### allow any any 0.0.0.0/0 any 10.42.0.0/16 in
+"""
+
+
+def test_ufw_is_judged_by_its_own_list() -> None:
+    found = examine_firewall(UFW, "### tuple ### limit tcp 22 0.0.0.0/0 any 0.0.0.0/0 in\n", openings("eth0"), LAN)
+    assert found.message.startswith("ufw shuts out 7373/tcp, 7373/udp, 6443/tcp")
+    assert found.remedy.split("; ") == [
+        "ufw allow proto tcp to any port 7373,6443,2379:2380,10250",
+        "ufw allow proto udp to any port 7373,8472",
+        "ufw allow from 10.42.0.0/16",
+        "ufw allow from 10.43.0.0/16",
+    ]
+    assert examine_firewall(UFW, ALLOWED, openings("eth0"), LAN).verdict is Severity.OK
+    denied = "### tuple ### deny tcp 6443 0.0.0.0/0 any 0.0.0.0/0 in\n" + ALLOWED
+    assert "6443/tcp" in examine_firewall(UFW, denied, openings("eth0"), LAN).message
+    inside = examine_firewall(UFW, ALLOWED, openings("kairos0"), LAN)
+    assert inside.verdict is Severity.WRONG
+    assert "8472/udp on kairos0" in inside.message
+    trusted = ALLOWED + "### tuple ### allow any any 0.0.0.0/0 any 0.0.0.0/0 in_kairos0\n"
+    assert examine_firewall(UFW, trusted, openings("kairos0"), LAN).verdict is Severity.OK

@@ -1,0 +1,27 @@
+"""The frames of forwarded connections."""
+
+from __future__ import annotations
+
+from hypothesis import given, seed
+from hypothesis import strategies as st
+
+from kairos_core.errors import ProtocolError
+from kairos_core.forward.wire import HEADER, FrameKind, decode_frame, encode_control, window_among
+
+
+@seed(1)
+@given(st.integers(0, 7), st.binary(max_size=12) | st.binary(min_size=8, max_size=8))
+def test_any_bytes_are_refused_or_are_the_encoding_of_their_frame(kind: int, rest: bytes) -> None:
+    message = bytes([kind]) + rest
+    try:
+        frame = decode_frame(message)
+    except ProtocolError:
+        return
+    if frame.kind is FrameKind.DATA:
+        assert HEADER.pack(frame.kind, frame.channel) + frame.payload == message
+    else:
+        assert encode_control(frame.kind, frame.channel, frame.number) == message
+
+
+def test_512_channels_that_stall_one_after_the_other_hold_under_100_mib() -> None:
+    assert sum(window_among(count) for count in range(1, 513)) < 100 << 20

@@ -1,0 +1,48 @@
+"""The kind of the path to a peer, and its reason."""
+
+import pytest
+
+from kairos_core.health.peer_paths import PathFacts, PeerPath, examine_paths, explain_path
+from kairos_core.model import Address, Severity
+
+INSIDE, OUTSIDE = "192.168.5.2:7373", "203.0.113.5:7373"
+
+
+@pytest.mark.parametrize(
+    ("host", "ours", "theirs", "expected"),
+    [
+        ("203.0.113.5", "cone", "cone", "punched: both are behind a NAT"),
+        ("203.0.113.5", "nat", "", "punched: both are behind a NAT"),
+        ("203.0.113.5", "cone", "public", "direct: no NAT is in front of the peer"),
+        ("203.0.113.5", "forwarded", "symmetric", "direct: a router forwards ports to this machine"),
+        ("192.168.5.2", "cone", "cone", "direct: a route leads"),
+        ("2001:db8::2", "cone", "cone", "direct: by IPv6"),
+    ],
+)
+def test_a_path_is_punched_only_through_two_nats(host: str, ours: str, theirs: str, expected: str) -> None:
+    path = explain_path(PathFacts(Address(host, 4000), published=(INSIDE, OUTSIDE), ours=ours, theirs=theirs))
+    assert f"{path.kind}: {path.reason}".startswith(expected)
+
+
+@pytest.mark.parametrize(
+    ("ours", "theirs", "reason"),
+    [
+        ("symmetric", "blocked", "UDP seems blocked for the peer"),
+        ("symmetric", "cone", "the NAT of this machine gives each destination another port"),
+        ("", "", "no DHT has told the external one of both"),
+        ("nat", "nat", "a NAT may be symmetric"),
+        ("cone", "of a later version", "a firewall drops it"),
+    ],
+)
+def test_a_relayed_path_names_the_greatest_obstacle_and_its_side(ours: str, theirs: str, reason: str) -> None:
+    path = explain_path(PathFacts(relay="hub", ours=ours, theirs=theirs))
+    assert (path.kind, path.relay) == ("relayed", "hub")
+    assert reason in path.reason
+
+
+def test_the_doctor_has_one_line_for_peers_that_are_alike_and_a_remedy_for_the_relayed() -> None:
+    near, far = explain_path(PathFacts(Address.parse(INSIDE), is_near=True)), explain_path(PathFacts(relay="hub"))
+    direct, relayed = examine_paths([("ship", far), ("new", PeerPath()), *((f"n{n}", near) for n in range(10))])
+    assert direct.message.endswith("n7 and 2 more: direct; in the same network")
+    assert relayed.message.startswith("ship: relayed by hub; ")
+    assert (direct.verdict, relayed.verdict, bool(relayed.remedy)) == (Severity.OK, Severity.NOTE, True)

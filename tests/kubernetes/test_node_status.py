@@ -1,0 +1,152 @@
+"""What is told of this machine's node: by an API server of this process, asked with a kubelet's certificate."""
+
+from __future__ import annotations
+
+import json
+import ssl
+from pathlib import Path
+
+import pytest
+
+from kairos_core.kubernetes import node_status
+from kairos_core.kubernetes.credentials import read_kubeconfig
+from kairos_core.kubernetes.node_status import (
+    GRACE,
+    POLL_INTERVAL,
+    REGISTRATION_TIMEOUT,
+    TRUSTED,
+    NodeHealth,
+    OwnNode,
+    node_name,
+)
+from kairos_core.kubernetes.services import ServiceCheck
+from kairos_testing.k3s.authority import issue, new_authority
+from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
+
+NAME = "a-machine.with-a-long-name." + "x" * 120
+
+
+def _answer(status: str, message: str = "") -> tuple[int, str]:
+    conditions = [{"type": "DiskPressure", "status": "False"}, {"type": "Ready", "status": status, "message": message}]
+    return 200, json.dumps({"status": {"conditions": conditions}})
+
+
+class Watched:
+    """An own node whose clock and API server are those of a test."""
+
+    def __init__(self, kubeconfig: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.now, self.asked = 0.0, 0
+        self.answer: tuple[int, str] | Exception = _answer("True")
+        self._node, self._kubeconfig = OwnNode(lambda: self.now), kubeconfig
+        monkeypatch.setattr(node_status, "ask_server", self._ask)
+        self.is_proxy_stale = False
+        monkeypatch.setattr(ServiceCheck, "is_stale", self._is_stale)
+
+    async def _is_stale(self, _: object) -> bool:
+        return self.is_proxy_stale
+
+    async def _ask(self, _: object, path: str, accept: str) -> tuple[int, str]:
+        assert (path, accept) == (f"/api/v1/nodes/{NAME}", "application/json")
+        self.asked += 1
+        if isinstance(self.answer, Exception):
+            raise self.answer
+        return self.answer
+
+    async def after(self, seconds: float) -> NodeHealth:
+        self.now += seconds
+        return await self._node.health(self._kubeconfig)
+
+    def forget(self) -> None:
+        self._node.forget()
+
+
+@pytest.fixture
+def kubeconfig(tmp_path: Path) -> Path:
+    authority, clients = new_authority("server"), new_authority("client")
+    KubeletIdentity(tmp_path).save("https://127.0.0.1:6444", authority.certificate, issue_identity(clients, NAME))
+    return tmp_path / "agent/kubelet.kubeconfig"
+
+
+@pytest.fixture
+def watched(kubeconfig: Path, monkeypatch: pytest.MonkeyPatch) -> Watched:
+    return Watched(kubeconfig, monkeypatch)
+
+
+def test_a_kubelets_kubeconfig_names_files_and_its_certificate_the_node(kubeconfig: Path) -> None:
+    credentials = read_kubeconfig(kubeconfig)
+    assert (credentials.host, credentials.port) == ("127.0.0.1", 6444)
+    assert ssl.PEM_cert_to_DER_cert(credentials.authority)
+    assert "PRIVATE KEY" in credentials.client
+    assert node_name(credentials) == NAME
+
+
+def test_another_certificate_is_that_of_no_node(tmp_path: Path) -> None:
+    authority = new_authority("client")
+    admin = issue(authority, "system:admin", "system:masters")
+    KubeletIdentity(tmp_path).save("https://127.0.0.1:6444", authority.certificate, admin)
+    with pytest.raises(ValueError, match="not that of a node"):
+        node_name(read_kubeconfig(tmp_path / "agent/kubelet.kubeconfig"))
+
+
+async def test_a_ready_node_is_trusted_for_a_while_and_another_asked_for_soon(watched: Watched) -> None:
+    watched.answer = _answer("False", "no network yet")
+    assert (await watched.after(0)).trouble == f"Kubernetes does not call the node {NAME} ready: no network yet"
+    watched.answer = _answer("True")
+    assert (await watched.after(POLL_INTERVAL / 2)).trouble
+    assert await watched.after(POLL_INTERVAL) == NodeHealth()
+    await watched.after(TRUSTED / 2)
+    assert watched.asked == 2
+    watched.answer = _answer("Unknown", "Kubelet stopped posting node status.")
+    assert (await watched.after(TRUSTED)).trouble.endswith("Kubelet stopped posting node status.")
+
+
+async def test_a_node_that_was_there_and_is_not_was_deleted(watched: Watched) -> None:
+    ready, watched.answer = watched.answer, (404, "")
+    assert await watched.after(0) == NodeHealth(f"Kubernetes has no node {NAME}")
+    watched.answer = ready
+    assert await watched.after(TRUSTED) == NodeHealth()
+    watched.answer = (404, "")
+    assert await watched.after(TRUSTED) == NodeHealth(f"the node {NAME} was deleted from Kubernetes", is_deleted=True)
+    watched.forget()  # its kubelet is another one, which registers it anew
+    assert not (await watched.after(0)).is_deleted
+
+
+async def test_a_node_that_was_never_seen_and_stays_away_counts_as_deleted(watched: Watched) -> None:
+    watched.answer = (404, "")
+    await watched.after(0)
+    watched.answer = TimeoutError()  # nor can its kubelet register it meanwhile
+    await watched.after(POLL_INTERVAL)
+    watched.answer = (404, "")
+    assert not (await watched.after(REGISTRATION_TIMEOUT)).is_deleted
+    assert not (await watched.after(REGISTRATION_TIMEOUT - POLL_INTERVAL)).is_deleted
+    assert (await watched.after(POLL_INTERVAL)).is_deleted
+
+
+async def test_silence_of_the_api_servers_is_spared_for_as_long_as_kubernetes_spares_the_node(watched: Watched) -> None:
+    ready, watched.answer = watched.answer, TimeoutError()
+    assert "no answer within" in (await watched.after(0)).trouble
+    watched.answer = ready
+    assert await watched.after(TRUSTED) == NodeHealth()
+    watched.answer = ConnectionRefusedError("nobody there")
+    assert await watched.after(GRACE - 1) == NodeHealth()
+    assert await watched.after(TRUSTED) == NodeHealth("the API server is silent (nobody there)")
+
+
+async def test_a_node_whose_kube_proxy_misses_services_is_not_ready(watched: Watched) -> None:
+    watched.is_proxy_stale = True
+    health = await watched.after(0)
+    assert health.has_stale_proxy
+    assert health.trouble.startswith("kube-proxy does not see new Services. Restart it: kubectl")
+    assert health.trouble.endswith(f"spec.nodeName={NAME}")
+    watched.answer = TimeoutError()
+    assert await watched.after(POLL_INTERVAL) == health
+
+
+async def test_without_a_kubeconfig_the_node_has_not_joined(tmp_path: Path) -> None:
+    assert await OwnNode().health(tmp_path / "none") == NodeHealth("the node has not joined yet")
+
+
+@pytest.mark.parametrize("answer", [(500, "no"), (200, "no JSON"), (200, "[]"), (200, '{"status": {}}')])
+async def test_an_answer_that_says_nothing_is_not_ready(answer: tuple[int, str], watched: Watched) -> None:
+    watched.answer = answer
+    assert (await watched.after(0)).trouble.startswith(f"Kubernetes does not call the node {NAME} ready: ")

@@ -1,0 +1,36 @@
+import time
+
+from kairos_core import ClusterObjects
+from kairos_core.kubernetes import node_pods
+from kairos_core.kubernetes.unknown_nodes import UnknownNodes
+from kairos_testing.k3s.in_process import api_server
+from kairos_testing.k3s.store import Heartbeat, Store
+
+MEMBERS = {"member": "10.1.0.1", "planned-name": "10.1.0.2"}
+
+
+async def test_only_a_new_worker_that_is_no_members_at_two_looks_is_deleted(tmp_path, monkeypatch):
+    monkeypatch.setattr(node_pods, "SETTLE", 0)
+    store = Store(tmp_path / "state.json", shared=False)
+    for beat in (
+        Heartbeat("member", "p", "10.1.0.1", (), ()),
+        Heartbeat("renamed", "p", "10.1.0.2", (), ()),
+        Heartbeat("late", "p", "10.1.0.3", (), ()),
+        Heartbeat("master", "p", "10.1.0.4", ("control-plane",), ()),
+        Heartbeat("stranger", "p", "10.1.0.1", (), ()),
+    ):
+        store.beat(beat, is_first=True)
+    strangers, later = UnknownNodes(), {**MEMBERS, "late": ""}
+    with api_server(tmp_path) as kubeconfig:
+        objects = ClusterObjects(kubeconfig, "test")
+        for name in ("member", "stranger"):
+            await objects.apply(
+                {"kind": "Pod", "metadata": {"name": name, "namespace": "default"}, "spec": {"nodeName": name}}
+            )
+        assert [await strangers.sweep(kubeconfig, {}, time.time() + 60) for _ in range(2)] == [[], []]
+        assert [await strangers.sweep(kubeconfig, each, 0) for each in (MEMBERS, later, later)] == [
+            [],
+            ["stranger"],
+            [],
+        ]
+        assert [pod["metadata"]["name"] for pod in await objects.list("Pod")] == ["member"]

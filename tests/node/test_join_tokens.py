@@ -1,0 +1,61 @@
+"""What a node reads of the join tokens that masters share."""
+
+from dataclasses import replace
+from secrets import token_bytes
+
+import pytest
+
+from kairos_core.cluster.join_token_versions import JoinToken
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.secret_distribution import JOIN_TOKEN, SERVER_TOKEN, WORKER_TOKEN
+from kairos_core.cluster.view import NodeEntry, View
+from kairos_core.node.join_tokens import JoinTokens
+from kairos_core.node.sealed_secrets import SealedSecrets
+from kairos_core.settings import SecretStr
+
+CLUSTER = "kairos-1"
+
+
+@pytest.fixture
+async def read(world):
+    """Return a function: the first master shares these secrets with the second one; what does the second one read?"""
+    first, second = await world.peer("first"), await world.peer("second")
+    await world.meet(first, second)
+    vaults = {peer.id: SealedSecrets(peer.driver, token_bytes) for peer in (first, second)}
+    nodes = {peer: NodeEntry(peer, seal_key=vault.public_key) for peer, vault in vaults.items()}
+    view = View(first.id, nodes=nodes, alive=frozenset(nodes))
+
+    async def reading(*, serves: bool, **secrets: str) -> JoinTokens:
+        for name, text in secrets.items():
+            vaults[first.id].share(CLUSTER, name.replace("_", "-"), text, [second.id], view)
+        mine = vaults[second.id]
+        names = [name.replace("_", "-") for name in secrets]
+        await second.until(lambda: all(mine.open(CLUSTER, name, [first.id]) is not None for name in names))
+        decision = Decision(CLUSTER, first.id, "1", (second.id,) if serves else (), 1)
+        found = JoinTokens.read(mine, replace(view, me=second.id), decision)
+        return replace(found, of_masters=list(found.of_masters.values()))
+
+    return reading
+
+
+async def test_a_master_takes_the_token_of_masters_only_together_with_that_of_workers(read):
+    assert (await read(serves=True, server_token="masters")).of_masters == []
+    whole = await read(serves=True, worker_token="workers")
+    assert whole == JoinTokens([JoinToken(SecretStr("masters"))], SecretStr("workers"))
+
+
+async def test_of_two_versions_the_one_that_was_rotated_last_counts(read):
+    found = await read(serves=True, server_token="first", worker_token="workers", join_token="1\nsecond")
+    assert found.of_masters == [JoinToken(SecretStr("second"), 1)]
+
+
+async def test_a_worker_of_a_cluster_with_one_token_joins_with_it(read):
+    assert await read(serves=False, join_token="one") == JoinTokens([JoinToken(SecretStr("one"))], None)
+
+
+async def test_a_worker_reads_the_token_of_workers(read):
+    assert await read(serves=False, worker_token="workers") == JoinTokens([], SecretStr("workers"))
+
+
+def test_the_names_are_those_of_the_ledger():
+    assert (SERVER_TOKEN, WORKER_TOKEN, JOIN_TOKEN) == ("server-token", "worker-token", "join-token")

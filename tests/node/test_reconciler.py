@@ -1,0 +1,73 @@
+"""Save before publish, as values: what each `Ready` holds while a save is slow, fails or succeeds."""
+
+from random import Random
+
+import pytest
+
+from kairos_core.cluster.actions import Spec
+from kairos_core.cluster.durable_state import DurableState, Leaving
+from kairos_core.cluster.election import Rules
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.gossip.state_machine import Gossip
+from kairos_core.ledger.buckets import PREPARES
+from kairos_core.ledger.ledger import Ledger
+from kairos_core.node.network_time import NetworkTime
+from kairos_core.node.ready import Ready
+from kairos_core.node.reconciler import Observation, Sources
+from kairos_core.node.replica import Replica
+from kairos_core.node.state_machine import PureNode
+from kairos_testing.transports import token_for_test
+
+BLANK = DurableState("inc")
+
+
+def step(node: PureNode) -> Ready:
+    node.steering.step(Observation())
+    return node.replica.ready()
+
+
+@pytest.fixture
+def node() -> PureNode:
+    """A node that may decide alone, and whose next step opens a round."""
+    keyring = Keyring(token_for_test())
+    gossip = Gossip(Identity(bytes(32)), keyring, Ledger(keyring.network), Random(1))
+    replica = Replica(gossip, NetworkTime())
+    replica.tick(0.0, 1.8e9)
+    rules = Rules("kairos", incarnation="inc", quorum=1, nodes_to_start=1, expected=1)
+    node = PureNode(replica, Spec("edge-1", rules), BLANK, Sources(Random(2)))
+    node.start()
+    now = step(node).actions.wake_at
+    replica.tick(now, 1.8e9 + now)
+    return node
+
+
+def test_a_round_is_published_only_after_its_save(node: PureNode) -> None:
+    first = step(node)
+    assert first == Ready(durable=first.durable)
+    assert node.steering.actions.local.durable == BLANK
+    node.steering.saved()
+    second = node.replica.ready()
+    assert PREPARES in {entry.bucket for entry in second.changes}
+    assert second.actions.local.durable == first.durable != BLANK
+
+
+def test_the_controller_stands_still_during_a_slow_save_and_the_ledger_goes_on(node: PureNode) -> None:
+    step(node)
+    assert step(node) == Ready()
+    node.replica.publish("values", "site", "north")
+    assert list(node.replica.ready().entries) == [("values", "site")]
+    with pytest.raises(RuntimeError, match="a save is under way"):
+        node.steering.leave(Leaving.ORDERLY)
+
+
+def test_a_failed_save_has_no_effect_and_is_asked_for_again(node: PureNode) -> None:
+    wanted = step(node).durable
+    node.steering.save_failed()
+    assert node.replica.ready() == Ready()
+    assert step(node).durable == wanted != BLANK
+
+
+def test_a_machine_at_the_door_founds_no_cluster(node: PureNode) -> None:
+    node.replica.is_admitted = False
+    assert step(node) == Ready()

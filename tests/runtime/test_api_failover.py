@@ -1,0 +1,212 @@
+"""The load balancer and the closing of connections to lost masters, with real servers on loopback addresses."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import uuid
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
+
+import pytest
+
+from kairos_core import Address, PeerId
+from kairos_core.cluster.api_servers import balancer_port
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import ApiServer, View
+from kairos_core.runtime import api_failover, load_balancer
+from kairos_core.runtime.api_failover import Failover, LocalPort
+from kairos_core.runtime.load_balancer import Streams, connect_first
+
+A, B, WORKER = (PeerId(bytes([number]) * 32) for number in range(1, 4))
+
+
+def free_cluster_id() -> str:
+    """Return a cluster id whose port is free on this machine."""
+    while True:
+        cluster_id = uuid.uuid4().hex
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", balancer_port(cluster_id))):
+            return cluster_id
+
+
+class Cluster:
+    """A worker and two masters, which greet with their letter and then echo."""
+
+    def __init__(self, stack: contextlib.AsyncExitStack) -> None:
+        self.decision, self.view = Decision(free_cluster_id(), A, "disk", (B,), 1), View(WORKER)
+        self.masters: dict[PeerId, asyncio.Server] = {}
+        self.looks = 0
+        self._stack = stack
+
+    async def start(self, *, closes_all: bool = False) -> None:
+        for peer, letter in ((A, b"a"), (B, b"b")):
+            self.masters[peer] = await self._listen(f"127.0.0.{peer.public_key[0]}", letter)
+        servers = tuple(
+            ApiServer(peer, self.decision.cluster_id, *server.sockets[0].getsockname())
+            for peer, server in self.masters.items()
+        )
+        self.view = View(WORKER, alive=frozenset({A, B, WORKER}), servers=servers)
+        self.failover = Failover(self._look, closes_all=closes_all)
+        running = asyncio.create_task(self.failover.run())
+        self._stack.push_async_callback(asyncio.wait, [running])
+        self._stack.callback(running.cancel)
+
+    async def connect(self, address: Address | None = None) -> tuple[bytes, Streams]:
+        address = address or self.failover.local_address(self.view, self.decision)
+        assert address is not None
+        reader, writer = await asyncio.open_connection(address.host, address.port)
+        self._stack.callback(writer.transport.abort)
+        return await reader.read(1), (reader, writer)
+
+    async def declare_dead(self, peer: PeerId) -> None:
+        self.view = replace(self.view, alive=self.view.alive - {peer})
+        await self.rounds()
+
+    async def rounds(self) -> None:
+        """Wait until the failover has had several rounds to act."""
+        self.looks = 0
+        while self.looks < 30:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+
+    def _look(self) -> tuple[View, Decision]:
+        self.looks += 1
+        return self.view, self.decision
+
+    async def _listen(self, host: str, letter: bytes) -> asyncio.Server:
+        async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            self._stack.callback(writer.transport.abort)
+            with contextlib.suppress(OSError), contextlib.closing(writer):
+                writer.write(letter)
+                while data := await reader.read(1 << 16):
+                    writer.write(data)
+
+        server = await asyncio.start_server(echo, host, 0)
+        self._stack.callback(server.close)
+        return server
+
+
+@pytest.fixture
+async def cluster(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
+    monkeypatch.setattr(api_failover, "INTERVAL", 0.002)
+    monkeypatch.setattr(load_balancer, "STAGGER", 60.0)
+    async with contextlib.AsyncExitStack() as stack:
+        yield Cluster(stack)
+    await asyncio.sleep(0.01)  # lets the servers see their connections end
+
+
+@pytest.fixture
+def silent() -> Iterator[Address]:
+    """An address at which a connect hangs, because the listener's queue is full."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
+        yield Address(*full.getsockname())
+
+
+async def echoes(streams: Streams) -> bool:
+    streams[1].write(b"x")
+    return await streams[0].read(1) == b"x"
+
+
+async def test_all_bytes_arrive_and_the_end_of_each_direction_is_passed_on(cluster: Cluster) -> None:
+    await cluster.start()
+    letter, (reader, writer) = await cluster.connect()
+    sent = os.urandom(8 << 20)
+    writer.write(sent)
+    writer.write_eof()
+    assert (letter, await reader.read() == sent) == (b"a", True)
+
+
+async def test_a_master_that_refuses_is_skipped_and_without_any_the_client_is_disconnected(cluster: Cluster) -> None:
+    await cluster.start()
+    cluster.masters[A].close()
+    assert (await cluster.connect())[0] == b"b"
+    cluster.masters[B].close()
+    assert (await cluster.connect())[0] == b""
+
+
+async def test_a_server_that_hangs_is_skipped(silent: Address) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        working = Address(*listener.getsockname())
+        found = await connect_first([silent, Address("a\0b", 1), working], 60)
+        assert found is not None
+        found[1][1].transport.abort()
+        assert found[0] == working
+    assert await connect_first([silent], 0.01) is None
+
+
+async def test_connections_beyond_the_limit_are_closed(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(load_balancer, "MAX_CONNECTIONS", 2)
+    await cluster.start()
+    assert [(await cluster.connect())[0] for _ in range(3)] == [b"a", b"a", b""]
+
+
+async def test_connections_to_a_dead_master_are_closed_only_once_its_api_server_is_down(cluster: Cluster) -> None:
+    await cluster.start()
+    _, streams = await cluster.connect()
+    await cluster.declare_dead(A)
+    assert await echoes(streams)
+    letter, later = await cluster.connect()
+    cluster.masters[A].close()
+    assert await streams[0].read() == b""
+    assert (letter, await echoes(later)) == (b"b", True)
+
+
+async def test_a_node_that_reaches_no_master_keeps_its_connections(cluster: Cluster) -> None:
+    await cluster.start()
+    _, streams = await cluster.connect()
+    for master in cluster.masters.values():
+        master.close()
+    await cluster.declare_dead(A)
+    assert await echoes(streams)
+
+
+async def test_connections_to_a_master_that_was_removed_are_closed(cluster: Cluster) -> None:
+    await cluster.start()
+    _, streams = await cluster.connect()
+    await cluster.rounds()
+    cluster.masters[A].close()
+    cluster.view = replace(cluster.view, servers=cluster.view.servers[1:])
+    assert await streams[0].read() == b""
+
+
+@pytest.mark.system
+async def test_an_agent_closes_the_connections_of_other_programs_too(cluster: Cluster) -> None:
+    await cluster.start(closes_all=True)
+    lost, kept = [(await cluster.connect(Address(each.endpoint, each.port)))[1] for each in cluster.view.servers]
+    cluster.masters[A].close()
+    await cluster.declare_dead(A)
+    with pytest.raises(ConnectionAbortedError):
+        await lost[0].read()
+    assert await echoes(kept)
+
+
+async def test_a_taken_port_is_reported_and_used_once_it_is_free(cluster: Cluster) -> None:
+    port = balancer_port(cluster.decision.cluster_id)
+    with socket.create_server(("127.0.0.1", port)):
+        await cluster.start()
+        assert cluster.failover.local_address(cluster.view, cluster.decision) is None
+        assert f"cannot listen on 127.0.0.1:{port} (Address already in use)" in cluster.failover.error
+    assert ((await cluster.connect())[0], cluster.failover.error) == (b"a", "")
+
+
+async def test_the_port_follows_the_cluster(cluster: Cluster) -> None:
+    await cluster.start()
+    _, streams = await cluster.connect()
+    cluster.decision = replace(cluster.decision, cluster_id=free_cluster_id())
+    servers = tuple(replace(each, cluster_id=cluster.decision.cluster_id) for each in cluster.view.servers)
+    cluster.view = replace(cluster.view, servers=servers)
+    assert await streams[0].read() == b""
+    await cluster.rounds()
+    assert (await cluster.connect(Address("127.0.0.1", balancer_port(cluster.decision.cluster_id))))[0] == b"a"
+
+
+def test_a_second_process_of_the_cluster_shares_the_port_and_takes_it_over() -> None:
+    cluster_id = free_cluster_id()
+    with contextlib.closing(LocalPort(cluster_id)) as first, contextlib.closing(LocalPort(cluster_id)) as second:
+        first.open()
+        second.open()
+        assert (second.listener, second.error) == (None, "")
+        first.close()
+        second.open()
+        assert second.listener is not None

@@ -1,0 +1,73 @@
+"""Which address Kubernetes is given in the LAN: it follows the peers until Kubernetes runs, and stays from then on."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from kairos_core.config import Config
+from kairos_core.ledger.buckets import PEERS, REPORTS
+from kairos_core.model import Attachment
+from kairos_core.runtime import node_ip
+from kairos_core.runtime.node_ip import NodeAddress, wanted_addresses
+from kairos_core.service.settings import ServiceSettings
+
+NAT, SHARED = "10.0.2.15", "192.168.56.11"
+OWN = {NAT: Attachment("eth0", NAT), SHARED: Attachment("eth1", SHARED)}
+
+
+@pytest.fixture(autouse=True)
+def machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A machine of VirtualBox; a peer is reached by its second interface."""
+    for name in ("attachment_of", "lan_attachment_of"):
+        monkeypatch.setattr(node_ip, name, lambda host: OWN.get(host, Attachment()))
+    monkeypatch.setattr(node_ip, "lan_attachment", lambda towards: OWN[SHARED if list(towards) else NAT])
+
+
+async def test_the_address_follows_the_peers_until_kubernetes_runs(world: Any, tmp_path: Path) -> None:
+    one, other = await world.peer("one"), await world.peer("other")
+    runs = SimpleNamespace(kubernetes=False)
+    found = NodeAddress(one.driver, tmp_path, lambda: runs.kubernetes)
+    assert found.choose().node_ip == NAT
+    assert not found.is_outdated()
+    await world.meet(one, other)
+    assert found.is_outdated()
+    assert found.choose().node_ip == SHARED
+    runs.kubernetes = True
+    found.keep(OWN[SHARED])
+    # A restarted agent is alone at first.
+    again = NodeAddress((await world.peer("three")).driver, tmp_path, lambda: True)
+    assert again.choose().node_ip == SHARED
+    assert not again.is_outdated()
+
+
+@pytest.mark.parametrize(
+    ("engine", "others", "expected"),
+    [("ready", "192.168.56.12", NAT), ("absent", "192.168.56.12", SHARED), ("ready", NAT, SHARED)],
+)
+async def test_what_an_earlier_version_gave_to_kubernetes_stays_unless_another_machine_has_it(
+    engine: str, others: str, expected: str, world: Any, tmp_path: Path
+) -> None:
+    one, other = await world.peer("one"), await world.peer("other")
+    one.write(REPORTS, {"engine": engine, "address": NAT})
+    other.write(PEERS, {"addresses": [f"{others}:7373"]})
+    await world.meet(one, other)
+    await one.until(lambda: one.driver.get(PEERS, str(other.id)) is not None)
+    assert NodeAddress(one.driver, tmp_path, lambda: False).choose().node_ip == expected
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [["--node-ip=192.168.56.11"], ["--debug", "--node-ip 192.168.56.11,fd00::1"], ["-i", "192.168.56.11"]],
+)
+async def test_the_address_in_the_arguments_comes_first(arguments: list[str], world: Any, tmp_path: Path) -> None:
+    block = ServiceSettings(args=tuple(arguments))
+    found = NodeAddress((await world.peer("one")).driver, tmp_path, lambda: False)
+    found.wanted = wanted_addresses(Config(settings={"k3s": block}))
+    assert found.choose() == OWN[SHARED]
+    assert wanted_addresses(Config(settings={"k3s": ServiceSettings(enabled=False, args=tuple(arguments))})) == ()
+    found.wanted = ("203.0.113.9",)  # of no interface here
+    assert found.choose().node_ip == NAT

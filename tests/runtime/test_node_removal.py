@@ -1,0 +1,162 @@
+"""Taking nodes out of the cluster, beside everything else."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kairos_core.cluster.node_removal import NodeRemoval
+from kairos_core.cluster.view import MAX_SENTENCE, RemovalStatus
+from kairos_core.errors import EngineError
+from kairos_core.kubernetes import node_pods
+from kairos_core.kubernetes.objects import ClusterObjects
+from kairos_core.model import PeerId
+from kairos_core.runtime import node_removal
+from kairos_core.runtime.node_removal import NodeRemovalDriver
+from kairos_core.settings import SecretStr
+from kairos_testing.engines import FakeEngine
+from kairos_testing.k3s.in_process import api_server
+
+FIRST, SECOND = (NodeRemoval("kairos-1", PeerId(bytes([n]) * 32), f"node-{n}") for n in (1, 2))
+
+
+class Bouncer(FakeEngine):
+    """Takes nodes out, unless it has a failure for them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.asked: list[str] = []
+        self.failures: dict[str, list[Exception]] = {}
+
+    async def expel(self, node_name: str) -> None:
+        self.asked.append(node_name)
+        if left := self.failures.get(node_name):
+            raise left.pop()
+
+
+@pytest.fixture
+def engine(monkeypatch: pytest.MonkeyPatch) -> Bouncer:
+    monkeypatch.setattr(node_removal, "EXPEL_AGAIN", 0.002)
+    return Bouncer()
+
+
+@pytest.fixture
+async def told() -> asyncio.Queue[tuple[NodeRemoval, RemovalStatus]]:
+    return asyncio.Queue()
+
+
+@pytest.fixture
+async def expeller(
+    engine: Bouncer, told: asyncio.Queue[tuple[NodeRemoval, RemovalStatus]]
+) -> AsyncIterator[NodeRemovalDriver]:
+    made = NodeRemovalDriver(engine, lambda *farewell: told.put_nowait(farewell))
+    task = asyncio.create_task(made.run())
+    yield made
+    task.cancel()
+
+
+async def test_who_is_named_is_taken_out_once_and_told_of(expeller: NodeRemovalDriver, engine: Bouncer, told) -> None:
+    expeller.want((FIRST, SECOND))
+    expeller.want((FIRST, SECOND))
+    done = RemovalStatus(is_done=True)
+    assert [await told.get(), await told.get()] == [(FIRST, done), (SECOND, done)]
+    expeller.want(())
+    await asyncio.sleep(0.01)
+    assert engine.asked == ["node-1", "node-2"]
+
+
+@pytest.mark.parametrize("failure", [EngineError("a budget blocks the drain" + "!" * 999), RuntimeError("oops")])
+async def test_a_failure_is_told_and_tried_again_and_holds_up_nobody(
+    failure: Exception, expeller: NodeRemovalDriver, engine: Bouncer, told
+) -> None:
+    engine.failures["node-1"] = [failure]
+    expeller.want((FIRST, SECOND))
+    who, farewell = await told.get()
+    assert (who, farewell.is_done) == (FIRST, False)
+    assert str(failure)[:20] in farewell.message
+    assert len(farewell.message) <= MAX_SENTENCE
+    assert await told.get() == (SECOND, RemovalStatus(is_done=True))
+    assert await told.get() == (FIRST, RemovalStatus(is_done=True))
+
+
+async def test_a_revoked_node_is_expelled_again_and_again(
+    expeller: NodeRemovalDriver, told: asyncio.Queue[tuple[NodeRemoval, RemovalStatus]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node_removal, "LOOK_FOR_REVOKED", 0.002)
+    revoked = replace(FIRST, is_revoked=True)
+    expeller.want((revoked,))
+    assert [await told.get() for _ in range(3)] == [(revoked, RemovalStatus(is_done=True))] * 3
+
+
+async def test_a_revocation_does_not_wait_for_a_blocked_drain(
+    expeller: NodeRemovalDriver, engine: Bouncer, told, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_draining, is_unblocked = asyncio.Event(), asyncio.Event()
+
+    async def expel(node_name: str) -> None:
+        if node_name == FIRST.node_name:
+            is_draining.set()
+            await is_unblocked.wait()
+
+    monkeypatch.setattr(engine, "expel", expel)
+    expeller.want((FIRST,))
+    await is_draining.wait()
+    expeller.want((FIRST, revoked := replace(SECOND, is_revoked=True)))
+    assert await told.get() == (revoked, RemovalStatus(is_done=True))
+    is_unblocked.set()
+    assert await told.get() == (FIRST, RemovalStatus(is_done=True))
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    monkeypatch.setattr(node_pods, "SETTLE", 0.002)
+    monkeypatch.setattr(node_removal, "LOOK_FOR_REVOKED", 0.002)
+    with api_server(tmp_path) as kubeconfig:
+        yield kubeconfig
+
+
+async def test_that_a_revoked_node_had_no_secrets_is_told_before_its_drain_and_once(
+    cluster: str, expeller: NodeRemovalDriver, told
+) -> None:
+    expeller.kubeconfig = SecretStr(cluster)
+    expeller.want((replace(FIRST, is_revoked=True),))
+    listed, done = RemovalStatus(is_done=False, secrets=()), RemovalStatus(is_done=True, secrets=())
+    assert [(await told.get())[1] for _ in range(3)] == [listed, done, done]
+
+
+async def test_pods_are_deleted_before_a_revoked_node_and_again_after_it(
+    cluster: str, expeller: NodeRemovalDriver, engine: Bouncer, told, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    objects, at_removal = ClusterObjects(cluster, "test"), []
+
+    async def bind(name: str) -> None:
+        spec = {"nodeName": FIRST.node_name, "imagePullSecrets": [{"name": name}]}
+        await objects.apply({"kind": "Pod", "metadata": {"name": name, "namespace": "default"}, "spec": spec})
+
+    async def expel(node_name: str) -> None:
+        at_removal.append(await objects.list("Pod"))
+        await bind("late")
+
+    monkeypatch.setattr(engine, "expel", expel)
+    monkeypatch.setattr(node_removal, "LOOK_FOR_REVOKED", 3600)
+    await bind("early")
+    expeller.kubeconfig = SecretStr(cluster)
+    expeller.want((replace(FIRST, is_revoked=True),))
+    assert (await told.get())[1] == RemovalStatus(is_done=False, secrets=("default/early",))
+    assert (await told.get())[1] == RemovalStatus(is_done=True, secrets=("default/early", "default/late"))
+    assert at_removal == [[]]
+    assert await objects.list("Pod") == []
+
+
+async def test_a_revoked_node_whose_pods_cannot_be_listed_is_expelled_but_not_reported_as_removed(
+    expeller: NodeRemovalDriver, engine: Bouncer, told
+) -> None:
+    expeller.kubeconfig = SecretStr("damaged")
+    expeller.want((replace(FIRST, is_revoked=True),))
+    _, farewell = await told.get()
+    assert (farewell.is_done, farewell.secrets, engine.asked[0]) == (False, None, "node-1")
+    assert "cannot list the pods of node-1" in farewell.message

@@ -1,0 +1,284 @@
+import asyncio
+import time
+from ipaddress import IPv4Address, IPv4Network
+
+import pytest
+
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.errors import NetworkError, ProtocolError
+from kairos_core.ledger.buckets import LEASES
+from kairos_core.model import Address, PodNetworks
+from kairos_core.runtime import plugin_hosts as hosts_module
+from kairos_core.runtime.plugin_hosts import NodeCallbacks, NodeDiscoveryHost, NodeNetworkHost, SharedResources
+from kairos_testing.stores import MemoryStore
+from kairos_testing.transports import token_for_test
+
+POOL = IPv4Network("10.1.0.0/30")  # two addresses
+KEYRING = Keyring(token_for_test())
+
+
+@pytest.fixture(autouse=True)
+def impatient(monkeypatch):
+    monkeypatch.setattr(hosts_module, "INTRODUCTION", 0.01)
+    monkeypatch.setattr(hosts_module, "LEASE_PAUSE", 0.01)
+
+
+def host_of(peer, tmp_path) -> NodeNetworkHost:
+    return NodeNetworkHost(peer.driver, KEYRING, tmp_path)
+
+
+async def test_two_nodes_at_once_get_different_addresses(world, tmp_path):
+    peers = [await world.peer("one"), await world.peer("two")]
+    await world.meet(*peers)
+    hosts = [host_of(peer, tmp_path) for peer in peers]
+    held = await asyncio.gather(*(host.lease(POOL) for host in hosts))
+    assert sorted(held) == list(POOL.hosts())
+    for host in hosts:
+        await peers[0].until(lambda host=host: len(host.leases(POOL)) == 2)
+        assert dict(host.leases(POOL)) == {held[0]: peers[0].id, held[1]: peers[1].id}
+
+
+async def test_a_node_holds_one_address_of_a_pool_and_the_others_are_released(world, tmp_path):
+    peer = await world.peer("one")
+    first = await host_of(peer, tmp_path).lease(POOL, IPv4Address("10.1.0.1"))
+    second = await host_of(peer, tmp_path).lease(POOL, IPv4Address("10.1.0.2"))
+    assert dict(host_of(peer, tmp_path).leases(POOL)) == {second: peer.id}
+    assert first != second
+
+
+async def test_a_restarted_node_gets_the_address_it_had(world, tmp_path):
+    disk: dict[tuple[str, str], bytes] = {}
+    pool = IPv4Network("10.1.0.0/16")
+    async with world.running("one", MemoryStore(disk)) as peer:
+        before = await host_of(peer, tmp_path).lease(pool, IPv4Address("10.1.77.7"))
+    async with world.running("one", MemoryStore(disk)) as peer:
+        assert await host_of(peer, tmp_path).lease(pool) == before
+
+
+async def test_a_node_whose_lease_has_expired_gets_its_address_again_unless_another_holds_it(world, tmp_path):
+    pool, address = IPv4Network("10.1.0.0/16"), IPv4Address("10.1.77.7")
+    for wanted in (address, None):  # each start has an empty ledger
+        async with world.running("one", MemoryStore({})) as peer:
+            assert await host_of(peer, tmp_path).lease(pool, wanted) == address
+    one, two = await world.peer("one"), await world.peer("two")
+    await world.meet(one, two)
+    two.driver.publish(LEASES, f"{address}/{two.id}", {"renewals": 0})
+    await one.until(lambda: address in host_of(one, tmp_path).leases(pool))
+    assert await host_of(one, tmp_path).lease(pool) != address
+
+
+async def test_a_node_in_a_full_pool_is_told_so(world, tmp_path):
+    peers = [await world.peer(name) for name in ("one", "two", "three")]
+    await world.meet(*peers)
+    for peer in peers[:2]:
+        await host_of(peer, tmp_path).lease(POOL)
+    await peers[2].until(lambda: len(host_of(peers[2], tmp_path).leases(POOL)) == 2)
+    with pytest.raises(NetworkError, match=r"all 2 addresses of 10.1.0.0/30 are taken"):
+        await host_of(peers[2], tmp_path).lease(POOL)
+
+
+async def test_a_static_address_that_another_holds_is_refused(world, tmp_path):
+    one, two = await world.peer("one"), await world.peer("two")
+    await world.meet(one, two)
+    address = await host_of(one, tmp_path).lease(POOL)
+    await two.until(lambda: address in host_of(two, tmp_path).leases(POOL))
+    with pytest.raises(NetworkError, match=f"{address} is held by the node {one.id}"):
+        await host_of(two, tmp_path).lease(POOL, address)
+
+
+async def test_an_address_outside_the_pool_is_refused_and_not_waited_for(world, tmp_path):
+    peer = await world.peer("one")
+    with pytest.raises(NetworkError, match=r"10.9.9.9 is not one of 10.1.0.0/30"):
+        await host_of(peer, tmp_path).lease(POOL, IPv4Address("10.9.9.9"))
+
+
+async def test_the_guard_returns_when_another_node_holds_our_address(world, tmp_path):
+    one, two = await world.peer("one"), await world.peer("two")
+    host = host_of(one, tmp_path)
+    address = await host.lease(POOL)
+    guard = asyncio.create_task(host.guard())
+    await asyncio.sleep(0)
+    # Both took it while they could not see each other; the other has held it for longer.
+    two.driver.publish(LEASES, f"{address}/{two.id}", {"renewals": 9})
+    assert not guard.done()
+    await world.meet(one, two)
+    await asyncio.wait_for(guard, 5)
+    assert await host_of(one, tmp_path).lease(POOL) != address
+
+
+async def test_a_network_is_needed_while_kubernetes_goes_on_and_the_address_is_ours(world, tmp_path):
+    one, two = await world.peer("one"), await world.peer("two")
+    runs = [False]
+    host = NodeNetworkHost(one.driver, KEYRING, tmp_path, NodeCallbacks(goes_on=lambda: runs[0]))
+    assert not host.is_needed
+    runs[0] = True
+    assert host.is_needed
+    address = await host.lease(POOL)
+    two.driver.publish(LEASES, f"{address}/{two.id}", {"renewals": 9})
+    await world.meet(one, two)
+    await asyncio.wait_for(host.guard(), 5)
+    assert not host.is_needed
+
+
+async def test_the_guard_stays_while_nothing_is_lost(world, tmp_path):
+    peer = await world.peer("one")
+    host = host_of(peer, tmp_path)
+    await host.lease(POOL)
+    guard = asyncio.create_task(host.guard())
+    for number in range(3):
+        peer.write("values", number)
+        await asyncio.sleep(0.001)
+    assert not guard.done()
+    guard.cancel()
+
+
+async def test_claims_that_are_none_are_left_out(world, tmp_path):
+    peer = await world.peer("one")
+    for key, value in (("nowhere", {"renewals": 1}), ("10.1.0.1", 5), ("10.1.0.2", {"renewals": "many"})):
+        peer.driver.publish(LEASES, f"{key}/{peer.id}", value)
+    assert dict(host_of(peer, tmp_path).leases(POOL)) == {}
+    assert await host_of(peer, tmp_path).lease(POOL) in POOL
+
+
+async def test_a_network_publishes_under_its_own_name_and_reads_what_others_did(world, tmp_path):
+    one, two = await world.peer("one"), await world.peer("two")
+    await world.meet(one, two)
+    host_of(one, tmp_path).publish("topic", {"port": 1})
+    two.driver.publish("topic", str(two.id), [1, 2])  # no mapping: not shown
+    await two.until(lambda: host_of(two, tmp_path).published("topic") == {one.id: {"port": 1}})
+    host_of(one, tmp_path).publish("topic", None)
+    await two.until(lambda: host_of(two, tmp_path).published("topic") == {})
+    with pytest.raises(NetworkError, match="oversized"):
+        host_of(one, tmp_path).publish("topic", {"large": "x" * 20_000})
+
+
+async def test_secrets_depend_on_the_purpose_and_links_leave_out_ourselves(world, tmp_path):
+    one, two = await world.peer("one"), await world.peer("two")
+    await world.meet(one, two)
+    host = host_of(one, tmp_path)
+    assert host.secret("a") != host.secret("b")
+    assert host.secret("a") == host_of(two, tmp_path).secret("a")
+    assert [(link.peer, link.alive) for link in host.links()] == [(two.id, True)]
+    host.dropped("spoofed", 3)
+    assert one.drops["spoofed"] == 3
+
+
+async def test_a_node_that_is_alone_for_long_announces_the_clock_free_name_too(world, monkeypatch):
+    one, two = await world.peer("one"), await world.peer("two")
+    beacon = NodeDiscoveryHost(KEYRING, one.driver, 1, lambda _: None)
+    assert beacon.names().announce == KEYRING.rendezvous(time.time()).announce
+    monkeypatch.setattr(hosts_module, "ALONE", -1.0)
+    assert len(beacon.names().announce) == 2
+    await world.meet(one, two)
+    assert len(beacon.names().announce) == 1
+
+
+async def test_an_address_for_a_guest_is_held_beside_the_nodes_own_until_it_is_released(world, tmp_path):
+    pool = IPv4Network("10.1.0.0/29")
+    peer = await world.peer("one")
+    host = host_of(peer, tmp_path)
+    guest = await host.lease(pool, guest="phone")
+    own = await host.lease(pool)
+    assert guest != own
+    assert await host_of(peer, tmp_path).lease(pool) == own
+    assert await host.lease(pool, guest="phone") == guest
+    assert dict(host.leases(pool)) == {own: peer.id, guest: peer.id}
+    with pytest.raises(NetworkError, match="is held by the node"):
+        await host.lease(pool, own, guest="tablet")
+    host.release(pool, "phone")
+    assert dict(host.leases(pool)) == {own: peer.id}
+
+
+async def test_a_guests_address_lost_to_another_does_not_end_the_attachment(world, tmp_path):
+    pool = IPv4Network("10.1.0.0/29")
+    one, two = await world.peer("one"), await world.peer("two")
+    await world.meet(one, two)
+    host = host_of(one, tmp_path)
+    await host.lease(pool)
+    address = await host.lease(pool, guest="phone")
+    guard = asyncio.create_task(host.guard())
+    two.driver.publish(LEASES, f"{address}/{two.id}", {"renewals": 9})
+    await one.until(lambda: host.leases(pool)[address] == two.id)
+    await asyncio.sleep(0.01)
+    assert not guard.done()
+    guard.cancel()
+
+
+async def test_a_network_hears_of_pods_what_the_engine_says(world, tmp_path):
+    peer = await world.peer("one")
+    assert host_of(peer, tmp_path).pods == PodNetworks(), "without an engine there are none"
+    known = [None]
+    host = NodeNetworkHost(peer.driver, KEYRING, tmp_path, NodeCallbacks(pods=lambda: known[0]))
+    assert host.pods is None
+    known[0] = PodNetworks("kairos0", ("10.42.1.0/24",), ("10.42.0.0/16",))
+    assert host.pods == known[0]
+
+
+async def test_datagrams_of_krpc_go_to_the_discovery_that_has_the_lane_and_all_others_to_the_gossip(world, tmp_path):
+    one, two = await world.peer("one"), await world.peer("two")
+    host = one.transport.host
+    beacon = NodeDiscoveryHost(
+        KEYRING, one.driver, 1, lambda _: None, SharedResources(host, one.transport.send, print, tmp_path)
+    )
+    heard: list[tuple[bytes, Address]] = []
+    with beacon.lane(lambda data, source: heard.append((data, source))) as send:
+        two.transport.send(b"d1:y1:qe", one.address)
+        two.transport.send(b"\x01 a datagram of the gossip, cut off", one.address)
+        await world.until(lambda: heard and one.drops)
+        assert (heard, one.drops) == ([(b"d1:y1:qe", two.address)], {"unknown_key": 1})
+        with pytest.raises(NetworkError, match="another discovery"), beacon.lane(print):
+            pass
+        send(b"d1:y1:re", two.address)
+        await world.until(lambda: two.drops == {"truncated": 1})
+    two.transport.send(b"d1:y1:qe", one.address)
+    await world.until(lambda: one.drops.get("truncated"))
+    assert len(heard) == 1
+
+
+async def test_what_a_discovery_refuses_is_counted_and_its_mistakes_fill_no_log(world, tmp_path, caplog):
+    one, two = await world.peer("one"), await world.peer("two")
+    beacon = NodeDiscoveryHost(
+        KEYRING, one.driver, 1, print, SharedResources(one.transport.host, one.transport.send, print, tmp_path)
+    )
+
+    def receive(data: bytes, _source: Address) -> None:
+        raise ProtocolError("dht_malformed") if data == b"d" else KeyError(data)
+
+    with beacon.lane(receive):
+        for datagram in (b"d", b"d1", b"d2"):
+            two.transport.send(datagram, one.address)
+        await world.until(lambda: sum(one.drops.values()) == 3)
+    assert one.drops == {"dht_malformed": 1, "unhandled": 2}
+    assert len([record for record in caplog.records if record.exc_info]) == 1
+
+
+async def test_a_beacon_says_whether_anybody_is_there_and_derives_secrets(world, tmp_path):
+    one, two = await world.peer("one"), await world.peer("two")
+    beacon = NodeDiscoveryHost(
+        KEYRING, one.driver, 1, print, SharedResources(one.transport.host, one.transport.send, print, tmp_path)
+    )
+    assert (beacon.is_alone, beacon.state_directory) == (True, tmp_path)
+    assert beacon.secret("page a") != beacon.secret("page b")
+    assert beacon.secret("page a") != host_of(one, tmp_path).secret("page a")
+    await world.meet(one, two)
+    assert not beacon.is_alone
+
+
+async def test_a_beacon_that_lends_nothing_says_so_and_finds_as_ever(world):
+    one, found = await world.peer("one"), []
+    beacon = NodeDiscoveryHost(KEYRING, one.driver, 1, found.append)
+    beacon.knock(one.address)
+    assert (found, beacon.state_directory) == ([one.address], None)
+    with pytest.raises(NetworkError, match="no socket is lent"):
+        beacon.lane(print)
+
+
+async def test_networks_and_discoveries_learn_which_address_a_router_forwards_from(world, tmp_path):
+    peer = await world.peer("one")
+    host, beacon = host_of(peer, tmp_path), NodeDiscoveryHost(KEYRING, peer.driver, 7373, lambda _: None)
+    assert host.mapped(51820) is beacon.mapped is None
+    around = NodeCallbacks(mapped=lambda port: Address("203.0.113.5", port + 1))
+    host = NodeNetworkHost(peer.driver, KEYRING, tmp_path, around)
+    beacon = NodeDiscoveryHost(KEYRING, peer.driver, 7373, lambda _: None, around=around)
+    assert host.mapped(51820) == Address("203.0.113.5", 51821)
+    assert beacon.mapped == Address("203.0.113.5", 7374)

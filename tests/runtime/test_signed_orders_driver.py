@@ -1,0 +1,71 @@
+import pytest
+
+from kairos_core.crypto.identity import Identity
+from kairos_core.errors import StoreError
+from kairos_core.node.signed_orders import SignedOrders
+from kairos_core.runtime.signed_orders_driver import OrderFile, SignedOrdersDriver, record_operator
+from kairos_core.trust.signed_orders import ROLE, Order, sign_order
+
+KEY, NETWORK = Identity(b"k" * 32), bytes(16)
+RAWS = [sign_order(Order(ROLE, subject, 1), KEY, NETWORK).raw for subject in "ab"]
+
+
+def opened(state):
+    return OrderFile(state, NETWORK, KEY.peer_id)
+
+
+def raws(holder):
+    return [order.raw for order in holder.book]
+
+
+async def governed(world, state, obey=lambda: None):
+    """Return the trust of a node, and a function that gives it orders as another door does."""
+    driver, file = (await world.peer("one")).driver, opened(state)
+    governance = SignedOrders(driver.replica, file.book, obey)
+    trust = SignedOrdersDriver(governance, file, driver, guards_routes=False)
+    return trust, lambda orders: (governance.take(orders), trust.flush())
+
+
+async def test_orders_are_on_disk_before_they_are_obeyed_once(world, tmp_path):
+    saved = []
+    _, take = await governed(world, tmp_path, lambda: saved.append(raws(opened(tmp_path))))
+    for _ in range(2):
+        take([*RAWS, b"false"])
+        assert saved == [RAWS]
+
+
+def test_a_damaged_line_costs_no_other_order(tmp_path):
+    opened(tmp_path).save(RAWS)
+    [file] = tmp_path.iterdir()
+    file.write_bytes(b"\xff" + file.read_bytes())
+    assert raws(opened(tmp_path)) == RAWS[1:]
+
+
+def test_a_file_that_cannot_be_read_is_not_taken_for_an_empty_one(tmp_path):
+    (tmp_path / "orders-00000000").mkdir()
+    with pytest.raises(StoreError, match="cannot read"):
+        opened(tmp_path)
+
+
+async def test_orders_hold_while_the_disk_fails_and_are_saved_later(world, tmp_path):
+    obeyed = []
+    trust, take = await governed(world, tmp_path / "state", lambda: obeyed.append(raws(trust)))
+    take(RAWS)
+    assert obeyed == [RAWS]
+    assert "cannot be saved" in trust.save_error
+    (tmp_path / "state").mkdir()
+    take([])
+    assert (trust.save_error, raws(opened(tmp_path / "state"))) == (None, RAWS)
+
+
+def test_saved_orders_survive_two_changes_of_the_key(tmp_path):
+    second, third = Identity(b"2" * 32), Identity(b"3" * 32)
+
+    def start(key):
+        return OrderFile(tmp_path, NETWORK, key.peer_id, record_operator(tmp_path, NETWORK, key.peer_id, KEY.peer_id))
+
+    start(KEY).save(RAWS)
+    file, later = start(second), sign_order(Order(ROLE, "c", 1), second, NETWORK).raw
+    unknown = sign_order(Order(ROLE, "d", 1), Identity(b"4" * 32), NETWORK).raw
+    file.save([*raws(file), later, unknown])
+    assert raws(start(third)) == [*RAWS, later]

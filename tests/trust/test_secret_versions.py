@@ -1,0 +1,249 @@
+"""From the operator's orders to the keys of a node, the outsiders that it hides, and the roll that it keeps."""
+
+import base64
+from dataclasses import replace
+from random import Random
+from typing import Any
+
+import pytest
+
+from kairos_core.cluster.non_members import NonMembers
+from kairos_core.cluster.peer_filter import PeerFilter
+from kairos_core.crypto.identity import Identity, recipient_key_of
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import WITH_ERAS, Terms, format_token, new_token, parse_token
+from kairos_core.errors import ConfigError, ProtocolError
+from kairos_core.health.rotation_checks import examine_eras, waiting_finding
+from kairos_core.ledger.buckets import AWAY, PEERS
+from kairos_core.ledger.entry import LEASE, pack, unpack
+from kairos_core.ledger.ledger import Ledger, draft
+from kairos_core.model import PeerId, Severity
+from kairos_core.trust.known_members import KnownMembers
+from kairos_core.trust.secret_rotation import PROOF, SecretRotation, decode_bundle
+from kairos_core.trust.secret_versions import SecretVersionSigner, can_seal_to
+from kairos_core.trust.signed_orders import REVOKE, Order, OrderBook, sign_order
+
+RANDOM = Random(1)
+OPERATOR = Identity(bytes(32))
+TOKEN = new_token(RANDOM.choice, operator=OPERATOR.peer_id)
+FIRST = Keyring(TOKEN)
+NOON = 1_800_000_000.0
+
+
+class Machine:
+    def __init__(self, name: str, *keys: Identity, **terms: Any) -> None:
+        self.name, self.identity = name, Identity(name.encode().ljust(32))
+        self.peer, self.keyring = self.identity.peer_id, Keyring(TOKEN)
+        self.book, self.ledger = OrderBook(OPERATOR.peer_id, FIRST.network), Ledger(FIRST.network)
+        self.holder = SecretRotation(self.keyring, self.book, Terms(**terms), self.identity, *keys)
+        self.screen = PeerFilter(self.peer)
+        self.outsiders = NonMembers(self.holder, self.ledger, self.screen)
+        self.roll = KnownMembers(self.holder, self.ledger, self.peer)
+        self.hear([])
+
+    def hear(self, orders: list[Order]) -> bytes:
+        for order in orders:
+            self.book.take(order.raw)
+        self.holder.update()
+        self.outsiders.update()
+        return self.keyring.current_secret("test")
+
+    @property
+    def signer(self) -> SecretVersionSigner:
+        return SecretVersionSigner(OPERATOR, self.book, RANDOM.randbytes)
+
+    def rotate(self, *others: "Machine") -> list[Order]:
+        orders = self.signer.rotate([each.peer for each in (self, *others)])
+        self.hear(orders)
+        return orders
+
+    def read(self, author: "Machine", bucket: str, value: Any) -> None:
+        self.ledger.write(author.identity, draft(author.peer, bucket, str(author.peer), value), NOON)
+
+    def meet(self, *others: "Machine") -> None:
+        for other in others:
+            self.read(other, PEERS, {"name": other.name, PROOF: other.holder.proof(other.peer)})
+
+    @property
+    def members(self) -> set[PeerId]:
+        return {each.peer for each in self.roll.members(())}
+
+
+def test_a_peer_id_converts_to_the_public_half_of_its_recipient_key() -> None:
+    for identity in (Identity(RANDOM.randbytes(32)) for _ in range(20)):
+        assert recipient_key_of(identity.peer_id) == identity.recipient_key().public_key().public_bytes_raw()
+    assert not any(can_seal_to(PeerId(y.to_bytes(32, "little"))) for y in (0, 1, 2**255 - 20))
+
+
+def test_a_rotation_replaces_all_keys_and_labels_and_keeps_what_names_the_network() -> None:
+    a = Machine("a")
+    assert a.keyring.accepted(NOON) == FIRST.accepted(NOON)
+    a.rotate()
+    keys = (*a.keyring.accepted(NOON), *FIRST.accepted(NOON))
+    assert len({key.label for key in keys}) == len({key.derive("x") for key in keys}) == 8
+    assert (a.keyring.network, a.keyring.secret("x")) == (FIRST.network, FIRST.secret("x"))
+    assert a.keyring.rendezvous(NOON) == FIRST.rendezvous(NOON)
+
+
+def test_recipients_and_the_operator_follow_and_another_drops_the_old_secret_until_it_is_admitted() -> None:
+    a, b, c = map(Machine, "abc")
+    orders = a.rotate(b)
+    assert a.hear([]) == b.hear(orders) == Machine("bridge", OPERATOR).hear(orders)
+    assert c.hear(orders) not in (a.hear([]), FIRST.secret("test"))
+    assert waiting_finding(c.holder, c.peer).remedy.endswith(f"kairos admit {c.peer}")
+    assert c.hear(a.signer.admit([c.peer])) == a.hear([])
+    assert waiting_finding(c.holder, c.peer) is None
+
+
+def test_an_era_of_many_machines_begins_only_with_its_last_part() -> None:
+    a = Machine("a")
+    missing, *others = a.signer.rotate([a.peer, *(Identity(RANDOM.randbytes(32)).peer_id for _ in range(200))])
+    assert a.hear(others) == FIRST.secret("test") != a.hear([missing])
+    assert len(a.holder.lineage.recipients) == 201
+
+
+def test_crossed_rotations_keep_both_thieves_out_and_one_more_replaces_their_orders() -> None:
+    a, b, x, y = map(Machine, "abxy")
+    crossed = a.rotate(b, x) + b.rotate(a, y)
+    assert a.hear(crossed) == b.hear(crossed) not in (x.hear(crossed), y.hear(crossed))
+    [finding] = examine_eras(a.holder, ())
+    assert ("2 rotations crossed" in finding.message, finding.remedy) == (True, "kairos rotate")
+    assert a.members == {a.peer, b.peer}
+    last = a.rotate(b)
+    a.book.expire(NOON)
+    assert a.hear(crossed) == b.hear(last)
+    assert sorted(o.raw for o in a.book) == sorted(o.raw for o in last) == decode_bundle(a.holder.bundle())
+    assert not list(examine_eras(a.holder, ()))
+
+
+def test_a_revocation_without_a_rotation_is_wrong() -> None:
+    a, x = map(Machine, "ax")
+    a.rotate(x)
+    a.hear([sign_order(Order(REVOKE, str(x.peer), 1), OPERATOR, FIRST.network)])
+    assert [finding.verdict for finding in examine_eras(a.holder, ())] == [Severity.WRONG]
+    a.rotate()
+    assert not list(examine_eras(a.holder, ()))
+
+
+def test_a_renewed_token_is_not_set_back_by_older_orders_and_ends_with_the_next_rotation() -> None:
+    a = Machine("a")
+    older, newer = a.rotate(), a.rotate()
+    new = Machine("new", secrets=a.signer.secrets())
+    assert new.hear([]) == new.hear(older) == new.hear(newer) == a.hear([])
+    assert new.hear(a.rotate()) != a.hear([])
+
+
+def test_first_admissions_in_two_places_begin_one_era() -> None:
+    a, b = Machine("a", approve=True), Machine("b", approve=True)
+    assert len({a.hear([]), b.hear([]), FIRST.secret("test")}) == 3
+    assert a.hear(a.signer.admit([a.peer])) == b.hear(b.signer.admit([b.peer]))
+
+
+@pytest.mark.parametrize(
+    ("terms", "damage"),
+    [({"secrets": (b"\xab" * 32, bytes(32))}, (b"abab", b"abac")), ({"approve": True}, (b"approve", b"apprive"))],
+)
+def test_a_token_of_version_2_is_read_back_and_damage_is_noticed(terms: Any, damage: tuple[bytes, bytes]) -> None:
+    token = replace(TOKEN, kairos=replace(TOKEN.kairos, version=WITH_ERAS, **terms))
+    assert parse_token(format_token(token)) == token
+    assert "secrets" not in repr(token)
+    with pytest.raises(ConfigError, match="not whole"):
+        parse_token(base64.b64encode(base64.b64decode(format_token(token)).replace(*damage)).decode())
+
+
+def test_identities_without_the_current_secret_are_hidden_and_on_no_roll() -> None:
+    a, off, old, copying, nameless = map(Machine, ("a", "off", "old", "copying", "nameless"))
+    a.meet(off, old)
+    a.roll.update()
+    a.rotate(off)
+    new = Machine("new", secrets=a.signer.secrets())
+    a.read(new, "vpn", {})
+    a.meet(new)
+    a.read(copying, PEERS, {PROOF: new.holder.proof(new.peer)})
+    a.read(nameless, AWAY, {"eras": list(a.holder.eras), "machines": [[nameless.peer.public_key, "x"]]})
+    assert a.screen.hidden == {old.peer, copying.peer, nameless.peer}
+    assert a.members == {a.peer, off.peer, new.peer}
+
+
+def test_a_bridge_learns_of_a_machine_that_the_ledger_has_forgotten_but_not_of_one_that_left() -> None:
+    a, away, left, bridge = map(Machine, ("a", "away", "left", "bridge"))
+    a.meet(away, left)
+    assert a.roll.update() is None
+    a.read(left, PEERS, None)
+    a.roll.update()
+    a.ledger.expire(NOON + 2 * LEASE)
+    restarted = KnownMembers(a.holder, a.ledger, a.peer, unpack(pack(a.roll.memory)))
+    bridge.meet(a)
+    bridge.read(a, AWAY, restarted.update())
+    assert [each.name for each in bridge.roll.members(())] == ["a", "away"]
+
+
+def test_a_machine_whose_entry_has_no_proof_cannot_follow() -> None:
+    a, b, old = map(Machine, ("a", "b", "old"))
+    a.meet(b)
+    a.read(old, PEERS, {"name": "old\x1b"})
+    assert [(each.name, each.can_follow) for each in a.roll.members(())] == [("b", True), ("old?", False)]
+
+
+@pytest.mark.parametrize("junk", [1, "ab", {"a": 1}, [1], [[b"short", "x"]], [["x" * 32, "x"]], [[1, 2, 3]]])
+def test_malformed_lists_and_bundles_are_left_out(junk: Any) -> None:
+    a, b = map(Machine, "ab")
+    a.read(b, AWAY, {"eras": [], "machines": junk})
+    assert a.members == set()
+    with pytest.raises(ProtocolError):
+        decode_bundle(pack(junk))
+
+
+def test_a_fleet_that_was_installed_anew_from_a_renewed_file_can_rotate() -> None:
+    new = Machine("new", secrets=(bytes(32),))
+    assert new.hear([]) != new.hear(new.signer.rotate([new.peer], after=new.holder.eras))
+    assert not new.holder.is_waiting
+
+
+NEW_KEY = Identity(b"n" * 32)
+
+
+def replace_key(machine: Machine) -> None:
+    """Restart a machine with its saved orders and another operator's key."""
+    saved, machine.keyring = list(machine.book), Keyring(TOKEN)
+    machine.book = OrderBook(NEW_KEY.peer_id, FIRST.network, [OPERATOR.peer_id])
+    for order in saved:
+        machine.book.restore(order.raw)
+    machine.holder = SecretRotation(machine.keyring, machine.book, Terms(), machine.identity)
+    machine.roll = KnownMembers(machine.holder, machine.ledger, machine.peer)
+    machine.holder.update()
+
+
+def test_a_new_key_keeps_the_secret_and_the_revocations_until_it_rotates() -> None:
+    member, absent, stolen = map(Machine, ("member", "absent", "stolen"))
+    old = [sign_order(Order(REVOKE, str(stolen.peer), 1), OPERATOR, FIRST.network), *member.rotate(absent)]
+    secret = member.hear(old)
+    for machine in (member, absent, stolen):
+        replace_key(machine)
+    assert (member.hear([]), member.book.revoked) == (secret, {stolen.peer})
+    assert [finding.remedy.endswith("adopt") for finding in examine_eras(member.holder, ())] == [True]
+    rotation = SecretVersionSigner(NEW_KEY, member.book, RANDOM.randbytes).rotate(member.members)
+    assert member.hear(rotation) == absent.hear(rotation) not in (secret, stolen.hear(rotation))
+    assert sorted(decode_bundle(member.holder.bundle())) == sorted(order.raw for order in rotation)
+
+
+def test_a_member_with_the_former_key_still_counts_but_blocks_a_rotation() -> None:
+    member, recipient = Machine("member"), Machine("recipient")
+    recipient.hear(member.rotate(recipient))
+    renewed = Machine("renewed", secrets=member.signer.secrets())
+    member.meet(recipient, renewed)
+    replace_key(member)
+    rows = {each.name: each.can_follow for each in member.roll.members(()) if each.peer != member.peer}
+    assert rows == {"recipient": False, "renewed": False}
+
+
+def test_a_former_key_can_give_no_further_order_and_outranks_none_of_the_new_key() -> None:
+    member = Machine("member")
+    member.hear([sign_order(Order(kind, "a", 2**64 - 1), OPERATOR, FIRST.network) for kind in ("role", "operator")])
+    replace_key(member)
+    assert [order.kind for order in member.book] == ["role"]
+    with pytest.raises(ProtocolError):
+        member.book.take(sign_order(Order("role", "b", 1), OPERATOR, FIRST.network).raw)
+    order = sign_order(Order("role", "a", 1), NEW_KEY, FIRST.network)
+    member.hear([order])
+    assert list(member.book) == [order]
