@@ -1,30 +1,43 @@
-"""A rate limiter: one token bucket for each key. It has no clock of its own."""
+"""A rate limiter with one token bucket for each key. The caller passes the time.
+
+The VPN's data plane imports this module, so it must import nothing else from the core.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Hashable
 
 MAX_BUCKETS = 4096
-"""Buckets remembered, so that our memory stays bounded. A forgotten bucket is full again: a peer that invents so many
-keys gains no more than these keys would have had anyway."""
+"""Buckets kept, to bound memory. Above this, the bucket that was charged longest ago is evicted and starts full again:
+a peer that invents so many keys gains no more than these keys would have had anyway."""
 
 
 class RateLimiter:
-    """A bucket for each key: `burst` tokens at first, `rate` more each second, never over `burst`."""
+    """A token bucket for each key. It starts with `burst` tokens and gains `rate` per second, up to `burst`.
+
+    For a single bucket, use the key None. Setting the clock back adds no tokens.
+    """
 
     def __init__(self, rate: float, burst: float) -> None:
         self._rate, self._burst = rate, burst
-        self._buckets: dict[Hashable, tuple[float, float]] = {}  # tokens left at a time (monotonic)
+        self._buckets: dict[Hashable, tuple[float, float]] = {}  # (tokens left, time of the last charge)
+
+    def allow(self, key: Hashable, now: float, amount: float = 1) -> bool:
+        """Take `amount` tokens and return True. If the key has fewer, take none and return False."""
+        if allowed := self.has(key, amount, now):
+            self.spend(key, amount, now)
+        return allowed
 
     def has(self, key: Hashable, amount: float, now: float) -> bool:
-        """Say whether the bucket of a key holds `amount` tokens; takes none. A clock that was set back adds none."""
+        """Return True if the key has at least `amount` tokens, without taking any."""
         left, then = self._buckets.get(key, (self._burst, now))
         return min(self._burst, left + self._rate * max(0.0, now - then)) >= amount
 
-    def spend(self, key: Hashable, amount: float, now: float) -> None:
-        """Take tokens from the bucket of a key; it may fall below zero."""
+    def spend(self, key: Hashable, amount: float, now: float) -> float:
+        """Take `amount` tokens, even if the balance becomes negative. Return the seconds until it is not negative."""
         left, then = self._buckets.pop(key, (self._burst, now))
-        left = min(self._burst, left + self._rate * max(0.0, now - then))
-        self._buckets[key] = (left - amount, now)
+        left = min(self._burst, left + self._rate * max(0.0, now - then)) - amount
+        self._buckets[key] = (left, now)
         if len(self._buckets) > MAX_BUCKETS:
             del self._buckets[next(iter(self._buckets))]
+        return 0.0 if left >= 0 else -left / self._rate if self._rate else float("inf")
