@@ -50,6 +50,7 @@ _EXPORTS = {
         "API_PORT Address AddressRange Attachment EngineState EngineStatus Finding Inbound Join Manifest NodePlan "
         "PeerId PodNetworks Preview Reachability Role Severity Step StepKind"
     ),
+    "prefixes": "NEVER_ROUTED ConnectedNetwork Prefix Prefixes is_within read_prefixes",
     "service.apply": "WantedService converge_service",
     "rate_limit": "RateLimiter",
     "service.arguments": "Argument CommandLine argument_value",

@@ -86,6 +86,12 @@ from kairos_core.model import Role as Role
 from kairos_core.model import Severity as Severity
 from kairos_core.model import Step as Step
 from kairos_core.model import StepKind as StepKind
+from kairos_core.prefixes import NEVER_ROUTED as NEVER_ROUTED
+from kairos_core.prefixes import ConnectedNetwork as ConnectedNetwork
+from kairos_core.prefixes import Prefix as Prefix
+from kairos_core.prefixes import Prefixes as Prefixes
+from kairos_core.prefixes import is_within as is_within
+from kairos_core.prefixes import read_prefixes as read_prefixes
 from kairos_core.rate_limit import RateLimiter as RateLimiter
 from kairos_core.service.apply import WantedService as WantedService
 from kairos_core.service.apply import converge_service as converge_service

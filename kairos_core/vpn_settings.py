@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Network, ip_network
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal
 
+from kairos_core.prefixes import NEVER_ROUTED, Prefix
 from kairos_core.settings import After, Before, Settings, Shown, setting
-
-Prefix: TypeAlias = IPv4Network | IPv6Network
 
 DEFAULT_SUBNET = IPv4Network("10.1.0.0/24")
 OVERHEAD = 80
@@ -24,14 +23,6 @@ MAX_ROUTES = 64
 SHORTEST_PREFIX = {4: 8, 6: 16}
 """The shortest prefix length accepted for each IP version. 0.0.0.0/1 and 128.0.0.0/1 together are a default route in
 disguise; 10.0.0.0/8 is the largest private network (RFC 1918)."""
-NEVER_ROUTED: tuple[Prefix, ...] = tuple(
-    ip_network(text)
-    for text in (
-        *("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4", "240.0.0.0/4"),
-        *("::/127", "::ffff:0:0/96", "fe80::/10", "ff00::/8"),
-    )
-)
-"""Prefixes that mean this machine, this link or a multicast group (RFC 6890): no packet between peers has them."""
 
 
 def route_fault(route: Prefix) -> str:

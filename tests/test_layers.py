@@ -34,6 +34,7 @@ LAYERS = [
     "node",
     "host",
     "firewall",
+    "overlay",
     "service",
     "kubernetes",
     "registry",
@@ -60,9 +61,10 @@ beside them use all."""
 
 PURE = {
     *("errors", "settings", "vpn_settings", "model", "drops", "rate_limit", "yaml_loading", "guest_access"),
-    *("port_ranges", "crypto", "ledger", "gossip", "trust", "config", "cluster", "health", "node"),
+    *("port_ranges", "prefixes", "crypto", "ledger", "gossip", "trust", "config", "cluster", "health", "node"),
 }
-PURE_MODULES = ("forward/wire.py", "kubernetes/kubeconfig*.py")
+PURE_OVERLAY = ("entries", "guests", "pods", "subnets", "topology", "ula")
+PURE_MODULES = ("forward/wire.py", "kubernetes/kubeconfig*.py", *(f"overlay/{name}.py" for name in PURE_OVERLAY))
 """Pure modules in packages that do I/O."""
 
 IMPURE = {
@@ -187,7 +189,9 @@ def test_plugins_import_public_names_only_and_no_other_plugin(path: Path) -> Non
     own = path.relative_to(ROOT).parts[2]
     for name, line in imports(path):
         package, _, rest = name.partition(".")
-        if package == "kairos_core":
+        if name.startswith("kairos_core.overlay."):
+            assert "._" not in name, f"{relative(path)}:{line}: {name} is private"
+        elif package == "kairos_core":
             assert rest in ("", *kairos_core.__all__), (
                 f"{relative(path)}:{line}: {name} is not a public name of kairos_core"
             )

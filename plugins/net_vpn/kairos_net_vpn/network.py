@@ -12,6 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkError, NetworkHost, PeerId, VpnSettings
+from kairos_core.overlay.attachment import PSK_PURPOSE, lease_address, preview_attachment, require_free_pool
+from kairos_core.overlay.entries import RECORD_VERSION, VPN_TOPIC
+from kairos_core.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
+from kairos_core.overlay.topology import RosterView, RoutePolicy
+from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
 from kairos_net_vpn import preflight
 from kairos_net_vpn.dataplane.messages import Configure
 from kairos_net_vpn.host import masquerade
@@ -20,18 +25,15 @@ from kairos_net_vpn.host.device import TunDevice
 from kairos_net_vpn.host.forwarding import ensure_forwarding
 from kairos_net_vpn.host.lan import Lan, is_up, read_lan
 from kairos_net_vpn.host.offloads import Offloads
-from kairos_net_vpn.members import guests
 from kairos_net_vpn.members.admin_requests import AdminRequests, ThisNode
 from kairos_net_vpn.members.checks import DROP_WINDOW, Condition, diagnose
 from kairos_net_vpn.members.exits import Exits, remove_leftovers
 from kairos_net_vpn.members.external_endpoints import OutsideEndpoints
-from kairos_net_vpn.members.guest_rules import GuestRules
-from kairos_net_vpn.members.guests import STOCK_PEERS_TOPIC, AdmittedPeer, admitted_peers
+from kairos_net_vpn.members.guest_rules import GuestRules, configure_guests
 from kairos_net_vpn.members.report import DataPlaneState, report
-from kairos_net_vpn.members.roster import RECORD_VERSION, VPN_TOPIC, Roster, RosterView, RoutePolicy, make_roster
+from kairos_net_vpn.members.roster import Roster, make_roster
 from kairos_net_vpn.members.statistics import DeadPeerDetection, RecentDrops
-from kairos_net_vpn.members.ula import ULA_PURPOSE, ula_address, ula_subnet
-from kairos_net_vpn.preparation import open_sockets, require_free_address, require_free_pool
+from kairos_net_vpn.preparation import open_sockets, require_free_address
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.routing.pod_routes import PodRoutes
 from kairos_net_vpn.routing.routes import Routes
@@ -39,7 +41,6 @@ from kairos_net_vpn.supervision import handover
 from kairos_net_vpn.supervision.supervisor import DataPlaneSupervisor
 from kairos_net_vpn.wireguard.spec import Timing
 
-_PSK_PURPOSE = "vpn psk"
 KUBERNETES_LINGER = 3600.0
 """Seconds for which the data plane goes on without an agent while Kubernetes runs on the VPN: pods then stay connected
 until the agent is repaired. Raising it keeps a machine whose agent was stopped for good in the network for longer. The
@@ -75,23 +76,12 @@ class VpnNetwork(Network):
         return await self._attached.admin_requests.handle(order)
 
     def preview(self) -> Attachment:
-        settings = self._settings
-        if not (settings.create and settings.use):
-            return Attachment()
-        address = str(settings.wanted or f"<an address of {settings.pool}>")
-        return Attachment(settings.interface, address, carries_pods=True)
+        return preview_attachment(self._settings)
 
     def examine(self) -> Sequence[Finding]:
         if self._attached is not None:
             return tuple(self._attached.examine())
-        lan = read_lan(self._settings.interface)
-        findings = list(preflight.examine(self._settings, lan))
-        if self._settings.create:
-            try:
-                require_free_pool(self._settings, lan)
-            except NetworkError as error:
-                findings.append(preflight.overlap(error))
-        return findings
+        return list(preflight.examine(self._settings, read_lan(self._settings.interface)))
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
         """Bring the tunnel up on entry and take it down on exit. Raises NetworkError on entry."""
@@ -107,8 +97,8 @@ class VpnNetwork(Network):
             yield Attachment()
             return
         lan = read_lan(settings.interface)
-        require_free_pool(settings, lan)
-        address = await self._lease(host)
+        require_free_pool(settings, lan.networks)
+        address = await lease_address(host, settings)
         require_free_address(settings, address)
         device = self._device(host, address, lan)
         device.may_exist = handover.has_socket(host.state_directory, settings.interface)
@@ -149,23 +139,6 @@ class VpnNetwork(Network):
         await masquerade.remove_orphans()
         await GuestFilter.remove(state_directory)
 
-    async def _lease(self, host: NetworkHost) -> IPv4Address:
-        settings = self._settings
-        try:
-            address = await host.lease(settings.pool, settings.wanted)
-        except NetworkError as error:
-            if settings.wanted is None or not settings.leases:
-                raise
-            _log.warning("taking another address, as env.DHCP allows: %s", error)
-            return await host.lease(settings.pool)
-        if settings.wanted is not None and not settings.leases and address != settings.wanted:
-            holder = host.leases(settings.pool).get(settings.wanted)
-            raise NetworkError(
-                f"the VPN address {settings.wanted} is held by {holder or 'another node'}. "
-                'Set another one in p2p.vpn.env.ADDRESS, or take any free one with env.DHCP: "true".'
-            )
-        return address
-
     def _device(self, host: NetworkHost, address: IPv4Address, lan: Lan) -> TunDevice:
         settings, ipv6 = self._settings, None
         if settings.ipv6:
@@ -177,7 +150,7 @@ class VpnNetwork(Network):
     def _configuration(self, host: NetworkHost, device: TunDevice, lan: Lan) -> Configure:
         return Configure(
             private_key=host.identity.exchange_key("vpn").private_bytes_raw(),
-            psk=host.secret(_PSK_PURPOSE),
+            psk=host.secret(PSK_PURPOSE),
             address=str(device.address.ip),
             subnet=str(self._settings.pool),
             mtu=self._settings.inner_mtu(lan.mtu),
@@ -218,10 +191,10 @@ class _AttachedNode:
         self._timing = timing
         self._roster: tuple[RosterView, Roster] | None = None
         self._unusable: frozenset[PeerId] = frozenset()
-        self._stock_peers: Mapping[bytes, AdmittedPeer] = {}
+        self._admitted: Mapping[bytes, AdmittedGuest] = {}
         mtu = settings.inner_mtu(lan.mtu)
         ula = device.ipv6.network if device.ipv6 is not None else None
-        self._node = ThisNode(device.name, device.address.ip, settings.pool, port, mtu, host.secret(_PSK_PURPOSE), ula)
+        self._node = ThisNode(device.name, device.address.ip, settings.pool, port, mtu, host.secret(PSK_PURPOSE), ula)
         self.admin_requests = AdminRequests(host, self._node)
         self.exits = Exits(host, settings, self._node)
         self._guests = GuestRules(GuestFilter(settings, host.state_directory, address=device.address.ip, ula=ula))
@@ -320,12 +293,12 @@ class _AttachedNode:
             pods=self._pods.pods,
             pod_nodes=self._pods.pod_nodes(),
             other_clusters=self._pods.other_clusters(),
-            psk=host.current_secret(_PSK_PURPOSE),
+            psk=host.current_secret(PSK_PURPOSE),
             detours={link.peer: at for link in links if (at := host.detour(VPN_TOPIC, self._port, link.peer))},
         )
         node_keys = [value.get("key") for value in view.entries.values()]
-        self._stock_peers, malformed = admitted_peers(host.published(STOCK_PEERS_TOPIC), view.leases, node_keys)
-        view = guests.add_to_view(view, self._stock_peers)
+        self._admitted, malformed = admitted_guests(host.published(GUESTS_TOPIC), view.leases, node_keys)
+        view = add_to_view(view, self._admitted)
         if self._roster is None or self._roster[0] != view:  # most changes of the ledger do not concern the VPN
             self._roster = view, make_roster(view)
         roster = self._roster[1]
@@ -334,8 +307,8 @@ class _AttachedNode:
             _log.warning("peer %s published something that is not a VPN entry", peer)
             host.dropped(f"vpn_{VpnDrop.BAD_TOPIC}")
         self._unusable = unusable
-        peers = guests.configure_stock_peers(roster.peers, self._stock_peers, self._node.secret)
-        peers = self._guests.restrict(peers, self._stock_peers)
+        peers = configure_guests(roster.peers, self._admitted, self._node.secret)
+        peers = self._guests.restrict(peers, self._admitted)
         # A guest that the previous agent served must not stay in the data plane while its rules are replaced.
         nodes = (key for key in node_keys if isinstance(key, bytes))
         self._supervisor.set_peers(peers, live=roster.live, may_keep=nodes if self._guests.filter.is_in_use else None)
@@ -359,7 +332,7 @@ class _AttachedNode:
         way = "flannel" if self._pods.pods.has_fallback else "unreachable"
         unrouted = dict.fromkeys(map(str, self._pods.pod_nodes().values()), way)
         data_plane = DataPlaneState(supervisor.peers, supervisor.last_stats, age, self._timing, unrouted)
-        return report(self._host, self._node, self._stock_peers, data_plane, self._guests.filter) | self.exits.state()
+        return report(self._host, self._node, self._admitted, data_plane, self._guests.filter) | self.exits.state()
 
     def examine(self) -> Iterator[Finding]:
         """Yield the findings of `diagnose` on the running VPN."""

@@ -7,11 +7,11 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import Finding, NetworkError, Port, Severity, VpnSettings, check_ports
+from kairos_core import Finding, Severity, VpnSettings
+from kairos_core.overlay.attachment import check_net_admin, check_pool, check_vpn_port
 from kairos_net_vpn.host.lan import Lan
 from kairos_net_vpn.wireguard.spec import OVERHEAD
 
-_CAP_NET_ADMIN = 12  # linux/capability.h
 _LEAST_MTU = 1280  # of IPv6 (RFC 8200, section 5), and so of the tunnel
 _OURS = frozenset(("kairos", "kairos_core.cli", "kairos_net_vpn.dataplane"))
 """Programs that may hold the VPN's port. A data plane may: it outlives its agent, and the next agent takes it over."""
@@ -21,9 +21,10 @@ def examine(settings: VpnSettings, lan: Lan, root: Path = Path("/")) -> Iterator
     """Yield a finding for each thing that the VPN needs; none when `create` is false. Changes nothing."""
     if settings.create:
         yield _device(root / "dev/net/tun")
-        yield _right(root / "proc/self/status")
+        yield check_net_admin(root)
         yield _mtu(lan)
-        yield _port(settings.port, root)
+        yield check_vpn_port(settings, _OURS, root)
+        yield from check_pool(settings, lan.networks)
 
 
 def _device(clone: Path) -> Finding:
@@ -40,18 +41,6 @@ def _device(clone: Path) -> Finding:
     return Finding("tunnel device", Severity.OK, "/dev/net/tun is there")
 
 
-def _right(status: Path) -> Finding:
-    try:
-        lines = dict(line.partition(":")[::2] for line in status.read_text().splitlines())
-        holds = bool(int(lines["CapEff"], 16) >> _CAP_NET_ADMIN & 1)
-    except (OSError, KeyError, ValueError):
-        holds = False
-    if not holds:
-        remedy = "run as root (in a container: add the capability NET_ADMIN)"
-        return Finding("CAP_NET_ADMIN", Severity.WRONG, "this process may not configure networks", remedy)
-    return Finding("CAP_NET_ADMIN", Severity.OK, "networks can be configured")
-
-
 def _mtu(lan: Lan) -> Finding:
     needed = _LEAST_MTU + OVERHEAD
     if lan.mtu < needed:
@@ -60,13 +49,3 @@ def _mtu(lan: Lan) -> Finding:
             "MTU", Severity.WRONG, message, f"ip link set dev INTERFACE mtu {needed} or more, as the LAN allows"
         )
     return Finding("MTU", Severity.OK, f"the LAN carries {lan.mtu} bytes")
-
-
-def _port(number: int, root: Path) -> Finding:
-    remedy = "set another p2p.vpn.port, or 0 for any free one"
-    return check_ports("VPN port", [Port("udp", number, "the VPN", remedy)] if number else [], _OURS, root)
-
-
-def overlap(error: NetworkError) -> Finding:
-    """Return the finding for a pool that overlaps a network of this machine."""
-    return Finding("VPN addresses", Severity.WRONG, str(error), "set another p2p.vpn.subnet on all nodes")

@@ -8,21 +8,11 @@ from contextlib import contextmanager, nullcontext
 from ipaddress import IPv4Address
 
 from kairos_core import NetworkError, NetworkHost, VpnSettings
+from kairos_core.overlay.attachment import last_port
 from kairos_net_vpn.host.device import open_udp
-from kairos_net_vpn.host.lan import Lan, interface_of
-from kairos_net_vpn.members.roster import VPN_TOPIC
+from kairos_net_vpn.host.lan import interface_of
 from kairos_net_vpn.supervision import handover
 from kairos_net_vpn.supervision.handover import RunningDataPlane
-
-
-def require_free_pool(settings: VpnSettings, lan: Lan) -> None:
-    """Raise NetworkError when the pool overlaps a network of this machine: part of either could not be reached."""
-    for network in lan.networks:
-        if network.prefix.version == 4 and network.prefix.overlaps(settings.pool):
-            raise NetworkError(
-                f"the VPN's addresses {settings.pool} overlap the network {network}, so one would hide the other. "
-                "Set another p2p.vpn.subnet, the same on all nodes."
-            )
 
 
 def require_free_address(settings: VpnSettings, address: IPv4Address) -> None:
@@ -44,14 +34,7 @@ def open_sockets(
         with running.udp, running.handover_socket:
             yield running.udp, running.handover_socket
         return
-    with open_udp(settings.port, _remembered_port(host)) as udp:
+    with open_udp(settings.port, last_port(host)) as udp:
         handover_socket = handover.open_socket(host.state_directory, settings.interface)
         with handover_socket or nullcontext():
             yield udp, handover_socket
-
-
-def _remembered_port(host: NetworkHost) -> int:
-    """Return the UDP port that this node last had, from its ledger entry, so that peers find it there again; else 0."""
-    entry = host.published(VPN_TOPIC).get(host.identity.peer_id, {})
-    port = entry.get("port", entry.get("last_port"))
-    return port if type(port) is int and 0 < port < 65536 else 0

@@ -9,11 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn import network
-from kairos_net_vpn.host.lan import ConnectedNetwork, Lan
-from kairos_net_vpn.members.ula import ula_address, ula_subnet
+from kairos_net_vpn.host.lan import Lan
 from kairos_net_vpn.network import VpnNetwork
 
-from kairos_core import NetworkError, VpnSettings
+from kairos_core import ConnectedNetwork, NetworkError, VpnSettings
+from kairos_core.overlay.attachment import lease_address
+from kairos_core.overlay.ula import ula_address, ula_subnet
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 POOL = IPv4Network("10.1.0.0/24")
@@ -54,14 +55,14 @@ def host(request: Any, tmp_path: Any) -> FakeNetworkHost:
 
 
 async def test_with_dhcp_a_taken_address_is_replaced_by_a_free_one(host: FakeNetworkHost) -> None:
-    address = await VpnNetwork(VpnSettings(env={"ADDRESS": str(TAKEN)}))._lease(host)
+    address = await lease_address(host, VpnSettings(env={"ADDRESS": str(TAKEN)}))
     assert address != TAKEN
     assert host.leases(POOL)[address] == host.identity.peer_id
 
 
 async def test_without_dhcp_a_taken_address_is_an_error_that_names_the_holder(host: FakeNetworkHost) -> None:
     with pytest.raises(NetworkError) as error:
-        await VpnNetwork(VpnSettings(env={"ADDRESS": str(TAKEN), "DHCP": "false"}))._lease(host)
+        await lease_address(host, VpnSettings(env={"ADDRESS": str(TAKEN), "DHCP": "false"}))
     assert str(host.leases(POOL)[TAKEN]) in str(error.value)
     assert "10.1.0.5" in str(error.value)
 

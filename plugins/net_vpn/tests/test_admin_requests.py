@@ -10,13 +10,14 @@ from typing import Any
 
 import pytest
 from kairos_net_vpn.dataplane.messages import PeerStats, SetPeer, Stats
-from kairos_net_vpn.members import delegation, guests, wgquick
+from kairos_net_vpn.members import delegation, wgquick
 from kairos_net_vpn.members.admin_requests import AdminRequests, ThisNode
 from kairos_net_vpn.members.report import describe_peer, metrics
-from kairos_net_vpn.members.ula import ula_address
 from kairos_net_vpn.wireguard.spec import Timing
 
 from kairos_core import NetworkError, PeerId, PeerLink
+from kairos_core.overlay import guests
+from kairos_core.overlay.ula import ula_address
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 POOL = IPv4Network("10.1.0.0/29")
@@ -54,13 +55,13 @@ async def test_an_admitted_peer_has_an_address_a_secret_and_the_nodes(
 ) -> None:
     answer = await add(requests, keepalive=25)
     assert answer["addresses"] == ["10.1.0.3/29"]
-    assert base64.b64decode(answer["psk"]) == guests.stock_peer_psk(ledger.secret("vpn psk"), bytes([9]) * 32)
+    assert base64.b64decode(answer["psk"]) == guests.guest_psk(ledger.secret("vpn psk"), bytes([9]) * 32)
     assert [(node["endpoint"], node["allowed"]) for node in answer["nodes"]] == [
         ("192.0.2.1:7000", ["10.1.0.1/32"]),
         ("192.0.2.2:7000", ["10.1.0.2/32"]),
     ]
-    (entry,) = ledger.topics[guests.STOCK_PEERS_TOPIC].values()
-    assert guests.parse_stock_peers(entry)["phone"].keepalive == 25
+    (entry,) = ledger.topics[guests.GUESTS_TOPIC].values()
+    assert guests.parse_guests(entry)["phone"].keepalive == 25
 
 
 async def test_where_there_is_ipv6_the_peer_has_an_address_of_it_too(ledger: SharedLedger) -> None:
@@ -87,12 +88,12 @@ async def test_a_new_peer_gets_the_default_rules_and_keeps_its_rules_until_other
     requests: AdminRequests, ledger: SharedLedger
 ) -> None:
     assert (await add(requests))["allow"] == ["nodes:53,80,443,30000-32767"]
-    (entry,) = ledger.topics[guests.STOCK_PEERS_TOPIC].values()
+    (entry,) = ledger.topics[guests.GUESTS_TOPIC].values()
     assert entry["peers"] == {}, "older versions read only this field, and cannot enforce rules"
     for rules in (["nodes:22"], ["all"]):
         assert (await add(requests, allow=rules))["allow"] == rules
         assert (await add(requests, keepalive=25))["allow"] == rules
-    (entry,) = ledger.topics[guests.STOCK_PEERS_TOPIC].values()
+    (entry,) = ledger.topics[guests.GUESTS_TOPIC].values()
     assert entry == {"peers": {"phone": {"key": bytes([9]) * 32, "address": "10.1.0.3", "keepalive": 25}}}
 
 
@@ -106,7 +107,7 @@ async def test_a_wanted_address_is_taken_or_refused(requests: AdminRequests) -> 
 async def test_a_removed_peer_leaves_neither_entry_nor_lease(requests: AdminRequests, ledger: SharedLedger) -> None:
     await add(requests)
     await requests.handle({"peer_remove": {"name": "phone"}})
-    assert not ledger.topics[guests.STOCK_PEERS_TOPIC]
+    assert not ledger.topics[guests.GUESTS_TOPIC]
     assert IPv4Address("10.1.0.3") not in ledger.leases[POOL]
     with pytest.raises(NetworkError, match="no peer is called 'phone'"):
         await requests.handle({"peer_remove": {"name": "phone"}})
@@ -123,8 +124,8 @@ async def test_only_who_admitted_a_peer_removes_it_unless_he_is_off(
         await other.handle({"peer_remove": {"name": "phone"}})
 
     def admitted() -> set[PeerId]:
-        entries = host.published(guests.STOCK_PEERS_TOPIC)
-        peers, _ = guests.admitted_peers(entries, host.leases(POOL), [])
+        entries = host.published(guests.GUESTS_TOPIC)
+        peers, _ = guests.admitted_guests(entries, host.leases(POOL), [])
         return {each.admitted_by for each in peers.values()}
 
     assert admitted() == {member}

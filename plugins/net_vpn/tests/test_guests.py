@@ -8,24 +8,18 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_vpn.members import guests
-from kairos_net_vpn.members.guests import (
-    StockPeer,
-    add_to_view,
-    admitted_peers,
-    configure_stock_peers,
-    parse_stock_peer,
-    parse_stock_peers,
-    stock_peer_psk,
-)
-from kairos_net_vpn.members.roster import RosterView, make_roster
+from kairos_net_vpn.members.guest_rules import configure_guests
+from kairos_net_vpn.members.roster import make_roster
 
 from kairos_core import PeerId
+from kairos_core.overlay import guests
+from kairos_core.overlay.guests import Guest, add_to_view, admitted_guests, guest_psk, parse_guest, parse_guests
+from kairos_core.overlay.topology import RosterView
 
 MEMBER, OTHER = PeerId(bytes([1]) * 32), PeerId(bytes([2]) * 32)
 KEY, NODE_KEY = bytes([9]) * 32, bytes([8]) * 32
 ADDRESS = IPv4Address("10.1.0.9")
-PHONE = StockPeer(KEY, ADDRESS, "192.0.2.9:51820", keepalive=25)
+PHONE = Guest(KEY, ADDRESS, "192.0.2.9:51820", keepalive=25)
 SECRET = bytes(range(32))
 ANYTHING: Any = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(max_size=20) | st.binary(max_size=40),
@@ -34,7 +28,7 @@ ANYTHING: Any = st.recursive(
 )
 
 
-def entry(**named: StockPeer) -> dict[str, Any]:
+def entry(**named: Guest) -> dict[str, Any]:
     return {"peers": {name: peer.document for name, peer in named.items()}}
 
 
@@ -51,8 +45,8 @@ def view(leases: dict[IPv4Address, PeerId]) -> RosterView:
 
 
 def test_an_entry_says_what_the_stock_peer_is() -> None:
-    router = StockPeer(KEY, ADDRESS, "[2001:db8::1]:51820", ("192.168.7.0/24", "fd00::/64"), 25)
-    assert parse_stock_peers(entry(phone=PHONE, router=router)) == {"phone": PHONE, "router": router}
+    router = Guest(KEY, ADDRESS, "[2001:db8::1]:51820", ("192.168.7.0/24", "fd00::/64"), 25)
+    assert parse_guests(entry(phone=PHONE, router=router)) == {"phone": PHONE, "router": router}
 
 
 @pytest.mark.parametrize(
@@ -65,54 +59,54 @@ def test_an_entry_says_what_the_stock_peer_is() -> None:
 )  # fmt: skip
 def test_what_is_no_stock_peer_is_a_sentence(change: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"\w+ \w+"):
-        parse_stock_peer({**PHONE.document, **change})
+        parse_guest({**PHONE.document, **change})
 
 
 @given(ANYTHING)
 def test_hostile_entries_are_a_value_error_or_stock_peers(value: Any) -> None:
     entries = {MEMBER: value if isinstance(value, dict) else {"peers": value}}
-    admitted, unusable = admitted_peers(entries, {ADDRESS: MEMBER}, [])
+    admitted, unusable = admitted_guests(entries, {ADDRESS: MEMBER}, [])
     assert not admitted or not unusable
 
 
 @given(ANYTHING)
 def test_hostile_stock_peers_are_refused(value: Any) -> None:
-    admitted, unusable = admitted_peers({MEMBER: {"peers": {"phone": value}}}, {ADDRESS: MEMBER}, [])
+    admitted, unusable = admitted_guests({MEMBER: {"peers": {"phone": value}}}, {ADDRESS: MEMBER}, [])
     assert not admitted
     assert unusable == {MEMBER}
 
 
 def test_too_many_stock_peers_or_bad_names_are_no_entry() -> None:
-    many = {f"p{number}": PHONE for number in range(guests.MAX_STOCK_PEERS + 1)}
+    many = {f"p{number}": PHONE for number in range(guests.MAX_GUESTS + 1)}
     for bad in (entry(**many), {"peers": {"a\nb": PHONE.document}}, {"peers": {"": PHONE.document}}):
         with pytest.raises(ValueError, match=r"an? "):
-            parse_stock_peers(bad)
+            parse_guests(bad)
 
 
 def test_a_stock_peer_counts_while_its_member_leases_its_address() -> None:
     entries = {MEMBER: entry(phone=PHONE)}
-    admitted, unusable = admitted_peers(entries, {ADDRESS: MEMBER}, [])
+    admitted, unusable = admitted_guests(entries, {ADDRESS: MEMBER}, [])
     assert [(each.name, each.admitted_by) for each in admitted.values()] == [("phone", MEMBER)]
     assert not unusable
-    assert admitted_peers(entries, {ADDRESS: OTHER}, [])[0] == {}
-    assert admitted_peers(entries, {}, [])[0] == {}
+    assert admitted_guests(entries, {ADDRESS: OTHER}, [])[0] == {}
+    assert admitted_guests(entries, {}, [])[0] == {}
 
 
 def test_the_key_of_a_node_is_not_a_stock_peers() -> None:
-    assert admitted_peers({MEMBER: entry(phone=PHONE)}, {ADDRESS: MEMBER}, [KEY, ["unhashable"]])[0] == {}
+    assert admitted_guests({MEMBER: entry(phone=PHONE)}, {ADDRESS: MEMBER}, [KEY, ["unhashable"]])[0] == {}
 
 
 def test_of_two_members_with_one_stock_peer_the_lower_counts() -> None:
-    second = StockPeer(KEY, IPv4Address("10.1.0.10"))
+    second = Guest(KEY, IPv4Address("10.1.0.10"))
     leases = {ADDRESS: OTHER, second.address: MEMBER}
     entries = {OTHER: entry(phone=PHONE), MEMBER: entry(phone=second)}
-    assert admitted_peers(entries, leases, [])[0][KEY].admitted_by == MEMBER
+    assert admitted_guests(entries, leases, [])[0][KEY].admitted_by == MEMBER
 
 
 def test_the_data_plane_gets_stock_peers_beside_nodes() -> None:
     leases = {ADDRESS: MEMBER, IPv4Address("10.1.0.1"): MEMBER}
-    admitted, _ = admitted_peers({MEMBER: entry(phone=PHONE)}, leases, [NODE_KEY])
-    peers = configure_stock_peers(make_roster(add_to_view(view(leases), admitted)).peers, admitted, SECRET)
+    admitted, _ = admitted_guests({MEMBER: entry(phone=PHONE)}, leases, [NODE_KEY])
+    peers = configure_guests(make_roster(add_to_view(view(leases), admitted)).peers, admitted, SECRET)
     node, phone = peers[NODE_KEY], peers[KEY]
     assert "10.1.0.1" in node.addresses
     assert "10.1.0.9" not in node.addresses
@@ -120,21 +114,19 @@ def test_the_data_plane_gets_stock_peers_beside_nodes() -> None:
     assert "10.1.0.9" in phone.addresses
     assert phone.endpoints == ("192.0.2.9:51820",)
     assert (phone.eager, phone.keepalive) == (True, 25.0)
-    assert phone.psk == stock_peer_psk(SECRET, KEY) != SECRET
+    assert phone.psk == guest_psk(SECRET, KEY) != SECRET
 
 
 def test_a_stock_peer_without_an_endpoint_gets_no_handshake() -> None:
-    phone = StockPeer(KEY, ADDRESS, keepalive=25)
-    admitted, _ = admitted_peers({MEMBER: entry(phone=phone)}, {ADDRESS: MEMBER}, [])
-    peer = configure_stock_peers(make_roster(add_to_view(view({ADDRESS: MEMBER}), admitted)).peers, admitted, SECRET)[
-        KEY
-    ]
+    phone = Guest(KEY, ADDRESS, keepalive=25)
+    admitted, _ = admitted_guests({MEMBER: entry(phone=phone)}, {ADDRESS: MEMBER}, [])
+    peer = configure_guests(make_roster(add_to_view(view({ADDRESS: MEMBER}), admitted)).peers, admitted, SECRET)[KEY]
     assert (peer.endpoints, peer.eager, peer.keepalive) == ((), False, 0.0)
 
 
 def test_each_stock_peer_has_a_secret_of_its_own_that_shows_nowhere() -> None:
-    secret = stock_peer_psk(SECRET, KEY)
-    assert len({secret, stock_peer_psk(SECRET, NODE_KEY), stock_peer_psk(bytes(32), KEY), SECRET}) == 4
-    admitted, _ = admitted_peers({MEMBER: entry(phone=PHONE)}, {ADDRESS: MEMBER}, [])
-    peers = configure_stock_peers(make_roster(add_to_view(view({ADDRESS: MEMBER}), admitted)).peers, admitted, SECRET)
+    secret = guest_psk(SECRET, KEY)
+    assert len({secret, guest_psk(SECRET, NODE_KEY), guest_psk(bytes(32), KEY), SECRET}) == 4
+    admitted, _ = admitted_guests({MEMBER: entry(phone=PHONE)}, {ADDRESS: MEMBER}, [])
+    peers = configure_guests(make_roster(add_to_view(view({ADDRESS: MEMBER}), admitted)).peers, admitted, SECRET)
     assert repr(secret)[2:-1] not in repr(peers)

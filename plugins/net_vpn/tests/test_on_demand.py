@@ -2,10 +2,10 @@
 
 from ipaddress import ip_network
 
-from kairos_net_vpn.host.lan import ConnectedNetwork
-from kairos_net_vpn.members.roster import RosterView, make_roster
+from kairos_net_vpn.members.roster import make_roster
 
-from kairos_core import Address, PeerId, PeerLink
+from kairos_core import Address, ConnectedNetwork, PeerId, PeerLink
+from kairos_core.overlay.topology import RosterView
 
 
 def eager_peers(me, count, remote=()):

@@ -28,3 +28,12 @@ def test_another_interpreter_changes_the_digest(tmp_path: Path, monkeypatch: pyt
     before = name_of_program(tmp_path)
     monkeypatch.setattr(sys, "version", "another")
     assert name_of_program(tmp_path) != before
+
+
+def test_a_change_in_the_prefix_table_of_the_core_changes_the_digest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before, changed = name_of_program(), tmp_path / "prefixes.py"
+    changed.write_text("new")
+    monkeypatch.setattr("kairos_core.prefixes.__file__", str(changed))
+    assert name_of_program() != before

@@ -9,12 +9,13 @@ from typing import Any
 
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_vpn.host.lan import ConnectedNetwork
-from kairos_net_vpn.members.roster import RosterView, RoutePolicy, make_roster, parse_entry
-from kairos_net_vpn.routing.pods import PodPrefixes
-from kairos_net_vpn.routing.subnets import MAX_OFFERED
+from kairos_net_vpn.members.roster import make_roster
 
-from kairos_core import MAX_ROUTES, Address, PeerId, PeerLink
+from kairos_core import MAX_ROUTES, Address, ConnectedNetwork, PeerId, PeerLink
+from kairos_core.overlay.entries import parse_entry
+from kairos_core.overlay.pods import PodPrefixes
+from kairos_core.overlay.subnets import MAX_OFFERED
+from kairos_core.overlay.topology import RosterView, RoutePolicy
 
 ME, BOB, EVE = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))
 MY_KEY, BOBS_KEY, EVES_KEY = (bytes([number]) * 32 for number in (11, 12, 13))

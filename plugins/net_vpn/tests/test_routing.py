@@ -6,9 +6,10 @@ from ipaddress import ip_address, ip_network
 from typing import Any
 
 import pytest
-from kairos_net_vpn.host.prefixes import Prefix
 from kairos_net_vpn.peers import table
 from kairos_net_vpn.records.drops import VpnDrop
+
+from kairos_core import Prefix
 
 
 def prefixes(*texts: str) -> tuple[Prefix, ...]:

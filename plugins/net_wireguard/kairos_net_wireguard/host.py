@@ -9,8 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kairos_core import interface_addresses, is_lan_interface
-from kairos_net_wireguard.prefixes import Prefix
+from kairos_core import ConnectedNetwork, Prefix, interface_addresses, is_lan_interface
 
 _ETHERNET_MTU = 1500
 _STRICT, _LOOSE = 1, 2
@@ -28,6 +27,10 @@ class Lan:
     hosts: tuple[str, ...] = ()
     mtu: int = _ETHERNET_MTU
     networks: Mapping[Prefix, str] = field(default_factory=dict)  # each with its interface
+
+    @property
+    def connected(self) -> tuple[ConnectedNetwork, ...]:
+        return tuple(ConnectedNetwork(interface, prefix) for prefix, interface in self.networks.items())
 
 
 def read_lan(tunnel: str) -> Lan:

@@ -16,7 +16,8 @@ from typing import Any
 from pyroute2 import IPRoute, WireGuard
 from pyroute2.netlink.exceptions import NetlinkError
 
-from kairos_core import NetworkError
+from kairos_core import NetworkError, Prefix
+from kairos_core.overlay.topology import Ip
 from kairos_net_wireguard.kernel_state import KernelState, PeerChange
 from kairos_net_wireguard.links import (
     change_route,
@@ -28,7 +29,6 @@ from kairos_net_wireguard.links import (
     set_addresses,
 )
 from kairos_net_wireguard.messages import peer_attributes, read_state
-from kairos_net_wireguard.prefixes import Prefix, Source
 
 KIND = "wireguard"
 _MAX_ALIAS = 255  # IFALIASZ - 1, linux/if.h
@@ -110,7 +110,7 @@ class Interface:
             link = find_link(links, self._settings.name)
             return dict(gateways_of(links, int(link["index"]))) if link is not None else {}
 
-    def set_routes(self, wanted: Mapping[Prefix, Source]) -> dict[Prefix, str]:
+    def set_routes(self, wanted: Mapping[Prefix, Ip | None]) -> dict[Prefix, str]:
         """Make Kairos' routes through the interface the wanted ones; return why a route cannot be made.
 
         Routes of other programs are never changed.

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from kairos_core import Address
-from kairos_net_wireguard.prefixes import Prefix
+from kairos_core import Address, Prefix
 from kairos_net_wireguard.roster import WantedPeer
 
 REJECT_AFTER = 180.0

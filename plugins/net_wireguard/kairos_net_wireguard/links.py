@@ -10,7 +10,8 @@ from typing import Any
 
 from pyroute2.netlink.exceptions import NetlinkError
 
-from kairos_net_wireguard.prefixes import Prefix, Source
+from kairos_core import Prefix
+from kairos_core.overlay.topology import Ip
 
 ROUTE_PROTOCOL = 75
 """The protocol number that marks Kairos' routes (`ip route show proto 75`), as those of the network `vpn`."""
@@ -55,7 +56,7 @@ def set_addresses(links: Any, index: int, wanted: Collection[IPv4Interface | IPv
             links.addr("add", index=index, address=str(address.ip), prefixlen=address.network.prefixlen)
 
 
-def routes_of(links: Any, index: int) -> Iterator[tuple[Prefix, Source]]:
+def routes_of(links: Any, index: int) -> Iterator[tuple[Prefix, Ip | None]]:
     """Yield Kairos' routes through an interface, each with its source address."""
     for family in _FAMILIES.values():
         for route in links.get_routes(family=family, table=_MAIN_TABLE):
@@ -73,7 +74,7 @@ def gateways_of(links: Any, index: int) -> Iterator[tuple[Prefix, IPv4Address]]:
             yield ip_network(f"{destination}/{route['dst_len']}"), IPv4Address(gateway)
 
 
-def change_route(links: Any, command: str, prefix: Prefix, index: int, source: Source = None) -> str:
+def change_route(links: Any, command: str, prefix: Prefix, index: int, source: Ip | None = None) -> str:
     """Add, replace or delete a route; return why that failed, or the empty text."""
     fields = {"family": _FAMILIES[prefix.version]} | ({"prefsrc": str(source)} if source else {})
     try:

@@ -12,30 +12,24 @@ from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv6Network
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kairos_core import Finding, GuestFilter, KairosError, NetworkHost, VpnSettings
-from kairos_net_wireguard.entries import VPN_TOPIC
-from kairos_net_wireguard.guests import (
-    STOCK_PEERS_TOPIC,
-    StockPeer,
-    add_to_view,
-    admitted_peers,
-    configure,
-    restricted,
-)
-from kairos_net_wireguard.host import boot_id, read_lan
+from kairos_core import Finding, GuestFilter, KairosError, NetworkHost, Prefix, VpnSettings
+from kairos_core.overlay.attachment import PSK_PURPOSE
+from kairos_core.overlay.entries import VPN_TOPIC
+from kairos_core.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
+from kairos_core.overlay.local_pods import LocalPods
+from kairos_core.overlay.subnets import MAX_OFFERED
+from kairos_core.overlay.topology import Ip, RosterView, RoutePolicy
+from kairos_net_wireguard.guests import configure, restricted
+from kairos_net_wireguard.host import FLANNEL, boot_id, loosen_reverse_path, read_lan
 from kairos_net_wireguard.kernel_state import EndpointSelection, KernelState, changes
-from kairos_net_wireguard.pod_routes import OwnPods
-from kairos_net_wireguard.prefixes import Prefix
 from kairos_net_wireguard.report import Condition, diagnose, report
-from kairos_net_wireguard.roster import Roster, RosterView, WantedPeer, make_roster
+from kairos_net_wireguard.roster import Roster, WantedPeer, make_roster
 
 if TYPE_CHECKING:
     from kairos_net_wireguard.interface import Interface
 
 T = TypeVar("T")
 
-PSK_PURPOSE = "vpn psk"
-"""The label under which the network's pre-shared key is derived from the token, as for the network `vpn`."""
 PEERS_TOPIC = "peers"
 """The ledger topic in which each node gives its name, and names its cluster (`network_id`)."""
 UPKEEP_INTERVAL = 5.0
@@ -70,11 +64,11 @@ class AttachedNode:
         self._interface, self._thread = interface, thread
         self._key = host.identity.exchange_key("vpn").public_key().public_bytes_raw()
         self._lan = read_lan(settings.interface)
-        self._pods = OwnPods(host, settings.interface, host.published(VPN_TOPIC).get(host.identity.peer_id, {}))
+        self._pods = LocalPods(host, settings.interface, loosen_reverse_path)
         self._endpoints = EndpointSelection()
         self._state = KernelState(0, 0)
         self._roster = Roster()
-        self._stock_peers: Mapping[bytes, StockPeer] = {}
+        self._admitted: Mapping[bytes, AdmittedGuest] = {}
         self._filter = GuestFilter(settings, host.state_directory, address=place.address, ula=place.ula)
         self._pod_routes: frozenset[Prefix] = frozenset()
         self._gateways: Mapping[Prefix, IPv4Address] = {}
@@ -140,20 +134,20 @@ class AttachedNode:
             _log.warning("%s was made anew: what Kubernetes had built on it is gone", self._settings.interface)
             self._host.renew()
         self._state, self._lan = state, read_lan(self._settings.interface)
-        self._pods.refresh(self._lan)
-        self._gateways = await self._in_thread(self._interface.gateways) if self._pods.prefixes.own else {}
+        self._pods.refresh(self._lan.connected)
+        self._gateways = await self._in_thread(self._interface.gateways) if self._pods.pods.own else {}
         peers = self._read_ledger()
         now = asyncio.get_running_loop().time()
-        living = (key for key, peer in peers.items() if peer.keepalive and key not in self._stock_peers)
+        living = (key for key, peer in peers.items() if peer.keepalive and key not in self._admitted)
         self._since = {key: self._since.get(key, now) for key in living}
-        guests = restricted(peers, self._stock_peers)
+        guests = restricted(peers, self._admitted)
         peers = {**peers, **{key: replace(peers[key], allowed=frozenset()) for key in self._filter.blocked(guests)}}
         wanted = tuple(changes(peers, self._endpoints.choose(peers, state, now), state))
         if wanted:
             await self._in_thread(lambda: self._interface.apply(wanted))
         if await self._filter.load(guests):
             self._changed.set()
-        pods = self._pods.routes(self._roster.pods, self._lan)
+        pods = self._routes_to_pods()
         routes = {**dict.fromkeys(self._roster.subnets), **pods}
         failed = await self._in_thread(lambda: self._interface.set_routes(routes))
         self._pod_routes = frozenset(pods.keys() - failed.keys())
@@ -164,40 +158,47 @@ class AttachedNode:
         """Make the roster anew, and return the wanted peers."""
         view, before = self._view(), self._roster
         node_keys = [entry.get("key") for entry in view.entries.values()]
-        self._stock_peers = admitted_peers(self._host.published(STOCK_PEERS_TOPIC), view.leases, node_keys)
-        roster = make_roster(add_to_view(view, self._stock_peers))
-        # Stock peers keep their pre-shared keys through a rotation: those stand in their files.
-        psk = self._host.current_secret(PSK_PURPOSE)
-        nodes = {key: replace(peer, psk=psk) for key, peer in roster.peers.items() if key not in self._stock_peers}
-        self._roster = replace(roster, peers=configure(roster.peers, self._stock_peers) | nodes)
+        self._admitted, _ = admitted_guests(self._host.published(GUESTS_TOPIC), view.leases, node_keys)
+        roster = make_roster(add_to_view(view, self._admitted), self._host.current_secret(PSK_PURPOSE))
+        # Guests keep their pre-shared keys after a secret rotation, because those are in their configuration files.
+        self._roster = replace(roster, peers=configure(roster.peers, self._admitted, self._place.psk))
         _log_changes(before, self._roster)
         return self._roster.peers
 
+    def _routes_to_pods(self) -> Mapping[Prefix, Ip | None]:
+        """Return the wanted routes to other nodes' pods, each with the source address that flannel's route uses.
+
+        That is the address of flannel's VXLAN device, the first of this node's pod network. Without that device, the
+        kernel chooses.
+        """
+        held = {network[0] for network, interface in self._lan.networks.items() if interface.startswith(FLANNEL)}
+        sources = {own.version: own[0] for own in self._pods.pods.own if own[0] in held}
+        return {prefix: sources.get(prefix.version) for prefix in self._roster.pods} if self._pods.may_route else {}
+
     def _view(self) -> RosterView:
-        host = self._host
-        clusters = {peer: entry.get("network_id") for peer, entry in host.published(PEERS_TOPIC).items()}
-        ours = clusters.get(host.identity.peer_id)
+        host, settings = self._host, self._settings
+        sizes = {own.num_addresses for own in self._pods.pods.own}
         return RosterView(
             me=host.identity.peer_id,
             own_key=self._key,
-            settings=self._settings,
-            psk=self._place.psk,
+            pool=settings.pool,
+            policy=RoutePolicy(settings.accepted, settings.router, settings.routes, limit=MAX_OFFERED),
             entries=host.published(VPN_TOPIC),
             links=host.links(),
             leases=host.leases(self._settings.pool),
             ula=self._place.ula,
-            networks=self._lan.networks,
+            networks=self._lan.connected,
             own_hosts=frozenset(self._lan.hosts),
-            pods=self._pods.prefixes,
-            other_clusters=frozenset(peer for peer, cluster in clusters.items() if cluster != ours),
-            gateways=self._gateways,
+            pods=self._pods.pods,
+            other_clusters=self._pods.other_clusters(),
+            pod_nodes={prefix[0]: node for prefix, node in self._gateways.items() if prefix.num_addresses in sizes},
         )
 
     def _publish(self) -> None:
         entry: dict[str, Any] = {"key": self._key, "port": self._state.port, "address": str(self._place.address)}
         entry |= {"hosts": list(self._lan.hosts), "ipv6": self._place.ula is not None}
         entry |= {"routes": list(map(str, self._settings.routes))}
-        entry |= {"pods": self._pods.prefixes.document} if self._pods.prefixes.own else {}
+        entry |= {"pods": self._pods.pods.document} if self._pods.pods.own else {}
         if (forwarded := self._host.mapped(self._state.port)) is not None:  # asking keeps the mapping, too
             entry["seen"] = [str(forwarded)]
         if entry != self._published:
@@ -220,12 +221,12 @@ class AttachedNode:
             state=self._state,
             wanted=self._roster.peers,
             names={entry["key"]: names.get(peer) or peer.short for peer, entry in entries if _has_key(entry)},
-            guests={key: peer.name for key, peer in self._stock_peers.items()},
-            access={key: self._filter.describe(peer.access) for key, peer in self._stock_peers.items()},
+            guests={key: peer.name for key, peer in self._admitted.items()},
+            access={key: self._filter.describe(guest.peer.access) for key, guest in self._admitted.items()},
             since={key: now - since for key, since in self._since.items()},
             pods=self._pod_routes,
             trouble=self._trouble or self._pods.trouble,
-            has_fallback=self._pods.prefixes.has_fallback,
+            has_fallback=self._pods.pods.has_fallback,
         )
 
     def state(self) -> dict[str, Any]:

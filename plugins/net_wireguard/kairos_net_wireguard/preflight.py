@@ -6,9 +6,9 @@ import platform
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import Finding, Port, Severity, VpnSettings, check_ports
+from kairos_core import Finding, Severity, VpnSettings
+from kairos_core.overlay.attachment import check_net_admin, check_vpn_port
 
-_CAP_NET_ADMIN = 12  # linux/capability.h
 _MODULE = "wireguard"
 
 
@@ -16,11 +16,10 @@ def examine(settings: VpnSettings, root: Path = Path("/")) -> Iterator[Finding]:
     """Yield a finding for each thing that the network needs; none when `create` is false. Changes nothing."""
     if settings.create:
         yield _module(root)
-        yield _right(root / "proc/self/status")
+        yield check_net_admin(root)
         # The port of an interface that an agent has left belongs to the kernel, and to the next agent.
         if settings.port and not (root / "sys/class/net" / settings.interface).exists():
-            remedy = "set another p2p.vpn.port, or 0 for any free one"
-            yield check_ports("VPN port", [Port("udp", settings.port, "the VPN", remedy)], ("kairos",), root)
+            yield check_vpn_port(settings, frozenset({"kairos"}), root)
 
 
 def _module(root: Path) -> Finding:
@@ -36,14 +35,6 @@ def _module(root: Path) -> Finding:
         message = f"it cannot be seen from here whether Linux {release} has WireGuard"
         return Finding("WireGuard", Severity.NOTE, message, f"run modprobe {_MODULE} on the host; else {remedy}")
     return Finding("WireGuard", Severity.WRONG, f"Linux {release} has no module {_MODULE}", remedy)
-
-
-def _right(status: Path) -> Finding:
-    fields = dict(line.partition(":")[::2] for line in _lines(status))
-    if int(fields.get("CapEff", "0"), 16) >> _CAP_NET_ADMIN & 1:
-        return Finding("CAP_NET_ADMIN", Severity.OK, "networks can be configured")
-    remedy = "run as root (in a container: add the capability NET_ADMIN)"
-    return Finding("CAP_NET_ADMIN", Severity.WRONG, "this process may not configure networks", remedy)
 
 
 def _lines(file: Path) -> list[str]:

@@ -12,7 +12,9 @@ import pytest
 from kairos_net_wireguard import network
 from kairos_net_wireguard.interface import InterfaceSettings, owner_of
 from kairos_net_wireguard.kernel_state import KernelPeer, KernelState, PeerChange
-from kairos_net_wireguard.prefixes import Prefix, Source
+
+from kairos_core import Prefix
+from kairos_core.overlay.topology import Ip
 
 
 class FakeInterface:
@@ -21,7 +23,7 @@ class FakeInterface:
     def __init__(self, settings: InterfaceSettings) -> None:
         self.settings = settings
         self.state: KernelState | None = None
-        self.routes: Mapping[Prefix, Source] = {}
+        self.routes: Mapping[Prefix, Ip | None] = {}
         self.made = 0
 
     def ensure(self) -> KernelState:
@@ -39,7 +41,7 @@ class FakeInterface:
     def gateways(self) -> dict[Prefix, IPv4Address]:
         return {}
 
-    def set_routes(self, wanted: Mapping[Prefix, Source]) -> dict[Prefix, str]:
+    def set_routes(self, wanted: Mapping[Prefix, Ip | None]) -> dict[Prefix, str]:
         self.routes = wanted
         return {}
 

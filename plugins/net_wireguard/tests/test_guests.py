@@ -8,10 +8,12 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_wireguard.guests import StockPeer, add_to_view, admitted_peers, configure, stock_peer_psk
-from kairos_net_wireguard.roster import RosterView, WantedPeer, make_roster
+from kairos_net_wireguard.guests import configure
+from kairos_net_wireguard.roster import WantedPeer, make_roster
 
 from kairos_core import Address, PeerId, VpnSettings
+from kairos_core.overlay.guests import AdmittedGuest, add_to_view, admitted_guests, guest_psk
+from kairos_core.overlay.topology import RosterView
 
 ONE, TWO = (PeerId(bytes([number]) * 32) for number in (1, 2))
 KEY, PSK = b"p" * 32, b"s" * 32
@@ -19,26 +21,28 @@ ADDRESS = IPv4Address("10.1.0.9")
 PHONE = {"key": KEY, "address": str(ADDRESS)}
 
 
-def admitted(*entries: dict[str, Any], holder: PeerId = ONE, node_keys: Any = ()) -> dict[bytes, StockPeer]:
-    return admitted_peers(dict(zip((ONE, TWO), entries, strict=False)), {ADDRESS: holder}, node_keys)
+def admitted(*entries: dict[str, Any], holder: PeerId = ONE, node_keys: Any = ()) -> dict[bytes, AdmittedGuest]:
+    return admitted_guests(dict(zip((ONE, TWO), entries, strict=False)), {ADDRESS: holder}, node_keys)[0]
 
 
 def peer(**more: Any) -> WantedPeer:
     found = admitted({"peers": {"phone": {**PHONE, **more}}})
-    view = RosterView(me=ONE, own_key=b"", settings=VpnSettings(), psk=PSK, entries={}, links=(), leases={})
-    return configure(make_roster(add_to_view(view, found)).peers, found)[KEY]
+    view = RosterView(
+        me=ONE, own_key=b"", own_hosts=frozenset(), pool=VpnSettings().pool, entries={}, links=(), leases={}
+    )
+    return configure(make_roster(add_to_view(view, found), b"n" * 32).peers, found, PSK)[KEY]
 
 
 def test_a_phone_has_its_address_and_a_secret_of_its_own_and_is_left_alone() -> None:
     found = peer()
     assert {str(prefix) for prefix in found.allowed} == {"10.1.0.9/32"}
     assert (found.endpoints, found.keepalive) == ((), 0)
-    assert found.psk == stock_peer_psk(PSK, KEY) != PSK
+    assert found.psk == guest_psk(PSK, KEY) != PSK
 
 
 def test_the_secret_is_the_one_that_the_network_vpn_gives_out() -> None:
     # From `kairos vpn peer show`: HKDF-SHA256 of the network's with the public key.
-    assert stock_peer_psk(PSK, KEY).hex() == "30c48d96b5dc8c7e765e90d1970636b95e7f80ebbf0ad85250f390c75ed54f90"
+    assert guest_psk(PSK, KEY).hex() == "30c48d96b5dc8c7e765e90d1970636b95e7f80ebbf0ad85250f390c75ed54f90"
 
 
 def test_a_router_is_sought_at_its_endpoint() -> None:
@@ -77,4 +81,4 @@ _values = st.recursive(
 @given(st.dictionaries(st.sampled_from(["peers", "dismissed"]), _values))
 def test_whatever_a_node_writes_does_no_harm(entry: dict[str, Any]) -> None:
     for found in admitted(entry, {"peers": {"phone": PHONE}}).values():
-        assert len(found.key) == 32
+        assert len(found.peer.key) == 32

@@ -6,11 +6,7 @@ from ipaddress import IPv4Network
 from pathlib import Path
 
 import pytest
-from kairos_net_wireguard.host import Lan, ensure_forwarding, has_ipv6, loosen_reverse_path
-from kairos_net_wireguard.pod_routes import OwnPods
-
-from kairos_core import PodNetworks
-from kairos_testing.networks import FakeNetworkHost, SharedLedger
+from kairos_net_wireguard.host import ensure_forwarding, has_ipv6, loosen_reverse_path
 
 ROUTES = (IPv4Network("192.168.5.0/24"),)
 
@@ -54,14 +50,3 @@ def test_ipv6_is_there_unless_the_kernel_lacks_it_or_has_it_disabled(tmp_path: P
     assert has_ipv6(tmp_path)
     switch.write_text("1\n")
     assert not has_ipv6(tmp_path)
-
-
-def test_pods_that_were_published_before_hold_until_kubernetes_says_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
-    before = {"pods": {"own": ["10.42.1.0/24"], "ranges": ["10.42.0.0/16"]}}
-    pods = OwnPods(SharedLedger().host(1), "kairos0", before)
-    assert pods.prefixes.document == before["pods"]
-    assert pods.routes(set(ROUTES), Lan()) == dict.fromkeys(ROUTES)
-    monkeypatch.setattr(FakeNetworkHost, "pods", PodNetworks("eth0", ("10.42.1.0/24",), ("10.42.0.0/16",)))
-    pods.refresh(Lan())
-    assert not pods.prefixes.own, "Kubernetes does not use this interface"
-    assert not OwnPods(SharedLedger().host(1), "kairos0", {"pods": {"own": 7}}).prefixes.own

@@ -10,11 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kairos_net_wireguard import network, node, pod_routes
+from kairos_net_wireguard import network, node
 from kairos_net_wireguard.host import Lan
 from kairos_net_wireguard.network import WireGuardNetwork
 
-from kairos_core import Address, NetworkError, PodNetworks, Severity, VpnSettings
+from kairos_core import MAX_ROUTES, Address, NetworkError, PodNetworks, Severity, VpnSettings
+from kairos_core.overlay import local_pods
+from kairos_core.overlay.subnets import MAX_ACCEPTED
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 POOL = IPv4Network("10.1.0.0/24")
@@ -27,8 +29,8 @@ def lan(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (network, node):
         monkeypatch.setattr(module, "read_lan", lambda tunnel: found)
     monkeypatch.setattr(network, "has_ipv6", lambda: True)
-    monkeypatch.setattr(pod_routes, "loosen_reverse_path", lambda tunnel: "")
-    monkeypatch.setattr(pod_routes, "ROUTE_DELAY", 0)
+    monkeypatch.setattr(node, "loosen_reverse_path", lambda tunnel: "")
+    monkeypatch.setattr(local_pods, "ROUTE_DELAY", 0)
     monkeypatch.setattr(node, "DEBOUNCE", 0)
 
 
@@ -116,7 +118,7 @@ async def test_pods_leave_flannels_tunnel_once_others_know_where_ours_are(
 async def test_without_a_fallback_pods_are_routed_at_once_despite_trouble_and_after_a_restart(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pod_routes, "ROUTE_DELAY", 3600)
+    monkeypatch.setattr(local_pods, "ROUTE_DELAY", 3600)
     monkeypatch.setattr(FakeNetworkHost, "is_needed", True)
     host, wireguard = ledger.host(1, directory=tmp_path), WireGuardNetwork()
     other(ledger, pods={"own": ["192.0.4.0/24"], "ranges": ["192.0.0.0/16"]})
@@ -128,6 +130,18 @@ async def test_without_a_fallback_pods_are_routed_at_once_despite_trouble_and_af
             assert host.published("vpn")[host.identity.peer_id]["pods"]["fallback"] is False
             finding = wireguard.examine()[-1]
             assert (finding.verdict, finding.message) == (Severity.WRONG, "the pod range overlaps 192.0.2.0/24 of eth0")
+
+
+async def test_more_subnet_routes_are_accepted_than_with_the_vpn_plugin(
+    ledger: SharedLedger, interfaces: Any, tmp_path: Path
+) -> None:
+    nodes = range(2, 3 + MAX_ACCEPTED // MAX_ROUTES)
+    for number in nodes:
+        other(ledger, number, routes=[f"10.{number}.{each}.0/24" for each in range(MAX_ROUTES)])
+    wireguard = WireGuardNetwork(VpnSettings.checked({"accept_routes": "all"}))
+    async with wireguard.attach(ledger.host(1, directory=tmp_path)):
+        await until(lambda: interfaces[0].routes)
+        assert len(interfaces[0].routes) == len(nodes) * MAX_ROUTES > MAX_ACCEPTED
 
 
 async def test_the_interface_stays_while_kubernetes_goes_on(
@@ -214,7 +228,9 @@ async def test_without_create_there_is_no_interface(ledger: SharedLedger, interf
 
 async def test_a_pool_that_overlaps_a_network_of_this_machine_is_refused(ledger: SharedLedger, interfaces: Any) -> None:
     wireguard = WireGuardNetwork(VpnSettings(subnet=IPv4Network("192.0.2.0/25")))
-    with pytest.raises(NetworkError, match=r"overlap 192\.0\.2\.0/24 of eth0.*Set another p2p\.vpn\.subnet"):
+    with pytest.raises(
+        NetworkError, match=r"overlap the network 192\.0\.2\.0/24 of eth0.*Set another p2p\.vpn\.subnet"
+    ):
         async with wireguard.attach(ledger.host(1)):
             pass
     assert any("overlap" in finding.message for finding in wireguard.examine())

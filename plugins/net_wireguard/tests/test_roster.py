@@ -7,10 +7,11 @@ from ipaddress import IPv4Address, IPv6Network, ip_network
 from typing import Any
 
 import pytest
-from kairos_net_wireguard.pods import PodPrefixes
-from kairos_net_wireguard.roster import LAN_KEEPALIVE, ROUTED_KEEPALIVE, RosterView, WantedPeer, make_roster
+from kairos_net_wireguard.roster import LAN_KEEPALIVE, ROUTED_KEEPALIVE, Roster, WantedPeer, make_roster
 
-from kairos_core import Address, PeerId, PeerLink, VpnSettings
+from kairos_core import DEFAULT_ROUTES, Address, ConnectedNetwork, PeerId, PeerLink, VpnSettings
+from kairos_core.overlay.pods import PodPrefixes
+from kairos_core.overlay.topology import RosterView, RoutePolicy
 
 ME, ONE, TWO = (PeerId(bytes([number]) * 32) for number in range(3))
 ULA = IPv6Network("fd00:1:2::/64")
@@ -28,20 +29,23 @@ def view(one: dict[str, Any] | None = None, two: dict[str, Any] | None = None, *
     known = RosterView(
         me=ME,
         own_key=key(0),
-        settings=VpnSettings(),
-        psk=b"s" * 32,
+        pool=VpnSettings().pool,
         entries={ME: entry(0), ONE: one or entry(1), TWO: two or entry(2)},
         links=tuple(PeerLink(peer, Address(f"192.0.2.{n}", 7373), alive=True) for n, peer in ((1, ONE), (2, TWO))),
         leases={IPv4Address(f"10.1.0.{n + 1}"): peer for n, peer in enumerate((ME, ONE, TWO))},
         ula=ULA,
-        networks={ip_network("192.0.2.0/24"): "eth0"},
+        networks=(ConnectedNetwork("eth0", ip_network("192.0.2.0/24")),),
         own_hosts=frozenset(["192.0.2.100"]),
     )
     return replace(known, **more)
 
 
+def roster_of(view: RosterView) -> Roster:
+    return make_roster(view, b"s" * 32)
+
+
 def peer(view: RosterView, number: int) -> WantedPeer:
-    return make_roster(view).peers[key(number)]
+    return roster_of(view).peers[key(number)]
 
 
 def texts(prefixes: Any) -> set[str]:
@@ -53,7 +57,7 @@ def test_a_peer_has_its_lease_its_ipv6_address_and_an_endpoint() -> None:
     assert texts(found.allowed) == {"10.1.0.2/32", "fd00:1:2::a01:2/128"}
     assert found.endpoints == (Address("192.0.2.1", 4001),)
     assert found.keepalive == LAN_KEEPALIVE
-    assert set(make_roster(view()).peers) == {key(1), key(2)}, "not this node itself"
+    assert set(roster_of(view()).peers) == {key(1), key(2)}, "not this node itself"
 
 
 def test_a_peer_beyond_a_router_gets_the_shorter_keepalive_and_a_dead_one_none() -> None:
@@ -72,20 +76,20 @@ def test_endpoints_are_never_this_machine_nor_inside_the_vpn() -> None:
 
 
 def test_a_copied_key_takes_nothing_from_its_owner() -> None:
-    found = make_roster(view(two=entry(1, hosts=["192.0.2.2"]))).peers
+    found = roster_of(view(two=entry(1, hosts=["192.0.2.2"]))).peers
     assert set(found) == {key(1)}
     assert {"10.1.0.2/32", "10.1.0.3/32"} <= texts(found[key(1)].allowed)
 
 
 def test_malformed_entries_are_named() -> None:
-    assert make_roster(view({"key": "nonsense"})).malformed == {ONE}
+    assert roster_of(view({"key": "nonsense"})).malformed == {ONE}
 
 
 def test_networks_behind_a_node_are_taken_as_far_as_the_operator_allows() -> None:
     offer = entry(1, routes=["192.168.5.0/24", "192.168.6.0/24", "10.1.0.0/25", "192.0.2.0/25", "0.0.0.0/0"])
-    assert make_roster(view(offer)).subnets == frozenset()
-    accepting = VpnSettings.checked({"accept_routes": "all", "routes": ["192.168.6.0/24"]})
-    roster = make_roster(view(offer, entry(2, routes=["192.168.5.0/24"]), settings=accepting))
+    assert roster_of(view(offer)).subnets == frozenset()
+    accepting = RoutePolicy(DEFAULT_ROUTES, offered=(ip_network("192.168.6.0/24"),))
+    roster = roster_of(view(offer, entry(2, routes=["192.168.5.0/24"]), policy=accepting))
     assert texts(roster.subnets) == {"192.168.5.0/24"}
     assert ip_network("192.168.5.0/24") in roster.peers[key(1)].allowed
     assert ip_network("192.168.5.0/24") not in roster.peers[key(2)].allowed, "one node carries it"
@@ -96,17 +100,17 @@ def test_networks_behind_a_node_are_taken_as_far_as_the_operator_allows() -> Non
 
 
 def test_another_node_takes_over_the_network_of_a_dead_one() -> None:
-    accepting = VpnSettings.checked({"accept_routes": ["192.168.0.0/16"]})
+    accepting = RoutePolicy((ip_network("192.168.0.0/16"),))
     links = (PeerLink(ONE, None, alive=False), PeerLink(TWO, None, alive=True))
     offers = [entry(number, routes=["192.168.5.0/24"]) for number in (1, 2)]
-    roster = make_roster(view(*offers, settings=accepting, links=links))
+    roster = roster_of(view(*offers, policy=accepting, links=links))
     assert ip_network("192.168.5.0/24") in roster.peers[key(2)].allowed
 
 
 def test_a_default_route_is_taken_from_the_router_alone_and_the_kernels_is_left_to_the_operator() -> None:
-    routed = VpnSettings(env={"ROUTER": "10.1.0.2"})
+    routed = RoutePolicy(router=IPv4Address("10.1.0.2"))
     offers = [entry(number, routes=["0.0.0.0/0"]) for number in (1, 2)]
-    roster = make_roster(view(*offers, settings=routed))
+    roster = roster_of(view(*offers, policy=routed))
     assert ip_network("0.0.0.0/0") in roster.peers[key(1)].allowed
     assert ip_network("0.0.0.0/0") not in roster.peers[key(2)].allowed
     assert roster.subnets == frozenset()
@@ -126,7 +130,7 @@ def test_pods_of_other_nodes_are_reached_directly_where_kubernetes_can_have_give
     claimed: str, routes: set[str]
 ) -> None:
     ours = PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),))
-    roster = make_roster(view(entry(1, pods={"own": [claimed], "ranges": ["10.42.0.0/16"]}), pods=ours))
+    roster = roster_of(view(entry(1, pods={"own": [claimed], "ranges": ["10.42.0.0/16"]}), pods=ours))
     assert texts(roster.pods) == routes
     assert (ip_network(claimed) in roster.peers[key(1)].allowed) is bool(routes)
 
@@ -134,9 +138,9 @@ def test_pods_of_other_nodes_are_reached_directly_where_kubernetes_can_have_give
 def test_pods_that_two_living_nodes_claim_or_another_cluster_has_stay_with_flannel() -> None:
     ours = PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),))
     claims = [entry(number, pods={"own": ["10.42.1.0/24"]}) for number in (1, 2)]
-    assert make_roster(view(*claims, pods=ours)).pods == frozenset()
-    assert make_roster(view(claims[0], pods=ours, other_clusters=frozenset([ONE]))).pods == frozenset()
-    assert make_roster(view(claims[0])).pods == frozenset(), "this node has no pods itself"
+    assert roster_of(view(*claims, pods=ours)).pods == frozenset()
+    assert roster_of(view(claims[0], pods=ours, other_clusters=frozenset([ONE]))).pods == frozenset()
+    assert roster_of(view(claims[0])).pods == frozenset(), "this node has no pods itself"
 
 
 def test_of_two_claims_to_a_pod_network_the_one_that_kubernetes_routes_to_wins() -> None:
@@ -145,5 +149,5 @@ def test_of_two_claims_to_a_pod_network_the_one_that_kubernetes_routes_to_wins()
         ip_network("10.42.1.0/24"),
     )
     claims = [entry(number, pods={"own": [str(contested)]}) for number in (1, 2)]
-    roster = make_roster(view(*claims, pods=ours, gateways={contested: IPv4Address("10.1.0.3")}))
+    roster = roster_of(view(*claims, pods=ours, pod_nodes={contested[0]: IPv4Address("10.1.0.3")}))
     assert [contested in roster.peers[key(number)].allowed for number in (1, 2)] == [False, True]

@@ -18,6 +18,7 @@ from functools import partial
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from kairos_core import Prefix
 from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.dataplane.busy_polling import BusyPoll
 from kairos_net_vpn.dataplane.confinement import shut_files
@@ -40,7 +41,7 @@ from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
 from kairos_net_vpn.dataplane.tunnel import Tunnel
 from kairos_net_vpn.host.offloads import Offloads, has_aes
-from kairos_net_vpn.host.prefixes import Inside, Prefix
+from kairos_net_vpn.host.prefixes import Inside
 from kairos_net_vpn.peers.endpoints import Endpoints
 from kairos_net_vpn.peers.handshakes import Environment
 from kairos_net_vpn.peers.path_selection import UnderlayFacts

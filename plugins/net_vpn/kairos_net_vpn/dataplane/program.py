@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import hashlib
+import inspect
 import sys
 from pathlib import Path
+
+from kairos_core import Prefixes
 
 
 def name_of_program(package: Path = Path(__file__).parent.parent) -> str:
     """Return a digest of all sources of `kairos_net_vpn` and of the interpreter's version. Takes 5 ms."""
     digest = hashlib.blake2s(sys.version.encode(), digest_size=16)
+    digest.update(Path(inspect.getfile(Prefixes)).read_bytes())  # runs in the data plane too
     for source in sorted(package.rglob("*.py")):
         digest.update(f"\0{source.relative_to(package)}\0".encode() + source.read_bytes())
     return digest.hexdigest()

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import TypeAlias
 
+from kairos_core import Prefix, is_within
 from kairos_net_vpn.host import netlink
 from kairos_net_vpn.host.netlink import ACK, CREATE, EXCLUSIVE, REPLACE, attribute, send
-from kairos_net_vpn.host.prefixes import Prefix, is_within
 
 Source: TypeAlias = IPv4Address | IPv6Address | None
 """The preferred source address of a route; None lets the kernel choose."""

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
-from kairos_net_vpn.host.prefixes import Prefix
+from kairos_core import ConnectedNetwork
 
 _SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFMTU = 0x8912, 0x8913, 0x8921
 _IFREQ = 40
@@ -32,17 +32,6 @@ class Lan:
     mtu: int
     """Bytes; the smallest MTU of the interfaces that have these addresses."""
     networks: tuple[ConnectedNetwork, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class ConnectedNetwork:
-    """A network that this machine reaches through an interface without a gateway, LAN or not."""
-
-    interface: str
-    prefix: Prefix
-
-    def __str__(self) -> str:
-        return f"{self.prefix} of {self.interface}"
 
 
 def read_lan(tunnel: str) -> Lan:

@@ -13,11 +13,11 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
 from typing import Any
 
 from kairos_core import GuestAccess, NetworkError, NetworkHost, PeerId, write_guests
-from kairos_net_vpn.members import guests
+from kairos_core.overlay import guests
+from kairos_core.overlay.entries import VPN_TOPIC, VpnEntry, parse_entry
+from kairos_core.overlay.guests import GUESTS_TOPIC, MAX_GUESTS, NAME, Guest
+from kairos_core.overlay.ula import ula_address
 from kairos_net_vpn.members.delegation import Delegation
-from kairos_net_vpn.members.guests import MAX_STOCK_PEERS, NAME, STOCK_PEERS_TOPIC, StockPeer
-from kairos_net_vpn.members.roster import VPN_TOPIC, VpnEntry, parse_entry
-from kairos_net_vpn.members.ula import ula_address
 
 _FIELDS = frozenset({"name", "key", "address", "endpoint", "routes", "keepalive", "allow"})
 
@@ -66,7 +66,7 @@ class AdminRequests:
         )
 
     async def _delegate(self, node: PeerId, request: Mapping[str, Any]) -> dict[str, Any]:
-        def admitted() -> dict[str, StockPeer]:
+        def admitted() -> dict[str, Guest]:
             return self._admitted().get(node, {})
 
         match request:
@@ -94,13 +94,13 @@ class AdminRequests:
                 return {"name": name}
         raise NetworkError('"via" goes with "peer_add", "peer_show" or "peer_remove", each with a "name"')
 
-    def own_peers(self) -> dict[str, StockPeer]:
+    def own_peers(self) -> dict[str, Guest]:
         """Return the stock peers that this node has admitted, by name."""
         return self._admitted().get(self._host.identity.peer_id, {})
 
-    def _admitted(self) -> dict[PeerId, dict[str, StockPeer]]:
+    def _admitted(self) -> dict[PeerId, dict[str, Guest]]:
         """Return each node's stock peers by name, without those that another node has removed."""
-        entries = self._host.published(STOCK_PEERS_TOPIC)
+        entries = self._host.published(GUESTS_TOPIC)
         gone = guests.dismissed(entries)
         return {
             node: {name: peer for name, peer in _readable(entry).items() if node.public_key + peer.key not in gone}
@@ -123,16 +123,14 @@ class AdminRequests:
             raise
         return self._answer(name, peer)
 
-    def _check(self, name: str, fields: Mapping[str, Any], own: Mapping[str, StockPeer]) -> None:
+    def _check(self, name: str, fields: Mapping[str, Any], own: Mapping[str, Guest]) -> None:
         if not NAME.fullmatch(name):
             raise NetworkError(f"the name {name!r} must have up to 63 lower-case letters, digits, dots and hyphens")
         unknown = sorted(fields.keys() - _FIELDS)
         if unknown:
             raise NetworkError(f"a peer has no {unknown[0]!r}; it has: {', '.join(sorted(_FIELDS))}")
-        if name not in own and len(own) >= MAX_STOCK_PEERS:
-            raise NetworkError(
-                f"this node has admitted {MAX_STOCK_PEERS} peers already. Admit the next on another node"
-            )
+        if name not in own and len(own) >= MAX_GUESTS:
+            raise NetworkError(f"this node has admitted {MAX_GUESTS} peers already. Admit the next on another node")
 
     def _wanted(self, text: object) -> IPv4Address | None:
         """Return the address that the operator asks for; None when any free one will do. Raises NetworkError."""
@@ -147,7 +145,7 @@ class AdminRequests:
             raise NetworkError(f"the address {address} is not one that a peer of {pool} can have")
         return address
 
-    def _parse(self, fields: Mapping[str, Any], address: IPv4Address, before: StockPeer | None) -> StockPeer:
+    def _parse(self, fields: Mapping[str, Any], address: IPv4Address, before: Guest | None) -> Guest:
         """Parse a request. Without `allow`, a peer that exists keeps its rules, and a new one gets the default."""
         try:
             key = base64.b64decode(str(fields.get("key", "")), validate=True)
@@ -156,7 +154,7 @@ class AdminRequests:
         try:
             rest = {**fields, "key": key, "address": str(address)}
             access = GuestAccess.parse(rest.pop("allow", before.access.texts if before else ["default"]))
-            return guests.parse_stock_peer(rest | access.document)
+            return guests.parse_guest(rest | access.document)
         except ValueError as error:
             raise NetworkError(str(error)) from None
 
@@ -170,7 +168,7 @@ class AdminRequests:
             for other, peer in admitted.items():
                 if peer.key == key and (node, other) != (me, name):
                     raise NetworkError(f"the public key is that of the peer {other!r}, which {node} has admitted")
-        if me.public_key + key in guests.dismissed(self._host.published(STOCK_PEERS_TOPIC)):
+        if me.public_key + key in guests.dismissed(self._host.published(GUESTS_TOPIC)):
             raise NetworkError("the public key was let go on another node while this one was off: make a new one")
 
     def _remove(self, name: str) -> dict[str, Any]:
@@ -189,17 +187,17 @@ class AdminRequests:
         others = ((node, admitted[name]) for node, admitted in self._admitted().items() if name in admitted)
         return next((node.public_key + peer.key for node, peer in others if node not in living), None)
 
-    def _publish(self, own: Mapping[str, StockPeer], removed: bytes | None = None) -> None:
+    def _publish(self, own: Mapping[str, Guest], removed: bytes | None = None) -> None:
         """Write this node's ledger entry: its stock peers, and those of other nodes that it has removed."""
-        before = self._host.published(STOCK_PEERS_TOPIC).get(self._host.identity.peer_id, {})
+        before = self._host.published(GUESTS_TOPIC).get(self._host.identity.peer_id, {})
         gone = [*([removed] if removed else []), *before.get("dismissed", ())][: guests.MAX_DISMISSED]
         value = {
             **write_guests({name: peer.document for name, peer in own.items()}),
             **({"dismissed": gone} if gone else {}),
         }
-        self._host.publish(STOCK_PEERS_TOPIC, value if own or gone else None)
+        self._host.publish(GUESTS_TOPIC, value if own or gone else None)
 
-    def _find(self, name: str) -> StockPeer:
+    def _find(self, name: str) -> Guest:
         own = self.own_peers()
         if name in own:
             return own[name]
@@ -208,7 +206,7 @@ class AdminRequests:
                 raise NetworkError(f"the peer {name!r} was admitted by {node}: only there can this be done")
         raise NetworkError(f"no peer is called {name!r}; admitted here: {', '.join(sorted(own)) or 'none'}")
 
-    def _answer(self, name: str, peer: StockPeer) -> dict[str, Any]:
+    def _answer(self, name: str, peer: Guest) -> dict[str, Any]:
         """Return what the stock peer's wg-quick file needs. Its pre-shared key is in it: for the operator alone."""
         ula = self._node.ula
         return {
@@ -221,7 +219,7 @@ class AdminRequests:
             "mtu": self._node.mtu,
             "keepalive": peer.keepalive,
             "allow": peer.access.texts,
-            "psk": base64.b64encode(guests.stock_peer_psk(self._node.secret, peer.key)).decode(),
+            "psk": base64.b64encode(guests.guest_psk(self._node.secret, peer.key)).decode(),
             "nodes": self._nodes(),
         }
 
@@ -258,9 +256,9 @@ def names_of(host: NetworkHost) -> dict[PeerId, str]:
     return {peer: str(entry.get("name", "")) for peer, entry in host.published("peers").items()}
 
 
-def _readable(entry: Mapping[str, Any]) -> dict[str, StockPeer]:
+def _readable(entry: Mapping[str, Any]) -> dict[str, Guest]:
     """Return the stock peers of a node's entry; none when the entry is malformed."""
     try:
-        return guests.parse_stock_peers(entry)
+        return guests.parse_guests(entry)
     except ValueError:
         return {}

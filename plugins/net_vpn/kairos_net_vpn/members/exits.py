@@ -13,11 +13,12 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import DEFAULT_ROUTES, Finding, NetworkError, NetworkHost, PeerId, Severity, VpnSettings
+from kairos_core.overlay.entries import VPN_TOPIC, parse_entry
+from kairos_core.overlay.topology import RoutePolicy
 from kairos_net_vpn.host import exit_rules, masquerade
 from kairos_net_vpn.host.forwarding import ensure_forwarding
 from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
-from kairos_net_vpn.members.roster import VPN_TOPIC, RoutePolicy, parse_entry
 
 CHOICE_FILE = "vpn-exit"
 """A link in the state directory whose target is the peer id of the chosen node; a link is never half written."""

@@ -9,11 +9,29 @@ from dataclasses import replace
 from ipaddress import ip_network
 
 from kairos_core import FilteredGuest, GuestFilter
+from kairos_core.overlay.guests import AdmittedGuest, guest_psk
 from kairos_net_vpn.dataplane.messages import SetPeer
-from kairos_net_vpn.members.guests import AdmittedPeer
 
 CHECK_INTERVAL = 5.0
 """Seconds between two checks that the rules are still loaded."""
+
+
+def configure_guests(
+    peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedGuest], secret: bytes
+) -> dict[bytes, SetPeer]:
+    """Return the roster's peers, in which each stock peer has a pre-shared key of its own and its keepalive.
+
+    The data plane sends a stock peer a handshake only when there is a packet for it, or when it has an endpoint and a
+    keepalive: a phone is often away.
+    """
+    configured = dict(peers)
+    for key, admission in admitted.items():
+        if key in configured:
+            keepalive = admission.peer.keepalive if admission.peer.endpoint else 0
+            configured[key] = replace(
+                configured[key], eager=keepalive > 0, psk=guest_psk(secret, key), keepalive=float(keepalive)
+            )
+    return configured
 
 
 class GuestRules:
@@ -24,7 +42,7 @@ class GuestRules:
         self._guests: dict[bytes, FilteredGuest] = {}
         self._changed = asyncio.Event()
 
-    def restrict(self, peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedPeer]) -> dict[bytes, SetPeer]:
+    def restrict(self, peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedGuest]) -> dict[bytes, SetPeer]:
         """Return the peers for the data plane. A guest without loaded rules keeps its session, but has no address."""
         guests = {
             key: FilteredGuest(

@@ -8,10 +8,10 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from kairos_core import GuestFilter, NetworkHost
+from kairos_core.overlay.entries import VPN_TOPIC
+from kairos_core.overlay.guests import AdmittedGuest
 from kairos_net_vpn.dataplane.messages import PeerStats, SetPeer, Stats
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
-from kairos_net_vpn.members.guests import AdmittedPeer
-from kairos_net_vpn.members.roster import VPN_TOPIC
 from kairos_net_vpn.wireguard.spec import Timing
 
 
@@ -30,7 +30,7 @@ class DataPlaneState:
 def report(
     host: NetworkHost,
     node: ThisNode,
-    admitted: Mapping[bytes, AdmittedPeer],
+    admitted: Mapping[bytes, AdmittedGuest],
     state: DataPlaneState,
     guests: GuestFilter,
 ) -> dict[str, Any]:
@@ -57,7 +57,7 @@ def report(
 _UNKNOWN = {"name": "", "kind": "node", "peer": None, "admitted_by": None}
 
 
-def _owners_by_key(host: NetworkHost, admitted: Mapping[bytes, AdmittedPeer]) -> dict[bytes, dict[str, Any]]:
+def _owners_by_key(host: NetworkHost, admitted: Mapping[bytes, AdmittedGuest]) -> dict[bytes, dict[str, Any]]:
     """Return name, kind and peer id of the node or stock peer that has each public key."""
     names, owners = names_of(host), {}
     for peer, entry in host.published(VPN_TOPIC).items():

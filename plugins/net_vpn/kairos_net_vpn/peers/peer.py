@@ -10,7 +10,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from kairos_net_vpn.host.prefixes import Prefix, Prefixes
+from kairos_core import Prefix, Prefixes
 from kairos_net_vpn.peers.path import CHECK_AFTER, MAX_CANDIDATES, Path, Via
 from kairos_net_vpn.peers.session import Session
 from kairos_net_vpn.records.datagrams import WORD

@@ -11,16 +11,13 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Iterable, Iterator, Mapping
-from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import TypeAlias
+from ipaddress import ip_address
 
-from kairos_core import interface_addresses
+from kairos_core import Prefix, interface_addresses
+from kairos_core.overlay.topology import Ip
 from kairos_net_vpn.host.lan import gateway_routes
 from kairos_net_vpn.host.netlink import attributes, dump
-from kairos_net_vpn.host.prefixes import Prefix
 from kairos_net_vpn.host.reverse_path import FLANNEL
-
-Ip: TypeAlias = IPv4Address | IPv6Address
 
 _GET_NEIGHBOURS, _DESTINATION, _LINK = 30, 1, 2
 _NEIGHBOUR = struct.Struct("=BxxxiHBB")  # struct ndmsg

@@ -5,11 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
-from kairos_core import PeerId
+from kairos_core import PeerId, Prefix
+from kairos_core.overlay.subnets import SubnetAssignment
+from kairos_core.overlay.topology import Ip
 from kairos_net_vpn.host.kernel_routes import KernelRoutes
-from kairos_net_vpn.host.prefixes import Prefix
-from kairos_net_vpn.routing.flannel import Ip
-from kairos_net_vpn.routing.subnets import SubnetAssignment
 
 _log = logging.getLogger(__name__)
 

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_wireguard.entries import MAX_HOSTS, MAX_PODS, MAX_SEEN, parse_entry
 
 from kairos_core import MAX_ROUTES, Address
+from kairos_core.overlay.entries import MAX_ENTRY_HOSTS, MAX_ENTRY_SEEN, parse_entry
+from kairos_core.overlay.pods import MAX_SHARES
 
 KEY = bytes(range(32))
 ENTRY = {
@@ -25,7 +26,7 @@ def test_an_entry_of_the_network_vpn_is_read() -> None:
     assert entry is not None
     assert (entry.key, entry.port, entry.hosts, entry.has_ipv6) == (KEY, 40000, ("192.0.2.7",), True)
     assert entry.seen == (Address("203.0.113.5", 40012),)
-    assert (entry.routes, entry.pods) == ((ip_network("192.168.5.0/24"),), (ip_network("10.42.1.0/24"),))
+    assert (entry.routes, entry.pods.own) == (tuple(ENTRY["routes"]), (ip_network("10.42.1.0/24"),))
 
 
 def test_a_node_that_has_left_keeps_its_key() -> None:
@@ -36,7 +37,7 @@ def test_a_node_that_has_left_keeps_its_key() -> None:
 
 @pytest.mark.parametrize(
     "fault",
-    [{"key": "text"}, {"key": KEY[1:]}, {"port": 0}, {"port": True}, {"port": "7"}, {"hosts": "a"}, {"seen": [1]},
+    [{"key": "text"}, {"key": KEY[1:]}, {"port": 0}, {"port": True}, {"port": "7"}, {"hosts": "a"},
      {"routes": None}, {"pods": []}, {"pods": {"own": 7}}],
 )  # fmt: skip
 def test_a_malformed_entry_is_none(fault: dict[str, Any]) -> None:
@@ -56,7 +57,7 @@ def test_whatever_a_node_writes_is_read_within_bounds(entry: dict[str, Any], has
     found = parse_entry({**entry, "key": KEY} if has_key else entry)
     if found is not None:
         assert len(found.key) == 32
-        assert len(found.hosts) <= MAX_HOSTS
-        assert len(found.seen) <= MAX_SEEN
-        assert len(found.pods) <= MAX_PODS
+        assert len(found.hosts) <= MAX_ENTRY_HOSTS
+        assert len(found.seen) <= MAX_ENTRY_SEEN
+        assert len(found.pods.own) <= MAX_SHARES
         assert len(found.routes) <= MAX_ROUTES

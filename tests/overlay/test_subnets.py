@@ -8,10 +8,9 @@ from ipaddress import ip_address, ip_network
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_vpn.host.prefixes import Prefix
-from kairos_net_vpn.routing.subnets import MAX_ACCEPTED, RouteFilter, SubnetOffer, assign_subnets
 
-from kairos_core import DEFAULT_ROUTES, MAX_ROUTES, PeerId
+from kairos_core import DEFAULT_ROUTES, MAX_ROUTES, PeerId, Prefix
+from kairos_core.overlay.subnets import MAX_ACCEPTED, RouteFilter, SubnetOffer, assign_subnets
 
 LOW, MIDDLE, HIGH = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))
 ALL = RouteFilter(accepted=DEFAULT_ROUTES)

@@ -9,14 +9,12 @@ different moments, and flannel's own tunnel checks no source.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from ipaddress import ip_network
 from typing import Any
 
-from kairos_core import PeerId
-from kairos_net_vpn.host.prefixes import Prefix, is_within
+from kairos_core.model import PeerId
+from kairos_core.prefixes import Prefix, is_within, read_prefixes
 
 MAX_SHARES = 4
 """Pod networks accepted from one node's entry: Kubernetes gives a node one for IPv4 and one for IPv6. Raising it lets
@@ -76,13 +74,6 @@ def parse_pod_prefixes(value: Any) -> PodPrefixes | None:
         return None
     own, ranges = (tuple(read_prefixes(texts[:MAX_SHARES])) for texts in lists)
     return PodPrefixes(own, ranges, has_fallback=value.get("fallback") is not False)
-
-
-def read_prefixes(texts: Iterable[str]) -> Iterator[Prefix]:
-    """Yield a prefix for each text that is a network; skip the others."""
-    for text in texts:
-        with suppress(ValueError):
-            yield ip_network(text)
 
 
 def assign_pods(ours: PodPrefixes, claims: Iterable[PodClaim]) -> PodAssignment:

@@ -8,11 +8,10 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_vpn.host.prefixes import Prefix
-from kairos_net_vpn.routing.pod_routes import PodRoutes
-from kairos_net_vpn.routing.pods import MAX_SHARES, PodClaim, PodPrefixes, assign_pods, halves, parse_pod_prefixes
 
-from kairos_core import PeerId, PodNetworks
+from kairos_core import PeerId, PodNetworks, Prefix
+from kairos_core.overlay.local_pods import LocalPods
+from kairos_core.overlay.pods import MAX_SHARES, PodClaim, PodPrefixes, assign_pods, halves, parse_pod_prefixes
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 A, B, C = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))
@@ -104,11 +103,13 @@ def test_whatever_an_entry_holds_is_read_or_refused(value: Any) -> None:
     assert found is None or max(len(found.own), len(found.ranges)) <= MAX_SHARES
 
 
-def test_without_a_fallback_pods_are_routed_at_once_and_kept_while_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    routes = PodRoutes(SharedLedger().host(1), "kairos0", "vpn")
-    for own in (("10.42.0.0/24",), ()):
-        monkeypatch.setattr(FakeNetworkHost, "pods", PodNetworks("kairos0", own, ("10.42.0.0/16",), has_fallback=False))
-        routes.refresh(())
-        assignment = assign_pods(routes.pods, [claim(A, "10.42.1.0/24")])
-        assert routes.routes(assignment) == dict.fromkeys(prefixes("10.42.1.0/25", "10.42.1.128/25"))
-        assert not routes.fallback_ranges
+def test_published_pod_networks_are_used_until_kubernetes_reports_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    host = SharedLedger().host(1)
+    host.publish("vpn", {"pods": OURS.document})
+    local = LocalPods(host, "kairos0", lambda tunnel: "")
+    assert (local.pods, local.may_route) == (OURS, True)
+    monkeypatch.setattr(FakeNetworkHost, "pods", PodNetworks("eth0", ("10.42.1.0/24",), ("10.42.0.0/16",)))
+    assert local.refresh(())
+    assert not local.pods.own, "Kubernetes does not use this interface"
+    host.publish("vpn", {"pods": {"own": 7}})
+    assert not LocalPods(host, "kairos0", lambda tunnel: "").pods.own

@@ -19,12 +19,14 @@ from typing import Any
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from kairos_core import GuestAccess, PeerId, PeerLink, read_guests
-from kairos_net_vpn.dataplane.messages import SetPeer
-from kairos_net_vpn.members.roster import KEY_SIZE, RosterView
+from kairos_core.guest_access import GuestAccess, read_guests
+from kairos_core.interfaces import PeerLink
+from kairos_core.model import PeerId
+from kairos_core.overlay.entries import KEY_SIZE
+from kairos_core.overlay.topology import RosterView
 
-STOCK_PEERS_TOPIC = "vpn-peers"
-MAX_STOCK_PEERS = 64
+GUESTS_TOPIC = "vpn-peers"
+MAX_GUESTS = 64
 """Stock peers that one node may admit: what fits an entry of the ledger (16 KiB). Raising it lets one node fill the
 tables of all."""
 MAX_DISMISSED = 32
@@ -36,7 +38,7 @@ NAME = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,61}[a-z0-9])?")
 
 
 @dataclass(frozen=True, slots=True)
-class StockPeer:
+class Guest:
     """A stock WireGuard peer. Without an endpoint it must send the first handshake. `routes` are networks behind it."""
 
     key: bytes
@@ -56,15 +58,15 @@ class StockPeer:
 
 
 @dataclass(frozen=True, slots=True)
-class AdmittedPeer:
+class AdmittedGuest:
     """A stock peer with its name, and the node that admitted it."""
 
     name: str
     admitted_by: PeerId
-    peer: StockPeer
+    peer: Guest
 
 
-def parse_stock_peer(value: object) -> StockPeer:
+def parse_guest(value: object) -> Guest:
     """Parse a stock peer of a ledger entry or of an operator's request.
 
     Raises ValueError with a sentence for the operator.
@@ -79,17 +81,17 @@ def parse_stock_peer(value: object) -> StockPeer:
     address = _parse(IPv4Address, value.get("address"), "address", "like 10.1.0.9")
     routes, access = _routes(value.get("routes", ())), GuestAccess.of(value)
     access.check_routes(routes)
-    return StockPeer(key, address, _endpoint(value.get("endpoint")), routes, keepalive, access=access)
+    return Guest(key, address, _endpoint(value.get("endpoint")), routes, keepalive, access=access)
 
 
-def parse_stock_peers(value: Mapping[str, Any]) -> dict[str, StockPeer]:
+def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:
     """Parse a node's entry. Raises ValueError when any part is malformed: then none of its peers is admitted."""
     peers = read_guests(value)
-    if not isinstance(value.get("peers"), Mapping) or len(peers) > MAX_STOCK_PEERS:
-        raise ValueError(f"an entry has an object of up to {MAX_STOCK_PEERS} peers")
+    if not isinstance(value.get("peers"), Mapping) or len(peers) > MAX_GUESTS:
+        raise ValueError(f"an entry has an object of up to {MAX_GUESTS} peers")
     if not all(isinstance(name, str) and NAME.fullmatch(name) for name in peers):
         raise ValueError("a name has lower-case letters, digits, dots and hyphens")
-    return {name: parse_stock_peer(each) for name, each in peers.items()}
+    return {name: parse_guest(each) for name, each in peers.items()}
 
 
 def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
@@ -102,31 +104,31 @@ def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
     return found
 
 
-def admitted_peers(
+def admitted_guests(
     entries: Mapping[PeerId, Mapping[str, Any]], leases: Mapping[IPv4Address, PeerId], node_keys: Collection[object]
-) -> tuple[dict[bytes, AdmittedPeer], frozenset[PeerId]]:
+) -> tuple[dict[bytes, AdmittedGuest], frozenset[PeerId]]:
     """Return the admitted stock peers by public key, and the nodes whose entries are malformed.
 
     A stock peer is admitted while its node leases its address. Nobody can admit a key in `node_keys`. Where two nodes
     admit one key, the lower peer id counts: so no node can take a stock peer away from another.
     """
-    admitted: dict[bytes, AdmittedPeer] = {}
+    admitted: dict[bytes, AdmittedGuest] = {}
     gone = dismissed(entries)
     malformed = set()
     for node, value in sorted(entries.items()):
         try:
-            peers = parse_stock_peers(value)
+            peers = parse_guests(value)
         except ValueError:
             malformed.add(node)
             continue
         for name, peer in peers.items():
             is_gone = node.public_key + peer.key in gone
             if not is_gone and peer.key not in node_keys and leases.get(peer.address) == node:
-                admitted.setdefault(peer.key, AdmittedPeer(name, node, peer))
+                admitted.setdefault(peer.key, AdmittedGuest(name, node, peer))
     return admitted, frozenset(malformed)
 
 
-def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedPeer]) -> RosterView:
+def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> RosterView:
     """Return a view with an entry, a lease and a link for each stock peer, whose peer id is its public key."""
     entries, leases, links = dict(view.entries), dict(view.leases), list(view.links)
     for key, admission in admitted.items():
@@ -139,25 +141,7 @@ def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedPeer]) -> Ros
     return replace(view, entries=entries, leases=leases, links=tuple(links))
 
 
-def configure_stock_peers(
-    peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedPeer], secret: bytes
-) -> dict[bytes, SetPeer]:
-    """Return the roster's peers, in which each stock peer has a pre-shared key of its own and its keepalive.
-
-    The data plane sends a stock peer a handshake only when there is a packet for it, or when it has an endpoint and a
-    keepalive: a phone is often away.
-    """
-    configured = dict(peers)
-    for key, admission in admitted.items():
-        if key in configured:
-            keepalive = admission.peer.keepalive if admission.peer.endpoint else 0
-            configured[key] = replace(
-                configured[key], eager=keepalive > 0, psk=stock_peer_psk(secret, key), keepalive=float(keepalive)
-            )
-    return configured
-
-
-def stock_peer_psk(secret: bytes, key: bytes) -> bytes:
+def guest_psk(secret: bytes, key: bytes) -> bytes:
     """Derive a stock peer's pre-shared key from the network's: a lost phone then does not reveal the network's."""
     return HKDF(SHA256(), length=32, salt=None, info=b"kairos vpn peer " + key).derive(secret)
 

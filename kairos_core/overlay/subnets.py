@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address
 
-from kairos_core import DEFAULT_ROUTES, MAX_ROUTES, SHORTEST_PREFIX, PeerId
-from kairos_net_vpn.host.prefixes import NEVER_ROUTED, Prefix, is_within
+from kairos_core.model import PeerId
+from kairos_core.prefixes import NEVER_ROUTED, Prefix, is_within
+from kairos_core.vpn_settings import DEFAULT_ROUTES, MAX_ROUTES, SHORTEST_PREFIX
 
 MAX_ACCEPTED = 1024
 """Prefixes accepted from all nodes together. Each is a route, which costs the kernel 200 bytes and the agent 20 us."""
@@ -40,6 +41,7 @@ class RouteFilter:
     accepted: tuple[Prefix, ...]
     barred: tuple[tuple[Prefix, str], ...] = ()
     underlay: Mapping[IPv4Address | IPv6Address, PeerId] = field(default_factory=dict)
+    limit: int = field(default=MAX_ACCEPTED, kw_only=True)  # prefixes accepted from all nodes together
 
     @cached_property
     def underlay_addresses(self) -> list[tuple[int, int, str]]:
@@ -73,7 +75,8 @@ def assign_subnets(offers: Iterable[SubnetOffer], route_filter: RouteFilter) -> 
         first: list[Prefix] = []
         second: list[Prefix] = []
         for prefix in dict.fromkeys(offer.routes[:MAX_ROUTES]):
-            reason = _refusal(prefix, offer, route_filter, is_full=len(taken) >= MAX_ACCEPTED and prefix not in taken)
+            is_full = len(taken) >= route_filter.limit and prefix not in taken
+            reason = _refusal(prefix, offer, route_filter, is_full=is_full)
             if reason is None:
                 (second if prefix in taken else first).append(prefix)
                 taken.add(prefix)
@@ -98,7 +101,7 @@ def _refusal(prefix: Prefix, offer: SubnetOffer, route_filter: RouteFilter, *, i
         return f"it is shorter than /{SHORTEST_PREFIX[prefix.version]}: a default route in disguise"
     if not any(is_within(prefix, wide) for wide in route_filter.accepted):
         return "p2p.vpn.accept_routes does not allow it"
-    return f"{MAX_ACCEPTED} routes are accepted already" if is_full else _conflict(prefix, route_filter)
+    return f"{route_filter.limit} routes are accepted already" if is_full else _conflict(prefix, route_filter)
 
 
 def _conflict(prefix: Prefix, route_filter: RouteFilter) -> str | None:

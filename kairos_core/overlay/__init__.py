@@ -1,0 +1,5 @@
+"""What every VPN plugin derives from the ledger: peers, addresses, routes, pod networks and guests.
+
+Nodes with different VPN plugins form one network, so they must read the same entries by the same rules. The modules
+of this package are public: a plugin imports them by their paths.
+"""

@@ -1,0 +1,89 @@
+"""The checks and steps that come before a VPN interface is created: capability, port, address pool and lease."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from kairos_core.errors import NetworkError
+from kairos_core.host.listening_ports import Port, check_ports
+from kairos_core.interfaces import NetworkHost
+from kairos_core.model import Attachment, Finding, Severity
+from kairos_core.overlay.entries import VPN_TOPIC
+from kairos_core.prefixes import ConnectedNetwork
+from kairos_core.vpn_settings import VpnSettings
+
+PSK_PURPOSE = "vpn psk"
+"""The label under which the network's pre-shared key is derived from the token."""
+
+_CAP_NET_ADMIN = 12  # linux/capability.h
+
+_log = logging.getLogger(__name__)
+
+
+def preview_attachment(settings: VpnSettings) -> Attachment:
+    """Return what Kubernetes would be attached to, without leasing an address."""
+    if not (settings.create and settings.use):
+        return Attachment()
+    return Attachment(settings.interface, str(settings.wanted or f"<an address of {settings.pool}>"), carries_pods=True)
+
+
+def check_net_admin(root: Path) -> Finding:
+    """Check that this process has CAP_NET_ADMIN."""
+    try:
+        fields = dict(line.partition(":")[::2] for line in (root / "proc/self/status").read_text().splitlines())
+        capabilities = int(fields["CapEff"], 16)
+    except (OSError, KeyError, ValueError):
+        capabilities = 0
+    if capabilities >> _CAP_NET_ADMIN & 1:
+        return Finding("CAP_NET_ADMIN", Severity.OK, "networks can be configured")
+    remedy = "run as root (in a container: add the capability NET_ADMIN)"
+    return Finding("CAP_NET_ADMIN", Severity.WRONG, "this process may not configure networks", remedy)
+
+
+def check_vpn_port(settings: VpnSettings, own_processes: frozenset[str], root: Path) -> Finding:
+    """Check that `p2p.vpn.port` is unset, free, or held by one of `own_processes`."""
+    remedy = "set another p2p.vpn.port, or 0 for any free one"
+    ports = [Port("udp", settings.port, "the VPN", remedy)] if settings.port else []
+    return check_ports("VPN port", ports, own_processes, root)
+
+
+def check_pool(settings: VpnSettings, networks: Iterable[ConnectedNetwork]) -> Iterator[Finding]:
+    """Yield a finding if the VPN's address pool overlaps a network of this machine."""
+    network = next((each for each in networks if each.overlaps(settings.pool)), None)
+    if settings.create and network is not None:
+        message = f"the VPN's addresses {settings.pool} overlap the network {network}, so one would hide the other"
+        yield Finding("VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes")
+
+
+def require_free_pool(settings: VpnSettings, networks: Iterable[ConnectedNetwork]) -> None:
+    """Raise NetworkError if the VPN's address pool overlaps a network of this machine."""
+    for finding in check_pool(settings, networks):
+        raise NetworkError(f"{finding.message}. Set another p2p.vpn.subnet, the same on all nodes.")
+
+
+async def lease_address(host: NetworkHost, settings: VpnSettings) -> IPv4Address:
+    """Lease the address in `env.ADDRESS`, or any free one if `env.DHCP` allows it. Raises NetworkError."""
+    try:
+        address = await host.lease(settings.pool, settings.wanted)
+    except NetworkError as error:
+        if settings.wanted is None or not settings.leases:
+            raise
+        _log.warning("taking another address, as env.DHCP allows: %s", error)
+        return await host.lease(settings.pool)
+    if settings.wanted is not None and not settings.leases and address != settings.wanted:
+        holder = host.leases(settings.pool).get(settings.wanted)
+        raise NetworkError(
+            f"the VPN address {settings.wanted} is held by {holder or 'another node'}. "
+            'Set another one in p2p.vpn.env.ADDRESS, or take any free one with env.DHCP: "true".'
+        )
+    return address
+
+
+def last_port(host: NetworkHost) -> int:
+    """Return the UDP port in this node's last ledger entry, where peers expect it after a restart; 0 if none."""
+    entry = host.published(VPN_TOPIC).get(host.identity.peer_id, {})
+    port = entry.get("port", entry.get("last_port"))
+    return port if type(port) is int and 0 < port < 65536 else 0

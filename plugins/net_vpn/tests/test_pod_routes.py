@@ -1,0 +1,24 @@
+"""The routes to other nodes' pod networks."""
+
+from __future__ import annotations
+
+from ipaddress import ip_network
+
+import pytest
+from kairos_net_vpn.routing.pod_routes import PodRoutes
+
+from kairos_core import PeerId, PodNetworks
+from kairos_core.overlay.pods import PodClaim, assign_pods
+from kairos_testing.networks import FakeNetworkHost, SharedLedger
+
+THEIRS = ip_network("10.42.1.0/24")
+
+
+def test_without_a_fallback_pods_are_routed_at_once_and_kept_while_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    routes = PodRoutes(SharedLedger().host(1), "kairos0", "vpn")
+    for own in (("10.42.0.0/24",), ()):
+        monkeypatch.setattr(FakeNetworkHost, "pods", PodNetworks("kairos0", own, ("10.42.0.0/16",), has_fallback=False))
+        routes.refresh(())
+        assignment = assign_pods(routes.pods, [PodClaim(PeerId(bytes(32)), (THEIRS,), is_alive=True)])
+        assert routes.routes(assignment) == dict.fromkeys(THEIRS.subnets())
+        assert not routes.fallback_ranges
