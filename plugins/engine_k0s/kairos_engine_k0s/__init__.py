@@ -13,7 +13,7 @@ __all__ = ["ControllerSettings", "K0sEngine", "WorkerSettings"]
 
 @hookimpl
 def register_engine(register: Register[Engine]) -> None:
-    """Offer the engine "k0s", configured by the blocks `k0s` and `k0s-worker`."""
+    """Register the engine "k0s", configured by the sections `k0s` and `k0s-worker`."""
     register(
         "k0s",
         _make_engine,

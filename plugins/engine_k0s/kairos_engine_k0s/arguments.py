@@ -1,4 +1,4 @@
-"""k0s' arguments as values: parsed and merged flag by flag, also those that k0s passes to the kubelet. Pure.
+"""Parses and merges k0s arguments, including those that k0s passes to the kubelet. Pure.
 
 k0s reads its command line with spf13/pflag: two dashes for long names, one for letters.
 """
@@ -24,11 +24,11 @@ def _split(word: str) -> tuple[str, str, str]:
     return name, "=", rest.removeprefix("=")  # -cVALUE and -c=VALUE are the same
 
 
-_COMMAND_LINE = CommandLine(SWITCHES, ADDING, _split)  # pflag takes the next word, whatever it looks like
+_COMMAND_LINE = CommandLine(SWITCHES, ADDING, _split)  # pflag always uses the next word as the value
 
 
 def parse_arguments(items: Iterable[str]) -> tuple[Argument, ...]:
-    """Read an operator's arguments: `--flag=value`, `--flag value` in one item or two, `-c value`, `-d`, `--switch`.
+    """Parse the user's arguments: `--flag=value`, `--flag value` in one item or two, `-c value`, `-d`, `--switch`.
 
     Items are split into words as a shell does. Raises ValueError for an unclosed quote.
     """
@@ -36,9 +36,9 @@ def parse_arguments(items: Iterable[str]) -> tuple[Argument, ...]:
 
 
 def merge_arguments(ours: Sequence[Argument], theirs: Sequence[Argument]) -> tuple[Argument, ...]:
-    """Merge our flags with the operator's: the operator's replaces ours, except where the values add up.
+    """Merge Kairos' flags with the user's. The user's flag wins, except that repeatable flags are combined.
 
-    The kubelet's arguments, all in one flag of k0s, are merged in the same way among themselves.
+    The kubelet arguments inside `--kubelet-extra-args` are merged in the same way.
     """
     kubelet = next((argument.value or "" for argument in ours if argument.name == KUBELET), "")
     return _COMMAND_LINE.merge(ours, [_with_kubelet(argument, kubelet) for argument in theirs])
@@ -57,7 +57,7 @@ def _merge_kubelet(ours: str, theirs: str) -> str:
 
 
 def is_on(arguments: Iterable[str], name: str) -> bool:
-    """Say whether a switch is on among formatted arguments; its last occurrence counts."""
+    """Return True if a boolean flag is enabled in the formatted arguments; its last occurrence wins."""
     found = [text for text in arguments if text == f"--{name}" or text.startswith(f"--{name}=")]
     return bool(found) and found[-1].partition("=")[2] in ("", "true", "TRUE", "True", "t", "T", "1")
 

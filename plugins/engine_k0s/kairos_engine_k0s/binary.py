@@ -1,4 +1,4 @@
-"""The program k0s: finds it, installs it from a file on this machine when it is missing, and runs its commands."""
+"""Finds the k0s binary, installs it from a local file if it is missing, and runs its commands."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_engine_k0s.tokens import ROLES
 PLACES = ("/usr/local/bin/k0s", "/usr/bin/k0s", "/opt/bin/k0s")
 """The paths where k0s' installer and Kairos' images put k0s; searched after PATH."""
 
-# The ends of the names of release files by machine. Source: assets of the releases of k0sproject/k0s.
+# Release file suffixes by machine type. Source: assets of the releases of k0sproject/k0s.
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "riscv64": "riscv64"}
 
 NOT_JOINABLE = "cannot join controller into current storage"
@@ -29,7 +29,7 @@ MISSING = (
 
 
 def find_program(root: Path) -> str | None:
-    """Return the path of k0s; under another root than / only that root is searched."""
+    """Return the path of the k0s binary. If `root` is not /, search only below `root`."""
     return locate_program("k0s", PLACES, root)
 
 
@@ -37,15 +37,15 @@ def install_program(source: Path, root: Path) -> str:
     """Copy k0s from a file, or from a directory with one, to /usr/local/bin; return its path. Raises EngineError."""
     binary = _binary(source) if source.is_dir() else source
     target = root / "usr/local/bin/k0s"
-    draft = target.with_name(".k0s.new")
+    temporary = target.with_name(".k0s.new")
     try:
         target.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(binary, draft)
-        draft.chmod(0o755)
-        draft.replace(target)  # never half a binary under the name that is run
+        shutil.copyfile(binary, temporary)
+        temporary.chmod(0o755)
+        temporary.replace(target)  # atomic, so a partial binary is never run
     except OSError as error:
         with contextlib.suppress(OSError):
-            draft.unlink()
+            temporary.unlink()
         raise EngineError(
             f"cannot install k0s from {binary} to {target}: {error.strerror}. "
             "Set k0s.install.source to a k0s binary, or to a directory that holds one."
@@ -61,7 +61,7 @@ def _binary(directory: Path) -> Path:
 
 
 async def program_version(program: str) -> str:
-    """Return the version that k0s tells of itself. Raises EngineError."""
+    """Return the version that `k0s version` prints. Raises EngineError."""
     _, output = await run_program(program, "version", timeout=20.0)
     return output.strip().partition("\n")[0] or "unknown"
 
@@ -73,9 +73,9 @@ async def admin_kubeconfig(program: str, data_directory: str) -> str:
 
 
 async def create_tokens(program: str, data_directory: str) -> dict[str, str]:
-    """Make a join token for each role, without expiry. Raises EngineError.
+    """Create a join token without expiry for each role. Raises EngineError.
 
-    There is none for controllers if the storage allows no second controller (an etcd of the operator's, SQLite).
+    No controller token is created if the storage allows no second controller (external etcd, SQLite).
     """
     tokens = {}
     for role in ROLES:
@@ -90,5 +90,5 @@ async def create_tokens(program: str, data_directory: str) -> dict[str, str]:
 
 
 async def reset(program: str, data_directory: str) -> None:
-    """Let k0s remove its containers, mounts, interfaces and its data. Raises EngineError."""
+    """Run `k0s reset`, which removes containers, mounts, interfaces and data. Raises EngineError."""
     await run_program(program, "reset", f"--data-dir={data_directory}", timeout=RESET_TIMEOUT)

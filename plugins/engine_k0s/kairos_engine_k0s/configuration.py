@@ -19,7 +19,7 @@ METRICS_PORT = 9090
 
 
 def cluster_config(plan: NodePlan, given: Mapping[str, Any]) -> str:
-    """Return the text of k0s.yaml: our values, with the operator's merged in. It may hold a password."""
+    """Return the text of k0s.yaml: Kairos' values merged with the user's. It may contain a password."""
     place = plan.attachment
     names = dict.fromkeys(name for name in (place.endpoint, place.node_ip, *plan.tls_names) if name)
     api: dict[str, Any] = {"address": place.node_ip} if place.node_ip else {}
@@ -42,7 +42,7 @@ def cluster_config(plan: NodePlan, given: Mapping[str, Any]) -> str:
 
 
 def merged(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge mappings key by key; any other value, also a list, is replaced by the operator's."""
+    """Merge mappings key by key; the user's value replaces any other value, including a list."""
     result = dict(ours)
     for key, value in theirs.items():
         known = result.get(key)

@@ -1,4 +1,4 @@
-"""The engine `k0s`: makes k0s run the node's plan, and reports the state of k0s."""
+"""The engine `k0s`: runs k0s according to the node's plan, and reports its status."""
 
 from __future__ import annotations
 
@@ -58,10 +58,10 @@ _log = logging.getLogger(__name__)
 
 
 class K0sEngine(Engine):
-    """k0s on this machine.
+    """Runs k0s on this machine.
 
-    Every `apply` compares the wanted files and arguments with those on the disk and those with which the service was
-    started, and changes only what differs; no sentinel freezes a configuration. `root` is put before all paths.
+    Every `apply` compares the desired files and arguments with those on disk and those of the running service, and
+    changes only what differs; no sentinel file freezes the configuration. All paths are relative to `root`.
     """
 
     def __init__(
@@ -76,11 +76,11 @@ class K0sEngine(Engine):
         self._root, self._disk = root, Disk(HOME, root)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
         self._changing = asyncio.Lock()
-        self._examiner, self._issuer = Examiner(self._supervisor, self._disk), Issuer(self._disk)
+        self._health, self._issuer = Examiner(self._supervisor, self._disk), Issuer(self._disk)
         self._applied: tuple[NodePlan, Launch] | None = None
         self._program = ""
         self._tokens: dict[str, str] = {}  # those that this master had issued when the service was written
-        self._kubeconfig: tuple[int, str] = (0, "")  # the time of k0s' file, and the kubeconfig
+        self._kubeconfig: tuple[int, str] = (0, "")  # mtime of k0s' file, and the kubeconfig
 
     async def installed(self) -> str | None:
         program = await asyncio.to_thread(find_program, self._root)
@@ -116,7 +116,7 @@ class K0sEngine(Engine):
             if self._applied is not None:
                 return await self._status_for_agent(*self._applied)
             launch = await asyncio.to_thread(launch_on, self._disk)
-            return (await self._examiner.health(launch)).status if launch else EngineStatus(EngineState.ABSENT)
+            return (await self._health.health(launch)).status if launch else EngineStatus(EngineState.ABSENT)
         except EngineError as error:
             return EngineStatus(EngineState.FAILED, str(error))
 
@@ -130,20 +130,20 @@ class K0sEngine(Engine):
                 await self._reset(program, self._disk.path(state.data_directory))
             for name in state.files:
                 await asyncio.to_thread(self._disk.remove, name)
-            await asyncio.to_thread(self._forget, state)
+            await asyncio.to_thread(self._remove_files, state)
             self._applied, self._kubeconfig = None, (0, "")
 
     async def expel(self, node_name: str) -> None:
-        """Drain the node, take its member out of etcd, delete it, and invalidate the join tokens that it issued.
+        """Drain the node, remove its etcd member, delete it, and invalidate the join tokens that it issued.
 
-        The member goes first, since the node tells its address; a controller without a kubelet is no node, and its
-        member is known by its name. Source: docs.k0sproject.io, remove_controller.
+        The member is removed first, because the Node object provides its address. A controller without a kubelet has no
+        Node, so its member is found by name. Source: docs.k0sproject.io, remove_controller.
         """
         state = await asyncio.to_thread(self._disk.state)
         program = await asyncio.to_thread(find_program, self._root)
         if program is None or state.service != "k0scontroller":
             raise EngineError(
-                "only a k0s controller can take a node out of the cluster, and none runs on this machine."
+                "only a k0s controller can remove a node from the cluster, and none runs on this machine."
             )
         data = self._disk.path(state.data_directory)
         kubectl = Kubectl((program, "kubectl", f"--kubeconfig={data / ADMIN}"))
@@ -164,7 +164,7 @@ class K0sEngine(Engine):
             return
         if program is None:
             raise EngineError(
-                f"k0s is gone from this machine, and it alone knows how to remove what it left in {data}. Put k0s back "
+                f"the k0s binary is missing, and only it can clean up {data}. Put k0s back "
                 "into /usr/local/bin; or delete that directory after a reboot, when nothing is mounted there."
             )
         try:
@@ -172,19 +172,19 @@ class K0sEngine(Engine):
         except EngineError as error:
             if await asyncio.to_thread(data.is_dir):
                 raise
-            _log.warning("k0s has removed its data, and complains: %s", error)
+            _log.warning("k0s has removed its data, but reported an error: %s", error)
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
         program = find_program(self._root)
         if program is None and self._controller.install.source is None:
             found = Finding("k0s", Severity.WRONG, "k0s is not installed", "put the k0s binary into /usr/local/bin")
         else:
-            found = Finding("k0s", Severity.OK, program or "is installed at the first start")
+            found = Finding("k0s", Severity.OK, program or "will be installed at the first start")
         launches, users = [], []
         for plan in plans:
-            with suppress(EngineError):  # a plan that cannot run needs nothing
+            with suppress(EngineError):  # an invalid plan has no requirements to check
                 launches.append(self._launch_of(showable(plan)))
-        with suppress(EngineError):  # only root can read the record
+        with suppress(EngineError):  # only root can read the saved state
             if self._disk.state().service == "k0scontroller":
                 users = [examine_users(self._disk, launch) for launch in launches if launch.is_controller][:1]
         return found, *users, *check_kernel(self._root, {}), examine_launches(self._disk, launches)
@@ -215,7 +215,7 @@ class K0sEngine(Engine):
         return replace(launch, no_proxy=(*node_networks(plan.attachment), *launch.no_proxy))
 
     def _checked_launches(self, plan: NodePlan) -> tuple[Launch, Launch]:
-        """Return the launch of a plan, and the same with the first master's token to rejoin. Raises EngineError."""
+        """Return the plan's launch twice: without and with the first master's rejoin token. Raises EngineError."""
         lasting = self._launch_of(plan)
         check_cluster(self._disk, lasting)
         may_add = lasting.is_first and not self._controller.in_force.replace_args
@@ -234,8 +234,8 @@ class K0sEngine(Engine):
         if retired := self._disk.retire(f"{data_directory}/etcd"):
             _log.warning("this machine is a worker now; the data of its etcd is kept in %s", retired)
 
-    def _forget(self, state: DiskState) -> None:
-        """Remove the remaining files that Kairos made: the program that it installed, tokens, log, and the record."""
+    def _remove_files(self, state: DiskState) -> None:
+        """Remove the remaining files that Kairos created: binary, tokens, log and saved state."""
         if state.program:
             Path(state.program).unlink(missing_ok=True)
         self._disk.remove(TOKENS)
@@ -244,12 +244,12 @@ class K0sEngine(Engine):
 
     async def _status_for_agent(self, plan: NodePlan, launch: Launch) -> EngineStatus:
         """Return the status with what only the agent needs: pod networks, and a master's credentials."""
-        health = await self._examiner.health(launch, plan.attachment.endpoint)
+        health = await self._health.health(launch, plan.attachment.endpoint)
         pods = pod_networks(launch, plan.attachment, health.pod_networks)
         status = replace(health.status, pods=pods, port=launch.spec.api_port)
         if status.state is EngineState.STARTING and (advice := rejoin_advice(self._disk, launch, plan)):
             return replace(status, state=EngineState.FAILED, message=advice)
-        # The node need not be ready: its pod network may need other nodes, or a manifest from the operator.
+        # Do not wait for the node to be ready: its pod network may need other nodes, or a manifest from the user.
         if not health.is_serving or not (kubeconfig := await self._admin_kubeconfig(launch)):
             return status
         host = plan.attachment.endpoint or plan.attachment.node_ip
@@ -273,7 +273,7 @@ class K0sEngine(Engine):
         return tokens
 
     async def _admin_kubeconfig(self, launch: Launch) -> str:
-        """Return the administrator's kubeconfig; k0s is asked again only when it has written a new one."""
+        """Return the admin kubeconfig, cached until k0s rewrites its file."""
         file = self._disk.path(f"{launch.data_directory}/{ADMIN}")
         try:
             written = file.stat().st_mtime_ns

@@ -1,7 +1,7 @@
-"""The k0s flags that need care when merged: switches, flags whose values add up, flags with a short name. Pure.
+"""The k0s flags that need special handling when merged: switches, repeatable flags and short names. Pure.
 
-Source: docs.k0sproject.io, pages cli/k0s_controller and cli/k0s_worker, and pkg/config/cli.go of
-k0sproject/k0s. A flag that is in no table here takes one value; k0s itself refuses what it does not know.
+Source: docs.k0sproject.io, pages cli/k0s_controller and cli/k0s_worker, and pkg/config/cli.go of k0sproject/k0s. A flag
+that is not listed here takes one value; k0s itself rejects unknown flags.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ SWITCHES = _words(
 """Flags without a value (`--debug`, or `--debug=false`)."""
 
 ADDING = _words("disable-components feature-gates labels taints")
-"""Flags whose values add up when given several times."""
+"""Repeatable flags, whose values are combined."""
 
 SHORT = MappingProxyType({"c": "config", "d": "debug", "h": "help", "l": "logging", "v": "verbose"})
 
 TOKEN_VARIABLES = ("K0S_JOIN_TOKEN", "K0S_TOKEN")
-"""Variables in which an operator may give a join token. We move it to a file: k0s reads K0S_TOKEN only since 1.35."""
+"""Variables in which a user may set a join token. Kairos moves it to a file: k0s reads K0S_TOKEN only since 1.35."""

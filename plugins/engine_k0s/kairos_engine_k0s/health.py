@@ -1,4 +1,4 @@
-"""The health of k0s on this machine: ready while its node is ready in Kubernetes, else the reason in one sentence."""
+"""Checks the health of k0s on this machine: ready if its Kubernetes node is ready, otherwise a one-sentence reason."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Health:
 
 
 class Examiner:
-    """Reports the health of the service of a launch."""
+    """Reports the health of the k0s service."""
 
     def __init__(self, supervisor: Supervisor, disk: Disk) -> None:
         self._supervisor, self._disk = supervisor, disk
@@ -49,44 +49,44 @@ class Examiner:
             if await self._supervisor.is_stopped(launch.service):
                 message = "k0s was stopped here. To start it: kairos engine start"
                 return Health(status=EngineStatus(EngineState.STOPPED, message))
-            return await self._trouble(launch, "k0s has ended", EngineState.FAILED)
+            return await self._not_ready(launch, "k0s has ended", EngineState.FAILED)
         if not launch.is_controller:
-            return await self._of_node(launch, "k0s runs as a worker of the cluster")
+            return await self._node_health(launch, "k0s runs as a worker of the cluster")
         kubeconfig = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/{ADMIN}")
         if not kubeconfig:
-            return await self._trouble(launch, "k0s is starting")
+            return await self._not_ready(launch, "k0s is starting")
         server = await server_health(kubeconfig)
         if server.trouble:
-            return await self._trouble(launch, server.trouble)
-        health = await self._of_node(launch, "k0s serves the cluster")
+            return await self._not_ready(launch, server.trouble)
+        health = await self._node_health(launch, "k0s serves the cluster")
         is_ready = health.status.state is EngineState.READY
         if is_ready and endpoint and (trouble := await self._elastic_ip.trouble(kubeconfig, endpoint)):
             health = replace(health, status=EngineStatus(EngineState.STARTING, trouble))
         return replace(health, status=replace(health.status, nodes=server.nodes), is_serving=True)
 
-    async def _of_node(self, launch: Launch, message: str) -> Health:
-        """Return the health of this machine's node; `message` is for one that is ready, or that has no kubelet."""
+    async def _node_health(self, launch: Launch, message: str) -> Health:
+        """Return the health of this machine's node; `message` is used if it is ready or has no kubelet."""
         ready = EngineStatus(EngineState.READY, message)
         if not launch.runs_pods:
             return Health(status=ready)
         if launch.health_port and not await ask_kubelet(launch.health_port):  # port 0 turns the check off
             self._node.forget()
-            return await self._trouble(launch, "the kubelet has not started yet")
+            return await self._not_ready(launch, "the kubelet has not started yet")
         node = await self._node.health(self._kubeconfig(launch))
         if node.is_deleted:
             message = f"{node.trouble}. To let it join again: kairos engine restart"
             return Health(status=EngineStatus(EngineState.FAILED, message))
         if node.has_stale_proxy:  # the message ends with a command
             return Health(status=EngineStatus(EngineState.STARTING, node.trouble), pod_networks=node.pod_networks)
-        health = await self._trouble(launch, node.trouble) if node.trouble else Health(status=ready)
+        health = await self._not_ready(launch, node.trouble) if node.trouble else Health(status=ready)
         return replace(health, pod_networks=node.pod_networks)
 
     def _kubeconfig(self, launch: Launch) -> Path:
         in_use = self._disk.path(_IN_USE[launch.role])
         return in_use if in_use.exists() else self._disk.path(f"{launch.data_directory}/{KUBELET_CONFIG}")
 
-    async def _trouble(self, launch: Launch, message: str, state: EngineState = EngineState.STARTING) -> Health:
-        """Return `message` with the error in k0s' log, if any. An error that waiting does not fix is a failure."""
+    async def _not_ready(self, launch: Launch, message: str, state: EngineState = EngineState.STARTING) -> Health:
+        """Return `message` with the error from k0s' log, if any. A permanent error means FAILED."""
         secrets = [secret.get_secret_value() for secret in launch.environment.values()]
         secrets += [launch.token.content] if launch.token else []
         status = JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(launch.service), secrets)

@@ -19,14 +19,14 @@ TOKENS = f"{HOME.state}/tokens.json"
 """The file with the tokens by role. Its existence also records that this machine has served a cluster."""
 
 REVOCATIONS = f"{HOME.state}/revocations"
-"""The file with the number of revoked machines that have never seen the saved tokens."""
+"""The file that stores the number of revoked machines at the time when the saved tokens were created."""
 
 LABEL = "kairos-master"
 _LABEL_VALUE = re.compile(r"[a-z0-9]([-.a-z0-9]{0,61}[a-z0-9])?")
 
 
 class Issuer:
-    """The tokens of this master. They change rarely, since each new one is sent to every node."""
+    """Issues this master's join tokens. They are rarely replaced, since each new one is sent to every node."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk

@@ -1,12 +1,14 @@
-"""Turns a node's plan into the launch of k0s: arguments, environment, files. Pure, golden-tested as a matrix.
+"""Turns a node's plan into k0s' arguments, environment and files. Pure; tested against a golden matrix.
 
-Decisions worth knowing:
-- A controller runs pods too (`--enable-worker --no-taints`), as k3s' servers do: else a lone master would run none.
+Design decisions:
+
+- A controller runs pods too (`--enable-worker --no-taints`), like a k3s server; otherwise a single master would run
+  none.
 - The kubelet gets the plan's name and address (`--hostname-override`, `--node-ip`): k0s has no flags of its own for
-  them, and kube-router takes its address from the node's.
-- The token joins at the address that the plan names, which may be another master's than the one that made the token.
-- Storage is etcd for a lone master too, and so further masters can join it later; `--single` is never used.
-- Masters of an external database join like all others: that is how k0s hands out the cluster's authority.
+  them, and kube-router uses the node's address.
+- The join token is rewritten to the address in the plan, which may not be the master that issued the token.
+- A single master also uses etcd, so that more masters can join later; `--single` is never used.
+- Masters with an external database join like all others: that is how k0s distributes the certificate authority.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ from kairos_engine_k0s.tokens import routed_ranges_in, token_for, with_host
 HOME = Home(state="/var/lib/kairos/engine_k0s", settings="/etc/k0s")
 DATA_DIRECTORY = "/var/lib/k0s"
 CONFIG = "/etc/k0s/k0s.yaml"
-TOKEN = "/etc/k0s/token"  # noqa: S105 - where it is
+TOKEN = "/etc/k0s/token"  # noqa: S105 - a path, not a secret
 ADMIN = "pki/admin.conf"
 """The administrator's kubeconfig in k0s' data directory; its server is the API server's address on this machine."""
 KUBELET_CONFIG = "kubelet.conf"
@@ -51,17 +53,17 @@ KUBELET_CONFIG = "kubelet.conf"
 STATIC_PODS = "/etc/k0s/static-pods"
 """Our directory for static pods; k0s' kubelet has none by default."""
 STACK = "kairos"
-"""Our directory below `manifests`: when a file there is deleted, k0s deletes the file's objects from the cluster."""
+"""Kairos' directory below `manifests`. When a file there is deleted, k0s deletes its objects from the cluster."""
 _TOKEN_FILE = Argument("token-file", TOKEN)
 
 
 @dataclass(frozen=True, slots=True)
 class Launch:
-    """The start of k0s on this machine. `arguments` begin with controller or worker, without the program's path.
+    """How k0s is started on this machine. `arguments` begin with controller or worker, without the binary's path.
 
-    k0s reads `configuration` when it starts, `token` when it joins, and `manifests` all the time. On a worker,
-    `spec` is what this machine knows of the controllers' configuration. `is_first` marks a controller that has no join
-    token from the plan or the operator, and so starts the cluster. For `no_proxy`, see `Service`.
+    k0s reads `configuration` at startup, `token` when it joins, and `manifests` continuously. On a worker, `spec` is
+    the known part of the controllers' configuration. `is_first` marks a controller that has no join token from the plan
+    or the user, and so creates the cluster. For `no_proxy`, see `Service`.
     """
 
     service: str
@@ -88,7 +90,7 @@ class Launch:
 
     @property
     def is_joinable(self) -> bool:
-        """Whether other nodes may join; the operator's `--single` makes a cluster of one, without tokens."""
+        """Whether other nodes may join; `--single` creates a one-node cluster without tokens."""
         return self.is_controller and not is_on(self.arguments, "single")
 
     @property
@@ -97,7 +99,7 @@ class Launch:
 
     @property
     def node_name(self) -> str | None:
-        """The name that the node has in Kubernetes; None when the operator leaves it to the host."""
+        """The Kubernetes node name, or None if it defaults to the host name."""
         return kubelet_value(self.arguments, "hostname-override")
 
     @property
@@ -120,7 +122,7 @@ class Launch:
         )
 
     def with_token(self, token: str) -> Launch:
-        """Return this launch, which has no join token, with one."""
+        """Return a copy of this launch with a join token added."""
         return replace(self, arguments=(*self.arguments, f"--token-file={TOKEN}"), token=File(TOKEN, token))
 
 
@@ -130,7 +132,7 @@ def launch_of(
     worker: WorkerSettings,
     read: Callable[[str], str | None] = lambda path: None,
 ) -> Launch:
-    """Return the launch for a plan; `read` returns the operator's own k0s.yaml. Raises EngineError."""
+    """Return the launch for a plan; `read` is used to read a user-provided k0s.yaml. Raises EngineError."""
     plan.check()
     block = block_of(plan, controller, worker)
     arguments = arguments_of(plan, block)
@@ -159,7 +161,7 @@ def launch_of(
 
 
 def launch_on(disk: Disk) -> Launch | None:
-    """Return the launch in the record on the disk, as far as `status` needs it; None if no service was started.
+    """Rebuild the launch from the saved state, as far as `status` needs it; None if no service was started.
 
     Raises EngineError.
     """
@@ -177,7 +179,7 @@ def launch_on(disk: Disk) -> Launch | None:
 
 
 def block_of(plan: NodePlan, controller: ControllerSettings, worker: WorkerSettings) -> ServiceSettings:
-    """Return the operator's settings for the plan's role; empty ones when the block is disabled."""
+    """Return the user's settings for the plan's role; empty ones if that section is disabled."""
     return controller.in_force if plan.role.is_master else worker.in_force
 
 
@@ -186,7 +188,7 @@ def arguments_of(plan: NodePlan, block: ServiceSettings) -> tuple[str, ...]:
     theirs = tuple(argument for argument in parse_arguments(block.args) if argument.name)
     merged = theirs if block.replace_args else merge_arguments(_arguments(plan, block), theirs)
     if _given_token(block) and not any(argument.name == _TOKEN_FILE.name for argument in merged):
-        merged = (*merged, _TOKEN_FILE)  # even with replace_args, the operator's token reaches k0s in our file
+        merged = (*merged, _TOKEN_FILE)  # even with replace_args, the user's token is passed in our file
     return (_role(plan), *map(str, merged))
 
 
@@ -200,7 +202,7 @@ def _role(plan: NodePlan) -> str:
 
 
 def _given_token(block: ServiceSettings) -> str | None:
-    """Return the join token that the operator gives as a word among the arguments, or as a variable."""
+    """Return the join token that the user set as a positional argument or an environment variable."""
     words = [argument.value for argument in parse_arguments(block.args) if not argument.name]
     variables = [block.env[name].get_secret_value() for name in TOKEN_VARIABLES if name in block.env]
     return next(filter(None, reversed((*variables, *words))), None)
@@ -221,7 +223,7 @@ def _arguments(plan: NodePlan, block: ServiceSettings) -> list[Argument]:
 
 
 def _token(plan: NodePlan, block: ServiceSettings) -> File:
-    """Return the file with the join token: the operator's, else that of the plan."""
+    """Return the join token file, with the user's token if there is one, otherwise the plan's."""
     given = _given_token(block)
     if given or plan.join is None:
         return File(TOKEN, given or "")
@@ -231,11 +233,11 @@ def _token(plan: NodePlan, block: ServiceSettings) -> File:
 
 
 def _check_join(plan: NodePlan, *, joins: bool) -> None:
-    """Refuse to join without a token. Without automatic roles the operator's own arguments may hold one."""
-    # With a join in the plan, only an operator who replaces our arguments has no token, and knows why.
+    """Refuse to join without a token. With manual roles, the user's arguments may provide one."""
+    # If the plan has a join, the token is missing only with replace_args, which is deliberate.
     if plan.role in (Role.WORKER, Role.HA) and plan.join is None and not joins:
         raise EngineError(
-            f"{plan.role} needs a join token; neither the plan nor the operator's arguments have one. Wait for a "
+            f"{plan.role} needs a join token; none was received or configured. Wait for a "
             f"master, or set --token-file in the args of {'k0s-worker' if plan.role is Role.WORKER else 'k0s'}."
         )
 
@@ -248,7 +250,7 @@ def _parsed(text: str) -> object:
 
 
 def _spec_for_worker(plan: NodePlan, block: ServiceSettings) -> Spec:
-    """Return the block `k0s` of this machine's configuration, with the pod ranges that the masters have sent."""
+    """Return this machine's `k0s` settings, with the pod ranges that the masters have sent."""
     spec = spec_of(_given_config(block), tuple(map(str, parse_arguments(block.args))))
     sent = routed_ranges_in(plan.join.token) if plan.join else None
     return spec if sent is None else replace(spec, routed_ranges=sent)
@@ -265,8 +267,8 @@ def _manifests(plan: NodePlan, launch: Launch) -> tuple[File, ...]:
     for manifest in plan.attachment.manifests if plan.role.is_master else ():
         if "/" in manifest.name or not manifest.name.endswith(".yaml"):
             raise EngineError(
-                f"{manifest.name!r} is no name for a manifest: k0s reads *.yaml of one directory. Rename it in the "
-                "network that offers it."
+                f"{manifest.name!r} is not a valid manifest name: k0s reads *.yaml of one directory. Rename it in the "
+                "network plugin that provides it."
             )
         if manifest.static_pod and not (launch.runs_pods and static_pods):
             raise EngineError(

@@ -34,7 +34,7 @@ JOURNAL = LogParser(
             "wrong token type": "the join token is one for the other role (controller or worker)",
             "failed to decode join token": "the join token is damaged",
             "failed to decode token": "the join token is damaged",
-            "unknown flag: ": "k0s does not know one of the operator's arguments",
+            "unknown flag: ": "k0s rejects one of the configured arguments",
             "invalid node config": _BAD_CONFIG,
             "failed to load node config": _BAD_CONFIG,
             "pre-flight checks failed": "this machine lacks what k0s needs: run k0s sysinfo",

@@ -16,7 +16,7 @@ CONTROL_NODE = "controlnode.autopilot.k0sproject.io"
 """The object that k0s' autopilot keeps for each controller; it waits for a lost controller until this is deleted."""
 
 NO_MEMBERS = ("wrong storage type", "does not support external etcd cluster")
-"""k0s' error messages when its storage is no etcd of its own. Source: cmd/etcd/etcd.go."""
+"""k0s' error messages when it does not use its embedded etcd. Source: cmd/etcd/etcd.go."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,20 +39,20 @@ async def members(program: str, data_directory: str) -> tuple[Member, ...]:
         found = json.loads(output)["members"].items()
         return tuple(Member(name, urlsplit(url).hostname or "") for name, url in found)
     except (ValueError, KeyError, TypeError, AttributeError):
-        raise EngineError("cannot list the members of etcd: what 'k0s etcd member-list' says is none.") from None
+        raise EngineError("cannot list the members of etcd: unexpected output from 'k0s etcd member-list'.") from None
 
 
 async def remove_member(program: str, data_directory: str, address: str) -> None:
-    """Take the member at an address out of etcd. Raises EngineError, without a quorum for example."""
+    """Remove the etcd member that has this address. Raises EngineError, for example without a quorum."""
     arguments = ("etcd", "leave", f"--peer-address={address}", f"--data-dir={data_directory}")
     await run_program(program, *arguments, timeout=60.0)
 
 
 def member_of(members: Iterable[Member], name: str, node: ClusterNode | None) -> Member | None:
-    """Return the member that runs on a node, if any. Pure.
+    """Return the etcd member that runs on a node, if any. Pure.
 
-    It is found by its address, else by its name. A worker's name does not count: a controller's machine may share it.
-    (A controller that began as a worker has no label that says what it is now.)
+    It is matched by address, then by name. A worker is not matched by name, since a controller's machine may have the
+    same one. (A controller that was promoted from a worker has no control plane label.)
     """
     by_address = [member for member in members if node is not None and member.address in node.addresses]
     by_name = [member for member in members if member.name.lower() == name.lower()]

@@ -1,4 +1,4 @@
-"""Keeps a machine in its cluster: it neither joins another one, nor starts a second one after losing its data.
+"""Prevents a machine from joining a different cluster, or from creating a second one after losing its data.
 
 A controller without data and without a join token starts a new cluster, even when the init system starts it before the
 agent runs. So the first master is given a token too, as soon as it has issued one; k0s ignores it while it has data.
@@ -54,7 +54,7 @@ def check_data(disk: Disk, launch: Launch, plan: NodePlan) -> None:
 
 
 def rejoin_advice(disk: Disk, launch: Launch, plan: NodePlan) -> str:
-    """Return what the operator must do while a master that lost its data tries to rejoin; empty otherwise.
+    """Return the manual step that is needed while a master that lost its data tries to rejoin; otherwise "".
 
     etcd refuses a new member with the address of an old one, and k0s logs that only at level debug.
     """
@@ -69,7 +69,7 @@ def rejoin_advice(disk: Disk, launch: Launch, plan: NodePlan) -> str:
 
 
 def check_cluster(disk: Disk, launch: Launch) -> None:
-    """Refuse a join token of another cluster than this machine's: k0s would stay in the old one. Raises EngineError.
+    """Reject a join token for a different cluster, because k0s would stay in the old one. Raises EngineError.
 
     Before 1.33, a worker keeps the certificate authority of the first token that it tries, even if joining fails. Such
     a leftover is removed, else k0s could not join with the right token either.
@@ -81,8 +81,8 @@ def check_cluster(disk: Disk, launch: Launch) -> None:
         return
     if kubelet is not None or _exists(disk, launch, _CA_KEY):
         raise EngineError(
-            "this machine is in another k0s cluster than the one that it is to join, and k0s stays in the first. "
-            "If nothing of that cluster is needed any more, run: kairos engine stop; k0s reset"
+            "this machine is already in another k0s cluster, and k0s would stay in it. "
+            "If that cluster's data is no longer needed, run: kairos engine stop; k0s reset"
         )
     disk.remove(kept)
 
@@ -94,7 +94,7 @@ def has_new_token(disk: Disk, launch: Launch) -> bool:
 
 
 def _has_joined(disk: Disk, launch: Launch) -> bool:
-    """Return whether the file exists by which k0s decides to ignore its token."""
+    """Return True if the file exists that makes k0s ignore its join token."""
     if not launch.is_controller:
         return _exists(disk, launch, KUBELET_CONFIG)
     return _exists(disk, launch, _ETCD if launch.spec.has_etcd else _CA_KEY)

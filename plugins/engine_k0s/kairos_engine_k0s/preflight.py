@@ -10,14 +10,14 @@ from kairos_engine_k0s.launch import Launch
 from kairos_engine_k0s.spec import port_of
 
 _OURS = frozenset(("k0s",))
-"""The program that may hold the ports: the API server, etcd and the kubelet are processes that k0s starts."""
+"""The process that may hold the ports; the API server, etcd and the kubelet are its child processes."""
 
 _ETCD_CLIENTS = 2379
 """A port that k0s opens on 127.0.0.1 only."""
 
 
 def examine_launches(disk: Disk, launches: Sequence[Launch]) -> Finding:
-    """Find the process that holds each port of these launches; if k0s runs here, only those of its service count."""
+    """Check whether another process uses a port that k0s needs. If k0s runs here, check only its current role."""
     here = [launch for launch in launches if launch.service == _service_on(disk)]
     ports = dict.fromkeys(port for launch in here or launches for port in ports_of(launch))
     return check_ports("Kubernetes ports", tuple(ports), _OURS, disk.root)
@@ -50,7 +50,7 @@ def inbound_of(launch: Launch) -> Inbound:
 
 
 def _service_on(disk: Disk) -> str:
-    """Return the service that the record on the disk names; none if it cannot be read, as without root."""
+    """Return the service name in the saved state, or "" if that is unreadable (for example without root)."""
     try:
         return disk.state().service
     except EngineError:

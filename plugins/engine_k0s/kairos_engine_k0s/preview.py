@@ -1,4 +1,4 @@
-"""The preview of a launch: each argument, variable and file of k0s with its reason. Pure."""
+"""Explains each argument, variable and file of k0s for `kairos plan`. Pure."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from kairos_engine_k0s.tokens import sample_token
 
 _ARGUMENTS = MappingProxyType(
     {
-        "config": "k0s.yaml is made of the plan: addresses, storage, and what k0s.config adds",
-        "enable-worker": "a master runs pods too, or a lone one would run none",
+        "config": "k0s.yaml is generated from the plan (addresses, storage) and k0s.config",
+        "enable-worker": "masters run pods too; otherwise a single master would run none",
         "no-taints": "pods may run on masters",
         "kubelet-extra-args": "the node's name and address in the network; pinned, so that no other address is taken",
-        "token-file": "the token of the cluster that is joined; in a file, since every user can read arguments",
+        "token-file": "the cluster's join token; in a file, since every user can read arguments",
     }
 )
 
@@ -55,9 +55,9 @@ def _files(launch: Launch, files: Iterable[File]) -> Iterator[Step]:
         (file, "holds the variables above" if file.path.endswith(".env") else "runs the command") for file in files
     ]
     if launch.configuration is not None:
-        reasons.append((launch.configuration, "what --config names"))
+        reasons.append((launch.configuration, "the file for --config"))
     if launch.token is not None:
-        reasons.append((launch.token, "what --token-file names"))
-    reasons += [(file, "of a network: k0s runs it") for file in launch.manifests]
+        reasons.append((launch.token, "the file for --token-file"))
+    reasons += [(file, "from a network plugin: k0s runs it") for file in launch.manifests]
     for file, why in reasons:
         yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", why)

@@ -1,4 +1,4 @@
-"""The blocks `k0s` and `k0s-worker` of the configuration. Pure."""
+"""The configuration sections `k0s` and `k0s-worker`. Pure."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ _RANGES = (("pods", "podCIDR", "10.244.0.0/16"), ("services", "serviceCIDR", "10
 
 
 class Install(Settings):
-    """The source of k0s for a machine that has none."""
+    """Where to get k0s if it is not installed."""
 
     source: Path | None = setting(default=None, description="a k0s binary on this machine, or a directory with one")
 
 
 class ControllerSettings(ServiceSettings):
-    """The block `k0s`: for masters; `install` holds for workers too."""
+    """The section `k0s`, for masters. Its `install` settings also apply to workers."""
 
     ROLE: ClassVar[Role | None] = Role.MASTER
 
@@ -38,12 +38,14 @@ class ControllerSettings(ServiceSettings):
             network = network.get(key) if isinstance(network, Mapping) else None
         given = network if isinstance(network, Mapping) else {}
         return tuple(
-            AddressRange(purpose=who, networks=str(given.get(key, usual)), setting=f"spec.network.{key} in k0s.config")
-            for who, key, usual in _RANGES
+            AddressRange(
+                purpose=purpose_name, networks=str(given.get(key, usual)), setting=f"spec.network.{key} in k0s.config"
+            )
+            for purpose_name, key, usual in _RANGES
         )
 
 
 class WorkerSettings(ServiceSettings):
-    """The block `k0s-worker`: for workers."""
+    """The section `k0s-worker`, for workers."""
 
     ROLE: ClassVar[Role | None] = Role.WORKER

@@ -1,9 +1,8 @@
-"""k0s' join tokens: Kairos passes on two of them, for controllers and for workers, in one text. Pure.
+"""Packs k0s' two join tokens, for controllers and for workers, into Kairos' single join token. Pure.
 
-k0s has a token for controllers and another for workers; each is a kubeconfig, gzipped, in base64 (pkg/token of
-k0sproject/k0s). Kairos knows one join token, a text that only engines read: here a JSON object of the two. Its
-key `pods` tells workers the pod ranges that kube-router routes. A plain token of k0s, as an operator may give, is used
-for either role.
+Each k0s token is a gzipped kubeconfig in base64 (pkg/token of k0sproject/k0s). Kairos' join token is a string that only
+engines parse: here a JSON object with both tokens. Its key `pods` gives workers the pod ranges that kube-router routes.
+A plain k0s token, as a user may configure, is used for either role.
 """
 
 from __future__ import annotations
@@ -23,9 +22,9 @@ from kairos_engine_k0s.spec import parse_ranges
 ROLES = ("controller", "worker")
 
 MAX_TOKEN = 64 * 1024
-"""Bytes of a token's kubeconfig; k0s' have 2,000. The attack: a small token that unpacks to gigabytes."""
+"""Maximum bytes of a token's kubeconfig; real ones have 2,000. Stops a small token that unpacks to gigabytes."""
 
-_DAMAGED = "the join token is none of k0s: {}. Another engine runs the masters, or the token was damaged on its way."
+_DAMAGED = "the join token is not a k0s token: {}. The masters run another engine, or the token is damaged."
 
 
 def format_tokens(tokens: dict[str, str], *, routed_ranges: Sequence[str] | None = None) -> SecretStr:
@@ -35,7 +34,7 @@ def format_tokens(tokens: dict[str, str], *, routed_ranges: Sequence[str] | None
 
 
 def routed_ranges_in(joined: SecretStr) -> tuple[str, ...] | None:
-    """Return the pod ranges in a join token, one per address family; None if it does not say, as older ones do."""
+    """Return the pod ranges in a join token, one per address family; None if it has none, as in older versions."""
     try:
         return parse_ranges(json.loads(joined.get_secret_value())["pods"][:2])
     except (ValueError, KeyError, TypeError, RecursionError):
@@ -54,14 +53,14 @@ def token_for(role: str, joined: SecretStr) -> str:
 
 
 def sample_token() -> SecretStr:
-    """Return a token of the right form that joins nothing, for a plan that is only to be shown."""
+    """Return a well-formed dummy token for `kairos plan`."""
     cluster = {"name": "k0s", "cluster": {"server": "https://master.invalid:6443"}}
     text = yaml.safe_dump({"apiVersion": "v1", "kind": "Config", "clusters": [cluster]})
     return format_tokens(dict.fromkeys(ROLES, base64.b64encode(gzip.compress(text.encode())).decode()))
 
 
 def with_host(token: str, host: str) -> str:
-    """Return the token with another host to join at; its ports stay. Raises EngineError."""
+    """Return the token with a different server host and the same port. Raises EngineError."""
     try:
         text = with_server(_kubeconfig(token), host)
     except (ValueError, KeyError, TypeError, AttributeError) as error:
@@ -114,7 +113,7 @@ def _kubeconfig(token: str) -> str:
 
 
 def _why(error: Exception) -> str:
-    """Return the fault of a token, without any part of the token."""
+    """Return why a token is invalid, without revealing any part of it."""
     if isinstance(error, UnicodeDecodeError) or not isinstance(error, ValueError):
-        return "what is in it is no kubeconfig"
+        return "its content is not a kubeconfig"
     return str(error)

@@ -1,4 +1,4 @@
-"""Tokens as k0s makes them, and machines of a test: a directory each, with the stand-in k0s in it."""
+"""k0s join tokens, and test machines: each is a directory that contains the fake k0s."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from kairos_testing.machines import STATE_TIMEOUT, EngineMachine, in_directories
 
 
 def make_token(user: str, server: str, secret: str = "abcdef.0123456789abcdef", authority: str = "PEM\n") -> str:
-    """Return a join token as k0s makes them."""
+    """Return a join token in k0s' format."""
     document = {
         "apiVersion": "v1",
         "kind": "Config",
@@ -46,7 +46,7 @@ def _make_token() -> Callable[..., str]:
 
 
 class Machine(EngineMachine):
-    """A machine with a k0s, which is started again soon when it dies."""
+    """A machine whose k0s is restarted quickly when it exits."""
 
     SERVICE = "k0scontroller"
 
@@ -83,6 +83,6 @@ class Machine(EngineMachine):
 
 @pytest.fixture
 async def machine(tmp_path: Path) -> AsyncIterator[Callable[[str], Machine]]:
-    """Make machines; whatever k0s they run is ended with the test."""
+    """Create machines, and stop their k0s processes after the test."""
     async with machines(in_directories(tmp_path, Machine, install_stand_in)) as make:
         yield make

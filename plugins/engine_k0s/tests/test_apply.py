@@ -1,4 +1,4 @@
-"""What `apply` changes and what it leaves alone, on a machine whose supervisor only notes what it is told."""
+"""What `apply` changes and what it keeps, with a fake supervisor that records its calls."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ REJOINING = replace(FIRST, rejoin="https://10.1.0.2:6443")
 
 
 class Machine:
-    """A machine with a program called k0s, which nothing here runs."""
+    """A machine with a dummy k0s binary that is never run."""
 
     def __init__(self, root: Path) -> None:
         self.root, self.supervisor = root, FakeSupervisor()
@@ -59,14 +59,14 @@ def _worker(token: str) -> NodePlan:
     return NodePlan(Role.WORKER, "a", Attachment(), join=Join("https://10.1.0.2:6443", SecretStr(token)))
 
 
-async def test_an_equal_plan_starts_what_may_have_stopped_and_restarts_nothing(machine: Machine) -> None:
+async def test_an_unchanged_plan_starts_a_stopped_service_and_restarts_nothing(machine: Machine) -> None:
     await machine.engine().apply(MASTER)
     assert machine.supervisor.orders() == ["restart k0scontroller"]
     await machine.engine().apply(MASTER)
     assert machine.supervisor.orders() == ["start k0scontroller"]
 
 
-async def test_other_arguments_and_another_k0s_yaml_restart(machine: Machine) -> None:
+async def test_changed_arguments_or_k0s_yaml_restart_k0s(machine: Machine) -> None:
     await machine.engine().apply(MASTER)
     await machine.engine("--debug").apply(MASTER)
     await machine.engine("--debug").apply(replace(MASTER, tls_names=("extra.example",)))
@@ -74,7 +74,7 @@ async def test_other_arguments_and_another_k0s_yaml_restart(machine: Machine) ->
     assert "extra.example" in (machine.root / "etc/k0s/k0s.yaml").read_text()
 
 
-async def test_manifests_come_and_go_without_a_restart(machine: Machine) -> None:
+async def test_manifests_are_added_and_removed_without_a_restart(machine: Machine) -> None:
     await machine.engine().apply(MASTER)
     place = replace(MASTER.attachment, manifests=(Manifest("vip.yaml", "kind: DaemonSet\n"),))
     await machine.engine().apply(replace(MASTER, attachment=place))
@@ -85,7 +85,7 @@ async def test_manifests_come_and_go_without_a_restart(machine: Machine) -> None
     assert machine.supervisor.orders() == ["restart k0scontroller", "start k0scontroller", "start k0scontroller"]
 
 
-async def test_another_token_restarts_until_the_node_has_joined(machine: Machine, make_token: Make) -> None:
+async def test_a_new_token_restarts_k0s_only_until_the_node_has_joined(machine: Machine, make_token: Make) -> None:
     tokens = [make_token("kubelet-bootstrap", "https://10.1.0.1:6443", secret) for secret in ("one", "two", "three")]
     await machine.engine().apply(_worker(tokens[0]))
     await machine.engine().apply(_worker(tokens[1]))
@@ -110,7 +110,9 @@ async def test_a_machine_of_another_cluster_is_refused_and_nothing_is_touched(
     assert (machine.root / "etc/k0s/token").read_text() == before
 
 
-async def test_what_a_failed_attempt_to_join_left_is_no_other_cluster(machine: Machine, make_token: Make) -> None:
+async def test_a_ca_left_by_a_failed_join_does_not_block_joining_another_cluster(
+    machine: Machine, make_token: Make
+) -> None:
     machine.write("var/lib/k0s/pki/ca.crt", "ONE\n")
     await machine.engine().apply(_worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443", authority="TWO\n")))
     assert machine.supervisor.orders() == ["restart k0sworker"]
@@ -125,7 +127,7 @@ async def test_a_node_that_changes_its_role_runs_one_service_only(machine: Machi
     assert not (machine.root / "etc/k0s/token").exists()
 
 
-async def test_a_master_that_becomes_a_worker_keeps_its_etcd_aside(machine: Machine, make_token: Make) -> None:
+async def test_a_master_that_becomes_a_worker_backs_up_its_etcd_data(machine: Machine, make_token: Make) -> None:
     await machine.engine().apply(MASTER)
     machine.write("var/lib/k0s/etcd/member/snap/db", "data")
     await machine.engine().apply(_worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443")))
@@ -134,7 +136,7 @@ async def test_a_master_that_becomes_a_worker_keeps_its_etcd_aside(machine: Mach
 
 
 def _served(machine: Machine, make_token: Make, *data: str) -> str:
-    """Leave the tokens of a ready master, and these files of its data; return the token for controllers."""
+    """Write a ready master's tokens and the given data files; return the controller token."""
     tokens = {role: make_token(role, "https://10.1.0.7:9443") for role in ("controller", "worker")}
     machine.write("var/lib/kairos/engine_k0s/tokens.json", json.dumps(tokens))
     for name in data:
@@ -151,7 +153,7 @@ async def test_the_first_master_gets_a_token_to_rejoin_without_a_restart(machine
     assert (machine.root / "etc/k0s/token").read_text() == with_host(token, "10.1.0.2")
 
 
-async def test_a_first_master_without_any_state_rejoins_with_a_shared_token_or_the_operators(
+async def test_a_first_master_without_state_rejoins_with_a_shared_or_configured_token(
     machine: Machine, make_token: Make
 ) -> None:
     with pytest.raises(EngineError, match="k0s token create --role=controller"):
@@ -163,7 +165,7 @@ async def test_a_first_master_without_any_state_rejoins_with_a_shared_token_or_t
     assert (machine.root / "etc/k0s/token").read_text() == with_host(token, "10.1.0.2")
 
 
-async def test_a_master_that_lost_only_its_authority_is_refused(machine: Machine, make_token: Make) -> None:
+async def test_a_master_that_lost_only_its_ca_key_is_not_started(machine: Machine, make_token: Make) -> None:
     _served(machine, make_token, "etcd/member/snap/db")
     with pytest.raises(EngineError, match=r"ca\.key is gone"):
         await machine.engine().apply(REJOINING)
@@ -201,7 +203,7 @@ async def test_a_controller_without_its_users_runs_and_the_doctor_says_so(machin
     assert "for u in konnectivity-server kube-apiserver kube-scheduler;" in finding.remedy
 
 
-async def test_a_k0s_that_has_ended_is_a_failure_in_its_own_words(machine: Machine, make_token: Make) -> None:
+async def test_an_exited_k0s_is_a_failure_with_its_error_message(machine: Machine, make_token: Make) -> None:
     token = make_token("kubelet-bootstrap", "https://10.1.0.1:6443")
     engine = machine.engine()
     assert (await engine.status()).state is EngineState.ABSENT
@@ -222,7 +224,7 @@ async def test_a_controller_that_has_written_nothing_yet_is_starting(machine: Ma
     assert "one for the other role" in status.message
 
 
-async def test_what_was_there_before_comes_back(machine: Machine) -> None:
+async def test_removal_restores_a_preexisting_k0s_yaml(machine: Machine) -> None:
     machine.write("etc/k0s/k0s.yaml", "kind: ClusterConfig\n")
     engine = machine.engine()
     await engine.apply(MASTER)

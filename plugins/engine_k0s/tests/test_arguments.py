@@ -26,11 +26,11 @@ from kairos_testing.k0s.flags import FLAGS
         (["H4sI", "--debug"], "H4sI --debug"),
     ],
 )
-def test_arguments_are_read_in_every_form_that_k0s_takes(items: list[str], expected: str) -> None:
+def test_arguments_are_parsed_in_every_form_that_k0s_accepts(items: list[str], expected: str) -> None:
     assert " ".join(map(str, parse_arguments(items))) == expected
 
 
-def test_a_flag_of_the_operator_replaces_ours_and_lists_add_up() -> None:
+def test_user_flags_override_kairos_flags_and_repeatable_flags_are_combined() -> None:
     ours = parse_arguments(["--enable-worker", "--labels=a=b", "--config=/etc/k0s/k0s.yaml"])
     theirs = parse_arguments(["--labels=c=d", "--labels=a=b", "--enable-worker=false"])
     merged = [str(argument) for argument in merge_arguments(ours, theirs)]
@@ -46,7 +46,7 @@ def test_the_kubelets_arguments_are_merged_within_their_flag() -> None:
     assert kubelet_value([merged], "node-ip") == "192.168.1.7"
 
 
-def test_our_tables_agree_with_k0s_command_line() -> None:
+def test_the_flag_tables_match_the_k0s_command_line() -> None:
     flags = FLAGS["controller"] | FLAGS["worker"]
     assert {name for name, flag in flags.items() if flag.kind == "switch"} == SWITCHES
     assert {name for name, flag in flags.items() if flag.kind == "list"} == ADDING
@@ -54,7 +54,7 @@ def test_our_tables_agree_with_k0s_command_line() -> None:
 
 
 @given(st.lists(st.text(max_size=30), max_size=6))
-def test_any_text_is_read_or_refused_with_a_value_error(items: list[str]) -> None:
+def test_any_argument_text_is_parsed_or_raises_value_error(items: list[str]) -> None:
     try:
         arguments = parse_arguments(items)
     except ValueError:

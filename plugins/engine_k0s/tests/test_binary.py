@@ -10,7 +10,7 @@ from kairos_engine_k0s.binary import find_program, install_program
 from kairos_core import Attachment, EngineError, NodePlan, Role
 
 
-def test_the_release_for_this_machine_is_taken_from_a_directory(
+def test_the_binary_for_this_architecture_is_installed_from_a_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("platform.machine", lambda: "aarch64")
@@ -24,13 +24,13 @@ def test_the_release_for_this_machine_is_taken_from_a_directory(
     assert find_program(tmp_path) == installed
 
 
-def test_a_source_that_is_not_there_is_an_error_that_names_the_setting(tmp_path: Path) -> None:
+def test_a_missing_install_source_is_an_error_that_names_the_setting(tmp_path: Path) -> None:
     with pytest.raises(EngineError, match=r"Set k0s\.install\.source"):
         install_program(tmp_path / "nothing", tmp_path)
     assert find_program(tmp_path) is None
 
 
-async def test_without_k0s_it_says_what_to_do(tmp_path: Path) -> None:
+async def test_a_missing_k0s_binary_is_an_error_with_install_instructions(tmp_path: Path) -> None:
     engine = K0sEngine(root=tmp_path)
     assert await engine.installed() is None
     with pytest.raises(EngineError, match="Put the k0s binary into /usr/local/bin"):

@@ -1,4 +1,4 @@
-"""The engine with the stand-in k0s, as processes on this machine."""
+"""The k0s engine, running the fake k0s as local processes."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ async def test_a_master_a_second_master_and_a_worker_form_one_cluster(machine: M
     await check_cluster(machine)
 
 
-async def test_a_further_master_can_join_one_that_began_alone(machine: Make) -> None:
+async def test_a_second_master_can_join_a_single_master(machine: Make) -> None:
     alone, second = machine("alone"), machine("second")
     _, join = await begun(alone, role=Role.MASTER)
     await joined(second, Role.HA, join)
 
 
-async def test_a_token_of_another_cluster_is_a_failure_that_says_so_and_shows_no_token(machine: Make) -> None:
+async def test_a_token_of_another_cluster_is_reported_without_showing_the_token(machine: Make) -> None:
     one, two, other = machine("one"), machine("two"), machine("other")
     await begun(one)
     _, foreign = await begun(two)
@@ -50,7 +50,7 @@ async def test_a_token_of_another_cluster_is_a_failure_that_says_so_and_shows_no
     assert join.token.get_secret_value()[40:80] not in repr(status)
 
 
-async def test_a_machine_of_another_cluster_is_not_moved_in_silence(machine: Make) -> None:
+async def test_a_worker_of_one_cluster_refuses_to_join_another(machine: Make) -> None:
     one, two, worker = machine("one"), machine("two"), machine("worker")
     (_, ours), (_, foreign) = [await begun(each) for each in (one, two)]
     engine = await joined(worker, Role.WORKER, ours)
@@ -67,11 +67,11 @@ async def test_another_masters_token_restarts_no_worker_that_has_joined(machine:
     assert worker.pid("k0sworker") == pid
 
 
-async def test_a_restarted_agent_adopts_the_k0s_that_runs(machine: Make) -> None:
+async def test_a_restarted_agent_adopts_the_running_k0s(machine: Make) -> None:
     await check_adoption(machine("a"))
 
 
-async def test_a_k0s_that_dies_is_started_again(machine: Make) -> None:
+async def test_k0s_is_restarted_when_it_dies(machine: Make) -> None:
     await check_revival(machine("a"))
 
 
@@ -90,7 +90,7 @@ async def test_a_changed_configuration_restarts_and_a_manifest_does_not(machine:
     assert not deployed.exists()
 
 
-async def test_no_secret_is_in_argv_and_files_with_secrets_are_for_their_owner_only(machine: Make) -> None:
+async def test_secrets_are_not_in_argv_and_their_files_are_owner_only(machine: Make) -> None:
     master, worker = machine("master"), machine("worker")
     _, join = await begun(master)
     await joined(worker, Role.WORKER, join)
@@ -101,7 +101,7 @@ async def test_no_secret_is_in_argv_and_files_with_secrets_are_for_their_owner_o
         assert stat.S_IMODE((master.root / file).stat().st_mode) == 0o600, file
 
 
-async def test_the_kubeconfig_is_one_and_names_the_endpoint_else_the_node(machine: Make) -> None:
+async def test_the_kubeconfig_points_to_the_elastic_ip_or_else_the_node(machine: Make) -> None:
     await check_kubeconfig(machine("a"))
 
 
@@ -112,10 +112,10 @@ async def test_a_master_is_not_ready_while_the_elastic_ip_leads_to_no_api_server
     assert (await a.says(engine, "elastic IP 127.0.0.99")).state is EngineState.STARTING
 
 
-async def test_removal_leaves_only_what_apply_did_not_make(machine: Make) -> None:
+async def test_removal_deletes_only_the_files_that_kairos_created(machine: Make) -> None:
     before = {"etc/k0s/k0s.yaml": "kind: ClusterConfig\n"}
     await check_removal(machine("a"), before, meanwhile={}, left=["usr/local/bin/k0s"])
 
 
-async def test_flags_that_k0s_does_not_know_end_in_its_own_words(machine: Make) -> None:
+async def test_an_unknown_flag_is_reported_with_the_k0s_error_message(machine: Make) -> None:
     await check_unknown_flag(machine("a"), "unknown flag: --no-such-flag")

@@ -1,4 +1,4 @@
-"""How a controller takes a node out of the cluster: with a fake k0s, and with the stand-in as processes."""
+"""Removing a node from the cluster, with a scripted k0s and with the fake k0s as processes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ MEMBERS = {"host-1": "https://10.1.0.1:2380", "host-2": "https://[fd00::2]:2380"
 
 @dataclass
 class Controller:
-    """A machine on which a fake k0s serves, which writes down how it is run."""
+    """A controller whose k0s is a script that records its calls."""
 
     root: Path
 
@@ -39,7 +39,7 @@ class Controller:
         Disk(HOME, self.root).remember(service="k0scontroller", data_directory=DATA_DIRECTORY)
 
     def answer(self, node: str = "", *, address: str = "10.1.0.1", drain: str = "exit 0", list: str = "") -> K0sEngine:
-        """Let `get` answer a controller of this name, member-list the members or what is given, and drain end so."""
+        """Script the replies: `get` returns the controller `node`; `drain` and `list` are shell commands to run."""
         document = {
             "metadata": {"name": node, "labels": {"node-role.kubernetes.io/control-plane": "true"}},
             "status": {"addresses": [{"type": "InternalIP", "address": address}]},
@@ -58,7 +58,7 @@ class Controller:
 
     @property
     def runs(self) -> list[str]:
-        """What it was asked, without what is the same each time."""
+        """The recorded commands, without their constant flags."""
         lines = (self.root / "runs").read_text().replace(f"{self.root}/var/lib/k0s", "DATA").splitlines()
         fixed = (
             " --kubeconfig=DATA/pki/admin.conf",
@@ -76,7 +76,7 @@ def controller(tmp_path: Path) -> Controller:
     return Controller(tmp_path)
 
 
-async def test_a_controller_is_drained_its_member_goes_and_then_its_node(controller: Controller) -> None:
+async def test_a_controller_is_drained_then_leaves_etcd_then_is_deleted(controller: Controller) -> None:
     await controller.answer("node-a").expel("node-a")
     assert controller.runs == [
         "kubectl get node node-a",
@@ -89,7 +89,7 @@ async def test_a_controller_is_drained_its_member_goes_and_then_its_node(control
     ]
 
 
-async def test_a_controller_without_a_kubelet_is_no_node_but_a_member(controller: Controller) -> None:
+async def test_a_controller_without_a_kubelet_is_removed_only_from_etcd(controller: Controller) -> None:
     await controller.answer().expel("Host-2")
     assert controller.runs == [
         "kubectl get node host-2",
@@ -100,18 +100,18 @@ async def test_a_controller_without_a_kubelet_is_no_node_but_a_member(controller
     ]
 
 
-async def test_a_node_without_a_member_is_deleted_alone(controller: Controller) -> None:
+async def test_a_node_without_an_etcd_member_is_only_deleted(controller: Controller) -> None:
     await controller.answer("node-a", address="10.1.0.9").expel("node-a")
     assert controller.runs[2:-1] == ["etcd member-list", "kubectl delete node node-a"]
 
 
-async def test_of_a_node_that_is_not_there_only_tokens_are_deleted(controller: Controller) -> None:
+async def test_removing_a_missing_node_deletes_only_its_tokens(controller: Controller) -> None:
     await controller.answer().expel("a,kairos-master")  # would select the tokens of all masters
     assert controller.runs[0] == "etcd member-list"
     assert re.fullmatch("kubectl delete secret --selector=kairos-master=[0-9a-f]{32}", *controller.runs[1:])
 
 
-async def test_a_node_that_cannot_be_drained_keeps_its_member(controller: Controller) -> None:
+async def test_a_node_that_cannot_be_drained_keeps_its_etcd_member(controller: Controller) -> None:
     with pytest.raises(EngineError, match="node-a cannot be drained: no"):
         await controller.answer("node-a", drain="echo error: no >&2; exit 1").expel("node-a")
     assert controller.runs == ["kubectl get node node-a", "kubectl drain node-a"]
@@ -120,26 +120,26 @@ async def test_a_node_that_cannot_be_drained_keeps_its_member(controller: Contro
 @pytest.mark.parametrize(
     "words", ["wrong storage type: kine", "command 'k0s etcd' does not support external etcd cluster"]
 )
-async def test_storage_that_is_no_etcd_of_k0s_has_no_members(words: str, controller: Controller) -> None:
+async def test_a_node_is_removed_when_k0s_does_not_use_embedded_etcd(words: str, controller: Controller) -> None:
     await controller.answer("node-a", list=f'echo "Error: {words}" >&2; exit 1').expel("node-a")
     assert controller.runs[-2] == "kubectl delete node node-a"
 
 
 @pytest.mark.parametrize("output", ["no JSON", "[]", '{"members": []}'])
-async def test_a_list_that_is_none_is_an_error(output: str, controller: Controller) -> None:
+async def test_a_malformed_etcd_member_list_is_an_error(output: str, controller: Controller) -> None:
     controller.answer(list=f"echo '{output}'")
     with pytest.raises(EngineError, match="cannot list the members of etcd"):
         await members(str(controller.root / "usr/local/bin/k0s"), "/nowhere")
 
 
-async def test_a_worker_takes_nobody_out(controller: Controller) -> None:
+async def test_a_worker_cannot_remove_a_node(controller: Controller) -> None:
     engine = controller.answer("node-a")
     Disk(HOME, controller.root).remember(service="k0sworker")
     with pytest.raises(EngineError, match="only a k0s controller"):
         await engine.expel("node-a")
 
 
-def test_a_worker_that_is_called_as_a_controllers_machine_has_no_member() -> None:
+def test_a_worker_is_not_matched_to_an_etcd_member_of_the_same_name() -> None:
     known = (Member("host-1", "10.1.0.1"),)
     worker = ClusterNode("host-1", ("10.1.0.7",))
     assert member_of(known, "host-1", worker) is None
@@ -147,7 +147,7 @@ def test_a_worker_that_is_called_as_a_controllers_machine_has_no_member() -> Non
     assert member_of(known, "other", ClusterNode("other", ("10.1.0.1",))) == known[0]  # it began as a worker
 
 
-async def test_without_k0s_its_data_is_not_forgotten(tmp_path: Path) -> None:
+async def test_removal_without_the_k0s_binary_fails_and_keeps_the_saved_state(tmp_path: Path) -> None:
     Disk(HOME, tmp_path).remember(service="", data_directory=DATA_DIRECTORY)
     (tmp_path / "var/lib/k0s").mkdir(parents=True)
     with pytest.raises(EngineError, match="Put k0s back"):
@@ -156,13 +156,13 @@ async def test_without_k0s_its_data_is_not_forgotten(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-async def test_of_three_controllers_one_takes_out_another_which_comes_back_clean(machine: Make) -> None:
+async def test_one_of_three_controllers_is_removed_and_rejoins_cleanly(machine: Make) -> None:
     await check_expulsion(machine)
 
 
 @pytest.mark.system
 @pytest.mark.thorough
-async def test_who_is_not_there_is_taken_out_without_a_word(machine: Make) -> None:
+async def test_removing_an_unknown_node_succeeds(machine: Make) -> None:
     await check_expulsion_of_strangers(machine("first"))
 
 
@@ -174,7 +174,7 @@ async def _members(machine: Any) -> list[str]:
 @pytest.mark.system
 @pytest.mark.parametrize("arguments", [(), ("--enable-worker=false",)], ids=["with a kubelet", "without one"])
 @pytest.mark.thorough
-async def test_a_controller_that_was_taken_out_is_no_member(arguments: tuple[str, ...], machine: Make) -> None:
+async def test_a_removed_controller_leaves_etcd(arguments: tuple[str, ...], machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, join = await begun(first)
     joining = await joined(second, Role.HA, join, *arguments)
@@ -188,14 +188,14 @@ async def test_a_controller_that_was_taken_out_is_no_member(arguments: tuple[str
 
 
 @pytest.mark.system
-async def test_a_drain_that_a_budget_holds_up_deletes_nothing(machine: Make) -> None:
+async def test_a_drain_blocked_by_a_disruption_budget_deletes_nothing(machine: Make) -> None:
     first = await check_budget(machine, Role.HA, f"--labels={BUDGET}=web")
     assert await _members(first) == ["first", "second"]
 
 
 @pytest.mark.system
 @pytest.mark.thorough
-async def test_a_dead_worker_is_taken_out_as_soon_as_the_cluster_knows_it(machine: Make) -> None:
+async def test_a_dead_worker_is_removed_once_kubernetes_marks_it_not_ready(machine: Make) -> None:
     await check_expulsion_of_the_dead(machine, _kubectl)
 
 

@@ -21,7 +21,7 @@ def test_a_plan_that_cannot_run_is_refused_with_the_reason(role: Role, reason: s
         launch_of(NodePlan(role, "a", Attachment()), ControllerSettings(), WorkerSettings())
 
 
-def test_a_further_master_of_an_external_database_joins_too() -> None:
+def test_an_additional_master_with_an_external_database_needs_a_join_token() -> None:
     plan = NodePlan(Role.HA, "a", Attachment(), cluster_token=SecretStr("t"), datastore=SecretStr("postgres://db"))
     with pytest.raises(EngineError, match="master/ha needs a join token"):
         launch_of(plan, ControllerSettings(), WorkerSettings())
@@ -35,7 +35,7 @@ def test_a_further_master_of_an_external_database_joins_too() -> None:
         ({"env": {"K0S_TOKEN": "a-token"}}, ("--token-file=/etc/k0s/token",), File("/etc/k0s/token", "a-token")),
     ],
 )
-def test_without_automatic_roles_the_operator_says_what_a_worker_joins(
+def test_with_manual_roles_a_worker_joins_with_the_configured_token(
     given: dict[str, object], arguments: tuple[str, ...], token: File | None
 ) -> None:
     launch = launch_of(NodePlan(Role.WORKER, "a", Attachment()), ControllerSettings(), WorkerSettings.checked(given))
@@ -44,7 +44,7 @@ def test_without_automatic_roles_the_operator_says_what_a_worker_joins(
     assert not launch.environment
 
 
-def test_a_token_file_of_the_operator_is_not_written_even_where_ours_would_be() -> None:
+def test_a_user_token_file_is_not_overwritten_even_at_the_default_path() -> None:
     worker = WorkerSettings(args=("--token-file=/etc/k0s/token",))
     join = Join("https://10.1.0.2:6443", SecretStr("{}"))
     launch = launch_of(NodePlan(Role.WORKER, "a", Attachment(), join=join), ControllerSettings(), worker)
@@ -53,15 +53,15 @@ def test_a_token_file_of_the_operator_is_not_written_even_where_ours_would_be() 
 
 def test_the_token_of_another_engine_is_refused_and_not_shown() -> None:
     join = Join("https://10.1.0.2:6443", SecretStr("K10f00d::server:hidden"))
-    with pytest.raises(EngineError, match="none of k0s") as caught:
+    with pytest.raises(EngineError, match="not a k0s token") as caught:
         launch_of(NodePlan(Role.WORKER, "a", Attachment(), join=join), ControllerSettings(), WorkerSettings())
     assert "hidden" not in str(caught.value)
 
 
 @pytest.mark.parametrize("name", ["../../etc/passwd.yaml", "script.sh", "a/b.yaml"])
-def test_a_manifest_cannot_be_written_elsewhere(name: str) -> None:
+def test_a_manifest_name_cannot_escape_the_manifest_directory(name: str) -> None:
     plan = NodePlan(Role.MASTER, "a", Attachment(manifests=(Manifest(name, ""),)))
-    with pytest.raises(EngineError, match="no name for a manifest"):
+    with pytest.raises(EngineError, match="not a valid manifest name"):
         launch_of(plan, ControllerSettings(), WorkerSettings())
 
 
@@ -76,13 +76,13 @@ def test_a_static_pod_gets_the_api_port_and_the_kubeconfig_and_needs_a_kubelet()
 
 
 @pytest.mark.parametrize(("text", "port"), [("spec: {api: {port: 7443}}", 7443), ("spec: [", 6443), ("spec: 1", 6443)])
-def test_the_api_port_is_read_from_the_operators_own_file(text: str, port: int) -> None:
+def test_the_api_port_is_read_from_a_user_provided_k0s_yaml(text: str, port: int) -> None:
     controller = ControllerSettings(args=("--config=/root/k0s.yaml",))
     plan = NodePlan(Role.MASTER, "a", Attachment())
     assert launch_of(plan, controller, WorkerSettings(), {"/root/k0s.yaml": text}.get).spec.api_port == port
 
 
-def test_controllers_and_workers_are_services_of_their_own() -> None:
+def test_controllers_and_workers_are_separate_services() -> None:
     join = Join("", SecretStr("a-plain-token-of-k0s"))
     controller, worker = (
         launch_of(NodePlan(role, "a", Attachment(), join=join), ControllerSettings(), WorkerSettings())
@@ -99,11 +99,11 @@ def test_controllers_and_workers_are_services_of_their_own() -> None:
     )  # fmt: skip
 
 
-def test_what_an_earlier_version_has_written_is_looked_for_where_it_is() -> None:
+def test_the_state_and_settings_paths_match_earlier_releases() -> None:
     assert Home("/var/lib/kairos/engine_k0s", "/etc/k0s") == HOME
 
 
-def test_files_and_ports_follow_the_operators_arguments() -> None:
+def test_files_and_ports_follow_the_configured_arguments() -> None:
     controller = ControllerSettings(args=("--data-dir /srv/k0s", "--kubelet-extra-args=--healthz-port=10300"))
     place = Attachment(manifests=(Manifest("vip.yaml", ""),))
     launch = launch_of(NodePlan(Role.MASTER, "a", place), controller, WorkerSettings())
@@ -111,7 +111,7 @@ def test_files_and_ports_follow_the_operators_arguments() -> None:
     assert launch.manifests[0].path == "/srv/k0s/manifests/kairos/vip.yaml"
 
 
-def test_a_cluster_of_one_that_the_operator_wants_takes_nobody_else() -> None:
+def test_a_cluster_started_with_single_is_not_joinable() -> None:
     launches = [
         launch_of(NodePlan(Role.MASTER, "a", Attachment()), ControllerSettings(args=args), WorkerSettings())
         for args in ((), ("--single",))
@@ -119,7 +119,7 @@ def test_a_cluster_of_one_that_the_operator_wants_takes_nobody_else() -> None:
     assert [(launch.is_joinable, launch.runs_pods) for launch in launches] == [(True, True), (False, True)]
 
 
-def test_what_the_operator_gives_of_k0s_yaml_is_merged_in_key_by_key() -> None:
+def test_k0s_config_is_merged_into_k0s_yaml_key_by_key() -> None:
     config = {"spec": {"api": {"port": 6444, "sans": ["only.example"]}, "network": {"kuberouter": {"mtu": 1400}}}}
     plan = NodePlan(Role.MASTER, "a", Attachment(node_ip="10.1.0.7"))
     launch = launch_of(plan, ControllerSettings(config=config), WorkerSettings())
@@ -129,13 +129,13 @@ def test_what_the_operator_gives_of_k0s_yaml_is_merged_in_key_by_key() -> None:
     assert spec["network"]["kuberouter"] == {"metricsPort": 9090, "mtu": 1400}
 
 
-def test_what_k0s_yaml_is_given_is_not_shown() -> None:
+def test_the_settings_repr_hides_k0s_config() -> None:
     settings = ControllerSettings.checked({"config": {"spec": {"password": "hidden"}}})
     assert settings.config == {"spec": {"password": "hidden"}}
     assert "hidden" not in repr(settings)
 
 
-def test_what_all_masters_must_agree_on_is_the_same_on_all(make_token: Make) -> None:
+def test_the_cluster_wide_parts_of_k0s_yaml_are_equal_on_all_masters(make_token: Make) -> None:
     join = Join("https://10.1.0.1:6443", SecretStr(make_token("controller-bootstrap", "https://10.1.0.1:9443")))
     specs = []
     for plan in (

@@ -38,7 +38,7 @@ LOST_LEASE = 'time="2026-12-26 05:56:44" level=error msg="Lost the controller le
 
 
 @pytest.mark.parametrize("then", [START, "Started k0sworker.service - k0s (worker), run by Kairos."])
-def test_what_was_before_a_start_is_forgotten(then: str) -> None:
+def test_errors_before_a_restart_are_ignored(then: str) -> None:
     assert JOURNAL.last_complaint(REFUSED) is not None
     assert JOURNAL.last_complaint(f"{REFUSED}\n{then}") is None
 
@@ -60,24 +60,24 @@ def test_an_error_that_waiting_does_not_fix_gets_advice(line: str, advice: str) 
     assert advice in complaint.message
 
 
-def test_the_lines_of_a_healthy_node_are_no_complaint() -> None:
+def test_the_log_of_a_healthy_node_reports_no_error() -> None:
     joined = f"{WORKER_REFUSED}\n{_line('info', 'Successfully bootstrapped client configuration')}"
     for log in (ETCD_WARNING, LOST_LEASE, joined):
         assert JOURNAL.last_complaint(log) is None
 
 
-def test_another_error_is_reported_but_no_failure() -> None:
+def test_a_temporary_error_is_reported_but_is_not_a_failure() -> None:
     slow = JOURNAL.last_complaint(f"{START}\n{_line('error', 'failed to fetch: connection refused')}")
     assert slow
     assert not slow.is_hopeless
 
 
-def test_k0s_last_words_outrank_later_errors() -> None:
+def test_a_fatal_error_takes_precedence_over_later_errors() -> None:
     complaint = JOURNAL.last_complaint("\n".join([START, "Error: the cause", _line("error", "a consequence")]))
     assert complaint
     assert complaint.message == "k0s says: the cause"
 
 
-def test_join_tokens_are_blotted_out_though_nobody_named_them() -> None:
+def test_unknown_join_tokens_are_redacted_by_pattern() -> None:
     text = "H4sIAAAAAAAAA0yPQW7CMBRE abcdef.0123456789abcdef and https://10.1.0.2:6443"
     assert JOURNAL.blotted(text, []) == "… … and https://10.1.0.2:6443"

@@ -1,4 +1,4 @@
-"""What each role runs in each network, with and without a database, and under the operator's overrides.
+"""The k0s command line for each role and network, with and without a database, and with user overrides.
 
 Regenerate with: python plugins/engine_k0s/tests/test_matrix.py
 """
@@ -91,7 +91,7 @@ def cases() -> Iterator[tuple[str, NodePlan, ControllerSettings, WorkerSettings]
 
 
 def described_with_files(launch: Launch) -> str:
-    """Write a launch down, with the files that k0s is to read at its start."""
+    """Describe a launch as text, with the files that k0s reads at startup."""
     lines = []
     if launch.token:
         lines.append(f"{launch.token.path} {launch.token.mode:o}: {_unpacked(launch.token.content)}")
@@ -102,7 +102,7 @@ def described_with_files(launch: Launch) -> str:
 
 
 def _unpacked(token: str) -> str:
-    """Return what a token says; compressed bytes depend on the version of zlib."""
+    """Return the content of a token; the compressed bytes depend on the zlib version."""
     if not token.startswith("H4sI"):
         return token
     document = yaml.safe_load(gzip.decompress(base64.b64decode(token)))
@@ -112,9 +112,9 @@ def _unpacked(token: str) -> str:
 CASES = {name: (plan, controller, worker) for name, plan, controller, worker in cases()}
 
 
-def test_the_matrix_is_as_it_was() -> None:
+def test_all_launches_match_the_golden_file() -> None:
     found = table(CASES, launch_of, described_with_files)
-    assert found == GOLDEN.read_text(), "regenerate as the head of this file says, and read the difference"
+    assert found == GOLDEN.read_text(), "regenerate (see the module docstring) and review the diff"
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -123,7 +123,7 @@ def test_no_secret_is_in_the_arguments_or_a_repr(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_k0s_takes_every_argument_and_one_source_of_a_token(name: str) -> None:
+def test_k0s_accepts_every_generated_argument_and_gets_at_most_one_token(name: str) -> None:
     launch = launch_of(*CASES[name])
     options = parse(launch.role, launch.arguments[1:])
     sources = [bool(options.words), bool(options.value("token-file"))]

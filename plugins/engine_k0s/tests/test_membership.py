@@ -57,7 +57,9 @@ async def test_a_first_master_that_lost_its_data_rejoins_after_the_advised_comma
     assert authority_of(_token(await engines[0].status())) == authority_of(_token(status))
 
 
-async def test_a_lone_master_that_lost_its_data_starts_no_cluster_until_told_to(machine: Make) -> None:
+async def test_a_single_master_that_lost_its_data_creates_no_cluster_until_the_tokens_file_is_deleted(
+    machine: Make,
+) -> None:
     alone = machine("alone")
     engine, before = await begun(alone, role=Role.MASTER)
     await _lose_data(alone, engine)
@@ -73,7 +75,7 @@ async def test_a_lone_master_that_lost_its_data_starts_no_cluster_until_told_to(
     assert authority_of(_token(after)) != authority_of(token_for("controller", before.token))
 
 
-async def test_the_tokens_of_an_expelled_master_are_rejected_and_status_says_why(machine: Make) -> None:
+async def test_the_tokens_of_a_removed_master_are_rejected_and_status_says_why(machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, join = await begun(first)
     departed = first.join(await (await joined(second, Role.HA, join)).status())

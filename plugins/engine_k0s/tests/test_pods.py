@@ -49,7 +49,9 @@ def test_each_address_family_has_its_range() -> None:
         (("--enable-worker=false",), {}),
     ],
 )
-def test_pods_that_take_another_path_are_left_alone(args: tuple[str, ...], network: dict[str, Any]) -> None:
+def test_no_pod_networks_are_reported_if_pod_traffic_is_not_routed_through_the_vpn(
+    args: tuple[str, ...], network: dict[str, Any]
+) -> None:
     assert _reported(MASTER, *args, **network) == PodNetworks()
 
 

@@ -1,4 +1,4 @@
-"""Which ports k0s needs, and who may hold them."""
+"""The ports that k0s needs, and conflicts with other processes."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ def numbers(plan: NodePlan, **settings: object) -> list[int]:
 
 
 @pytest.mark.parametrize("role", [Role.MASTER, Role.CLUSTER_INIT, Role.HA])
-def test_a_master_needs_those_of_a_controller_and_of_a_node(role: Role) -> None:
+def test_a_master_needs_the_controller_and_kubelet_ports(role: Role) -> None:
     plan = replace(MASTER, role=role, join=JOIN if role is Role.HA else None)
     assert numbers(plan) == EVERYTHING
 
 
-def test_a_worker_needs_that_of_the_kubelet() -> None:
+def test_a_worker_needs_only_the_kubelet_port() -> None:
     assert numbers(WORKER) == [10250]
     assert numbers(WORKER, args=("--kubelet-extra-args=--port=11250",)) == [11250]
 
 
-def test_without_etcd_its_ports_are_not_needed_and_the_configuration_moves_others() -> None:
+def test_an_external_database_needs_no_etcd_ports_and_k0s_config_changes_the_ports() -> None:
     without = [6443, 8132, 9443, 10250]
     assert numbers(replace(MASTER, datastore=SecretStr("mysql://db/k0s"))) == without
     assert numbers(MASTER, args=("--single",)) == [2379, 2380, 6443, 10250]
@@ -56,7 +56,7 @@ def test_the_firewall_advice_has_the_ports_between_nodes_and_the_ranges() -> Non
     assert calico.preview(WORKER).inbound.ports == ("10250/tcp", "4789/udp")
 
 
-def test_a_port_that_another_process_holds_is_wrong_until_the_role_needs_it_no_more(tmp_path: Path) -> None:
+def test_a_port_conflict_is_an_error_only_for_a_role_that_the_node_may_run(tmp_path: Path) -> None:
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         held.listen()

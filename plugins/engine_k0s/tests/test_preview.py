@@ -26,7 +26,7 @@ def test_each_step_of_a_master_has_a_reason_and_secrets_are_hidden(role: Role) -
 
 
 @pytest.mark.parametrize("role", [Role.HA, Role.WORKER])
-def test_who_joins_is_shown_without_the_token_that_only_other_machines_know(role: Role) -> None:
+def test_a_joining_node_can_be_previewed_without_the_real_join_token(role: Role) -> None:
     join = Join("https://<the address of a master>:6443", SecretStr("<sealed to this node>"))
     preview = K0sEngine().preview(NodePlan(role, "edge-7", Attachment("kairos0", "10.1.0.7"), join=join))
     texts = [step.text for step in preview.steps]

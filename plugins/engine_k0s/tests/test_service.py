@@ -1,4 +1,4 @@
-"""k0s' service as an operator handles it, in a process that has applied nothing."""
+"""Controlling the k0s service from a process that has not applied a plan, as `kairos engine` does."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ def left(tmp_path: Path) -> Left:
     return Left(K0sEngine, HOME, tmp_path)
 
 
-async def test_where_nothing_was_applied_there_is_no_service(left: Left) -> None:
+async def test_there_is_no_service_before_the_first_apply(left: Left) -> None:
     await check_no_service(left)
 
 
-async def test_its_log_shows_neither_tokens_nor_logins(left: Left) -> None:
+async def test_the_service_log_hides_tokens_and_logins(left: Left) -> None:
     launch = Launch("k0sworker", ("worker",), {"K0S_TOKEN": SecretStr("my-own-secret")})
     lines = {
         "joining with my-own-secret": "joining with …",
@@ -38,17 +38,17 @@ async def test_its_log_shows_neither_tokens_nor_logins(left: Left) -> None:
     await check_log(left, launch.definition, lines)
 
 
-async def test_how_it_does_is_told_from_the_disk_by_who_has_applied_nothing(left: Left) -> None:
+async def test_the_status_is_read_from_disk_without_a_prior_apply(left: Left) -> None:
     launch = Launch("k0scontroller", ("controller",), {"K0S_TOKEN": SecretStr("hush-hush")})
     record = {"data_directory": launch.data_directory, "health_port": 10248}
     log = "Error: cannot start with hush-hush\n"
     await check_end_is_told(left, launch.definition, log, "k0s has ended; k0s says: cannot start with …", **record)
 
 
-async def test_what_somebody_has_stopped_is_no_failure(left: Left) -> None:
+async def test_a_manually_stopped_service_is_not_a_failure(left: Left) -> None:
     launch = Launch("k0sworker", ("worker",), {})
     await check_stop_is_told(left, launch.definition, data_directory="/var/lib/k0s", health_port=10248)
 
 
-async def test_a_record_that_is_damaged_is_a_failure(left: Left) -> None:
+async def test_a_damaged_state_file_is_a_failure(left: Left) -> None:
     await check_damaged_record(left)

@@ -17,24 +17,24 @@ from kairos_core import EngineError, SecretStr
 Make = Callable[..., str]
 
 
-def test_one_join_token_carries_both_and_each_role_takes_its_own() -> None:
+def test_one_join_token_contains_the_controller_and_worker_tokens() -> None:
     joined = format_tokens({"worker": "w", "controller": "c"})
     assert (token_for("controller", joined), token_for("worker", joined)) == ("c", "w")
     assert json.loads(joined.get_secret_value()) == {"controller": "c", "worker": "w"}
 
 
-def test_where_no_further_master_can_join_there_is_a_token_for_workers_alone() -> None:
+def test_a_worker_only_join_token_cannot_join_a_controller() -> None:
     joined = format_tokens({"worker": "w"})
     assert token_for("worker", joined) == "w"
     with pytest.raises(EngineError, match="no part for a controller"):
         token_for("controller", joined)
 
 
-def test_a_plain_token_of_k0s_is_taken_for_either_role() -> None:
+def test_a_plain_k0s_token_is_accepted_for_either_role() -> None:
     assert token_for("worker", SecretStr("H4sIAA\n")) == "H4sIAA"
 
 
-def test_another_host_keeps_port_user_secret_and_authority(make_token: Make) -> None:
+def test_changing_the_host_of_a_token_keeps_its_port_credentials_and_ca(make_token: Make) -> None:
     token = make_token("controller-bootstrap", "https://10.1.0.1:9443")
     changed = with_host(token, "10.1.0.2")
     document = yaml.safe_load(gzip.decompress(base64.b64decode(changed)))
@@ -55,15 +55,15 @@ def test_equal_tokens_give_equal_files_at_any_time(make_token: Make, monkeypatch
 @pytest.mark.parametrize(
     ("token", "why"),
     [
-        ("K10f00d::server:secret", "none of k0s"),
+        ("K10f00d::server:secret", "not a k0s token"),
         ("AAAA", "not gzipped"),
         (base64.b64encode(gzip.compress(b"secret: [", mtime=0)).decode(), "not YAML"),
         (base64.b64encode(gzip.compress(b"clusters: 1", mtime=0)).decode(), "no kubeconfig"),
         (base64.b64encode(gzip.compress(b"a" * MAX_TOKEN * 20, mtime=0)).decode(), "larger than"),
-        (base64.b64encode(gzip.compress(b"\xff\xfe", mtime=0)).decode(), "no kubeconfig"),
+        (base64.b64encode(gzip.compress(b"\xff\xfe", mtime=0)).decode(), "not a kubeconfig"),
     ],
 )
-def test_what_is_no_token_of_k0s_is_refused_with_the_reason_and_not_shown(token: str, why: str) -> None:
+def test_an_invalid_token_is_rejected_with_the_reason_and_not_shown(token: str, why: str) -> None:
     with pytest.raises(EngineError, match=why) as caught:
         with_host(token, "10.1.0.2")
     assert "secret" not in str(caught.value)
@@ -72,7 +72,7 @@ def test_what_is_no_token_of_k0s_is_refused_with_the_reason_and_not_shown(token:
 
 
 @given(st.text(max_size=60))
-def test_any_text_is_read_or_refused(text: str) -> None:
+def test_any_token_text_is_parsed_or_raises_engine_error(text: str) -> None:
     with suppress(EngineError):
         with_host(text, "h")
     with suppress(EngineError):

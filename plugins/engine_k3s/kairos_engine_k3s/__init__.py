@@ -9,7 +9,7 @@ __all__ = ["AgentSettings", "K3sEngine", "ServerSettings"]
 
 @hookimpl
 def register_engine(register: Register[Engine]) -> None:
-    """Offer the engine "k3s", configured by the blocks `k3s` and `k3s-agent`."""
+    """Register the engine "k3s", configured by the sections `k3s` and `k3s-agent`."""
     register(
         "k3s", K3sEngine, settings={"k3s": ServerSettings, "k3s-agent": AgentSettings}, services=("k3s", "k3s-agent")
     )

@@ -18,23 +18,23 @@ from kairos_engine_k3s.release import Assets, parse_sums
 
 
 def program_in(source: Path | None, assets: Assets) -> Path | None:
-    """Return the k3s program at `k3s.install.source`: that file, or one in that directory. None if there is none."""
+    """Return the k3s binary at `k3s.install.source`, which is a file or a directory; None if there is none."""
     if source is None or not source.is_dir():
         return source
     return next((source / name for name in (assets.program, "k3s") if (source / name).is_file()), None)
 
 
 def images_in(source: Path | None, assets: Assets) -> Path | None:
-    """Return the archive of images in the directory `k3s.install.source`, None if it has none."""
+    """Return the image archive in the directory `k3s.install.source`, or None."""
     if source is None or not source.is_dir():
         return None
     return next((source / name for name in assets.images if (source / name).is_file()), None)
 
 
 def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Event) -> None:
-    """Copy a file of a k3s release to a draft. The draft is then on the disk; after an error there is none.
+    """Copy a k3s release file to the temporary file `draft` and sync it to disk. On error, `draft` is deleted.
 
-    A checksum file beside the original is honoured. Raises UnfitError for a damaged one, EngineError otherwise.
+    Verifies the checksum if a checksum file is next to the original. Raises UnfitError on a mismatch, else EngineError.
     """
     expected = _expected(file, assets)
     try:
@@ -59,9 +59,9 @@ def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Ev
 
 
 def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, stopped: threading.Event) -> None:
-    """Put an archive of images where k3s imports it, and remove the archive of another release that we put there.
+    """Copy an image archive to k3s' import directory, and remove the archive that Kairos copied for another release.
 
-    An archive of the same name that the operator put there stays. Raises EngineError.
+    An archive of the same name that the administrator put there is kept. Raises EngineError.
     """
     target = f"{data_directory}/agent/images/{archive.name}"
     ours, path = disk.state().images, disk.path(target)
@@ -82,7 +82,7 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
 
 
 def _is_same(archive: Path, copy: Path) -> bool:
-    """Say whether two archives have one size and time: by these k3s itself decides which archives to import again."""
+    """Return True if two archives have the same size and mtime, the test by which k3s skips an import."""
     one, other = archive.stat(), copy.stat()
     return (one.st_size, one.st_mtime_ns) == (other.st_size, other.st_mtime_ns)
 
@@ -103,7 +103,7 @@ def _copy(file: Path, draft: Path, stopped: threading.Event) -> str:
     with open(descriptor, "wb") as output, file.open("rb") as original:
         while chunk := original.read(1 << 20):
             if stopped.is_set():
-                raise EngineError("the copy was stopped with the agent.")
+                raise EngineError("the copy was cancelled because the agent is stopping.")
             digest.update(chunk)
             output.write(chunk)
         output.flush()

@@ -1,4 +1,4 @@
-"""k3s' arguments as values: parsed, merged flag by flag, freed of secrets. Pure."""
+"""Parses and merges k3s arguments, and separates the secrets from them. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kairos_engine_k3s.flags import ADDING, SECRET, SHORT, SWITCHES
 
 
 def _split(word: str) -> tuple[str, str, str]:
-    """Split a flag into its name, the equals sign and its value; to Go's flag package one dash and two are alike."""
+    """Split a flag into name, equals sign and value. Go's flag package treats one dash and two alike."""
     name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
     return SHORT.get(name, name), equals, value
 
@@ -18,7 +18,7 @@ _COMMAND_LINE = CommandLine(SWITCHES, ADDING, _split, no_value=("--",))
 
 
 def parse_arguments(items: Iterable[str]) -> tuple[Argument, ...]:
-    """Read an operator's arguments: `--flag=value`, `--flag value` in one item or two, `-f`, `--switch`.
+    """Parse the user's arguments: `--flag=value`, `--flag value` in one item or two, `-f`, `--switch`.
 
     Items are split into words as a shell does. Raises ValueError for an unclosed quote.
     """
@@ -26,12 +26,12 @@ def parse_arguments(items: Iterable[str]) -> tuple[Argument, ...]:
 
 
 def merge_arguments(ours: Sequence[Argument], theirs: Sequence[Argument]) -> tuple[Argument, ...]:
-    """Merge our flags with the operator's: the operator's replaces ours, except where the values add up."""
+    """Merge Kairos' flags with the user's. The user's flag wins, except that repeatable flags are combined."""
     return _COMMAND_LINE.merge(ours, theirs)
 
 
 def without_overridden(ours: Iterable[Argument], theirs: Iterable[Argument]) -> list[Argument]:
-    """Return our arguments without those that the operator gives elsewhere, except where the values add up."""
+    """Return Kairos' arguments without those that the user sets elsewhere; repeatable flags are kept."""
     given = {argument.name for argument in theirs} - ADDING
     return [argument for argument in ours if argument.name not in given]
 

@@ -1,4 +1,4 @@
-"""The program k3s: finds it, asks its version, puts a draft of it into its place, and links kubectl to it."""
+"""Finds the k3s binary, reads its version, installs it, and links kubectl to it."""
 
 from __future__ import annotations
 
@@ -17,39 +17,39 @@ PLACES = (PROGRAM, "/usr/bin/k3s", "/opt/bin/k3s")
 
 KUBECTL = "/usr/local/bin/kubectl"
 _OUR_LINK = "./k3s"
-"""The target of our link. This spelling tells it from a link made by hand or by k3s' installer (`k3s`)."""
+"""The target of Kairos' kubectl link. The `./` distinguishes it from a link made by hand or by k3s' installer."""
 
 MISSING = (
-    "k3s is not installed on this machine, and nothing says where to get it. Put the k3s binary into /usr/local/bin; "
+    "k3s is not installed on this machine, and no source is configured. Put the k3s binary into /usr/local/bin; "
     "or set k3s.install.version or k3s.install.channel to download it (k3s.install.url names a mirror); or set "
     "k3s.install.source to a k3s binary or to a directory that holds one (see https://github.com/k3s-io/k3s/releases)."
 )
 
 
 VERSION_TIMEOUT = 20.0
-"""Seconds that k3s has to tell its version; a busy small machine needs some to read a program of 70 MB."""
+"""Timeout for `k3s --version`, in seconds. A small, busy machine needs several to load the 70 MB binary."""
 
 
 class UnfitError(EngineError):
-    """The file is not the wanted k3s, and its source has no better one a second later."""
+    """The file is damaged or is not the requested k3s, so an immediate retry would not help."""
 
 
 def find_program(root: Path) -> str | None:
-    """Return the path of k3s; under another root than / only that root is searched."""
+    """Return the path of the k3s binary. If `root` is not /, search only below `root`."""
     return locate_program("k3s", PLACES, root)
 
 
 async def program_version(program: str) -> str:
-    """Return the version that k3s tells of itself. Raises EngineError.
+    """Return the version that `k3s --version` prints. Raises EngineError.
 
-    Its first line is `NAME version v1.35.1+k3s1 (c5b15879)`, with the name that the file has at this moment.
+    The first line is `NAME version v1.35.1+k3s1 (c5b15879)`, where NAME is the current file name.
     """
     _, output = await run_program(program, "--version", timeout=VERSION_TIMEOUT)
     return _version_in(output) or "unknown"
 
 
 def told_version(program: str) -> str:
-    """Return the version that k3s tells of itself, outside of an event loop; nothing when it cannot tell."""
+    """Return the version that `k3s --version` prints, or "" on failure. Blocking."""
     try:
         done = subprocess.run(
             [program, "--version"], capture_output=True, text=True, timeout=VERSION_TIMEOUT, check=True
@@ -64,10 +64,10 @@ def _version_in(output: str) -> str:
 
 
 def put_program(draft: Path, disk: Disk) -> str:
-    """Move a verified draft within its directory to PROGRAM, in one step; return the path. Raises EngineError.
+    """Atomically rename the verified file `draft` to PROGRAM, and return the path. Raises EngineError.
 
-    The operator's own k3s is kept beside it, and comes back when ours is removed. A running k3s is restarted: the
-    record then says that no service runs from these files.
+    A k3s that the administrator installed is backed up, and restored when ours is removed. The saved state is marked as
+    not running, so that a running k3s is restarted.
     """
     target = disk.path(PROGRAM)
     try:
@@ -90,7 +90,7 @@ def link_kubectl(disk: Disk) -> None:
 
 
 def unlink_kubectl(disk: Disk) -> None:
-    """Remove the link that `link_kubectl` made; any other kubectl stays. Raises EngineError."""
+    """Remove the link that `link_kubectl` created, but no other kubectl. Raises EngineError."""
     link = disk.path(KUBECTL)
     if link.is_symlink() and os.readlink(link) == _OUR_LINK:
         disk.remove(KUBECTL)

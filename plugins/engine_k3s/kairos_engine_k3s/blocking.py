@@ -1,4 +1,4 @@
-"""Runs blocking work in a thread beside the event loop, so that it can be stopped and never delays the agent's end."""
+"""Runs blocking work in a daemon thread, so that it can be cancelled and never delays the agent's shutdown."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ T = TypeVar("T")
 
 
 async def in_thread(work: Callable[[threading.Event], T]) -> T:
-    """Run work in a thread of its own; return its result or raise its exception.
+    """Run `work` in a new thread; return its result or raise its exception.
 
-    The event is set when no caller waits any more: the work should end then. Why not `asyncio.to_thread`: an agent
-    that ends waits for its threads, and a server that is silent may hold one up for a minute.
+    The event is set when the caller stops waiting, and `work` should then return. `asyncio.to_thread` does not fit: the
+    agent would wait for its threads on exit, and an unresponsive server can block one for a minute.
     """
     loop, stopped = asyncio.get_running_loop(), threading.Event()
     outcome: asyncio.Future[T] = loop.create_future()
 
-    def tell(settle: Callable[[Any], None], value: Any) -> None:
+    def deliver(settle: Callable[[Any], None], value: Any) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed
             loop.call_soon_threadsafe(lambda: None if outcome.done() else settle(value))
 
@@ -28,9 +28,9 @@ async def in_thread(work: Callable[[threading.Event], T]) -> T:
         try:
             result = work(stopped)
         except BaseException as error:
-            tell(outcome.set_exception, error)
+            deliver(outcome.set_exception, error)
         else:
-            tell(outcome.set_result, result)
+            deliver(outcome.set_result, result)
 
     threading.Thread(target=run, name="k3s-install", daemon=True).start()
     try:

@@ -1,4 +1,4 @@
-"""Settings that make k3s refuse to start, or run without a feature: `kairos doctor` names them beforehand.
+"""`kairos doctor` checks for settings that stop k3s from starting or disable a feature.
 
 Source: docs.k3s.io, cli/server ("Critical Configuration Values") and installation/registry-mirror; kubernetes.io,
 reference/config-api/kubelet-config (failCgroupV1).
@@ -23,11 +23,11 @@ _OURS = ("token", "server", "cluster-init", "node-name", "node-ip", "flannel-ifa
 _RANGES = {"cluster-cidr": "10.42.0.0/16", "service-cidr": "10.43.0.0/16"}
 _KUBE_VIP_SERVICES = re.compile(r"""name: svc_enable\s+value: ["']true""")
 _WITHOUT_CGROUP_V1 = 35
-"""The minor version of Kubernetes whose kubelet no longer starts on cgroup v1 unless it is told to."""
+"""The first Kubernetes minor version whose kubelet refuses to start on cgroup v1 by default."""
 
 
 def advise(root: Path, launches: Sequence[Launch], version: Callable[[], str]) -> Iterator[Finding]:
-    """Yield findings about the settings of these launches; `version` returns that of k3s, and is called if needed."""
+    """Yield findings about the k3s settings. `version` returns the k3s version, and is called only if needed."""
     yield from _replaced(launches)
     yield from _removed(launches)
     yield from _ranges(launches)
@@ -42,8 +42,8 @@ def _replaced(launches: Sequence[Launch]) -> Iterator[Finding]:
     configured = set(map(_name, chain.from_iterable(launch.configured for launch in launches)))
     names = [name for name in _OURS if name in configured]
     if names:
-        message = f"config.yaml sets {', '.join(names)}: that counts, in place of what Kairos would give"
-        yield Finding("k3s' own file", Severity.NOTE, message, "remove these keys there, unless you mean them")
+        message = f"config.yaml sets {', '.join(names)}, which overrides the values from Kairos"
+        yield Finding("k3s' own file", Severity.NOTE, message, "remove these keys unless this is intended")
 
 
 def _removed(launches: Sequence[Launch]) -> Iterator[Finding]:
@@ -51,7 +51,7 @@ def _removed(launches: Sequence[Launch]) -> Iterator[Finding]:
     given |= {"cluster-secret" for launch in launches if "K3S_CLUSTER_SECRET" in launch.environment}
     for name, remedy in REMOVED.items():
         if name in given:
-            yield Finding("k3s flags", Severity.NOTE, f"today's k3s has no --{name} any more", remedy)
+            yield Finding("k3s flags", Severity.NOTE, f"current k3s releases no longer have --{name}", remedy)
 
 
 def _ranges(launches: Sequence[Launch]) -> Iterator[Finding]:
@@ -59,8 +59,10 @@ def _ranges(launches: Sequence[Launch]) -> Iterator[Finding]:
     for name, texts in given.items():
         wrong = [text for text in sorted(texts - {""}) if not all(map(is_network, text.split(",")))]
         if wrong:
-            remedy = f"write a network, such as {_RANGES[name]}"
-            yield Finding("k3s flags", Severity.WRONG, f"--{name}={wrong[0]} is no network: k3s will not start", remedy)
+            remedy = f"use a CIDR such as {_RANGES[name]}"
+            yield Finding(
+                "k3s flags", Severity.WRONG, f"--{name}={wrong[0]} is not a valid CIDR: k3s will not start", remedy
+            )
 
 
 def _families(launches: Sequence[Launch]) -> Iterator[Finding]:
@@ -83,7 +85,7 @@ def _load_balancers(launches: Sequence[Launch]) -> Iterator[Finding]:
 
 
 def is_network(text: str) -> bool:
-    """Say whether k3s takes a text for a range of addresses. An address inside it will do (Go, net.ParseCIDR)."""
+    """Return True if k3s accepts the text as a CIDR. Host bits may be set (Go, net.ParseCIDR)."""
     try:
         ip_network(text, strict=False)
     except ValueError:
@@ -115,14 +117,14 @@ def _cgroups(root: Path, launches: Sequence[Launch], version: Callable[[], str])
     if (root / "sys/fs/cgroup/cgroup.controllers").exists() or not (root / "sys/fs/cgroup").exists():
         return
     is_allowed = all(component_value(each.effective, "kubelet-arg", "fail-cgroupv1") == "false" for each in launches)
-    told = version() if launches and not is_allowed else ""
-    minor = re.match(r"v1\.(\d+)\.", told)
+    found = version() if launches and not is_allowed else ""
+    minor = re.match(r"v1\.(\d+)\.", found)
     if minor and int(minor[1]) >= _WITHOUT_CGROUP_V1:
         remedy = (
             "boot with systemd.unified_cgroup_hierarchy=1, or set --kubelet-arg=fail-cgroupv1=false in k3s.args and "
             "k3s-agent.args"
         )
-        yield Finding("cgroup v1", Severity.WRONG, f"k3s {told} does not run on a machine with cgroup v1", remedy)
+        yield Finding("cgroup v1", Severity.WRONG, f"k3s {found} does not run on a machine with cgroup v1", remedy)
 
 
 def _name(text: str) -> str:

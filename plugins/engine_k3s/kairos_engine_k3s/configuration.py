@@ -1,7 +1,7 @@
-"""k3s' own configuration file: its keys become flags. They count as the operator's, and beat the environment.
+"""Reads k3s' own config.yaml as flags. They count as user settings, and override the environment.
 
 Source: docs.k3s.io, installation/configuration, and k3s-io/k3s pkg/configfilearg/parser.go: the files of config.yaml.d
-come after config.yaml, by their names; a key replaces that of an earlier file, or adds to it where it ends with a plus.
+are read after config.yaml, sorted by name; a key replaces an earlier one, or appends to it if it ends with a plus.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ USUAL = "/etc/rancher/k3s/config.yaml"
 
 
 def read_configuration(disk: Disk, block: ServiceSettings) -> tuple[Argument, ...]:
-    """Return the flags in k3s' configuration files. A file that only root may read counts as empty for other users.
+    """Return the flags in k3s' configuration files. A file that this user cannot read counts as empty.
 
-    `block` may name another file than the usual one. Raises EngineError for a file that is no YAML.
+    `block` may set another path than the default. Raises EngineError for invalid YAML.
     """
     main = disk.path(_file_of(block))
-    folder = main.with_name(f"{main.name}.d")
+    directory = main.with_name(f"{main.name}.d")
     try:
-        parts = sorted(path for path in folder.iterdir() if path.suffix.lower() in (".yaml", ".yml"))
-    except OSError:  # there is none
+        parts = sorted(path for path in directory.iterdir() if path.suffix.lower() in (".yaml", ".yml"))
+    except OSError:  # no such directory
         parts = []
     return merged_flags(_mapping(file) for file in (main, *parts))
 
@@ -56,9 +56,9 @@ def _mapping(file: Path) -> Mapping[str, Any]:
     except OSError:
         return {}
     except (yaml.YAMLError, UnicodeDecodeError):
-        raise EngineError(f"{file} is no YAML, and k3s would not start with it. Mend or remove it.") from None
+        raise EngineError(f"{file} is not valid YAML, so k3s would not start. Fix or remove it.") from None
     if not isinstance(document, dict):
-        raise EngineError(f"{file} holds no keys with values, and k3s would not start with it. Mend or remove it.")
+        raise EngineError(f"{file} is not a YAML mapping, so k3s would not start. Fix or remove it.")
     return {str(key): value for key, value in document.items()}
 
 

@@ -1,7 +1,7 @@
-"""Tells a crash loop by how long k3s runs. Pure.
+"""Detects a crash loop from how long k3s runs. Pure.
 
-The log does not always tell it: a k3s that the kernel kills has no last words. Nor does Kubernetes, which calls a node
-ready for 50 s after its kubelet has last reported, so a k3s that ends a moment after that report looks well each time.
+The log is not enough: k3s logs nothing when the kernel kills it. Nor is the node's status: Kubernetes reports a node as
+ready for 50 s after the kubelet's last report, so a k3s that crashes just after each report always looks healthy.
 """
 
 from __future__ import annotations
@@ -9,18 +9,18 @@ from __future__ import annotations
 from collections import deque
 
 STEADY = 60.0
-"""Seconds after which a run counts as good. Raising it notices slower loops, and calls a mended k3s ready later."""
+"""Seconds after which a run counts as stable. A higher value detects slower loops, but reports recovery later."""
 
 SHORT_RUNS = 2
-"""Short runs in a row that make a loop. Lowering it takes a single kill for one."""
+"""Consecutive short runs that count as a crash loop. With a lower value, a single kill would count."""
 
 MARGIN = 5.0
-"""Seconds that a run must last beyond one and a half times the short ones. Runs differ, and the agent looks at a ready
-k3s only every 3 s. Raising it calls a mended k3s ready later."""
+"""After a crash loop, k3s must run for 1.5 times the short runs plus this many seconds. Run times vary, and the agent
+checks a ready k3s only every 3 s. A higher value reports recovery later."""
 
 
 class CrashLoop:
-    """The lengths of the last runs of one program, as far as they were seen."""
+    """Tracks the observed durations of a process's last runs to detect a crash loop."""
 
     def __init__(self) -> None:
         self._began: float | None = None
@@ -29,11 +29,11 @@ class CrashLoop:
     def note_running(self, now: float) -> None:
         if self._began is None:
             self._began = now
-        elif now - self._began >= self._trial():
+        elif now - self._began >= self._stable_after():
             self._short.clear()
 
     def note_ended(self, now: float) -> None:
-        """Note that the program does not run, though nobody has stopped it."""
+        """Record that the process has exited without being stopped on purpose."""
         if self._began is None:
             return
         length, self._began = now - self._began, None
@@ -44,8 +44,8 @@ class CrashLoop:
 
     @property
     def is_on(self) -> bool:
-        """Whether the last runs were short, and the present one has not yet outlasted them."""
+        """True if the last runs were short and the current run has not yet lasted clearly longer."""
         return len(self._short) == SHORT_RUNS
 
-    def _trial(self) -> float:
+    def _stable_after(self) -> float:
         return min(STEADY, 1.5 * max(self._short) + MARGIN) if self.is_on else STEADY

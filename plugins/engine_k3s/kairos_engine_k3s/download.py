@@ -1,6 +1,6 @@
-"""Downloads from k3s' releases or a mirror: a checksum file, the version of a channel, the program. Blocking.
+"""Downloads the k3s binary, checksum files and channel versions from k3s' releases or a mirror. Blocking.
 
-Imported only where something is fetched: an agent holds no HTTP client otherwise. urllib honours HTTPS_PROXY,
+Imported only when needed, so that an agent does not otherwise load an HTTP client. urllib honours HTTPS_PROXY,
 HTTP_PROXY and NO_PROXY.
 """
 
@@ -28,16 +28,16 @@ from kairos_engine_k3s.progress import Progress
 from kairos_engine_k3s.release import parse_channel
 
 LARGEST = 512 << 20
-"""Greatest size of a program in bytes; k3s has 70 MB. Stops a wrong or hostile server from filling the disk."""
+"""Maximum size of the binary in bytes; k3s has 70 MB. Stops a wrong or hostile server from filling the disk."""
 
 LARGEST_TEXT = 64 << 10
-"""Greatest size of a checksum file in bytes; k3s' have 300. Stops a wrong URL from filling the memory."""
+"""Maximum size of a checksum file in bytes; real ones have 300. Stops a wrong URL from filling the memory."""
 
 TEXT_TIME = 60.0
-"""Seconds for a short text, all tries together. Stops a server that sends a byte now and then."""
+"""Time limit for a small text file in seconds, including retries. Stops a server that sends very slowly."""
 
-_BUSY = (408, 425, 429)
-"""HTTP status codes that may be gone a second later, as may all from 500. Source: RFC 9110 and 6585."""
+_RETRIED_CODES = (408, 425, 429)
+"""HTTP status codes that are retried, in addition to 500 and above. Source: RFC 9110 and 6585."""
 
 _log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -47,9 +47,9 @@ T = TypeVar("T")
 class Patience:
     """The time limits of a download, in seconds.
 
-    `silence`: without a byte; raising it delays a new try. `total`: for one file, all tries together. 30 minutes are
-    enough for k3s at 40 kB/s; on a slower line the operator gets an error, and the next download goes on where this one
-    ended. `pauses`: between tries; more of them survive longer outages before that error.
+    `silence`: the read timeout. `total`: the limit for one file, including retries. 30 minutes are enough for k3s at 40
+    kB/s; on a slower link the download fails, and the next one resumes it. `pauses`: the delays between retries; more
+    of them survive longer outages.
     """
 
     silence: float = 20.0
@@ -58,15 +58,15 @@ class Patience:
 
 
 class Downloader:
-    """Downloads files until `stopped` is set. `advice` ends each error that no second try mends: the operator's remedy.
+    """Downloads files until `stopped` is set, and counts the received bytes in `progress`.
 
-    `progress` holds the bytes that have come.
+    The `advice` argument of each method is the suggested fix, which is appended to permanent errors.
     """
 
     def __init__(
         self, stopped: threading.Event, patience: Patience | None = None, progress: Progress | None = None
     ) -> None:
-        self._stopped, self._patience = stopped, patience or Patience()
+        self._stopped, self._timeouts = stopped, patience or Patience()
         self._progress = progress or Progress("")
 
     def text(self, url: str, advice: str) -> str:
@@ -76,58 +76,55 @@ class Downloader:
             with self._opened(url, advice, _Redirects()) as response:
                 return self._short(url, response, deadline)
 
-        return self._persist(url, attempt, TEXT_TIME)
+        return self._retry(url, attempt, TEXT_TIME)
 
     def channel(self, url: str, advice: str) -> str:
-        """Return the current version of a release channel, without loading the page of that version.
-
-        Raises EngineError.
-        """
+        """Return the current version of a release channel without loading its release page. Raises EngineError."""
 
         def attempt(deadline: float) -> str:
             with self._opened(url, advice, _Redirects(to_version=True)) as response:
                 return response.headers["Location"] or self._short(url, response, deadline)
 
-        version = parse_channel(self._persist(url, attempt, TEXT_TIME))
+        version = parse_channel(self._retry(url, attempt, TEXT_TIME))
         if version is None:
-            raise EngineError(f"{url} names no version of k3s, neither by a redirect nor as its text. {advice}")
+            raise EngineError(f"{url} returned no k3s version, neither as a redirect nor as text. {advice}")
         return version
 
     def file(self, url: str, path: Path, digest: str, advice: str) -> None:
-        """Download a file into a part (mode 0600), from the byte where the last try ended, and verify its checksum.
+        """Download a file to `path` (mode 0600), resuming a partial download, and verify its checksum.
 
-        Raises UnfitError, and deletes the part, if its SHA-256 is not `digest`. Raises EngineError otherwise, and keeps
-        the part.
+        Raises UnfitError and deletes the file if its SHA-256 is not `digest`. Other errors raise EngineError and keep
+        the partial file.
         """
         with opened_part(path) as part:
             found = self._fetched(url, part, advice)
-            if found != digest and part.is_resumed:  # halves of two files, perhaps
+            if found != digest and part.is_resumed:  # the file may have changed on the server in between
                 part.restart()
                 found = self._fetched(url, part, advice)
             if found != digest:
                 part.discard()
                 raise UnfitError(
-                    f"{url} is damaged: the SHA-256 of what came is {found}, its checksum file says {digest}. "
-                    "It was deleted. Check the mirror, or whatever stands between it and this machine."
+                    f"{url} is damaged: its SHA-256 is {found}, its checksum file says {digest}. "
+                    "It was deleted. Check the mirror and any proxy in between."
                 )
             part.finish()
 
     def _fetched(self, url: str, part: Part, advice: str) -> str:
-        self._persist(url, lambda deadline: self._continue(url, part, deadline, advice))
+        self._retry(url, lambda deadline: self._continue(url, part, deadline, advice))
         return part.digest()
 
     def _continue(self, url: str, part: Part, deadline: float, advice: str) -> None:
         with self._opened(url, advice, _Redirects(), part.headers()) as response:
             if response.status == 416:
-                return  # there is no more; the checksum tells whether that is all
+                return  # nothing left to download; the checksum shows whether the file is complete
             if response.status != 206:
                 part.restart(response.headers["ETag"])
             elif not part.resume(response.headers["Content-Range"]):
                 part.restart()
-                raise _BrokenError("the server sent another part of the file than was asked for")
+                raise _TransientError("the server sent a different byte range than requested")
             length = _length(response) or 0
             if part.size + length > LARGEST:
-                raise EngineError(f"{url} has {length >> 20} MB, which is too much to be k3s. {advice}")
+                raise EngineError(f"{url} has {length >> 20} MB, which is too large for k3s. {advice}")
             check_room(part.path.parent, length)
             self._progress.done, self._progress.total = part.size, part.size + length if length else 0
             for chunk in self._chunks(response, deadline):
@@ -135,23 +132,23 @@ class Downloader:
                 self._progress.done = part.size
                 if part.size > LARGEST:
                     part.discard()
-                    raise EngineError(f"{url} does not end after {LARGEST >> 20} MB: it is not k3s. {advice}")
+                    raise EngineError(f"{url} is larger than {LARGEST >> 20} MB, so it is not k3s. {advice}")
 
-    def _persist(self, url: str, attempt: Callable[[float], T], limit: float = math.inf) -> T:
+    def _retry(self, url: str, attempt: Callable[[float], T], limit: float = math.inf) -> T:
         """Call `attempt`, and call it again when the connection breaks. Raises EngineError."""
-        deadline = time.monotonic() + min(self._patience.total, limit)
-        for pause in (*self._patience.pauses, None):
+        deadline = time.monotonic() + min(self._timeouts.total, limit)
+        for pause in (*self._timeouts.pauses, None):
             try:
                 return attempt(deadline)
-            except _BrokenError as error:
+            except _TransientError as error:
                 if pause is None or time.monotonic() + pause > deadline:
                     raise EngineError(
-                        f"cannot fetch {url}: {error}. Check the network and the server; what has come of a program is "
-                        "kept, and the next attempt goes on from there."
+                        f"cannot fetch {url}: {error}. Check the network and the server; a partial download is "
+                        "kept, and the next attempt resumes it."
                     ) from None
                 _log.info("fetching %s again in %.0f s: %s", url, pause, error)
                 self._stopped.wait(pause)
-                self._check_wanted()
+                self._check_cancelled()
         raise AssertionError("the last pause is None")
 
     @contextmanager
@@ -159,19 +156,19 @@ class Downloader:
         self, url: str, advice: str, redirects: _Redirects, headers: dict[str, str] | None = None
     ) -> Iterator[Any]:
         request = Request(url, headers={"User-Agent": "kairos", **(headers or {})})  # noqa: S310 - the settings
-        try:  # admit https, http and file only
+        try:  # allow only https, http and file
             with _reading():
-                response = build_opener(redirects).open(request, timeout=self._patience.silence)
+                response = build_opener(redirects).open(request, timeout=self._timeouts.silence)
         except HTTPError as error:
             if not redirects.has_version and not (error.code == 416 and headers):
                 error.close()  # it holds the connection
-                if error.code in _BUSY or error.code >= 500:
-                    raise _BrokenError(f"{error.code} {error.reason}") from None
-                # The reason of a redirect names its target, whose query may hold a key.
-                reason = "a redirect that leads nowhere" if error.code < 400 else error.reason
+                if error.code in _RETRIED_CODES or error.code >= 500:
+                    raise _TransientError(f"{error.code} {error.reason}") from None
+                # The reason phrase of a redirect contains its target, whose query may include a key.
+                reason = "invalid redirect" if error.code < 400 else error.reason
                 raise EngineError(f"cannot fetch {url}: {error.code} {reason}. {advice}") from None
             response = error
-        except _FinalError as error:
+        except _PermanentError as error:
             raise EngineError(f"cannot fetch {url}: {error}. {advice}") from None
         with response:
             yield response
@@ -181,16 +178,16 @@ class Downloader:
         for chunk in self._chunks(response, deadline):
             data += chunk
             if len(data) > LARGEST_TEXT:
-                raise EngineError(f"{url} has more than {LARGEST_TEXT >> 10} kB: it is no file of k3s' releases.")
+                raise EngineError(f"{url} has more than {LARGEST_TEXT >> 10} kB: it is not a k3s release file.")
         return data.decode(errors="replace")
 
     def _chunks(self, response: Any, deadline: float) -> Iterator[bytes]:
-        """Yield the bytes as they come, so that none are lost if the server is slow or breaks the connection."""
+        """Yield the bytes as they arrive, so that none are lost if the server is slow or the connection breaks."""
         length, received = _length(response), 0
         while True:
-            self._check_wanted()
+            self._check_cancelled()
             if time.monotonic() > deadline:
-                raise _BrokenError(f"it took too long; {received} bytes have come since the last try")
+                raise _TransientError(f"it took too long; {received} bytes were received in the last attempt")
             with _reading():
                 chunk = response.read1(1 << 16)
             if not chunk:
@@ -198,43 +195,43 @@ class Downloader:
             received += len(chunk)
             yield chunk
         if length is not None and received < length:
-            raise _BrokenError(f"the connection ended after {received} of {length} bytes")
+            raise _TransientError(f"the connection ended after {received} of {length} bytes")
 
-    def _check_wanted(self) -> None:
+    def _check_cancelled(self) -> None:
         if self._stopped.is_set():
-            raise EngineError("the download was stopped with the agent.")
+            raise EngineError("the download was cancelled because the agent is stopping.")
 
 
-class _BrokenError(Exception):
-    """The connection broke, or the server reported a passing error: another try may succeed."""
+class _TransientError(Exception):
+    """A broken connection or a temporary server error: a retry may succeed."""
 
 
-class _FinalError(Exception):
-    """A permanent error: no second try will succeed."""
+class _PermanentError(Exception):
+    """A permanent error: a retry will not succeed."""
 
 
 class _Redirects(HTTPRedirectHandler):
-    """Follows HTTP redirects, but not from https to http, and not from a channel to the page of its version."""
+    """Follows HTTP redirects, except from https to http and from a channel to its release page."""
 
     def __init__(self, to_version: bool = False) -> None:
         self._to_version, self.has_version = to_version, False
 
-    def redirect_request(  # noqa: PLR0913, PLR0917 - urllib's own
+    def redirect_request(  # noqa: PLR0913, PLR0917 - urllib's signature
         self, req: Request, fp: Any, code: int, msg: str, headers: Any, newurl: str
     ) -> Request | None:
         if self._to_version and parse_channel(newurl):
             self.has_version = True
             return None
-        fp.close()  # else its text is read to the end, were it without one
+        fp.close()  # otherwise urllib reads the whole body, which may be endless
         scheme = urlsplit(newurl).scheme
         if scheme not in ("https", req.type):
-            raise _FinalError(f"it redirects from {req.type} to {scheme}, which is not followed")
+            raise _PermanentError(f"it redirects from {req.type} to {scheme}, which is not followed")
         return super().redirect_request(req, fp, code, msg, headers, newurl)
 
 
 @contextmanager
 def _reading() -> Iterator[None]:
-    """Turn network errors into _BrokenError, after which another try may succeed, and _FinalError."""
+    """Convert network errors to _TransientError or _PermanentError."""
     try:
         yield
     except HTTPError:
@@ -242,13 +239,13 @@ def _reading() -> Iterator[None]:
     except (OSError, HTTPException, ValueError) as error:
         reason: Any = error.reason if isinstance(error, URLError) else error  # it only wraps the cause
         if isinstance(reason, ssl.SSLCertVerificationError):
-            # The system's authorities count, and those of SSL_CERT_FILE.
-            raise _FinalError(
-                f"{reason.verify_message}; is the clock right, and does this machine know who signed the certificate?"
+            # The system's certificate authorities are trusted, and those in SSL_CERT_FILE.
+            raise _PermanentError(
+                f"{reason.verify_message}; is the clock right, and does this machine trust the certificate's issuer?"
             ) from None
         if isinstance(reason, FileNotFoundError | IsADirectoryError | PermissionError | NotADirectoryError):
-            raise _FinalError(reason.strerror) from None  # of a file URL
-        raise _BrokenError(getattr(reason, "strerror", None) or str(reason) or type(reason).__name__) from None
+            raise _PermanentError(reason.strerror) from None  # of a file URL
+        raise _TransientError(getattr(reason, "strerror", None) or str(reason) or type(reason).__name__) from None
 
 
 def _length(response: Any) -> int | None:

@@ -20,7 +20,7 @@ def families_of(networks: str) -> tuple[int, ...]:
 
 
 def stable_ipv6(disk: Disk, interface: str | None, endpoint: str | None) -> str | None:
-    """Return a lasting global IPv6 address of an interface; None if it has none. Raises EngineError.
+    """Return a stable global IPv6 address of an interface, or None. Raises EngineError.
 
     An address with a subnet is preferred, since kube-vip adds the elastic IP without one. The columns of the kernel's
     list are address, index, prefix length, scope, flags and interface (net/ipv6/addrconf.c, if6_seq_show).

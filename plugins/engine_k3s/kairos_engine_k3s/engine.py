@@ -1,4 +1,4 @@
-"""The engine `k3s`: makes k3s run the node's plan, and reports the state of k3s."""
+"""The engine `k3s`: runs k3s according to the node's plan, and reports its status."""
 
 from __future__ import annotations
 
@@ -53,19 +53,19 @@ from kairos_engine_k3s.tokens import Memory, authority, next_token, password, sh
 _log = logging.getLogger(__name__)
 
 MEMORY = f"{HOME.state}/tokens.json"
-"""The file that remembers the cluster's tokens, so that a later token can be told from an earlier one."""
+"""The file that stores the last known join tokens, to distinguish a newer token from an older one."""
 
 NODE_FINALIZER = "wrangler.cattle.io/node"
-"""The finalizer by which k3s' leader deletes a node's password and its line in CoreDNS (pkg/node/controller.go). In k3s
-1.21 all servers remove a deleted master from etcd at once. A leader that comes second waits for ever, and with it the
-node, though etcd's finalizer is gone."""
+"""The finalizer with which k3s' leader deletes a node's password and its CoreDNS entry (pkg/node/controller.go). In k3s
+1.21 all servers remove a deleted master from etcd concurrently. If the leader is not first, it hangs and the node is
+never deleted, although the etcd finalizer is gone."""
 
 
 class K3sEngine(Engine):
-    """k3s on this machine.
+    """Runs k3s on this machine.
 
-    Every `apply` compares the wanted files and arguments with those on the disk and those with which the service was
-    started, and changes only what differs; no sentinel freezes a configuration. `root` is put before all paths.
+    Every `apply` compares the desired files and arguments with those on disk and those of the running service, and
+    changes only what differs; no sentinel file freezes the configuration. All paths are relative to `root`.
     """
 
     def __init__(
@@ -80,25 +80,25 @@ class K3sEngine(Engine):
         self._root, self._disk = root, Disk(HOME, root)
         self._installer = Installer(self._server.install, self._disk)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
-        self._examiner = Examiner(self._supervisor, self._disk)
+        self._health = Examiner(self._supervisor, self._disk)
         self._changing = asyncio.Lock()
         self._launch: Launch | None = None
         self._host: str | None = None
-        self._memory = Memory()
+        self._tokens = Memory()
 
     async def installed(self) -> str | None:
         program = await asyncio.to_thread(find_program, self._root)
         return await program_version(program) if program else None
 
     async def apply(self, plan: NodePlan) -> None:
-        await asyncio.to_thread(self._launch_of, plan)  # an impossible plan changes nothing
+        await asyncio.to_thread(self._launch_of, plan)  # reject an invalid plan before changing anything
         async with self._changing:
             program = await self._installer.provide_program()
             await asyncio.to_thread(link_kubectl, self._disk)
-            launch, memory = await asyncio.to_thread(self._settle, plan)
+            launch, tokens = await asyncio.to_thread(self._resolve_token, plan)
             await asyncio.to_thread(self._check_data, plan, launch)
             await self._installer.provide_images(launch.data_directory)
-            has_news = await self._has_news(launch, memory)
+            has_news = await self._needs_restart(launch, tokens)
             state = await asyncio.to_thread(self._disk.state)
             if state.service and state.service != launch.service:
                 await self._supervisor.stop(state.service)
@@ -116,9 +116,9 @@ class K3sEngine(Engine):
                 kubeconfig=launch.kubeconfig if launch.is_server else "",
                 health_port=launch.health_port,
             )
-            self._memory = memory
+            self._tokens = tokens
             await converge_service(self._supervisor, self._disk, wanted)
-            await asyncio.to_thread(self._remember, memory)
+            await asyncio.to_thread(self._save_tokens, tokens)
 
     async def status(self) -> EngineStatus:
         if self._installer.progress is not None:
@@ -127,8 +127,8 @@ class K3sEngine(Engine):
             launch = self._launch or await asyncio.to_thread(launch_on, self._disk)
             if launch is None:
                 return EngineStatus(EngineState.ABSENT)
-            status = await self._examiner.status(launch)
-            if self._launch is not None:  # the record on the disk does not say how flannel was started
+            status = await self._health.status(launch)
+            if self._launch is not None:  # the saved state does not include flannel's flags
                 status = replace(status, pods=await asyncio.to_thread(pod_networks, self._disk, launch))
             is_down = status.state in (EngineState.FAILED, EngineState.STOPPED)
             return status if is_down else await self._with_credentials(status, launch)
@@ -144,16 +144,16 @@ class K3sEngine(Engine):
                 await asyncio.to_thread(self._disk.remove, name)
             if state.data_directory:
                 await tear_down(self._root, state.data_directory)
-            await asyncio.to_thread(self._forget, state)
-            self._launch, self._memory = None, Memory()
+            await asyncio.to_thread(self._remove_files, state)
+            self._launch, self._tokens = None, Memory()
 
     async def expel(self, node_name: str) -> None:
-        """Drain and delete the node; with it goes its member of etcd.
+        """Drain and delete the node, which also removes its etcd member.
 
-        That is a finalizer of k3s (pkg/etcd/member_controller.go, `managed-etcd-controller`), for which the deletion
-        waits; there is nothing to do for a worker, SQLite or an external database. The server that is no member any
-        more ends; what its init system starts again then fails, or joins anew (k3s#13498, k3s#13623), until `remove`.
-        The password of the node's name goes with the node, as a Secret that it owns (pkg/nodepassword/controller.go).
+        A k3s finalizer does that (pkg/etcd/member_controller.go, `managed-etcd-controller`), and the deletion waits for
+        it; workers, SQLite and external databases need nothing. The removed server exits; when its init system restarts
+        it, it fails or joins again (k3s#13498, k3s#13623), until `remove` is called. The node's password is deleted
+        too, because the node owns that Secret (pkg/nodepassword/controller.go).
         """
         kubectl = await self._kubectl()
         node = await kubectl.node(node_name)
@@ -168,11 +168,11 @@ class K3sEngine(Engine):
             await kubectl.delete(node.name)
 
     async def _kubectl(self) -> Kubectl:
-        """Return the kubectl of k3s with the administrator's rights. Raises EngineError if k3s is no server."""
+        """Return k3s' kubectl with administrator rights. Raises EngineError if k3s is not a server."""
         state = await asyncio.to_thread(self._disk.state)
         program = await asyncio.to_thread(find_program, self._root)
         if program is None or not state.kubeconfig:
-            raise EngineError("only a k3s server can take a node out of the cluster, and none runs on this machine.")
+            raise EngineError("only a k3s server can remove a node from the cluster, and none runs on this machine.")
         return Kubectl((program, "kubectl", f"--kubeconfig={self._disk.path(state.kubeconfig)}"))
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
@@ -198,7 +198,7 @@ class K3sEngine(Engine):
         """Return the launches for these plans; only those of the service on this machine, if it is among them."""
         launches = []
         for plan in plans:
-            with contextlib.suppress(EngineError, ValueError):  # a plan that cannot run needs nothing
+            with contextlib.suppress(EngineError, ValueError):  # an invalid plan has no requirements to check
                 launches.append(self._launch_of(plan, is_preview=True))
         here = _service_on(self._disk)
         return [launch for launch in launches if launch.service == here] or launches
@@ -215,8 +215,8 @@ class K3sEngine(Engine):
         )
         return service if service.name else None
 
-    def _settle(self, plan: NodePlan) -> tuple[Launch, Memory]:
-        """Return the launch with the token that holds now, and the tokens to remember."""
+    def _resolve_token(self, plan: NodePlan) -> tuple[Launch, Memory]:
+        """Return the launch with the current join token, and the token state to save."""
         before = Memory.decode(self._disk.read(MEMORY))
         given = token_of(plan)
         if plan.role is Role.CLUSTER_INIT and plan.rejoin is None and before.server and given == before.given:
@@ -225,7 +225,7 @@ class K3sEngine(Engine):
         found = (self._disk.read(f"{launch.data_directory}/server/token") or "").strip() if launch.is_server else ""
         token = next_token(given, found, before)
         if plan.rejoin and password(token) == password(found):
-            token = found  # in full, so that k3s shows it to no other cluster should it join anew
+            token = found  # the full token, so that k3s never sends it to another cluster when it rejoins
         if token != given:
             launch = self._launch_of(with_token(plan, token))
         server = plan.join.server if plan.join else plan.rejoin or ""
@@ -234,53 +234,53 @@ class K3sEngine(Engine):
     def _retire_server(self, data_directory: str) -> None:
         """Move the data of a k3s server aside when this machine becomes an agent.
 
-        Else k3s would start with outdated certificates and an outdated etcd, should the machine be a server again.
+        Otherwise k3s would start with outdated certificates and etcd data if the machine became a server again.
         """
         retired = self._disk.retire(f"{data_directory}/server")
         if retired is not None:
             _log.warning("this machine is a worker now; the data of its control plane is kept in %s", retired)
 
     def _check_data(self, plan: NodePlan, launch: Launch) -> None:
-        """Refuse to start the first master without its data: k3s would begin an empty cluster of the same name."""
+        """Refuse to start the first master without its data: k3s would create an empty cluster of the same name."""
         server = self._disk.path(f"{launch.data_directory}/server")
         begins = launch.is_server and plan.join is None and plan.datastore is None
         is_gone = not (server / "db").exists() or (server / "db/etcd/tombstone").exists()
-        before = Memory.decode(self._disk.read(MEMORY))  # outside k3s' directory, so it outlives the loss of all of it
+        before = Memory.decode(self._disk.read(MEMORY))  # stored outside k3s' directory, so it survives its loss
         has_run = (server / "token").exists() or bool(before.found and before.given and before.given == token_of(plan))
         if begins and is_gone and has_run and argument_value(launch.effective, "server") is None:
             raise EngineError(
-                f"a cluster began on this machine, and its data in {server}/db is gone: started now, k3s would begin "
-                "another one. Bring it back, or start another master, which it joins: see docs/how-to/new-address.md"
+                f"a cluster was created on this machine, but its data in {server}/db is gone, so k3s would create "
+                "a new one. Restore the data, or start another master to join: see docs/how-to/new-address.md"
             )
 
-    async def _has_news(self, launch: Launch, memory: Memory) -> bool:
-        """Say whether k3s must be restarted for its join token, or for the server that it joins.
+    async def _needs_restart(self, launch: Launch, tokens: Memory) -> bool:
+        """Return True if a change of the join token or the join server requires a restart of k3s.
 
-        It must for the token of another certificate authority. Else k3s uses both until it has joined, and then at its
-        next start.
+        A token from another certificate authority always does. Other changes matter only until k3s has joined, and
+        after that at its next start.
         """
         before = Memory.decode(await asyncio.to_thread(self._disk.read, MEMORY))
-        authorities = {authority(before.written), authority(memory.written)} - {""}
+        authorities = {authority(before.written), authority(tokens.written)} - {""}
         if "K3S_TOKEN" in launch.passing and len(authorities) > 1:
             return True
-        is_new = password(before.written) != password(memory.written)
+        is_new = password(before.written) != password(tokens.written)
         if launch.is_server:
-            return not memory.found and (is_new or before.server != memory.server)
+            return not tokens.found and (is_new or before.server != tokens.server)
         return is_new and not await ask_kubelet(launch.health_port)
 
-    def _remember(self, memory: Memory) -> None:
-        self._memory = memory
-        if Memory.decode(self._disk.read(MEMORY)) != memory:
-            self._disk.write(File(MEMORY, memory.encode()))
+    def _save_tokens(self, tokens: Memory) -> None:
+        self._tokens = tokens
+        if Memory.decode(self._disk.read(MEMORY)) != tokens:
+            self._disk.write(File(MEMORY, tokens.encode()))
 
     def _shared(self, found: str) -> str:
         """Return the token with which other nodes are to join; `found` is the one in k3s' file."""
-        if found != self._memory.found and password(found) == password(self._memory.written):
-            self._remember(replace(self._memory, found=found))  # k3s was started with the token that we wrote
-        return shared_token(found, self._memory)
+        if found != self._tokens.found and password(found) == password(self._tokens.written):
+            self._save_tokens(replace(self._tokens, found=found))  # k3s was started with the token that we wrote
+        return shared_token(found, self._tokens)
 
     async def _with_credentials(self, status: EngineStatus, launch: Launch) -> EngineStatus:
-        """Add the kubeconfig and the tokens of a master. Workers may join as soon as k3s has written them, and wait."""
+        """Add a master's kubeconfig and tokens to the status. Workers may start joining as soon as these exist."""
         if not launch.is_server:
             return status
         found = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/server/node-token") or ""
@@ -298,10 +298,10 @@ class K3sEngine(Engine):
         )
 
     def _agent_token(self, launch: Launch, cluster: str) -> SecretStr | None:
-        """Return the token of agents, None if it is the token of servers.
+        """Return the agent token, or None if it equals the server token.
 
-        k3s writes `agent-token` beside `token`, or as a link to it; a k3s of 2021 writes neither. `cluster` is the hash
-        of its certificate authority.
+        k3s writes `agent-token` next to `token`, or as a link to it; releases from 2021 do neither. `cluster` is the
+        hash of the certificate authority.
         """
         servers, agents = (
             (self._disk.read(f"{launch.data_directory}/server/{name}") or "").strip()
@@ -312,8 +312,8 @@ class K3sEngine(Engine):
             return SecretStr(f"K10{cluster}::node:{secret.get_secret_value()}") if secret and cluster else secret
         return SecretStr(agents) if agents != servers else None
 
-    def _forget(self, state: DiskState) -> None:
-        """Remove the remaining files that Kairos made: program, images, kubeconfig, log, and the record itself."""
+    def _remove_files(self, state: DiskState) -> None:
+        """Remove the remaining files that Kairos created: binary, images, kubeconfig, log and saved state."""
         remove_parts(self._disk.path(PROGRAM).parent)
         unlink_kubectl(self._disk)
         for name in (state.program, state.images, state.kubeconfig, MEMORY):
@@ -323,7 +323,7 @@ class K3sEngine(Engine):
 
 
 def _service_on(disk: Disk) -> str:
-    """Return the service that the record on the disk names; none if it cannot be read, as without root."""
+    """Return the service name in the saved state, or "" if that is unreadable (for example without root)."""
     try:
         return disk.state().service
     except EngineError:

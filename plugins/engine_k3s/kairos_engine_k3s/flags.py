@@ -1,7 +1,7 @@
-"""The k3s flags that need care when merged: switches, flags whose values add up, flags that hold a secret. Pure.
+"""The k3s flags that need special handling when merged: switches, repeatable flags and secrets. Pure.
 
-Source: docs.k3s.io, pages cli/server and cli/agent (k3s-io/docs at 0243496 and 1f023c0). A flag that is in no
-table here takes one value; k3s itself refuses what it does not know.
+Source: docs.k3s.io, pages cli/server and cli/agent (k3s-io/docs at 0243496 and 1f023c0). A flag that is not listed here
+takes one value; k3s itself rejects unknown flags.
 """
 
 from __future__ import annotations
@@ -33,11 +33,10 @@ ADDING = _words(
     kube-scheduler-arg kubelet-arg node-external-dns node-internal-dns node-label node-taint tls-san
     """
 )
-"""Flags whose values add up when given several times.
+"""Repeatable flags, whose values are combined.
 
-`--node-ip`, `--node-external-ip`, `--cluster-cidr`, `--service-cidr` and `--cluster-dns` are lists to k3s
-too, of one address per family: there the operator's must replace ours, or the node would get two of one
-family.
+k3s also treats `--node-ip`, `--node-external-ip`, `--cluster-cidr`, `--service-cidr` and `--cluster-dns` as lists, with
+one address per family. There the user's value must replace ours, or the node would get two of one family.
 """
 
 SHORT = MappingProxyType(
@@ -73,7 +72,7 @@ CRITICAL = _words(
     secrets-encryption-provider service-cidr supervisor-metrics
     """
 )
-"""Flags that must be alike on all servers of a cluster. So must `--disable=servicelb`, and the agent token."""
+"""Flags that must be identical on all servers of a cluster, as must `--disable=servicelb` and the agent token."""
 
 REMOVED = MappingProxyType(
     {

@@ -1,4 +1,4 @@
-"""The networks from which the flannel in k3s gives pods their addresses: a Kairos network can then carry the packets.
+"""Reads the pod networks of k3s' flannel, so that a Kairos network can route pod traffic directly.
 
 flannel tells its CNI plugin these networks in a file. k3s writes that file at flannel's path once it knows its subnet
 (k3s-io/k3s pkg/agent/flannel/flannel.go, WriteSubnetFile):
@@ -7,8 +7,8 @@ flannel tells its CNI plugin these networks in a file. k3s writes that file at f
     FLANNEL_SUBNET=10.42.1.1/24          the bridge's address in the network of this node's pods
     FLANNEL_IPV6_NETWORK, FLANNEL_IPV6_SUBNET
 
-The backend is a flag of servers; to agents k3s brings it in a file of its own (pkg/agent/flannel/setup.go,
-createFlannelConf). That file does not tell a chosen vxlan from the default, so a worker also reads `k3s.args` in its
+The backend is a flag of servers; k3s passes it to agents in a separate file (pkg/agent/flannel/setup.go,
+createFlannelConf). There an explicit vxlan looks like the default, so a worker also reads `k3s.args` in its
 own configuration.
 """
 
@@ -27,27 +27,27 @@ SUBNETS = "/run/flannel/subnet.env"
 BACKEND = "agent/etc/flannel/net-conf.json"
 _FAMILIES = (("FLANNEL_NETWORK", "FLANNEL_SUBNET"), ("FLANNEL_IPV6_NETWORK", "FLANNEL_IPV6_SUBNET"))
 _ROUTED = frozenset({"vxlan", "host-gw"})
-"""Backends that a network can replace without loss: of the others, one encrypts, and one needs Tailscale."""
+"""Flannel backends that a Kairos network can replace. Of the others, one encrypts and one needs Tailscale."""
 _LONGEST = 4096
 
 
 def pod_networks(disk: Disk, launch: Launch) -> PodNetworks | None:
-    """Return the networks of pods: empty if the operator chose how packets travel, None before flannel has started."""
+    """Return the pod networks: empty if the user configured pod routing, None before flannel has started."""
     interface = argument_value(launch.effective, "flannel-iface")
-    if interface is None or not launch.runs_node or _is_chosen(launch):
+    if interface is None or not launch.runs_node or _has_custom_routing(launch):
         return PodNetworks()
     backend = _backend(_read(disk, f"{launch.data_directory}/{BACKEND}"))
     if backend is not None and backend not in _ROUTED:
         return PodNetworks()
-    said = _read(disk, SUBNETS)
-    return parse_subnets(said, interface) if said else None
+    text = _read(disk, SUBNETS)
+    return parse_subnets(text, interface) if text else None
 
 
 def carrier_of(launch: Launch, attachment: Attachment) -> str:
-    """Say in words what will carry pods' packets to other nodes; nothing where the network cannot, or no pods run."""
+    """Describe how pod traffic will reach other nodes; "" if the network cannot route it or no pods run here."""
     if not attachment.carries_pods or not launch.runs_node:
         return ""
-    if _is_chosen(launch) or argument_value(launch.effective, "flannel-iface") != attachment.interface:
+    if _has_custom_routing(launch) or argument_value(launch.effective, "flannel-iface") != attachment.interface:
         return "the VPN leaves pods' packets to flannel or your CNI, as your flags say"
     if launch.is_server:
         return "the VPN carries pods' packets itself, beside flannel"
@@ -67,15 +67,15 @@ def parse_subnets(text: str, interface: str) -> PodNetworks:
     return PodNetworks(interface, tuple(own), tuple(ranges)) if own else PodNetworks()
 
 
-def _is_chosen(launch: Launch) -> bool:
-    """Say whether the operator has chosen how pods' packets travel, in a way that a network must not change."""
+def _has_custom_routing(launch: Launch) -> bool:
+    """Return True if the user's flags select a kind of pod routing that a Kairos network must not replace."""
     launch = replace(launch, configured=(*launch.of_masters, *launch.configured))  # these are flags of servers
     backend = argument_value(launch.effective, "flannel-backend")
     return backend not in (None, "host-gw") or launch.is_on("no-flannel") or launch.is_on("flannel-external-ip")
 
 
 def _read(disk: Disk, name: str) -> str:
-    """Return the text of a file; nothing if it is missing or unreadable: then flannel carries the pods' packets."""
+    """Return the text of a file, or "" if it is missing or unreadable; flannel then routes pod traffic itself."""
     try:
         return disk.read(name) or ""
     except EngineError:

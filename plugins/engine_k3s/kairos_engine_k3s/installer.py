@@ -1,4 +1,4 @@
-"""Provides k3s on this machine, in the version that the operator wants: found, copied, or downloaded."""
+"""Provides the configured version of k3s: finds, copies or downloads it."""
 
 from __future__ import annotations
 
@@ -30,27 +30,27 @@ from kairos_engine_k3s.release import (
 from kairos_engine_k3s.settings import Install
 
 AGAIN = 600.0
-"""Seconds until an unfit file is tried again. The engine is applied every ten seconds: each try would cost 70 MB."""
+"""Seconds until a rejected file is tried again. The engine is applied every 10 s, and each attempt would cost 70 MB."""
 
 _log = logging.getLogger(__name__)
 
 
 class Installer:
-    """Provides k3s, and its images where there is no network to pull them from.
+    """Installs k3s, and its images for air-gapped machines.
 
-    Without `install.version` an installed k3s is kept, whatever its version: a channel moves, and a node must
-    not be upgraded because its agent was started again.
+    Without `install.version` an installed k3s is kept, whatever its version: channels change, and restarting the agent
+    must not upgrade a node.
     """
 
     def __init__(self, install: Install, disk: Disk) -> None:
         self._install, self._disk = install, disk
         self._machine = platform.machine()
         self._assets = assets_of(self._machine)
-        self.progress: Progress | None = None  # of the download, while there is one
-        self._refused: dict[str, tuple[float, str]] = {}  # by unfit source: the time of the next try, and the reason
+        self.progress: Progress | None = None  # set during a download
+        self._refused: dict[str, tuple[float, str]] = {}  # rejected source -> (next attempt, reason)
 
     async def provide_program(self) -> str:
-        """Return the path of k3s, after it was installed or replaced if need be. Raises EngineError."""
+        """Install or replace k3s if needed, and return its path. Raises EngineError."""
         install = self._install
         found = await asyncio.to_thread(find_program, self._disk.root)
         if found is not None and (not install.version or await self._is_wanted(found)):
@@ -72,32 +72,32 @@ class Installer:
         disk, assets = self._disk, self._assets
         archive = await asyncio.to_thread(images_in, self._install.source, assets)
         if archive is not None:
-            with self._trying(await asyncio.to_thread(_signature, archive)):
+            with self._with_backoff(await asyncio.to_thread(_signature, archive)):
                 await in_thread(lambda stopped: copy_images(archive, data_directory, disk, assets, stopped))
 
     async def _is_wanted(self, found: str) -> bool:
-        """Say whether a k3s has the wanted version. Raises EngineError if it has not, and Kairos did not install it."""
-        told = await program_version(found)
-        if version_told(told) == self._install.version:
+        """Return True if k3s has the configured version. Raises EngineError if not, and Kairos did not install it."""
+        reported = await program_version(found)
+        if version_told(reported) == self._install.version:
             return True
         if found != str(self._disk.path(PROGRAM)):
             raise EngineError(
-                f"{found} is k3s {told}, and k3s.install.version wants {self._install.version}. Kairos did not install "
-                "it and leaves it alone. Remove or replace that file, or leave the setting out."
+                f"{found} is k3s {reported}, and k3s.install.version is {self._install.version}. Kairos did not "
+                "install it and will not change it. Remove or replace that file, or remove the setting."
             )
         return False
 
     async def _copied(self, source: Path) -> str:
         draft = self._disk.path(PROGRAM).with_name(".k3s.new")
-        with self._trying(await asyncio.to_thread(_signature, source)):
+        with self._with_backoff(await asyncio.to_thread(_signature, source)):
             await in_thread(lambda stopped: copy_verified(source, draft, self._assets, stopped))
             return await self._put(draft, self._install.version, str(source))
 
     async def _downloaded(self) -> str:
-        version = self._install.version or await in_thread(self._ask_channel)
+        version = self._install.version or await in_thread(self._channel_version)
         url = asset_url(self._install.url or RELEASES, version, self._assets.program)
         draft = self._disk.path(PROGRAM).with_name(f".k3s.{version}.part")
-        with self._trying(url):
+        with self._with_backoff(url):
             _log.info("installing k3s %s from %s", version, url)
             self.progress = progress = Progress(version)
             try:
@@ -106,8 +106,8 @@ class Installer:
                 self.progress = None
             return await self._put(draft, version, url)
 
-    def _ask_channel(self, stopped: threading.Event) -> str:
-        from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - an HTTP client, rarely asked for
+    def _channel_version(self, stopped: threading.Event) -> str:
+        from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - the HTTP client is rarely needed
 
         channel = self._install.channel or STABLE
         url = channel_url(self._install.channel_url or CHANNELS, channel)
@@ -126,32 +126,30 @@ class Installer:
         sums = asset_url(self._install.url or RELEASES, version, self._assets.sums)
         digest = parse_sums(downloader.text(sums, advice)).get(self._assets.program)
         if digest is None:
-            raise EngineError(
-                f"{sums} has no checksum of {self._assets.program}, and none is installed without. {advice}"
-            )
+            raise EngineError(f"{sums} has no checksum of {self._assets.program}, so it cannot be verified. {advice}")
         downloader.file(url, draft, digest, advice)
 
     async def _put(self, draft: Path, version: str, origin: str) -> str:
-        """Move a draft to PROGRAM, if it runs and has the wanted version; return the path. Raises EngineError."""
+        """Install the file `draft` if it runs and has the right version; return the path. Raises EngineError."""
         try:
             await asyncio.to_thread(draft.chmod, 0o755)  # its checksum was right
-            told = await self._told(draft, origin)
-            if version and version_told(told) != version:
-                raise UnfitError(f"{origin} is k3s {told}, and not {version}. Check what is in k3s.install.")
+            reported = await self._version_of(draft, origin)
+            if version and version_told(reported) != version:
+                raise UnfitError(f"{origin} is k3s {reported}, not {version}. Check the k3s.install settings.")
         except UnfitError:
             await asyncio.to_thread(draft.unlink, missing_ok=True)
             raise
         return await asyncio.to_thread(put_program, draft, self._disk)
 
-    async def _told(self, draft: Path, origin: str) -> str:
+    async def _version_of(self, draft: Path, origin: str) -> str:
         try:
             return await program_version(str(draft))
         except EngineError as error:
-            raise UnfitError(f"{origin} is no k3s for this machine ({self._machine}): {error}") from None
+            raise UnfitError(f"{origin} is not a k3s binary for this machine ({self._machine}): {error}") from None
 
     @contextmanager
-    def _trying(self, what: str) -> Iterator[None]:
-        """Refuse a source for AGAIN seconds after it has turned out unfit. Raises EngineError."""
+    def _with_backoff(self, what: str) -> Iterator[None]:
+        """Reject a source for AGAIN seconds after it raised UnfitError. Raises EngineError."""
         until, reason = self._refused.get(what, (0.0, ""))
         if time.monotonic() < until:
             raise EngineError(reason)
@@ -164,7 +162,7 @@ class Installer:
 
 
 def _signature(file: Path) -> str:
-    """Return a file's path, size and time, so that a replaced file is tried at once."""
+    """Return a file's path, size and mtime, so that a replaced file is retried immediately."""
     try:
         state = file.stat()
     except OSError:

@@ -1,26 +1,23 @@
-"""Turns a node's plan into the launch of k3s: arguments, environment, files. Pure, golden-tested as a matrix.
+"""Turns a node's plan into k3s' arguments, environment and files. Pure; tested against a golden matrix.
 
-Decisions worth knowing:
-- `--node-name` is always given and `--with-node-id` never: the plan's name is stable and unique in the
-  network, so the node is called in Kubernetes what its operator calls it, and a re-imaged node keeps its
-  name.
-- `--node-ip` is always given when the networks know it, so that an elastic IP never becomes a node's address.
-- No secret is in argv: join token and datastore go through the environment file, and so do secrets that the
-  operator wrote as arguments.
-- `--cluster-init` only for `master/clusterinit`: a lone `master` keeps its state in SQLite, k3s' default.
+Design decisions:
+
+- `--node-name` is always set and `--with-node-id` never: the plan's name is stable and unique in the network,
+  so Kubernetes uses the name that the administrator knows, and a re-imaged node keeps its name.
+- `--node-ip` is always set if the networks know it, so that an elastic IP never becomes a node's address.
+- No secret is in argv: the join token, the datastore and secrets in the user's arguments go in the environment file.
+- `--cluster-init` is only for `master/clusterinit`: a single `master` uses SQLite, k3s' default.
 - Once another master is up, `--server` replaces `--cluster-init`: k3s removes the data of a server whose node was
-  deleted, and would then begin another, empty cluster of the same name (k3s#13623). While k3s has its data, it needs
-  neither of the two flags.
-- k3s does not read `KAIROS_INTERFACE`. The variable changes when the network's interface was made anew: flannel's
-  tunnel and the routes to pods went with the old interface, and k3s makes them at its start only. So k3s is restarted.
-- Workers join with an agent token (`K3S_AGENT_TOKEN` of the servers), which joins no server. All k3s with etcd have it,
-  and it is known before the first start; bootstrap tokens came in February 2023, and need an API server to be made. All
-  servers must have the same. They read it when they start, and a change of it restarts none.
-- Servers with an external datastore share it: they get neither `--cluster-init` nor `--server`.
-- A node that joins gets the full token, with K10 and the hash of the cluster's certificate authority: k3s then shows it
-  to no other cluster. The hash is that of the authority and not of an address, so it holds through the VPN and an
-  elastic IP too. The initialiser gets the password alone: at its first start there is no authority yet, and later it is
-  on its own disk.
+  deleted, and would then create an empty cluster of the same name (k3s#13623). With its data, k3s needs neither flag.
+- k3s does not read `KAIROS_INTERFACE`; the variable forces a restart when the network interface is recreated.
+  Flannel's tunnel and the pod routes are lost with the old interface, and k3s creates them only at startup.
+- Workers join with an agent token (the servers' `K3S_AGENT_TOKEN`), which cannot join a server. Every k3s with etcd
+  supports it, and it is known before the first start; bootstrap tokens came in February 2023 and need a running API
+  server. All servers must have the same agent token. They read it at startup, and a change does not restart them.
+- Servers with an external datastore get neither `--cluster-init` nor `--server`.
+- A joining node gets the full token, with K10 and the hash of the cluster's certificate authority (CA), so k3s never
+  sends it to another cluster. The hash does not depend on an address, so it also works through the VPN and an elastic
+  IP. The first master gets only the password: there is no CA at its first start, and later the CA is on its disk.
 """
 
 from __future__ import annotations
@@ -70,13 +67,12 @@ HOME = Home(state="/var/lib/kairos/engine_k3s", settings="/etc/rancher/k3s")
 
 @dataclass(frozen=True, slots=True)
 class Launch:
-    """The start of k3s on this machine. `arguments` begin with server or agent, without the program's path.
+    """How k3s is started on this machine. `arguments` begin with server or agent, without the binary's path.
 
-    `passing` names the arguments and variables that k3s needs only until it has joined: a change of them does not
-    restart k3s. Nor does `rejoins` in the place of `--cluster-init` on the first master. `configured` are the flags
-    that k3s reads from its own configuration file, secrets among them. `endpoint` is the elastic IP
-    of the control plane, if it has one. `of_masters` are the flags that this machine's configuration gives to masters,
-    where it is a worker. `node_networks` are where the other nodes are; `replaces_env` is the operator's `replace_env`.
+    `passing` names the arguments and variables that k3s needs only to join: changing them does not restart k3s. Nor
+    does replacing `--cluster-init` with `rejoins` on the first master. `configured` are the flags from k3s' own config
+    file, including secrets. `endpoint` is the control plane's elastic IP, if any. `of_masters` are the `k3s.args` in a
+    worker's configuration. `node_networks` contain the other nodes. `replaces_env` is the setting `replace_env`.
     """
 
     service: str
@@ -93,7 +89,7 @@ class Launch:
 
     @property
     def effective(self) -> tuple[str, ...]:
-        """All flags that k3s obeys, in its order: those of its own file come first, so that later ones win."""
+        """All flags that k3s uses, in its order: those from its config file come first, and later ones win."""
         return (*self.configured, *self.arguments)
 
     @property
@@ -107,7 +103,7 @@ class Launch:
 
     @property
     def has_etcd(self) -> bool:
-        """Whether this is a server that keeps the cluster's state in an etcd of its own."""
+        """Whether this is a server with embedded etcd."""
         is_shared = bool(self._variable("K3S_DATASTORE_ENDPOINT"))
         joins = self.is_on("cluster-init") or argument_value(self.effective, "server") is not None
         return self.is_server and joins and not is_shared
@@ -129,7 +125,7 @@ class Launch:
 
     @property
     def secrets(self) -> list[str]:
-        """The secrets to remove from k3s' log; the address of the server to join is no secret."""
+        """The secrets to redact from k3s' log. The join address is not a secret."""
         configured = [argument_value(self.configured, name) for name in SECRET]
         given = [secret.get_secret_value() for name, secret in self.environment.items() if name != "K3S_URL"]
         return [*given, *filter(None, configured)]
@@ -155,12 +151,12 @@ class Launch:
         return tuple(filter(None, (*self.node_networks, *ranges, domain and f".{domain}")))
 
     def of_cluster(self, flag: str) -> str:
-        """Return all values of a flag of masters, separated by commas; a worker reads them in its `k3s.args`."""
+        """Return the comma-separated values of a server flag; a worker reads them from its `k3s.args`."""
         return _values(self.effective if self.is_server else self.of_masters, flag)
 
     @property
     def lasting(self) -> Service:
-        """The part of the service whose change restarts k3s."""
+        """The service definition without join-only settings. k3s is restarted when this changes."""
         return replace(
             self.definition,
             arguments=tuple(
@@ -187,12 +183,12 @@ class Launch:
         return int(port) if port.isdecimal() else 10248
 
     def is_on(self, switch: str) -> bool:
-        """Say whether a flag without a value is given."""
+        """Return True if a boolean flag is enabled."""
         given = [text for text in self.effective if text.partition("=")[0] == f"--{switch}"]
         return bool(given) and given[-1] in (f"--{switch}", f"--{switch}=true")
 
     def port_of(self, flag: str, usual: int) -> int:
-        """Return the port that a flag names; k3s reads 0 as the usual one."""
+        """Return the port set by a flag, or the default `usual` if the flag is missing or 0 (as k3s does)."""
         text = argument_value(self.effective, flag) or ""
         return (int(text) if text.isdecimal() else 0) or usual
 
@@ -228,7 +224,7 @@ def launch_of(
     environment |= their_secrets if block.replace_args else secrets | their_secrets
     given = argument_value((*map(str, configured), *map(str, merged)), "agent-token-file")
     if given or "K3S_AGENT_TOKEN_FILE" in environment:
-        environment.pop(AGENT_TOKEN, None)  # k3s takes the token in the file, so no worker must get ours
+        environment.pop(AGENT_TOKEN, None)  # k3s uses the token in the file, so workers must not get ours
     lease = {str(argument) for argument in ours if argument in _LEASE}  # an upgrade must not restart every master
     launch = Launch(
         service="k3s" if plan.role.is_master else "k3s-agent",
@@ -247,7 +243,7 @@ def launch_of(
 
 
 def launch_on(disk: Disk) -> Launch | None:
-    """Return the launch in the record on the disk, as far as `status` needs it; None if no service was started.
+    """Rebuild the launch from the saved state, as far as `status` needs it; None if no service was started.
 
     Raises EngineError.
     """
@@ -264,17 +260,17 @@ def launch_on(disk: Disk) -> Launch | None:
 
 
 def block_of(plan: NodePlan, server: ServerSettings, agent: AgentSettings) -> ServiceSettings:
-    """Return the operator's settings for the plan's role; empty ones when the block is disabled."""
+    """Return the user's settings for the plan's role; empty ones if that section is disabled."""
     return server.in_force if plan.role.is_master else agent.in_force
 
 
 def our_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
-    """Return the arguments that follow from the plan, without the operator's."""
+    """Return the arguments that Kairos derives from the plan, without the user's."""
     return _server_arguments(plan, server) if plan.role.is_master else _node_arguments(plan)
 
 
 def _with_families(ours: Sequence[Argument], theirs: Sequence[Argument], ipv6: str | None, pods: str) -> list[Argument]:
-    """Return our arguments with a `--node-ip` that fits the pod networks, unless the operator sets that flag."""
+    """Return our arguments with a `--node-ip` for each IP family of the pods, unless the user sets that flag."""
     is_ours = all(each.name != "node-ip" for each in theirs)
     return [
         Argument(each.name, node_addresses(each.value or "", ipv6, pods))
@@ -285,24 +281,24 @@ def _with_families(ours: Sequence[Argument], theirs: Sequence[Argument], ipv6: s
 
 
 def _values(arguments: Sequence[str], flag: str) -> str:
-    """Return all values of a flag, separated by commas: k3s adds up repeated ranges."""
+    """Return all values of a flag, separated by commas: k3s combines repeated ranges."""
     return ",".join(text.partition("=")[2] for text in arguments if text.startswith(f"--{flag}="))
 
 
 def _check_name(launch: Launch) -> None:
-    """Refuse a node name that Kubernetes does not take (RFC 1123); k3s turns it into small letters first."""
+    """Reject a node name that is invalid in Kubernetes (RFC 1123); k3s converts it to lowercase first."""
     name = (argument_value(launch.effective, "node-name") or "").lower()
     if name and (len(name) > _LONGEST_NAME or not _NAME.fullmatch(name)):
         raise EngineError(
-            f"Kubernetes takes no node called {name!r}: letters, digits, - and . only, a letter or digit at both ends. "
+            f"{name!r} is not a valid node name: use letters, digits, - and ., with a letter or digit at both ends. "
             "Give the machine another host name, or set --node-name in k3s.args and k3s-agent.args."
         )
 
 
 def _check_join(plan: NodePlan, launch: Launch) -> None:
-    """Refuse to join without a server or token. Without automatic roles the operator's arguments may name them."""
+    """Refuse to join without a server or token. With manual roles, the user's arguments may provide them."""
     if plan.join is not None:
-        return  # an operator who replaces our arguments or environment knows why
+        return  # even if the user replaces our arguments or environment: that is deliberate
     server = argument_value(launch.effective, "server") or launch.environment.get("K3S_URL")
     tokens = (argument_value(launch.effective, name) for name in ("token-file", "token"))
     token = next(filter(None, tokens), None) or launch.environment.get("K3S_TOKEN")
@@ -310,12 +306,12 @@ def _check_join(plan: NodePlan, launch: Launch) -> None:
     if needs_server and not server:
         alternative = " or an external database" if plan.role is Role.HA else ""
         raise EngineError(
-            f"{plan.role} needs a server to join{alternative}; neither the plan nor the operator's arguments name one. "
+            f"{plan.role} needs a server to join{alternative}; none is elected or configured. "
             "Wait for a master, or set K3S_URL in k3s-agent.env (a worker) or --server in k3s.args (a master)."
         )
     if (needs_server or (plan.role is Role.HA and plan.cluster_token is None)) and not token:
         raise EngineError(
-            f"{plan.role} needs the cluster's token; neither the plan nor the operator's settings have it. Wait for a "
+            f"{plan.role} needs the cluster's token; none was received or configured. Wait for a "
             "master, or set K3S_TOKEN in the env of k3s-agent (a worker) or k3s (a master)."
         )
 
@@ -342,7 +338,7 @@ def _server_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
 
 
 def _passing(plan: NodePlan, arguments: set[str], environment: Mapping[str, str]) -> frozenset[str]:
-    """Return the names of our settings that serve joining alone, without those that the operator has replaced."""
+    """Return the names of our settings that are needed only to join, except those that the user has replaced."""
     ours = _join_environment(plan)
     variables = {name for name in ("K3S_TOKEN", AGENT_TOKEN) if name in ours and environment.get(name) == ours[name]}
     server = plan.join is not None and f"--server={plan.join.server}" in arguments
@@ -356,13 +352,13 @@ def _datastore(plan: NodePlan) -> dict[str, str]:
 
 
 def token_of(plan: NodePlan) -> str:
-    """Return the join token in a plan; an empty text when it has none."""
+    """Return the join token of a plan, or "" if it has none."""
     token = plan.join.token if plan.join else plan.cluster_token
     return token.get_secret_value() if token else ""
 
 
 def with_token(plan: NodePlan, token: str) -> NodePlan:
-    """Return the plan with another token in the place of its own."""
+    """Return a copy of the plan with a different join token."""
     if plan.join:
         return replace(plan, join=replace(plan.join, token=SecretStr(token)))
     return replace(plan, cluster_token=SecretStr(token))

@@ -1,4 +1,4 @@
-"""The patterns of k3s' log: the form of its lines, and the errors that no waiting mends. Pure."""
+"""Patterns for k3s' log: the line formats, and the errors that do not resolve by waiting. Pure."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from types import MappingProxyType
 
 from kairos_core import LogParser
 
-_FOREIGN = "the join token is wrong: it is that of another cluster, or an old one"
+_FOREIGN = "the join token is wrong: it is outdated or belongs to another cluster"
 _MALFORMED = "the join token is damaged: it must be the whole text of server/token, or the password alone"
 
-# Errors that k3s and Kubernetes log at each healthy start, or about single requests: they try again, or do without.
+# Harmless errors that k3s and Kubernetes log at every healthy start, or for single requests.
 _NOISE = re.compile(
     "|".join(
         (
@@ -28,9 +28,9 @@ _NOISE = re.compile(
     )
 )
 
-# Errors of pods and clients say nothing of the node. A registry's "401 Unauthorized", or a server's own refusal of a
-# client, must not pass for a wrong join token. The dump of an object, such as &Container{…}, holds a pod's arguments
-# and environment, and all members see a status.
+# Errors of pods and clients say nothing about the node. A registry's "401 Unauthorized", or a server rejecting a
+# client, must not be mistaken for a wrong join token. An object dump such as &Container{…} contains a pod's arguments
+# and environment, and a status is visible to all members.
 _OF_OTHERS = re.compile(
     "|".join(
         (
@@ -48,7 +48,7 @@ _KLOG = r"^{}\d{{4}} [\d:.]+ +\d+ [^]]+\] (.*)$"
 JOURNAL = LogParser(
     program="k3s",
     start=re.compile(r'msg="Starting k3s '),
-    # An agent says so only where systemd waits for it (pkg/agent/run.go), and ours does not: see Examiner.
+    # A k3s agent logs this only if systemd waits for it (pkg/agent/run.go), which our unit does not: see health.py.
     is_up=re.compile(r"k3s (agent )?is up and running"),
     lines=MappingProxyType({"error": re.compile(_KLOG.format("E")), "fatal": re.compile(_KLOG.format("F"))}),
     last_words=re.compile(r'^Shutdown request received: "?(.*?)"?$'),
@@ -75,10 +75,10 @@ JOURNAL = LogParser(
             "not a member of the etcd cluster": "etcd knows this master by another address",
             "etcd disabled": "the first master was not started with --cluster-init, so no second one can join it",
             "critical configuration value mismatch": (
-                "a setting that all masters must share is another one here than on those that run: compare k3s.args"
+                "a setting that must be the same on all masters differs from the running masters: compare k3s.args"
             ),
             "is invalid: metadata.name": (
-                "Kubernetes does not take the name of this node: letters, digits, - and . only. Rename the machine"
+                "Kubernetes rejects the name of this node: letters, digits, - and . only. Rename the machine"
             ),
             '"overlayfs" snapshotter cannot be enabled': (
                 "k3s' data directory does not support overlayfs: put it on ext4 or XFS, or set --snapshotter=native in "
@@ -94,6 +94,6 @@ JOURNAL = LogParser(
             ),
         }
     ),
-    # K10 stays visible: so the log still shows that a join token was there.
+    # K10 is not redacted, so the log still shows that there was a join token.
     join_token=re.compile(r"(?<=K10)[0-9a-f]{8,}::\S+"),
 )

@@ -1,7 +1,7 @@
-"""The remedy when etcd knows this server by another address than its present one. Pure.
+"""Suggests a fix when this server's address differs from the one registered in etcd. Pure.
 
-etcd keeps the address of each member. k3s never changes it at a start: a server with another address says "this server
-is a not a member of the etcd cluster" and waits for ever, whether it is the only one or one of several.
+etcd stores the address of each member, and k3s never updates it at startup. A server with a new address logs "this
+server is a not a member of the etcd cluster" and waits forever, even if it is the only server.
 Source: k3s-io/k3s pkg/etcd/etcd.go (Test, Reset), issues 4296, 5651, 6524, 10362.
 """
 
@@ -13,16 +13,16 @@ from urllib.parse import urlsplit
 from kairos_core import argument_value
 from kairos_engine_k3s.launch import Launch
 
-_STRANGER = re.compile(r"not a member of the etcd cluster\. Found \[(.*)\], expect: (\S+=\S+)")
+_NOT_A_MEMBER = re.compile(r"not a member of the etcd cluster\. Found \[(.*)\], expect: (\S+=\S+)")
 _PAGE = "docs/how-to/new-address.md"
 
 
 def way_back(complaint: str, launch: Launch) -> str:
-    """Return the operator's remedy if k3s complains that etcd knows it by an old address, else nothing.
+    """Return the suggested fix if k3s reports that etcd has its old address; otherwise "".
 
-    A status is cut after 256 characters, so this is short.
+    The text is short because a status is truncated after 256 characters.
     """
-    match = _STRANGER.search(complaint)
+    match = _NOT_A_MEMBER.search(complaint)
     if match is None:
         return ""
     members = dict(member.partition("=")[::2] for member in match[1].split())
@@ -30,10 +30,10 @@ def way_back(complaint: str, launch: Launch) -> str:
     old, now = _host(members.get(name, "")), _host(url)
     what = f"etcd knows this master by its old address {old}, and now it has {now}. Give it the old one again, or "
     if not old:
-        return f"this machine is no member of the etcd on its disk any more: see {_PAGE}"
+        return f"this machine is no longer a member of the etcd cluster on its disk: see {_PAGE}"
     if len(members) > 1:
-        node = argument_value(launch.effective, "node-name") or name.rpartition("-")[0]  # etcd's has a random end
-        return f"{what}let it join anew: first, on another master, k3s kubectl delete node {node}; then see {_PAGE}"
+        node = argument_value(launch.effective, "node-name") or name.rpartition("-")[0]  # without etcd's random suffix
+        return f"{what}rejoin it: first, on another master, k3s kubectl delete node {node}; then see {_PAGE}"
     flags = " ".join(
         f"--{flag}={value}"
         for flag in ("data-dir", "node-name", "node-ip")

@@ -1,4 +1,4 @@
-"""A part: the file `.k3s.<version>.part` of an unfinished download, and beside it the ETag that the server gave."""
+"""Stores an unfinished download as `.k3s.<version>.part`, with the server's ETag in a file next to it."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _RANGE = re.compile(r"bytes (\d+)-\d+/(?:\d+|\*)\Z")
 
 
 class Part:
-    """An open part. Only its owner may read it until its checksum is verified; one process at a time writes it."""
+    """An open partial download, locked to one process. Only its owner can read it until the checksum is verified."""
 
     def __init__(self, path: Path, descriptor: int) -> None:
         self.path = path
-        self._file = open(descriptor, "r+b", buffering=0)  # noqa: SIM115 - `close` does
+        self._file = open(descriptor, "r+b", buffering=0)  # noqa: SIM115 - closed by `close`
         self._tag = path.with_name(path.name + ".tag")
         self.size = self._file.seek(0, os.SEEK_END)
         self.is_resumed = self.size > 0
@@ -35,13 +35,13 @@ class Part:
         return {"Range": f"bytes={self.size}-"} | ({"If-Range": tag} if tag and _is_strong(tag) else {})
 
     def resume(self, content_range: str | None) -> bool:
-        """Continue with a response of the server, if it begins where this part ends."""
+        """Return True if the server's Content-Range starts where the partial file ends."""
         match = _RANGE.match(content_range or "")
         self.is_resumed = match is not None and int(match[1]) == self.size
         return self.is_resumed
 
     def restart(self, tag: str | None = None) -> None:
-        """Delete the bytes that have come. Without a strong ETag only the checksum finds a mixture of two files."""
+        """Discard the downloaded bytes. Without a strong ETag, only the checksum detects a mix of two files."""
         self._file.truncate(0)
         self.size, self.is_resumed = self._file.seek(0), False
         self._tag.unlink(missing_ok=True)
@@ -49,7 +49,6 @@ class Part:
             self._tag.write_text(tag)
 
     def append(self, chunk: bytes) -> None:
-        """Write a chunk at the end of the part."""
         view = memoryview(chunk)
         while view:
             written = self._file.write(view)
@@ -62,12 +61,12 @@ class Part:
         return hashlib.file_digest(self._file, "sha256").hexdigest()
 
     def finish(self) -> None:
-        """Sync the part to the disk once it is whole, and remove its ETag."""
+        """Sync the completed download to disk, and remove its ETag."""
         os.fsync(self._file.fileno())
         self._tag.unlink(missing_ok=True)
 
     def discard(self) -> None:
-        """Delete the part and its ETag."""
+        """Delete the partial file and its ETag."""
         self.path.unlink(missing_ok=True)
         self._tag.unlink(missing_ok=True)
 
@@ -77,13 +76,13 @@ class Part:
 
 
 def _is_strong(tag: str) -> bool:
-    """Say whether an ETag is strong, so that it can be compared; one damaged by a power cut must not even be sent."""
+    """Return True for a well-formed strong ETag. An ETag corrupted by a power failure must not be sent."""
     return tag.startswith('"') and tag.isascii() and tag.isprintable()
 
 
 @contextlib.contextmanager
 def opened_part(path: Path) -> Iterator[Part]:
-    """Open a part, an empty one if there is none. Raises EngineError, also for later errors of the disk."""
+    """Open or create a partial download. Raises EngineError, also for disk errors inside the context."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         part = Part(path, _opened(path))
@@ -114,7 +113,7 @@ def _opened(path: Path) -> int:
 
 
 def remove_parts(directory: Path, but: Path | None = None) -> None:
-    """Remove the parts of unfinished installations from a directory, except `but`: that download goes on."""
+    """Remove unfinished downloads and copies from a directory, except `but`, which will be resumed."""
     for path in (*directory.glob(".k3s.*.part"), *directory.glob(".k3s.*.part.tag"), directory / ".k3s.new"):
         if but is None or not path.name.startswith(but.name):
             with contextlib.suppress(OSError):  # the next write there reports the error
@@ -122,9 +121,9 @@ def remove_parts(directory: Path, but: Path | None = None) -> None:
 
 
 def check_room(directory: Path, length: int) -> None:
-    """Raise EngineError if `length` bytes would fill the disk, which other programs need too."""
+    """Raise EngineError if the disk has fewer than `length` free bytes."""
     free = shutil.disk_usage(directory).free
     if length > free:
         raise EngineError(
-            f"the disk of {directory} has no room: {length >> 20} MB are needed, {free >> 20} MB are free. Make room."
+            f"not enough disk space in {directory}: {length >> 20} MB needed, {free >> 20} MB free. Free some space."
         )

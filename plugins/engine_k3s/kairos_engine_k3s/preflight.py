@@ -1,4 +1,4 @@
-"""The checks whether this machine meets k3s' requirements; they change nothing. Source: docs.k3s.io, requirements."""
+"""Read-only checks of k3s' requirements on this machine. Source: docs.k3s.io, requirements."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Find
         remedy = "put the k3s binary into /usr/local/bin, or set k3s.install"
         yield Finding("k3s", Severity.WRONG, "k3s is not installed", remedy)
     else:
-        yield Finding("k3s", Severity.OK, program or "is installed at the first start")
+        yield Finding("k3s", Severity.OK, program or "will be installed at the first start")
     yield from check_kernel(root, _MODULES)
     yield from examine_host(root, program)
 
 
 def examine_launches(root: Path, launches: Iterable[Launch]) -> Finding:
-    """Find the process that holds each port of these launches; it may be k3s itself."""
+    """Check whether a process other than k3s uses any port that these launches need."""
     ports = dict.fromkeys(port for launch in launches for port in ports_of(launch))
     return check_ports("Kubernetes ports", tuple(ports), _OURS, root)
 
@@ -42,7 +42,7 @@ def ports_of(launch: Launch) -> Iterator[Port]:
         yield from _server_ports(launch)
     else:
         balancer = launch.port_of("lb-server-port", 6444)
-        yield Port("tcp", balancer, "the way to the API servers", "set --lb-server-port in k3s-agent.args")
+        yield Port("tcp", balancer, "the API server load balancer", "set --lb-server-port in k3s-agent.args")
     if launch.has_etcd:
         yield from (Port("tcp", number, "etcd") for number in (2379, 2380))
 
@@ -52,17 +52,17 @@ def _server_ports(launch: Launch) -> Iterator[Port]:
     api, remedy = launch.api_port, "set --{} in k3s.args of all masters"
     yield Port("tcp", api, "the Kubernetes API", remedy.format("https-listen-port"))
     if launch.port != api:
-        yield Port("tcp", launch.port, "those who join", remedy.format("supervisor-port"))
+        yield Port("tcp", launch.port, "joining nodes", remedy.format("supervisor-port"))
     behind = launch.port_of("apiserver-port", api + 1)
     if behind != api:
         flag = "https-listen-port" if behind == api + 1 else "apiserver-port"
-        yield Port("tcp", behind, "the API server behind it", remedy.format(flag))
+        yield Port("tcp", behind, "the internal API server", remedy.format(flag))
 
 
 def inbound_of(launch: Launch) -> Inbound:
     """Return the ports that other nodes and pods must reach here, and the networks of pods and services.
 
-    Pods' packets go from node to node by VXLAN unless `--flannel-backend` says otherwise; a worker does not know that
+    Pod traffic between nodes uses VXLAN unless `--flannel-backend` says otherwise; a worker does not know that
     flag. Source: docs.k3s.io, installation/requirements.
     """
     flags = launch.effective

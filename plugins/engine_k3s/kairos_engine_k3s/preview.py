@@ -1,4 +1,4 @@
-"""The preview of a launch: each argument, variable and file of k3s with its reason. Pure."""
+"""Explains each argument, variable and file of k3s for `kairos plan`. Pure."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ HIDDEN = "***"
 
 _ARGUMENTS = MappingProxyType(
     {
-        "node-name": "the machine's name in the network; it stays when the machine is installed anew",
-        "node-ip": "the address by which other nodes reach this one; pinned, so that no elastic IP is taken for it",
-        "flannel-iface": "pods reach those of other nodes through this interface",
+        "node-name": "the machine's name in the network; it survives a reinstall",
+        "node-ip": "the address by which other nodes reach this one; pinned, so that k3s never picks the elastic IP",
+        "flannel-iface": "pod traffic between nodes uses this interface",
         "kube-controller-manager-arg": "another master's controllers take over sooner when this one is lost",
         "embedded-registry": "k3s.embedded_registry",
-        "server": "the API server of the cluster that is joined",
+        "server": "the API server of the cluster to join",
         "cluster-init": "the first of several masters starts etcd, which the others join",
     }
 )
@@ -41,12 +41,12 @@ def _arguments(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
     ours = our_arguments(plan, settings[0])
     given = {str(argument) for argument in theirs}
     for text in launch.arguments[1:]:
-        why = _operators(text, theirs, ours, _section(plan)) if text in given else _why(text, plan)
+        why = _user_argument_reason(text, theirs, ours, _section(plan)) if text in given else _why(text, plan)
         carrier = carrier_of(launch, plan.attachment) if text.startswith("--flannel-iface=") else ""
         yield Step(StepKind.ARGUMENT, text, f"{why}; {carrier}" if carrier else why)
 
 
-def _operators(text: str, theirs: Sequence[Argument], ours: Sequence[Argument], section: str) -> str:
+def _user_argument_reason(text: str, theirs: Sequence[Argument], ours: Sequence[Argument], section: str) -> str:
     name = next(argument.name for argument in theirs if str(argument) == text)
     replaced = [str(argument) for argument in ours if argument.name == name and name not in ADDING]
     return f"{section}.args" + (f", in place of {' '.join(replaced)}" if replaced and replaced != [text] else "")
@@ -55,7 +55,7 @@ def _operators(text: str, theirs: Sequence[Argument], ours: Sequence[Argument], 
 def _why(text: str, plan: NodePlan) -> str:
     name, _, value = text.removeprefix("--").partition("=")
     if name == "server" and plan.rejoin:
-        return "another master, which this first one joins should its data be gone: it begins no second cluster"
+        return "another master to join if this master's data is lost, so that it does not create a second cluster"
     if name != "tls-san":
         return _ARGUMENTS[name]
     place = plan.attachment
@@ -71,7 +71,7 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
         "K3S_TOKEN": "the join token, which a master has sealed to this node in the ledger"
         if plan.join
         else "the cluster's secret, with which masters join",
-        "K3S_AGENT_TOKEN": "the secret with which workers join, and no master; all masters have the same",
+        "K3S_AGENT_TOKEN": "the join secret for workers only; it is the same on all masters",
         "K3S_URL": _ARGUMENTS["server"],
         "K3S_DATASTORE_ENDPOINT": _SHARED,
     }
@@ -82,7 +82,7 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
             why = f"{section}.env"
         else:
             why = ours[name]
-        # A variable of the operator may hold a secret, whatever its name.
+        # A user's variable may hold a secret, whatever its name.
         value = launch.environment[name].get_secret_value() if name == "K3S_URL" else HIDDEN
         yield Step(StepKind.VARIABLE, f"{name}={value}", why)
 
@@ -93,7 +93,7 @@ def _files(launch: Launch, files: Iterable[File]) -> Iterator[Step]:
         yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", why if file.restarts else "rotates the log")
     for file in launch.manifests:
         runner = "the kubelet runs it by itself" if "/pod-manifests/" in file.path else "k3s deploys it"
-        yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", f"of a network: {runner}")
+        yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", f"from a network plugin: {runner}")
 
 
 def _section(plan: NodePlan) -> str:

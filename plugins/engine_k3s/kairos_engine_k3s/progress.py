@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 STEPS = 10
-"""Different texts during one download. Each goes into the log and to all nodes: more of them are noise and traffic."""
+"""Number of progress messages per download. Each is logged and sent to all nodes, so keep it small."""
 
 STRIDE = 16 << 20
-"""Bytes between two texts where the server does not tell the length of the file."""
+"""Bytes between progress messages if the server sends no Content-Length."""
 
 
 @dataclass
 class Progress:
-    """A download of a version: bytes on the disk, and in all (0: not known)."""
+    """The progress of a k3s download, in bytes. `total` is 0 if unknown."""
 
     version: str
     done: int = 0

@@ -1,4 +1,4 @@
-"""The form of k3s' releases: names of their files, URLs, checksums, channels. Pure.
+"""File names, URLs, checksums and channels of k3s releases. Pure.
 
 Source: the assets of https://github.com/k3s-io/k3s/releases, and install.sh of k3s (setup_verify_arch,
 get_release_version, download_hash).
@@ -13,14 +13,14 @@ from urllib.parse import quote, unquote, urlsplit
 RELEASES = "https://github.com/k3s-io/k3s/releases/download"
 CHANNELS = "https://update.k3s.io/v1-release/channels"
 STABLE = "stable"
-"""The channel when the operator names a mirror and no version, as in install.sh."""
+"""The channel used if a mirror is configured without a version, as in install.sh."""
 
 _VERSION = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*\Z")
 _CHANNEL = re.compile(r"[0-9A-Za-z][0-9A-Za-z._-]*\Z")
 _PLACE = re.compile(r"(https?://[^\s/?#]+|file://(localhost)?(?=/))(/[^\s?#]*)?\Z")
 _SUM = re.compile(r"([0-9a-fA-F]{64})[ \t]+\*?(?:\./)?(\S+)\Z")
 
-# By machine type of uname: the suffix of the program's name, and the architecture in the names of the other files.
+# By uname machine type: the suffix of the binary's name, and the architecture in the names of the other files.
 _MACHINES = {
     "x86_64": ("", "amd64"),
     "amd64": ("", "amd64"),
@@ -34,7 +34,7 @@ _MACHINES = {
 
 @dataclass(frozen=True, slots=True)
 class Assets:
-    """The names of the release files that this machine needs; of `images` the first that exists is taken."""
+    """The names of the release files that this machine needs. The first existing file in `images` is used."""
 
     program: str
     sums: str
@@ -42,7 +42,7 @@ class Assets:
 
 
 def assets_of(machine: str) -> Assets:
-    """Return the file names for a machine type of uname; also for a type that has no releases, as they would be."""
+    """Return the release file names for a uname machine type. Names for an unknown type follow the same pattern."""
     suffix, name = _MACHINES.get(machine, (f"-{machine}", machine))
     images = tuple(f"k3s-airgap-images-{name}.tar{end}" for end in (".zst", ".gz", ""))
     return Assets(f"k3s{suffix}", f"sha256sum-{name}.txt", images)
@@ -54,7 +54,7 @@ def asset_url(releases: str, version: str, name: str) -> str:
 
 
 def channel_url(channels: str, channel: str) -> str:
-    """Return the URL that tells the current version of a channel."""
+    """Return the URL that reports the current version of a channel."""
     return f"{channels.rstrip('/')}/{channel}"
 
 
@@ -83,21 +83,21 @@ def version_told(output: str) -> str:
 
 
 def checked_version(value: str) -> str:
-    """Check a version of k3s, and return it. Raises ValueError."""
+    """Validate and return a k3s version. Raises ValueError."""
     if value and not _VERSION.match(value):
-        raise ValueError(f"{value!r} is no version of k3s; write it as its releases are called, like v1.36.3+k3s1")
+        raise ValueError(f"{value!r} is not a valid k3s version; use a release name like v1.36.3+k3s1")
     return value
 
 
 def checked_channel(value: str) -> str:
     """Check the name of a channel, and return it. Raises ValueError."""
     if value and not _CHANNEL.match(value):
-        raise ValueError(f"{value!r} is no channel of k3s; take stable, latest or a minor version like v1.36")
+        raise ValueError(f"{value!r} is not a valid k3s channel; use stable, latest or a minor version like v1.36")
     return value
 
 
 def checked_place(value: str) -> str:
-    """Check the URL of a mirror, and return it. Raises ValueError without the URL: it may hold a login or a key."""
+    """Validate and return a mirror URL. The ValueError omits the URL, which may contain credentials."""
     if "@" in value:  # anywhere: a password may hold a slash, too
         raise ValueError("a URL with a login in it would show in logs; use a mirror that needs none")
     if value and not _PLACE.match(value):

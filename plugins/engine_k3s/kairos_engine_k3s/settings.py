@@ -1,4 +1,4 @@
-"""The blocks `k3s` and `k3s-agent` of the configuration. Pure."""
+"""The configuration sections `k3s` and `k3s-agent`. Pure."""
 
 from __future__ import annotations
 
@@ -17,23 +17,24 @@ _Text = Annotated[str, Before(_empty_is_unset)]
 
 
 class Install(Settings):
-    """The source of k3s for a machine that has none, and the version that it must have."""
+    """Where to get k3s if it is not installed, and which version to use."""
 
     source: Path | None = setting(
-        default=None, description="a k3s binary on this machine, or a directory with one and perhaps with its images"
+        default=None,
+        description="a k3s binary on this machine, or a directory with the binary and optionally its images",
     )
     version: Annotated[_Text, After(checked_version)] = setting(
-        default="", description="the version to download, and to replace another one with", examples=["v1.36.3+k3s1"]
+        default="", description="the version to download; it replaces any other version", examples=["v1.36.3+k3s1"]
     )
     channel: Annotated[_Text, After(checked_channel)] = setting(
         default="",
-        description="download what this channel has when k3s is missing: stable, latest, or a minor version like v1.36",
+        description="the release channel to use if k3s is missing: stable, latest, or a minor version like v1.36",
     )
     url: Annotated[_Text, After(checked_place)] = setting(
-        default="", description="https, http or file URL of a mirror of k3s' releases; unset: those at GitHub"
+        default="", description="https, http or file URL of a mirror of k3s' releases; default: GitHub"
     )
     channel_url: Annotated[_Text, After(checked_place)] = setting(
-        default="", description="URL of a mirror of k3s' channels; unset: those at update.k3s.io"
+        default="", description="URL of a mirror of k3s' channels; default: update.k3s.io"
     )
 
     def __post_init__(self) -> None:
@@ -44,12 +45,12 @@ class Install(Settings):
 
     @property
     def is_download(self) -> bool:
-        """Whether k3s may be downloaded: only if the operator names a version, a channel or a mirror."""
+        """Whether k3s may be downloaded: only if a version, a channel or a mirror is configured."""
         return bool(self.version or self.channel or self.url)
 
 
 class ServerSettings(ServiceSettings):
-    """The block `k3s`: for masters; `install` holds for workers too."""
+    """The section `k3s`, for masters. Its `install` settings also apply to workers."""
 
     ROLE: ClassVar[Role | None] = Role.MASTER
 
@@ -58,6 +59,6 @@ class ServerSettings(ServiceSettings):
 
 
 class AgentSettings(ServiceSettings):
-    """The block `k3s-agent`: for workers."""
+    """The section `k3s-agent`, for workers."""
 
     ROLE: ClassVar[Role | None] = Role.WORKER

@@ -2,7 +2,7 @@
 
 Source: k3s-killall.sh and k3s-uninstall.sh, which k3s' install.sh writes.
 
-Kept: /etc/rancher/node, the password under which the cluster knows this node's name; the program (unless we
+Kept: /etc/rancher/node, the password under which the cluster knows this node's name; the binary (unless we
 installed it), the firewall rules of Kubernetes (a reboot clears them), and whatever is outside of k3s' own
 directories.
 """
@@ -21,7 +21,7 @@ from kairos_core import EngineError, run_program
 MOUNTS = ("run/k3s", "var/lib/kubelet/pods", "var/lib/kubelet/plugins", "run/netns/cni-")
 DIRECTORIES = ("run/k3s", "run/flannel", "var/lib/kubelet", "var/lib/cni")
 DATA = ("agent", "data", "server")
-"""Parts of k3s' data directory that are deleted; `storage`, the pods' local volumes, is the operator's and stays."""
+"""The subdirectories of k3s' data directory that are deleted. `storage`, with the pods' local volumes, is kept."""
 INTERFACES = ("cni0", "flannel.1", "flannel-v6.1", "flannel-wg", "flannel-wg-v6", "kube-ipvs0")
 
 
@@ -36,7 +36,7 @@ async def tear_down(root: Path, data_directory: str) -> None:
 
 
 def has_unpacked(data: Path) -> bool:
-    """Say whether k3s has unpacked its programs here: if not, containerd and the kubelet never ran from this directory.
+    """Return True if k3s has unpacked its binaries here. If not, containerd and the kubelet never ran from here.
 
     Without this check, directories of another kubelet on the machine would be deleted.
     """
@@ -50,15 +50,15 @@ async def _remove_pods(root: Path, data: Path) -> None:
         await run_program("umount", "-f", mount, accept=(0, 1, 32))
     if root == Path("/"):
         for interface in INTERFACES:
-            await run_program("ip", "link", "delete", interface, accept=(0, 1, 2))  # 1: there is none
+            await run_program("ip", "link", "delete", interface, accept=(0, 1, 2))  # 1: no such interface
     for name in DIRECTORIES:
         await asyncio.to_thread(_delete, root / name)
 
 
 def _kill_containers(data: Path) -> None:
-    """Kill the containers' shims that run from our data directory, and all their descendants.
+    """Kill the container shims that run from our data directory, and all their descendants.
 
-    Parents die first, so that none answers the death of its child with a new one.
+    Parents are killed first, so that they cannot restart their children.
     """
     doomed = [pid for pid in _processes() if _is_shim(pid, data)]
     families = {pid: _parent(pid) for pid in _processes()}
@@ -96,7 +96,7 @@ def _mounts(root: Path) -> list[str]:
 
 
 def _delete(directory: Path) -> None:
-    """Delete a directory; a mount point in it (the operator's own disk, say) is emptied and stays."""
+    """Delete a directory. A mount point inside it, such as a separate disk, is emptied but kept."""
     if not directory.is_dir() or directory.is_symlink():
         return
     for entry in list(directory.iterdir()):
@@ -108,11 +108,10 @@ def _delete(directory: Path) -> None:
         except OSError as error:
             raise EngineError(f"cannot delete {entry}: {error.strerror}. Is something still using it?") from None
     if not directory.is_mount():
-        remove_if_empty(directory)  # it is not when it holds a mount point
+        remove_if_empty(directory)  # not empty if it contains a mount point
 
 
 def remove_if_empty(directory: Path) -> None:
-    """Remove a directory if it is empty."""
     with contextlib.suppress(OSError):
         directory.rmdir()
 

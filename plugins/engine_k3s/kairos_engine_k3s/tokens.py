@@ -1,8 +1,8 @@
-"""The join token with which k3s is to start: that of the plan, or a newer one after `k3s token rotate`. Pure.
+"""Chooses the join token for k3s' next start: the plan's, or a newer one after `k3s token rotate`. Pure.
 
-`k3s token rotate` writes the new token into server/token of the server that it ran on, and encrypts the cluster's data
-with it. From then on every server must be started with it, or refuses ("encrypted with different token"); those that
-run accept joins with the old one alone until then. Nodes that have joined need it when they start again.
+`k3s token rotate` writes the new token to server/token on the server where it ran, and encrypts the cluster's data with
+it. From then on, a server started with the old token fails ("encrypted with different token"). Running servers accept
+only the old token until they restart. Nodes that have joined need the new one at their next start.
 Source: k3s-io/k3s pkg/server/handlers/token.go, pkg/cluster/storage.go; docs.k3s.io, cli/token.
 """
 
@@ -28,12 +28,12 @@ class Memory:
     server: str = ""
 
     def encode(self) -> str:
-        """Return the memory as JSON for the disk. It holds tokens."""
+        """Return the state as JSON. The result contains secret tokens."""
         return json.dumps(asdict(self)) + "\n"
 
     @classmethod
     def decode(cls, text: str | None) -> Memory:
-        """Read the text that `encode` wrote; a damaged text gives an empty memory."""
+        """Parse the output of `encode`; invalid text gives an empty state."""
         try:
             saved = json.loads(text or "{}")
             return cls(**{name: str(saved[name]) for name in ("given", "found", "written", "server")})
@@ -47,16 +47,16 @@ def password(token: str) -> str:
 
 
 def authority(token: str) -> str:
-    """Return the hash of the cluster's certificate authority in a full token; nothing for a short one."""
+    """Return the hash of the cluster's certificate authority in a full token, or "" for a short token."""
     digest, separator, _ = token.removeprefix("K10").partition("::")
     return digest if token.startswith("K10") and separator and len(digest) == _LENGTH else ""
 
 
 def next_token(given: str, found: str, memory: Memory) -> str:
-    """Return the token for the next start; `given` is that of the plan, `found` that in k3s' file.
+    """Return the token for the next start; `given` comes from the plan, and `found` from k3s' token file.
 
-    The token that has changed since the last time wins, k3s' own file before the plan: the file is up to date, the plan
-    as old as the last news from a peer. An unchanged file may be older than the plan: another server rotated the token.
+    The token that changed since the last call wins. If both changed, the file wins, because the plan is only as recent
+    as the last update from a peer. An unchanged file may be older than the plan, if another server rotated the token.
     """
     if not given or not memory.written:
         return given
@@ -66,10 +66,9 @@ def next_token(given: str, found: str, memory: Memory) -> str:
 
 
 def shared_token(found: str, memory: Memory) -> str:
-    """Return the token with which other nodes are to join; `found` is the one in k3s' file.
+    """Return the join token to give to other nodes; `found` is the one in k3s' token file.
 
-    It is the token of the next start if a peer has told us a newer one: then every master passes it on, should the
-    master that rotated it be lost.
+    If a peer has sent a newer token, return that one, so that it survives the loss of the master that rotated it.
     """
-    is_told = authority(memory.written) and memory.found == found and password(memory.written) != password(found)
-    return memory.written if is_told else found
+    has_newer = authority(memory.written) and memory.found == found and password(memory.written) != password(found)
+    return memory.written if has_newer else found

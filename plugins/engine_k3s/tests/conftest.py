@@ -1,4 +1,4 @@
-"""Machines of a test: a directory each, with the stand-in k3s in it."""
+"""Test machines: each is a directory that contains the fake k3s."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kairos_testing.machines import EngineMachine, in_directories, machines
 
 
 class Machine(EngineMachine):
-    """A machine with a k3s, which is started again soon when it dies."""
+    """A machine whose k3s is restarted quickly when it exits."""
 
     SERVICE = "k3s"
     TOKEN: ClassVar[str] = "the-cluster-token"
@@ -38,6 +38,6 @@ class Machine(EngineMachine):
 
 @pytest.fixture
 async def machine(tmp_path: Path) -> AsyncIterator[Callable[[str], Machine]]:
-    """Make machines; whatever k3s they run is ended with the test."""
+    """Create machines, and stop their k3s processes after the test."""
     async with machines(in_directories(tmp_path, Machine, install_stand_in)) as make:
         yield make

@@ -49,13 +49,13 @@ def archived(release: Path, name: str, content: bytes) -> Path:
     return release / name
 
 
-def test_a_program_is_found_by_its_name_for_the_machine_or_by_its_plain_one(release: Path) -> None:
+def test_the_binary_is_found_by_its_architecture_name_or_as_k3s(release: Path) -> None:
     assert program_in(release, assets_of("aarch64")) == release / "k3s"
     (release / "k3s-arm64").write_bytes(b"")
     assert program_in(release, assets_of("aarch64")) == release / "k3s-arm64"
 
 
-def test_a_single_file_is_a_source_too(release: Path) -> None:
+def test_the_install_source_may_be_a_single_file(release: Path) -> None:
     assert program_in(release / "k3s", ASSETS) == release / "k3s"
     assert images_in(release / "k3s", ASSETS) is None
 
@@ -68,41 +68,41 @@ def test_a_directory_may_hold_images_only(release: Path) -> None:
     assert images_in(release, ASSETS) == release / f"{IMAGES}.zst"
 
 
-def test_a_file_with_the_right_checksum_is_copied_for_its_owner_only(release: Path, draft: Path) -> None:
+def test_a_file_with_the_right_checksum_is_copied_with_mode_0600(release: Path, draft: Path) -> None:
     add_sum(release, IMAGES, "1" * 64)
     add_sum(release, "k3s", hashlib.sha256(b"a program").hexdigest())
     copy(release / "k3s", draft)
     assert (draft.read_bytes(), draft.stat().st_mode & 0o777) == (b"a program", 0o600)
 
 
-def test_a_file_without_a_checksum_is_taken_as_it_is(release: Path, draft: Path) -> None:
+def test_a_file_without_a_checksum_is_copied_unverified(release: Path, draft: Path) -> None:
     add_sum(release, IMAGES, "1" * 64)
     copy(release / "k3s", draft)
     assert draft.exists()
 
 
-def test_a_damaged_file_is_refused_and_leaves_nothing(release: Path, draft: Path) -> None:
+def test_a_checksum_mismatch_is_rejected_and_the_copy_is_deleted(release: Path, draft: Path) -> None:
     add_sum(release, "k3s", "0" * 64)
     with pytest.raises(UnfitError, match=r"k3s is damaged: .*sha256sum-amd64\.txt beside it says 000"):
         copy(release / "k3s", draft)
     assert not draft.exists()
 
 
-def test_a_source_that_is_not_there_is_an_error_that_names_the_setting(tmp_path: Path, draft: Path) -> None:
+def test_a_missing_install_source_is_an_error_that_names_the_setting(tmp_path: Path, draft: Path) -> None:
     with pytest.raises(EngineError, match=r"No such file.*Set k3s\.install\.source"):
         copy(tmp_path / "nothing", draft)
     assert not draft.exists()
 
 
-def test_an_agent_that_ends_stops_the_copy_and_leaves_nothing(release: Path, draft: Path) -> None:
+def test_stopping_the_agent_cancels_the_copy_and_deletes_it(release: Path, draft: Path) -> None:
     stopped = threading.Event()
     stopped.set()
-    with pytest.raises(EngineError, match="was stopped"):
+    with pytest.raises(EngineError, match="was cancelled"):
         copy_verified(release / "k3s", draft, ASSETS, stopped)
     assert not draft.exists()
 
 
-def test_images_are_put_where_k3s_imports_them_and_remembered(release: Path, tmp_path: Path) -> None:
+def test_images_are_copied_to_the_k3s_import_directory_and_recorded(release: Path, tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path / "root")
     disk.remember(running="a digest")
     install(archived(release, IMAGES, b"images"), disk)
@@ -112,7 +112,7 @@ def test_images_are_put_where_k3s_imports_them_and_remembered(release: Path, tmp
     assert [path.name for path in disk.path(target).parent.iterdir()] == [IMAGES]
 
 
-def test_equal_images_are_not_copied_again_and_k3s_goes_on(release: Path, tmp_path: Path) -> None:
+def test_unchanged_images_are_not_copied_again_and_do_not_restart_k3s(release: Path, tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path / "root")
     archive = archived(release, IMAGES, b"images")
     install(archive, disk)
@@ -123,7 +123,7 @@ def test_equal_images_are_not_copied_again_and_k3s_goes_on(release: Path, tmp_pa
     assert disk.state().running == "a digest"
 
 
-def test_images_of_another_release_replace_ours(release: Path, tmp_path: Path) -> None:
+def test_images_of_another_release_replace_the_previous_archive(release: Path, tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path / "root")
     install(archived(release, IMAGES, b"images"), disk)
     install(archived(release, IMAGES, b"images of the next release"), disk)
@@ -132,7 +132,7 @@ def test_images_of_another_release_replace_ours(release: Path, tmp_path: Path) -
     assert [path.name for path in disk.path(disk.state().images).parent.iterdir()] == [f"{IMAGES}.zst"]
 
 
-def test_images_of_the_operator_stay(release: Path, tmp_path: Path) -> None:
+def test_an_image_archive_from_the_administrator_is_not_overwritten(release: Path, tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path / "root")
     theirs = disk.path(f"{DATA}/agent/images/{IMAGES}")
     theirs.parent.mkdir(parents=True)
@@ -142,7 +142,7 @@ def test_images_of_the_operator_stay(release: Path, tmp_path: Path) -> None:
     assert disk.state().images == ""
 
 
-def test_images_that_are_damaged_are_refused(release: Path, tmp_path: Path) -> None:
+def test_a_damaged_image_archive_is_rejected(release: Path, tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path / "root")
     add_sum(release, IMAGES, "0" * 64)
     with pytest.raises(UnfitError, match="is damaged"):
@@ -150,7 +150,7 @@ def test_images_that_are_damaged_are_refused(release: Path, tmp_path: Path) -> N
     assert not list((tmp_path / "root").rglob("*.tar*"))
 
 
-def test_images_without_a_place_are_an_error(release: Path, tmp_path: Path) -> None:
+def test_an_unwritable_image_directory_is_an_error(release: Path, tmp_path: Path) -> None:
     (tmp_path / "root/var").mkdir(parents=True)
     (tmp_path / "root/var/lib").symlink_to("/dev/null")
     with pytest.raises(EngineError, match="cannot"):

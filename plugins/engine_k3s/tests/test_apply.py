@@ -1,4 +1,4 @@
-"""What `apply` and `remove` do with the program and its images. The init system is a fake that notes its orders."""
+"""How `apply` and `remove` handle the k3s binary and its images, with a fake init system that records its calls."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ IMAGES = "/var/lib/rancher/k3s/agent/images/k3s-airgap-images-amd64.tar.zst"
 PLAN = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="127.0.0.1"), cluster_token=SecretStr("the-token"))
 
 
-class Watchful(FakeSupervisor):
-    """Notes too whether the images are there when it starts k3s afresh."""
+class ImageCheckingSupervisor(FakeSupervisor):
+    """A fake supervisor that also records whether the images exist when it restarts k3s."""
 
     def __init__(self, root: Path) -> None:
         super().__init__()
@@ -32,7 +32,7 @@ class Watchful(FakeSupervisor):
 
 @pytest.fixture
 def source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An air-gap directory for this machine, which is said to be an x86_64."""
+    """An air-gap directory, on a machine that reports x86_64."""
     monkeypatch.setattr(platform, "machine", lambda: "x86_64")
     (tmp_path / "source").mkdir()
     return tmp_path / "source"
@@ -42,13 +42,13 @@ def release(source: Path, version: str) -> None:
     (source / "k3s").write_text(f'#!/bin/sh\necho "${{0##*/}} version {version} (a562d090)"\n')
 
 
-def engine(tmp_path: Path, **install: Any) -> tuple[K3sEngine, Watchful]:
-    supervisor = Watchful(tmp_path / "root")
+def engine(tmp_path: Path, **install: Any) -> tuple[K3sEngine, ImageCheckingSupervisor]:
+    supervisor = ImageCheckingSupervisor(tmp_path / "root")
     settings = ServerSettings.checked({"install": install})
     return K3sEngine(settings, root=tmp_path / "root", supervisor=supervisor), supervisor
 
 
-async def test_a_k3s_of_another_version_is_replaced_and_started_again(source: Path, tmp_path: Path) -> None:
+async def test_a_k3s_of_another_version_is_replaced_and_restarted(source: Path, tmp_path: Path) -> None:
     release(source, OLD)
     before, _ = engine(tmp_path, source=source, version=OLD)
     await before.apply(PLAN)
@@ -62,18 +62,18 @@ async def test_a_k3s_of_another_version_is_replaced_and_started_again(source: Pa
     assert (await after.installed() or "").startswith(NEW)
 
 
-async def test_a_replacement_that_failed_leaves_what_runs_alone(source: Path, tmp_path: Path) -> None:
+async def test_a_failed_upgrade_leaves_the_running_k3s_unchanged(source: Path, tmp_path: Path) -> None:
     release(source, OLD)
     before, _ = engine(tmp_path, source=source, version=OLD)
     await before.apply(PLAN)
     after, supervisor = engine(tmp_path, source=source, version=NEW)
-    with pytest.raises(EngineError, match=r"is k3s v1\.30\.8.*and not v1\.31"):
+    with pytest.raises(EngineError, match=r"is k3s v1\.30\.8.*, not v1\.31"):
         await after.apply(PLAN)
     assert supervisor.orders() == []
     assert (await after.installed() or "").startswith(OLD)
 
 
-async def test_images_are_there_before_k3s_starts_and_go_with_the_engine(source: Path, tmp_path: Path) -> None:
+async def test_images_are_installed_before_k3s_starts_and_removed_with_the_engine(source: Path, tmp_path: Path) -> None:
     release(source, NEW)
     (source / "k3s-airgap-images-amd64.tar.zst").write_bytes(b"images")
     k3s, supervisor = engine(tmp_path, source=source)
@@ -84,7 +84,7 @@ async def test_images_are_there_before_k3s_starts_and_go_with_the_engine(source:
     assert left == set()
 
 
-async def test_a_k3s_of_the_operator_that_was_replaced_comes_back_with_removal(source: Path, tmp_path: Path) -> None:
+async def test_removal_restores_the_k3s_binary_that_kairos_replaced(source: Path, tmp_path: Path) -> None:
     theirs = Disk(HOME, tmp_path / "root").path(PROGRAM)
     theirs.parent.mkdir(parents=True)
     release(theirs.parent, OLD)
@@ -98,7 +98,7 @@ async def test_a_k3s_of_the_operator_that_was_replaced_comes_back_with_removal(s
     assert [path.name for path in theirs.parent.iterdir()] == ["k3s"]
 
 
-async def test_removal_takes_an_unfinished_download_with_it(tmp_path: Path) -> None:
+async def test_removal_deletes_a_partial_download(tmp_path: Path) -> None:
     part = Disk(HOME, tmp_path / "root").path(PROGRAM).with_name(f".k3s.{NEW}.part")
     part.parent.mkdir(parents=True)
     part.write_bytes(b"half of it")

@@ -28,11 +28,11 @@ ONE_PER_FAMILY = {"node-ip", "node-external-ip", "cluster-cidr", "service-cidr",
         (["--etcd-snapshot-schedule-cron='0 */6 * * *'"], "--etcd-snapshot-schedule-cron=0 */6 * * *"),
     ],
 )
-def test_arguments_are_read_in_every_form_that_k3s_takes(items: list[str], expected: str) -> None:
+def test_arguments_are_parsed_in_every_form_that_k3s_accepts(items: list[str], expected: str) -> None:
     assert " ".join(map(str, parse_arguments(items))) == expected
 
 
-def test_a_flag_of_the_operator_replaces_ours_and_lists_add_up() -> None:
+def test_user_flags_override_kairos_flags_and_repeatable_flags_are_combined() -> None:
     ours = parse_arguments(["--node-ip=10.1.0.1", "--tls-san=a", "--flannel-iface=kairos0", "--cluster-init"])
     theirs = parse_arguments(["--tls-san=b", "--tls-san=a", "-i=192.168.0.1", "--cluster-init=false"])
     merged = [str(argument) for argument in merge_arguments(ours, theirs)]
@@ -51,7 +51,7 @@ def test_secrets_move_to_the_environment() -> None:
     assert secrets == {"K3S_TOKEN": "one", "K3S_DATASTORE_ENDPOINT": "two"}
 
 
-def test_our_tables_agree_with_k3s_command_line() -> None:
+def test_the_flag_tables_match_the_k3s_command_line() -> None:
     flags = FLAGS["server"] | FLAGS["agent"]
     assert {name for name, flag in flags.items() if flag.kind == "switch"} == SWITCHES - set(REMOVED)
     assert {name for name, flag in flags.items() if flag.kind == "list"} == ADDING | ONE_PER_FAMILY
@@ -63,7 +63,7 @@ def test_our_tables_agree_with_k3s_command_line() -> None:
 
 
 @given(st.lists(st.text(max_size=30), max_size=6))
-def test_any_text_is_read_or_refused_with_a_value_error(items: list[str]) -> None:
+def test_any_argument_text_is_parsed_or_raises_value_error(items: list[str]) -> None:
     try:
         arguments = parse_arguments(items)
     except ValueError:

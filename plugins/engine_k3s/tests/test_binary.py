@@ -24,7 +24,7 @@ def drafted(disk: Disk, content: str = "ours") -> Path:
     return draft
 
 
-def test_a_draft_takes_its_place_at_once_and_can_be_run(disk: Disk) -> None:
+def test_the_installed_binary_is_executable_and_leaves_no_temporary_file(disk: Disk) -> None:
     installed = put_program(drafted(disk), disk)
     assert os.access(installed, os.X_OK)
     assert find_program(disk.root) == installed
@@ -32,13 +32,13 @@ def test_a_draft_takes_its_place_at_once_and_can_be_run(disk: Disk) -> None:
     assert os.listdir(disk.path(PROGRAM).parent) == ["k3s"]
 
 
-def test_what_runs_is_started_again_when_its_program_is_another(disk: Disk) -> None:
+def test_replacing_the_binary_marks_the_service_for_restart(disk: Disk) -> None:
     disk.remember(service="k3s", running="a digest")
     put_program(drafted(disk), disk)
     assert (disk.state().service, disk.state().running) == ("k3s", "")
 
 
-def test_a_k3s_of_the_operator_comes_back_when_ours_goes(disk: Disk) -> None:
+def test_a_preexisting_k3s_binary_is_restored_on_removal(disk: Disk) -> None:
     disk.path(PROGRAM).write_text("the operator's")
     put_program(drafted(disk, "ours"), disk)
     put_program(drafted(disk, "ours, another version"), disk)
@@ -47,7 +47,7 @@ def test_a_k3s_of_the_operator_comes_back_when_ours_goes(disk: Disk) -> None:
     assert disk.path(PROGRAM).read_text() == "the operator's"
 
 
-def test_a_link_of_the_operator_comes_back_as_a_link(disk: Disk, tmp_path: Path) -> None:
+def test_a_preexisting_k3s_symlink_is_restored_as_a_symlink(disk: Disk, tmp_path: Path) -> None:
     (tmp_path / "elsewhere").write_text("the operator's")
     disk.path(PROGRAM).symlink_to(tmp_path / "elsewhere")
     put_program(drafted(disk), disk)
@@ -56,7 +56,7 @@ def test_a_link_of_the_operator_comes_back_as_a_link(disk: Disk, tmp_path: Path)
     assert disk.path(PROGRAM).is_symlink()
 
 
-def test_a_place_that_takes_no_program_is_an_error_that_names_it(disk: Disk) -> None:
+def test_a_failed_install_is_an_error_that_names_the_target_path(disk: Disk) -> None:
     draft = drafted(disk)
     draft.unlink()
     with pytest.raises(EngineError, match=r"cannot put k3s into .*usr/local/bin/k3s"):
@@ -88,7 +88,7 @@ def test_another_kubectl_is_neither_replaced_nor_removed(disk: Disk, target: str
     assert kubectl.lstat().st_ctime_ns == before
 
 
-def test_the_kubectl_of_a_package_is_not_hidden(disk: Disk) -> None:
+def test_kubectl_is_not_linked_if_a_package_provides_it(disk: Disk) -> None:
     put_program(drafted(disk), disk)
     disk.path("/usr/bin").mkdir()
     disk.path("/usr/bin/kubectl").touch(mode=0o755)

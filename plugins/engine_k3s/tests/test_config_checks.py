@@ -1,4 +1,4 @@
-"""What is told of an operator's settings before k3s starts with them."""
+"""The `kairos doctor` findings about k3s settings."""
 
 from __future__ import annotations
 
@@ -18,81 +18,81 @@ def launched(*arguments: str, role: Role = Role.CLUSTER_INIT, **configured: obje
     return launch_of(plan, ServerSettings(args=arguments), AgentSettings(), merged_flags([configured]))
 
 
-def told(root: Path, launch: Launch, version: str = "v1.35.1+k3s1 (c5b15879)") -> dict[str, str]:
+def findings(root: Path, launch: Launch, version: str = "v1.35.1+k3s1 (c5b15879)") -> dict[str, str]:
     return {found.check: f"{found.message}; {found.remedy}" for found in advise(root, [launch], lambda: version)}
 
 
-def test_usual_settings_are_not_worth_a_word(tmp_path: Path) -> None:
-    assert told(tmp_path, launched("--disable=traefik", "--node-label=a=b")) == {}
+def test_common_k3s_settings_produce_no_findings(tmp_path: Path) -> None:
+    assert findings(tmp_path, launched("--disable=traefik", "--node-label=a=b")) == {}
 
 
 def test_supervisor_metrics_must_be_the_same_on_all_masters(tmp_path: Path) -> None:
-    assert "the same --supervisor-metrics" in told(tmp_path, launched("--supervisor-metrics"))["k3s flags"]
+    assert "the same --supervisor-metrics" in findings(tmp_path, launched("--supervisor-metrics"))["k3s flags"]
 
 
-def test_what_all_masters_must_share_is_named_before_one_is_refused(tmp_path: Path) -> None:
+def test_flags_that_must_match_on_all_masters_are_reported(tmp_path: Path) -> None:
     arguments = ("--cluster-cidr=10.52.0.0/16", "--disable=traefik,servicelb", "--debug", "--agent-token=hidden")
-    found = told(tmp_path, launched(*arguments))["k3s flags"]
+    found = findings(tmp_path, launched(*arguments))["k3s flags"]
     assert "the same --cluster-cidr=10.52.0.0/16 --disable=traefik,servicelb --agent-token: " in found
     assert "hidden" not in found
-    assert told(tmp_path, launched(*arguments, role=Role.MASTER)) == {}, "a lone master has nobody to differ from"
+    assert findings(tmp_path, launched(*arguments, role=Role.MASTER)) == {}, "a single master cannot differ from others"
 
 
 @pytest.mark.parametrize(
     ("argument", "remedy"), [("--no-flannel", "--flannel-backend=none"), ("--cluster-secret=hidden", "use --token")]
 )
-def test_flags_that_todays_k3s_refuses_are_told_with_what_does_the_same(
-    argument: str, remedy: str, tmp_path: Path
-) -> None:
-    found = told(tmp_path, launched(argument, role=Role.MASTER))["k3s flags"]
+def test_removed_k3s_flags_are_reported_with_their_replacement(argument: str, remedy: str, tmp_path: Path) -> None:
+    found = findings(tmp_path, launched(argument, role=Role.MASTER))["k3s flags"]
     assert remedy in found
     assert "hidden" not in found
 
 
-def test_a_range_that_is_no_network_is_told_with_one_that_is(tmp_path: Path) -> None:
-    found = told(tmp_path, launched("--service-cidr=nonsense", role=Role.MASTER))["k3s flags"]
-    assert "--service-cidr=nonsense is no network" in found
+def test_an_invalid_cidr_is_reported_with_a_valid_example(tmp_path: Path) -> None:
+    found = findings(tmp_path, launched("--service-cidr=nonsense", role=Role.MASTER))["k3s flags"]
+    assert "--service-cidr=nonsense is not a valid CIDR" in found
     assert "10.43.0.0/16" in found
-    assert told(tmp_path, launched("--service-cidr=10.43.1.0/16", role=Role.MASTER)) == {}, "Go's ParseCIDR takes it"
+    assert findings(tmp_path, launched("--service-cidr=10.43.1.0/16", role=Role.MASTER)) == {}, (
+        "Go's ParseCIDR takes it"
+    )
 
 
 def test_pods_and_services_must_have_the_same_ip_families(tmp_path: Path) -> None:
     pods, services = "--cluster-cidr=10.42.0.0/16,fd42::/56", "--service-cidr=10.43.0.0/16,fd43::/112"
-    assert told(tmp_path, launched(pods, services, role=Role.MASTER)) == {}
+    assert findings(tmp_path, launched(pods, services, role=Role.MASTER)) == {}
     for wrong in ((pods,), (services,), ("--cluster-cidr=fd42::/56", "--service-cidr=10.43.0.0/16")):
-        assert "different IP families" in told(tmp_path, launched(*wrong, role=Role.MASTER))["dual stack"]
+        assert "different IP families" in findings(tmp_path, launched(*wrong, role=Role.MASTER))["dual stack"]
 
 
 def test_kube_vip_for_services_conflicts_with_servicelb(tmp_path: Path) -> None:
     manifest = Manifest("kubevip.yaml", format_manifest([{"env": [{"name": "svc_enable", "value": "true"}]}]))
     plan = NodePlan(Role.MASTER, "a", Attachment(manifests=(manifest,)))
     both = launch_of(plan, ServerSettings(), AgentSettings())
-    assert "--disable=servicelb" in told(tmp_path, both)["load balancer"]
+    assert "--disable=servicelb" in findings(tmp_path, both)["load balancer"]
     settings = ServerSettings(args=("--disable=servicelb", "--disable=traefik"))
-    assert told(tmp_path, launch_of(plan, settings, AgentSettings())) == {}
+    assert findings(tmp_path, launch_of(plan, settings, AgentSettings())) == {}
 
 
 def test_an_embedded_registry_needs_a_list_of_registries(tmp_path: Path) -> None:
     launch = launched("--embedded-registry", role=Role.MASTER)
-    assert "/etc/rancher/k3s/registries.yaml" in told(tmp_path, launch)["embedded registry"]
+    assert "/etc/rancher/k3s/registries.yaml" in findings(tmp_path, launch)["embedded registry"]
     (tmp_path / "etc/rancher/k3s").mkdir(parents=True)
     (tmp_path / "etc/rancher/k3s/registries.yaml").write_text("mirrors: {'*': {}}")
-    assert told(tmp_path, launch) == {}
+    assert findings(tmp_path, launch) == {}
 
 
-def test_what_k3s_own_file_replaces_is_named_and_not_shown(tmp_path: Path) -> None:
+def test_overriding_keys_in_config_yaml_are_reported_without_their_values(tmp_path: Path) -> None:
     launch = launched(role=Role.MASTER, token="hidden", debug=True)
-    found = told(tmp_path, launch)["k3s' own file"]
+    found = findings(tmp_path, launch)["k3s' own file"]
     assert "config.yaml sets token: " in found
     assert "hidden" not in found
 
 
-def test_cgroup_v1_is_wrong_for_a_k3s_that_refuses_it(tmp_path: Path) -> None:
+def test_cgroup_v1_is_an_error_for_k3s_versions_that_reject_it(tmp_path: Path) -> None:
     (tmp_path / "sys/fs/cgroup").mkdir(parents=True)
     [found] = advise(tmp_path, [launched(role=Role.MASTER)], lambda: "v1.35.1+k3s1 (c5b15879)")
     assert (found.check, found.verdict) == ("cgroup v1", Severity.WRONG)
-    assert told(tmp_path, launched(role=Role.MASTER), "v1.34.3+k3s1") == {}
-    assert told(tmp_path, launched(role=Role.MASTER), "stand-in v1.0") == {}
-    assert told(tmp_path, launched("--kubelet-arg=fail-cgroupv1=false", role=Role.MASTER)) == {}
+    assert findings(tmp_path, launched(role=Role.MASTER), "v1.34.3+k3s1") == {}
+    assert findings(tmp_path, launched(role=Role.MASTER), "stand-in v1.0") == {}
+    assert findings(tmp_path, launched("--kubelet-arg=fail-cgroupv1=false", role=Role.MASTER)) == {}
     (tmp_path / "sys/fs/cgroup/cgroup.controllers").touch()
-    assert told(tmp_path, launched(role=Role.MASTER)) == {}
+    assert findings(tmp_path, launched(role=Role.MASTER)) == {}

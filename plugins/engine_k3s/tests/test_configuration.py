@@ -1,4 +1,4 @@
-"""k3s' own configuration file: which flags it stands for, and what Kairos makes of them."""
+"""How k3s' own config.yaml is read as flags and combined with Kairos' flags."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def flags(disk: Disk, **block: object) -> list[str]:
     return [str(argument) for argument in read_configuration(disk, ServiceSettings.checked(block))]
 
 
-def test_files_are_merged_key_by_key_in_their_order(disk: Disk) -> None:
+def test_config_files_are_merged_key_by_key_in_name_order(disk: Disk) -> None:
     assert flags(disk) == []
     write(disk, "config.yaml", "d: /data\ntls-san: [a, b]\ndisable: traefik\ncluster-init: true\nempty:\n")
     write(disk, "config.yaml.d/2.yml", "disable+: [servicelb]\n")
@@ -46,16 +46,16 @@ def test_files_are_merged_key_by_key_in_their_order(disk: Disk) -> None:
         {"env": {"K3S_CONFIG_FILE": "/etc/other.yaml"}},
     ],
 )
-def test_the_operator_may_name_another_file(block: dict[str, object], disk: Disk) -> None:
+def test_the_config_file_path_can_be_overridden(block: dict[str, object], disk: Disk) -> None:
     write(disk, "config.yaml", "debug: true")
     disk.path("/etc/other.yaml").write_text("data-dir: /elsewhere")
     assert flags(disk, **block) == ["--data-dir=/elsewhere"]
 
 
 @pytest.mark.parametrize("text", ["a: [", "[1, 2]", "only words"])
-def test_what_k3s_would_not_start_with_is_an_error_that_shows_none_of_it(text: str, disk: Disk) -> None:
+def test_an_invalid_config_file_is_an_error_that_hides_its_content(text: str, disk: Disk) -> None:
     write(disk, "config.yaml", text)
-    with pytest.raises(EngineError, match="k3s would not start with it") as caught:
+    with pytest.raises(EngineError, match="k3s would not start") as caught:
         flags(disk)
     assert text not in str(caught.value)
 
@@ -65,19 +65,19 @@ def launched(role: Role, **keys: object) -> Launch:
     return launch_of(NodePlan(role, "a", PLACE, join=join), ServerSettings(), AgentSettings(), merged_flags([keys]))
 
 
-def test_its_keys_take_the_place_of_our_flags_except_where_values_add_up() -> None:
+def test_config_file_keys_override_kairos_flags_except_repeatable_ones() -> None:
     launch = launched(Role.MASTER, **{"node-ip": "192.168.1.2", "tls-san": ["extra.example"]})
     assert launch.arguments == ("server", "--node-name=a", "--flannel-iface=kairos0", "--tls-san=10.1.0.2")
 
 
-def test_it_says_where_k3s_keeps_its_files_and_listens() -> None:
+def test_the_config_file_sets_k3s_paths_and_ports() -> None:
     keys = {"data-dir": "/data", "write-kubeconfig": "/admin.yaml", "https-listen-port": 7443, "disable-agent": True}
     launch = launched(Role.CLUSTER_INIT, **keys, **{"kubelet-arg": ["healthz-port=10999", "max-pods=9"]})
     assert (launch.data_directory, launch.kubeconfig, launch.port) == ("/data", "/admin.yaml", 7443)
     assert (launch.health_port, launch.runs_node, launch.has_etcd) == (10999, False, True)
 
 
-def test_a_secret_in_it_is_shown_nowhere() -> None:
+def test_a_secret_in_the_config_file_is_never_shown() -> None:
     launch = launched(Role.WORKER, token="hidden-in-a-file")
     assert "hidden-in-a-file" in launch.secrets
     assert "hidden-in-a-file" not in repr(launch)

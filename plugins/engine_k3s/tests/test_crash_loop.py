@@ -1,4 +1,4 @@
-"""When the lengths of k3s' runs make a crash loop, and when it is over."""
+"""Detecting the start and the end of a k3s crash loop."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from kairos_engine_k3s.crash_loop import STEADY, CrashLoop
 
 
 def after(*runs: float) -> CrashLoop:
-    """Return a loop that has seen runs of these lengths, and one more begin at 1000."""
+    """Return a detector that has seen runs of these durations, and a new run starting at time 1000."""
     loop, now = CrashLoop(), 0.0
     for length in runs:
         loop.note_running(now)
@@ -29,12 +29,12 @@ def after(*runs: float) -> CrashLoop:
         ((3, 4, STEADY), False),
     ],
 )
-def test_two_short_runs_in_a_row_are_a_loop(runs: tuple[float, ...], is_on: bool) -> None:
+def test_two_short_runs_in_a_row_are_a_crash_loop(runs: tuple[float, ...], is_on: bool) -> None:
     assert after(*runs).is_on is is_on
 
 
 @pytest.mark.parametrize(("runs", "trial"), [((2, 2), 8), ((10, 2), 20), ((50, 55), STEADY)])
-def test_it_is_over_when_a_run_outlasts_the_short_ones(runs: tuple[float, ...], trial: float) -> None:
+def test_a_crash_loop_ends_when_a_run_lasts_longer_than_the_short_ones(runs: tuple[float, ...], trial: float) -> None:
     loop = after(*runs)
     loop.note_running(1000 + trial - 0.1)
     assert loop.is_on

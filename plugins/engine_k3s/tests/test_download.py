@@ -1,4 +1,4 @@
-"""Downloads from a server on this machine that misbehaves."""
+"""Downloads from a local server that simulates failures."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ def part(tmp_path: Path) -> Path:
     return tmp_path / "bin/.k3s.v1.31.4+k3s1.part"
 
 
-def downloader(**patience: float) -> Downloader:
-    values = {"silence": 5.0, "total": 20.0, **patience}
+def downloader(**timeouts: float) -> Downloader:
+    values = {"silence": 5.0, "total": 20.0, **timeouts}
     return Downloader(threading.Event(), Patience(**values, pauses=(0.0, 0.0)))
 
 
@@ -60,14 +60,14 @@ def begun(part: Path, content: bytes, tag: str = "") -> None:
         part.with_name(part.name + ".tag").write_text(tag)
 
 
-def test_a_file_is_fetched_whole_and_stays_for_its_owner_only(releases: Releases, part: Path) -> None:
+def test_a_file_is_downloaded_completely_with_mode_0600(releases: Releases, part: Path) -> None:
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     assert part.read_bytes() == CONTENT
     assert stat.S_IMODE(part.stat().st_mode) == 0o600
     assert left(part) == {part.name}
 
 
-def test_a_connection_that_breaks_off_is_resumed_with_the_rest_only(releases: Releases, part: Path) -> None:
+def test_an_interrupted_download_resumes_with_a_range_request(releases: Releases, part: Path) -> None:
     releases.breaks = [100_000, 50_000]
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     assert part.read_bytes() == CONTENT
@@ -78,7 +78,7 @@ def test_a_connection_that_breaks_off_is_resumed_with_the_rest_only(releases: Re
     ]
 
 
-def test_how_far_it_is_is_known_and_a_resumed_part_counts(releases: Releases, part: Path) -> None:
+def test_download_progress_includes_resumed_bytes(releases: Releases, part: Path) -> None:
     progress = Progress("v1")
     releases.breaks = [100_000, 50_000, 0]
     with pytest.raises(EngineError):
@@ -91,9 +91,9 @@ def test_how_far_it_is_is_known_and_a_resumed_part_counts(releases: Releases, pa
     assert (progress.done, progress.total) == (300_000, 0), "the server did not say how much there is"
 
 
-def test_what_came_before_a_restart_of_the_agent_is_not_fetched_again(releases: Releases, part: Path) -> None:
+def test_a_partial_download_is_resumed_after_an_agent_restart(releases: Releases, part: Path) -> None:
     releases.breaks = [100_000, 0, 0]
-    with pytest.raises(EngineError, match=r"cannot fetch .*/k3s: the connection ended .*goes on from there"):
+    with pytest.raises(EngineError, match=r"cannot fetch .*/k3s: the connection ended .*resumes it"):
         downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     assert part.read_bytes() == CONTENT[:100_000]
     assert stat.S_IMODE(part.stat().st_mode) == 0o600
@@ -102,7 +102,7 @@ def test_what_came_before_a_restart_of_the_agent_is_not_fetched_again(releases: 
     assert part.read_bytes() == CONTENT
 
 
-def test_a_file_that_changed_meanwhile_is_fetched_from_its_start(releases: Releases, part: Path) -> None:
+def test_a_file_that_changed_on_the_server_is_downloaded_from_the_start(releases: Releases, part: Path) -> None:
     begun(part, b"x" * 1000, '"of another file"')
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     assert part.read_bytes() == CONTENT
@@ -110,7 +110,7 @@ def test_a_file_that_changed_meanwhile_is_fetched_from_its_start(releases: Relea
 
 
 @pytest.mark.parametrize("tag", [None, 'W/"weak"'])
-def test_without_a_strong_tag_the_checksum_finds_the_mixture_and_all_is_fetched_anew(
+def test_without_a_strong_etag_a_checksum_mismatch_restarts_the_download(
     tag: str | None, releases: Releases, part: Path
 ) -> None:
     releases.tag = tag
@@ -120,7 +120,7 @@ def test_without_a_strong_tag_the_checksum_finds_the_mixture_and_all_is_fetched_
     assert [each["Range"] for each in releases.asked_for("/k3s")] == ["bytes=1000-", None]
 
 
-def test_a_server_that_ignores_range_is_understood(releases: Releases, part: Path) -> None:
+def test_a_download_succeeds_from_a_server_that_ignores_range_requests(releases: Releases, part: Path) -> None:
     releases.ranges = False
     begun(part, CONTENT[:1000], '"one"')
     releases.breaks = [200_000]
@@ -128,7 +128,7 @@ def test_a_server_that_ignores_range_is_understood(releases: Releases, part: Pat
     assert part.read_bytes() == CONTENT
 
 
-def test_a_longer_part_of_another_file_leaves_nothing_behind_the_new_one(releases: Releases, part: Path) -> None:
+def test_a_longer_partial_download_of_another_file_is_truncated(releases: Releases, part: Path) -> None:
     begun(part, b"x" * 400_000, '"of another file"')
     part.chmod(0o755)
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
@@ -137,7 +137,9 @@ def test_a_longer_part_of_another_file_leaves_nothing_behind_the_new_one(release
 
 
 @pytest.mark.parametrize("answer", [None, "", "bytes 5-9/10", "bytes */10", "bytes 3-9/10, 0-1/10", "lines 3-9/10"])
-def test_only_an_answer_that_begins_where_the_part_ends_goes_on(answer: str | None, part: Path) -> None:
+def test_a_download_resumes_only_if_the_content_range_starts_at_the_partial_size(
+    answer: str | None, part: Path
+) -> None:
     begun(part, b"abc")
     with opened_part(part) as opened:
         assert not opened.resume(answer)
@@ -145,7 +147,7 @@ def test_only_an_answer_that_begins_where_the_part_ends_goes_on(answer: str | No
         assert opened.resume("bytes 3-9/*")
 
 
-def test_a_server_that_sends_another_range_is_asked_for_everything(releases: Releases, part: Path) -> None:
+def test_a_wrong_content_range_restarts_the_download(releases: Releases, part: Path) -> None:
     releases.shift = 5
     begun(part, CONTENT[:1000], '"one"')
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
@@ -153,7 +155,7 @@ def test_a_server_that_sends_another_range_is_asked_for_everything(releases: Rel
     assert [each["Range"] for each in releases.asked_for("/k3s")] == ["bytes=1000-", None]
 
 
-def test_a_part_that_was_whole_already_is_taken_as_it_is(releases: Releases, part: Path) -> None:
+def test_an_already_complete_partial_download_is_reused(releases: Releases, part: Path) -> None:
     begun(part, CONTENT, '"one"')
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     assert part.read_bytes() == CONTENT
@@ -167,20 +169,20 @@ def test_a_damaged_file_is_deleted_and_the_error_says_so(releases: Releases, par
     assert len(releases.asked_for("/k3s")) == 1
 
 
-def test_a_damaged_file_from_a_server_that_breaks_off_is_not_fetched_for_ever(releases: Releases, part: Path) -> None:
+def test_a_damaged_file_from_an_unstable_server_is_not_retried_forever(releases: Releases, part: Path) -> None:
     releases.breaks = [1000, 300_000, 1000, 300_000]
     with pytest.raises(UnfitError, match="is damaged"):
         downloader().file(f"{releases.url}/k3s", part, "0" * 64, ADVICE)
     assert left(part) == set()
 
 
-def test_a_file_without_a_length_ends_with_its_connection(releases: Releases, part: Path) -> None:
+def test_a_download_without_content_length_ends_when_the_connection_closes(releases: Releases, part: Path) -> None:
     releases.length = False
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     assert part.read_bytes() == CONTENT
 
 
-def test_redirects_are_followed_and_a_query_of_theirs_is_never_shown(releases: Releases, part: Path) -> None:
+def test_redirects_are_followed_and_their_query_is_never_shown(releases: Releases, part: Path) -> None:
     releases.redirects["/old"] = f"{releases.url}/k3s?key=hidden-word"
     releases.files["/k3s?key=hidden-word"] = CONTENT
     begun(part, CONTENT[:1000], '"one"')
@@ -193,21 +195,23 @@ def test_redirects_are_followed_and_a_query_of_theirs_is_never_shown(releases: R
 
 
 @pytest.mark.parametrize("target", ["ftp://127.0.0.1/hidden-word", "file:///etc/hidden-word", "/loop?hidden-word"])
-def test_a_redirect_to_nowhere_is_an_error(target: str, releases: Releases) -> None:
+def test_an_invalid_or_looping_redirect_is_an_error(target: str, releases: Releases) -> None:
     releases.redirects |= {"/loop": target, "/loop?hidden-word": target}
     with pytest.raises(EngineError, match=r"cannot fetch .*redirect.*Check the settings") as caught:
         downloader().text(f"{releases.url}/loop", ADVICE)
     assert "hidden-word" not in str(caught.value)
 
 
-def test_a_file_that_is_not_there_is_an_error_at_once(releases: Releases, part: Path) -> None:
+def test_a_404_fails_without_a_retry(releases: Releases, part: Path) -> None:
     with pytest.raises(EngineError, match=r"cannot fetch .*/none: 404 Not Found\. Check the settings\."):
         downloader().file(f"{releases.url}/none", part, DIGEST, ADVICE)
     assert len(releases.asked) == 1
 
 
 @pytest.mark.parametrize("status", [500, 503, 429])
-def test_a_server_that_is_not_well_is_asked_again_within_a_bound(status: int, releases: Releases, part: Path) -> None:
+def test_temporary_server_errors_are_retried_a_limited_number_of_times(
+    status: int, releases: Releases, part: Path
+) -> None:
     releases.statuses["/k3s"] = [status, status]
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     releases.statuses["/k3s"] = [status] * 9
@@ -216,14 +220,14 @@ def test_a_server_that_is_not_well_is_asked_again_within_a_bound(status: int, re
     assert len(releases.statuses["/k3s"]) == 6
 
 
-def test_a_slow_server_is_waited_for(releases: Releases, part: Path) -> None:
+def test_a_download_from_a_slow_server_succeeds(releases: Releases, part: Path) -> None:
     releases.files["/slow"], releases.wait = CONTENT[:20_000], 0.002
     digest = hashlib.sha256(CONTENT[:20_000]).hexdigest()
     downloader().file(f"{releases.url}/slow", part, digest, ADVICE)
     assert part.stat().st_size == 20_000
 
 
-def test_a_server_that_is_too_slow_is_given_up_and_what_came_is_kept(releases: Releases, part: Path) -> None:
+def test_a_download_that_times_out_keeps_the_partial_file(releases: Releases, part: Path) -> None:
     releases.wait = 0.05
     with pytest.raises(EngineError, match="it took too long"):
         downloader(total=0.2).file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
@@ -234,14 +238,14 @@ def test_a_server_that_is_too_slow_is_given_up_and_what_came_is_kept(releases: R
     assert part.read_bytes() == CONTENT
 
 
-def test_a_server_that_falls_silent_is_given_up(releases: Releases, part: Path) -> None:
+def test_a_stalled_download_times_out(releases: Releases, part: Path) -> None:
     releases.wait = 0.5
     with pytest.raises(EngineError, match=r"cannot fetch .*timed out"):
         downloader(silence=0.05).file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     assert part.stat().st_size >= 1000
 
 
-def test_a_server_that_is_not_there_is_an_error_with_advice(part: Path) -> None:
+def test_a_refused_connection_is_an_error_with_advice(part: Path) -> None:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{probe.getsockname()[1]}/k3s"
@@ -249,15 +253,15 @@ def test_a_server_that_is_not_there_is_an_error_with_advice(part: Path) -> None:
         downloader().file(url, part, DIGEST, ADVICE)
 
 
-def test_an_agent_that_ends_stops_its_download(releases: Releases, part: Path) -> None:
+def test_stopping_the_agent_cancels_its_download(releases: Releases, part: Path) -> None:
     stopped = threading.Event()
     stopped.set()
-    with pytest.raises(EngineError, match="was stopped"):
+    with pytest.raises(EngineError, match="was cancelled"):
         Downloader(stopped).file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
 
 
 def certificate(directory: Path) -> Path:
-    """Make a certificate for 127.0.0.1 that nobody else has signed, with its key in the same file."""
+    """Create a self-signed certificate for 127.0.0.1, with its key in the same file."""
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([])
     day, now = datetime.timedelta(days=1), datetime.datetime.now(datetime.UTC)
     builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), now - day, now + day)
@@ -269,14 +273,14 @@ def certificate(directory: Path) -> Path:
     return file
 
 
-def test_a_mirror_with_a_certificate_of_a_stranger_is_not_trusted(tmp_path: Path) -> None:
+def test_a_mirror_with_an_untrusted_certificate_is_rejected(tmp_path: Path) -> None:
     with served(certificate(tmp_path)) as releases:
         releases.files["/text"] = b"hello"
         with pytest.raises(EngineError, match=r"certificate; is the clock right.*Check the settings"):
             downloader().text(f"{releases.url}/text", ADVICE)
 
 
-def test_a_redirect_from_tls_to_none_is_not_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_redirect_from_https_to_http_is_not_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", str(certificate(tmp_path)))
     with served(tmp_path / "certificate.pem") as releases, served() as plain:
         plain.files["/text"] = releases.files["/text"] = b"hello"
@@ -287,7 +291,7 @@ def test_a_redirect_from_tls_to_none_is_not_followed(tmp_path: Path, monkeypatch
         assert plain.asked == []
 
 
-def test_a_tag_that_a_power_cut_has_spoilt_is_not_sent(releases: Releases, part: Path) -> None:
+def test_a_corrupted_etag_is_not_sent(releases: Releases, part: Path) -> None:
     begun(part, CONTENT[:1000])
     part.with_name(part.name + ".tag").write_bytes(b'"\xff\n\0')
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
@@ -295,30 +299,30 @@ def test_a_tag_that_a_power_cut_has_spoilt_is_not_sent(releases: Releases, part:
     assert part.read_bytes() == CONTENT
 
 
-def test_what_is_too_large_to_be_k3s_is_refused(
-    releases: Releases, part: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_oversized_download_is_rejected(releases: Releases, part: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(download, "LARGEST", 100_000)
-    with pytest.raises(EngineError, match="too much to be k3s"):
+    with pytest.raises(EngineError, match="too large for k3s"):
         downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     releases.length = False
-    with pytest.raises(EngineError, match="does not end"):
+    with pytest.raises(EngineError, match="is larger than"):
         downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     assert left(part) == set()
 
 
-def test_a_disk_without_room_is_not_filled(releases: Releases, part: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_download_is_refused_if_disk_space_is_insufficient(
+    releases: Releases, part: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda _: type("Usage", (), {"free": 1000}))
-    with pytest.raises(EngineError, match="has no room"):
+    with pytest.raises(EngineError, match="not enough disk space"):
         downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
 
 
-def test_two_processes_do_not_write_one_part(releases: Releases, part: Path) -> None:
+def test_two_processes_cannot_write_the_same_partial_download(releases: Releases, part: Path) -> None:
     with opened_part(part), pytest.raises(EngineError, match="another process writes"):
         downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
 
 
-def test_a_link_in_the_place_of_a_part_is_not_followed(releases: Releases, part: Path, tmp_path: Path) -> None:
+def test_a_symlink_at_the_download_path_is_not_followed(releases: Releases, part: Path, tmp_path: Path) -> None:
     victim = tmp_path / "victim"
     victim.write_text("untouched")
     part.parent.mkdir()
@@ -339,37 +343,37 @@ def test_a_mirror_may_be_a_directory(tmp_path: Path, part: Path) -> None:
         downloader().text(f"{url}/none", ADVICE)
 
 
-def test_a_text_without_end_is_refused(releases: Releases) -> None:
+def test_an_oversized_text_response_is_rejected(releases: Releases) -> None:
     releases.files["/text"] = b"#" * (download.LARGEST_TEXT + 1)
     with pytest.raises(EngineError, match="more than 64 kB"):
         downloader().text(f"{releases.url}/text", ADVICE)
 
 
-def test_a_text_that_breaks_off_is_fetched_again(releases: Releases) -> None:
+def test_an_interrupted_text_download_is_retried(releases: Releases) -> None:
     releases.files["/text"], releases.breaks = b"#" * 1000, [10]
     assert len(downloader().text(f"{releases.url}/text", ADVICE)) == 1000
 
 
-def test_a_channel_is_read_without_following_it_to_a_page(releases: Releases) -> None:
+def test_a_channel_is_resolved_without_loading_the_release_page(releases: Releases) -> None:
     releases.redirects |= {"/moved": "/stable", "/stable": f"{releases.url}/tag/v1.31.4+k3s1"}
     assert downloader().channel(f"{releases.url}/moved", ADVICE) == "v1.31.4+k3s1"
     assert [path for path, _ in releases.asked] == ["/moved", "/stable"]
 
 
-def test_a_mirror_of_plain_files_names_the_version_as_text(releases: Releases) -> None:
+def test_a_static_mirror_can_serve_the_channel_version_as_text(releases: Releases) -> None:
     releases.files["/stable"] = b"v1.31.4+k3s1\n"
     assert downloader().channel(f"{releases.url}/stable", ADVICE) == "v1.31.4+k3s1"
 
 
-def test_a_channel_that_names_no_version_is_an_error(releases: Releases) -> None:
+def test_a_channel_response_without_a_version_is_an_error(releases: Releases) -> None:
     releases.files["/page"] = b"<html>Welcome</html>"
-    with pytest.raises(EngineError, match=r"/page names no version of k3s.*Check the settings"):
+    with pytest.raises(EngineError, match=r"/page returned no k3s version.*Check the settings"):
         downloader().channel(f"{releases.url}/page", ADVICE)
     with pytest.raises(EngineError, match="404"):
         downloader().channel(f"{releases.url}/none", ADVICE)
 
 
-def test_parts_of_other_versions_go(part: Path) -> None:
+def test_partial_downloads_of_other_versions_are_deleted(part: Path) -> None:
     begun(part, b"some", '"one"')
     for name in (".k3s.v1.30.0+k3s1.part", ".k3s.v1.30.0+k3s1.part.tag", ".k3s.new", "k3s"):
         part.with_name(name).write_text("")

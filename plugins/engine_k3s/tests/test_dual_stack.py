@@ -30,14 +30,14 @@ WORKER = NodePlan(Role.WORKER, "a", VPN, join=Join("https://10.1.0.1:6443", Secr
         (("--cluster-cidr=fd42::/56",), "fd00::7"),
     ],
 )
-def test_the_node_has_an_address_of_each_family_of_the_pods(
+def test_the_node_gets_an_address_for_each_ip_family_of_the_pods(
     plan: NodePlan, arguments: tuple[str, ...], expected: str
 ) -> None:
     launch = launch_of(plan, ServerSettings(args=arguments), AgentSettings(), ipv6="fd00::7")
     assert argument_value(launch.arguments, "node-ip") == expected
 
 
-def test_the_operators_addresses_need_none_on_the_interface() -> None:
+def test_an_explicit_node_ip_needs_no_ipv6_address_on_the_interface() -> None:
     launch = launch_of(MASTER, ServerSettings(args=(*DUAL, "--node-ip=10.9.9.9,fd09::9")), AgentSettings())
     assert argument_value(launch.arguments, "node-ip") == "10.9.9.9,fd09::9"
 

@@ -1,4 +1,4 @@
-"""The engine with the stand-in k3s, as processes on this machine."""
+"""The k3s engine, running the fake k3s as local processes."""
 
 from __future__ import annotations
 
@@ -33,16 +33,16 @@ from kairos_testing.machines import (
 pytestmark = pytest.mark.system
 Make = Callable[[str], Any]  # a Machine of conftest.py
 SEEN = 2.0
-"""Seconds until a killed k3s is started again, where its end must not go unseen."""
+"""Restart delay in seconds for tests in which the engine must notice that k3s was killed."""
 
 
-async def test_a_master_a_second_master_and_a_worker_form_one_cluster_of_one_token(machine: Make) -> None:
+async def test_two_masters_and_a_worker_form_one_cluster_with_one_token(machine: Make) -> None:
     first, second = await check_cluster(machine)
     assert first.join_token == second.join_token
     assert 6443 not in (first.port, second.port), "each listens on a port of its own, and says on which"
 
 
-async def test_a_second_master_cannot_join_one_that_keeps_its_state_alone(machine: Make) -> None:
+async def test_a_second_master_cannot_join_a_master_that_uses_sqlite(machine: Make) -> None:
     alone, second = machine("alone"), machine("second")
     _, join = await begun(alone, role=Role.MASTER)
     joining = second.engine()
@@ -51,7 +51,7 @@ async def test_a_second_master_cannot_join_one_that_keeps_its_state_alone(machin
 
 
 @pytest.mark.parametrize("role", [Role.WORKER, Role.HA])
-async def test_a_wrong_join_token_is_a_failure_that_says_so_and_shows_no_token(role: Role, machine: Make) -> None:
+async def test_a_wrong_join_token_is_reported_without_showing_the_token(role: Role, machine: Make) -> None:
     master, other = machine("master"), machine("other")
     await begun(master)
     joining = other.engine()
@@ -63,7 +63,7 @@ async def test_a_wrong_join_token_is_a_failure_that_says_so_and_shows_no_token(r
     assert "quite-another-token" not in repr(status)
 
 
-async def test_workers_join_with_the_token_of_agents_where_there_is_one(machine: Make) -> None:
+async def test_workers_join_with_the_agent_token_if_one_is_set(machine: Make) -> None:
     master, other = machine("master"), machine("other")
     engine, join = await begun(master, "--agent-token=agents-only-secret")
     token = (await engine.status()).worker_token
@@ -83,7 +83,7 @@ async def test_a_join_token_of_another_cluster_is_refused_before_it_is_sent(mach
     assert "Failed to authenticate" not in (master.root / "var/log/k3s.log").read_text()
 
 
-async def test_a_machine_under_a_name_that_is_taken_is_refused(machine: Make) -> None:
+async def test_a_machine_with_a_duplicate_node_name_is_rejected(machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     joining = other.engine()
@@ -91,7 +91,7 @@ async def test_a_machine_under_a_name_that_is_taken_is_refused(machine: Make) ->
     assert "joined under this node's name" in (await reached(joining, EngineState.FAILED)).message
 
 
-async def test_a_node_that_was_deleted_is_ready_no_more_until_k3s_is_started_again(machine: Make) -> None:
+async def test_a_deleted_node_is_not_ready_until_k3s_restarts(machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     engine = await joined(other, Role.WORKER, join)
@@ -104,7 +104,7 @@ async def test_a_node_that_was_deleted_is_ready_no_more_until_k3s_is_started_aga
     await reached(engine, EngineState.READY)
 
 
-async def test_a_program_that_has_the_port_of_the_kubelets_health_is_in_the_status_until_it_ends(machine: Make) -> None:
+async def test_a_conflict_on_the_kubelet_health_port_is_reported_until_the_port_is_free(machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     engine = other.engine()
@@ -118,13 +118,13 @@ async def test_a_program_that_has_the_port_of_the_kubelets_health_is_in_the_stat
     await reached(engine, EngineState.READY)
 
 
-async def test_a_k3s_that_ends_soon_after_each_start_is_a_failure_all_the_time(machine: Make) -> None:
+async def test_a_crash_looping_k3s_is_reported_as_failed_continuously(machine: Make) -> None:
     a = machine("a")
     engine = a.engine()
     await engine.apply(replace(a.plan(Role.MASTER), attachment=Attachment(interface="nic9", node_ip="127.0.0.1")))
     why = "k3s ends soon after each start; k3s says: Error: unable to find interface nic9"
     seen = []
-    for _ in range(200):  # many of its lives, and what is between them
+    for _ in range(200):  # covers several restarts and the gaps between them
         status = await engine.status()
         seen.append((status.state, status.message.startswith(why)))
         await asyncio.sleep(0.05)
@@ -132,7 +132,7 @@ async def test_a_k3s_that_ends_soon_after_each_start_is_a_failure_all_the_time(m
     assert set(seen[seen.index(seen[-1]) :]) == {seen[-1]}
 
 
-async def test_a_k3s_that_is_killed_whenever_it_is_ready_is_not_ready_between(machine: Make) -> None:
+async def test_a_k3s_that_is_killed_repeatedly_is_not_reported_ready_between_kills(machine: Make) -> None:
     a = machine("a")
     engine = a.engine(back_off=SEEN)
     await engine.apply(a.plan(Role.MASTER))
@@ -140,13 +140,13 @@ async def test_a_k3s_that_is_killed_whenever_it_is_ready_is_not_ready_between(ma
         await reached(engine, EngineState.READY)
         os.kill(a.pid(), signal.SIGKILL)
         await reached(engine, EngineState.FAILED)
-    await reached(a.engine(), EngineState.READY)  # so it looks to an engine that has not seen it end
+    await reached(a.engine(), EngineState.READY)  # a new engine has not seen the crashes
     status = await engine.status()
     assert status.state is EngineState.FAILED
     assert status.message.startswith("k3s ends soon after each start")
 
 
-async def test_a_refusal_that_was_mended_is_not_blamed_for_the_next_trouble(machine: Make) -> None:
+async def test_a_resolved_token_error_is_not_reported_for_a_later_failure(machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     engine = other.engine(back_off=SEEN)
@@ -158,15 +158,15 @@ async def test_a_refusal_that_was_mended_is_not_blamed_for_the_next_trouble(mach
     assert "join token" not in (await reached(engine, EngineState.FAILED)).message
 
 
-async def test_a_restarted_agent_adopts_the_k3s_that_runs(machine: Make) -> None:
+async def test_a_restarted_agent_adopts_the_running_k3s(machine: Make) -> None:
     await check_adoption(machine("a"))
 
 
-async def test_a_k3s_that_dies_is_started_again(machine: Make) -> None:
+async def test_k3s_is_restarted_when_it_dies(machine: Make) -> None:
     await check_revival(machine("a"))
 
 
-async def test_an_equal_plan_restarts_nothing_and_a_changed_argument_does(machine: Make) -> None:
+async def test_an_unchanged_plan_does_not_restart_k3s_and_a_changed_argument_does(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a, role=Role.MASTER)
     pid = a.pid()
@@ -179,14 +179,14 @@ async def test_an_equal_plan_restarts_nothing_and_a_changed_argument_does(machin
     assert "--node-label=tier=edge" in a.argv()
 
 
-async def test_no_secret_is_in_argv_and_files_with_secrets_are_for_their_owner_only(machine: Make) -> None:
+async def test_secrets_are_not_in_argv_and_their_files_are_owner_only(machine: Make) -> None:
     a = machine("a")
     await begun(a, "--agent-token=agents-only-secret", role=Role.MASTER)
     for secret in (a.TOKEN, "agents-only-secret"):
         assert "etc/rancher/k3s/k3s.env" in check_secrets(a, secret)
 
 
-async def test_a_directory_of_k3s_own_configuration_file_is_found(machine: Make) -> None:
+async def test_a_data_directory_set_in_config_yaml_is_used(machine: Make) -> None:
     a = machine("a")
     data = a.root / "elsewhere"
     seen = a.root / str(data).lstrip("/")  # the engine puts its root before all paths, and k3s does not
@@ -197,7 +197,7 @@ async def test_a_directory_of_k3s_own_configuration_file_is_found(machine: Make)
     assert join.token.get_secret_value().endswith("::server:of-the-file")
 
 
-async def test_the_kubeconfig_names_the_endpoint_else_the_node(machine: Make) -> None:
+async def test_the_kubeconfig_points_to_the_elastic_ip_or_else_the_node(machine: Make) -> None:
     await check_kubeconfig(machine("a"))
 
 
@@ -211,7 +211,7 @@ async def test_a_node_that_changes_its_role_runs_one_service_only(machine: Make)
     assert not (other.root / "etc/rancher/k3s/k3s-agent.env").exists()
 
 
-async def test_a_server_that_becomes_an_agent_and_a_server_again_joins_anew(machine: Make) -> None:
+async def test_a_server_that_becomes_an_agent_and_then_a_server_rejoins(machine: Make) -> None:
     machines, engines, join = await formed(machine)
     changing, engine = machines[1], engines[1]
     await engines[0].expel("b")
@@ -224,21 +224,21 @@ async def test_a_server_that_becomes_an_agent_and_a_server_again_joins_anew(mach
     await reached(engine, EngineState.READY)
 
 
-async def test_removal_leaves_only_what_apply_did_not_make(machine: Make) -> None:
+async def test_removal_deletes_only_the_files_that_kairos_created(machine: Make) -> None:
     before = {"etc/rancher/k3s/k3s.env": "FROM_BEFORE=1\n"}
     meanwhile = {"etc/rancher/k3s/registries.yaml": "mirrors: {}\n"}
     left = ["usr/local/bin/k3s", "etc/rancher/node/password"]
     await check_removal(machine("a"), before, meanwhile=meanwhile, left=left)
 
 
-async def test_without_k3s_it_says_what_to_do(tmp_path: Path) -> None:
+async def test_a_missing_k3s_binary_is_an_error_with_install_instructions(tmp_path: Path) -> None:
     engine = K3sEngine(root=tmp_path)
     assert await engine.installed() is None
     with pytest.raises(EngineError, match="Put the k3s binary into /usr/local/bin"):
         await engine.apply(NodePlan(Role.MASTER, "a", Attachment()))
 
 
-async def test_k3s_is_installed_from_a_directory_and_goes_with_the_engine(machine: Make, tmp_path: Path) -> None:
+async def test_k3s_is_installed_from_a_directory_and_removed_with_the_engine(machine: Make, tmp_path: Path) -> None:
     a = machine("a")
     program = a.root / "usr/local/bin/k3s"
     release = tmp_path / "release"
@@ -253,5 +253,5 @@ async def test_k3s_is_installed_from_a_directory_and_goes_with_the_engine(machin
     assert not program.exists()
 
 
-async def test_flags_that_k3s_does_not_know_end_in_its_own_words(machine: Make) -> None:
+async def test_an_unknown_flag_is_reported_with_the_k3s_error_message(machine: Make) -> None:
     await check_unknown_flag(machine("a"), "flag provided but not defined: -no-such-flag")

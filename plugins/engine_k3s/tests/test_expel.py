@@ -1,4 +1,4 @@
-"""How a server takes a node out of the cluster: with a fake k3s, and with the stand-in as processes."""
+"""Removing a node from the cluster, with a scripted k3s and with the fake k3s as processes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ NODE = {
 
 @dataclass
 class Server:
-    """A machine on which a fake k3s serves, which writes down how its kubectl is run."""
+    """A server whose k3s is a script that records its kubectl calls."""
 
     root: Path
 
@@ -43,7 +43,7 @@ class Server:
         self.answer(NODE)
 
     def answer(self, node: Any, *, drain: str = "exit 0", delete: str = "exit 0", patch: str = "exit 1") -> None:
-        """Let `get` answer this node, and the other verbs end so."""
+        """Make `kubectl get` return this node, and the other verbs run the given shell commands."""
         program = self.root / "usr/local/bin/k3s"
         program.parent.mkdir(parents=True, exist_ok=True)
         (self.root / "node").write_text(json.dumps(node) if node else "")
@@ -63,7 +63,7 @@ def server(tmp_path: Path) -> Server:
     return Server(tmp_path)
 
 
-async def test_a_node_is_drained_and_then_deleted_by_an_engine_that_applied_nothing(server: Server) -> None:
+async def test_a_node_is_drained_and_deleted_without_a_prior_apply(server: Server) -> None:
     await K3sEngine(root=server.root).expel("worker")
     assert server.verbs == [
         "get node worker --ignore-not-found --output=json",
@@ -72,7 +72,7 @@ async def test_a_node_is_drained_and_then_deleted_by_an_engine_that_applied_noth
     ]
 
 
-async def test_a_deleted_master_is_released_only_if_it_waits_for_the_leader_alone(server: Server) -> None:
+async def test_a_stuck_master_deletion_is_released_only_if_just_the_node_finalizer_remains(server: Server) -> None:
     master = NODE | {"metadata": {"name": "a", "labels": {"node-role.kubernetes.io/control-plane": "true"}}}
     released = server.root / "released"
     server.answer(master, delete=f"test -e {released}")  # the patch's test fails: etcd's finalizer is still there
@@ -83,7 +83,7 @@ async def test_a_deleted_master_is_released_only_if_it_waits_for_the_leader_alon
     assert '"op": "test", "path": "/metadata/finalizers", "value": ["wrangler.cattle.io/node"]' in server.verbs[-2]
 
 
-async def test_for_a_node_that_is_not_there_nothing_is_done(server: Server) -> None:
+async def test_removing_a_missing_node_does_nothing(server: Server) -> None:
     server.answer(None)
     await K3sEngine(root=server.root).expel("worker")
     assert [verb.split()[0] for verb in server.verbs] == ["get"]
@@ -96,24 +96,24 @@ async def test_a_node_that_cannot_be_drained_is_not_deleted(server: Server) -> N
     assert [verb.split()[0] for verb in server.verbs] == ["get", "drain"]
 
 
-async def test_an_agent_of_k3s_takes_nobody_out(server: Server) -> None:
+async def test_a_k3s_agent_cannot_remove_a_node(server: Server) -> None:
     Disk(HOME, server.root).remember(service="k3s-agent", kubeconfig="")
     with pytest.raises(EngineError, match="only a k3s server"):
         await K3sEngine(root=server.root).expel("worker")
 
 
 @pytest.mark.system
-async def test_of_three_servers_one_takes_out_another_which_comes_back_clean(machine: Make) -> None:
+async def test_one_of_three_servers_is_removed_and_rejoins_cleanly(machine: Make) -> None:
     await check_expulsion(machine)
 
 
 @pytest.mark.system
-async def test_who_is_not_there_is_taken_out_without_a_word(machine: Make) -> None:
+async def test_removing_an_unknown_node_succeeds(machine: Make) -> None:
     await check_expulsion_of_strangers(machine("first"))
 
 
 async def _members(machine: Any) -> list[str]:
-    """Return the members of etcd, as a server knows them."""
+    """Return the etcd members that a server reports."""
     asked = await asyncio.create_subprocess_exec(
         machine.root / "usr/local/bin/k3s", "kubectl", "get", "--raw", "/stand-in/members",
         stdout=asyncio.subprocess.PIPE,
@@ -131,10 +131,10 @@ async def _pair(first: Any, second: Any) -> tuple[Engine, Engine]:
 
 
 @pytest.mark.system
-async def test_a_server_that_was_taken_out_is_no_member_and_is_removed_with_its_data(machine: Make) -> None:
+async def test_a_removed_server_leaves_etcd_and_its_data_is_deleted(machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, joining = await _pair(first, second)
-    # Its supervisor starts it again, and k3s would join anew at a moment that this test does not choose.
+    # Its supervisor restarts it, and k3s would rejoin at an unpredictable time.
     (second.root / "usr/local/bin/k3s").write_text("#!/bin/sh\nexit 1\n")
     await engine.expel("second")
     assert await _members(first) == ["first"]
@@ -144,20 +144,20 @@ async def test_a_server_that_was_taken_out_is_no_member_and_is_removed_with_its_
 
 
 def _begun(machine: Any) -> int:
-    """Return how often k3s has put the data of a member away that was removed."""
+    """Return how many times k3s has moved aside the data of a removed etcd member."""
     return len(list((machine.root / "var/lib/rancher/k3s/server/db").glob("etcd-old-*")))
 
 
 @pytest.mark.system
-async def test_a_first_master_whose_node_was_deleted_joins_the_others_again_by_itself(machine: Make) -> None:
+async def test_a_first_master_whose_node_was_deleted_rejoins_automatically(machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, joining = await _pair(first, second)
     pid = first.pid()
     safe = replace(first.plan(Role.CLUSTER_INIT), rejoin=f"https://127.0.0.1:{second.port}")
     await engine.apply(safe)
-    assert first.pid() == pid, "nothing is started afresh for it"
+    assert first.pid() == pid, "k3s is not restarted"
     await joining.expel("first")
-    await knows(joining, "first", "second")  # its supervisor has started it again, and nobody has told it anything
+    await knows(joining, "first", "second")  # restarted by its supervisor, without a new plan
     assert _begun(first) == 1
     assert await _members(second) == ["first", "second"]
     assert (await reached(engine, EngineState.READY)).nodes == ("first", "second"), "it is the same cluster"
@@ -166,7 +166,7 @@ async def test_a_first_master_whose_node_was_deleted_joins_the_others_again_by_i
     assert token.startswith("K10")
     assert token in environment, "it shows the token to this cluster alone"
     pid = first.pid()
-    await first.engine().apply(first.plan(Role.CLUSTER_INIT))  # a restarted agent that sees nobody yet
+    await first.engine().apply(first.plan(Role.CLUSTER_INIT))  # a restarted agent that sees no peers yet
     assert first.pid() == pid
     await joining.expel("first")
     await knows(joining, "first", "second")
@@ -175,10 +175,10 @@ async def test_a_first_master_whose_node_was_deleted_joins_the_others_again_by_i
 
 
 @pytest.mark.system
-async def test_a_first_master_that_knew_of_no_other_begins_anew_and_is_not_started_so_by_the_engine(
+async def test_a_first_master_without_a_rejoin_address_creates_a_new_cluster_unless_the_engine_refuses(
     machine: Make,
 ) -> None:
-    """Why it must know of the others: this is what k3s does (k3s#13623)."""
+    """Shows why the first master needs a rejoin address: k3s really behaves like this (k3s#13623)."""
     first, second = machine("first"), machine("second")
     engine, joining = await _pair(first, second)
     await joining.expel("first")
@@ -195,12 +195,12 @@ async def test_a_first_master_that_knew_of_no_other_begins_anew_and_is_not_start
 
 
 @pytest.mark.system
-async def test_a_drain_that_a_budget_holds_up_deletes_nothing(machine: Make) -> None:
+async def test_a_drain_blocked_by_a_disruption_budget_deletes_nothing(machine: Make) -> None:
     await check_budget(machine, Role.WORKER, f"--node-label={BUDGET}=web")
 
 
 @pytest.mark.system
-async def test_a_dead_node_is_taken_out_as_soon_as_the_cluster_knows_it(machine: Make) -> None:
+async def test_a_dead_node_is_removed_once_kubernetes_marks_it_not_ready(machine: Make) -> None:
     sooner = "--kube-controller-manager-arg=node-monitor-grace-period=1.5s"
     await check_expulsion_of_the_dead(machine, _kubectl, sooner)
 
@@ -211,7 +211,7 @@ def _kubectl(machine: Any) -> Kubectl:
 
 
 @pytest.mark.system
-async def test_a_node_that_runs_on_does_not_come_back_until_it_is_started_again(machine: Make) -> None:
+async def test_a_removed_node_does_not_register_again_until_it_restarts(machine: Make) -> None:
     first, worker = machine("first"), machine("worker")
     engine, join = await begun(first)
     joining = await joined(worker, Role.WORKER, join)

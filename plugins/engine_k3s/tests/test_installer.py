@@ -1,4 +1,4 @@
-"""The installer with releases on a server of this machine, whose k3s is a script that tells a version."""
+"""The k3s installer, with a local release server whose k3s is a script that prints a version."""
 
 from __future__ import annotations
 
@@ -75,47 +75,47 @@ async def test_a_version_is_downloaded_and_can_be_run(disk: Disk, releases: Rele
 
 
 @pytest.mark.parametrize("values", [{"channel": "stable"}, {}])
-async def test_a_channel_is_asked_for_its_version_and_a_mirror_alone_means_stable(
+async def test_a_channel_selects_the_version_and_defaults_to_stable(
     values: dict[str, str], disk: Disk, releases: Releases
 ) -> None:
     installed = await made(disk, releases, **values).provide_program()
     assert Path(installed).read_bytes() == script(NEW)
 
 
-async def test_a_k3s_that_is_there_is_never_upgraded_by_a_channel(disk: Disk, releases: Releases) -> None:
+async def test_an_installed_k3s_is_never_upgraded_by_a_channel(disk: Disk, releases: Releases) -> None:
     there(disk, OLD)
     await made(disk, releases, channel="stable").provide_program()
     assert disk.path(PROGRAM).read_bytes() == script(OLD)
     assert releases.asked == []
 
 
-async def test_a_k3s_of_the_wanted_version_is_left_alone(disk: Disk, releases: Releases) -> None:
+async def test_a_k3s_of_the_configured_version_is_kept(disk: Disk, releases: Releases) -> None:
     there(disk, NEW, "/usr/bin/k3s")
     assert await made(disk, releases, version=NEW).provide_program() == str(disk.path("/usr/bin/k3s"))
     assert releases.asked == []
 
 
-async def test_a_k3s_of_another_version_is_replaced_where_we_install_it(disk: Disk, releases: Releases) -> None:
+async def test_a_k3s_of_another_version_in_usr_local_bin_is_replaced(disk: Disk, releases: Releases) -> None:
     await made(disk, releases, version=OLD).provide_program()
     await made(disk, releases, version=NEW).provide_program()
     assert disk.path(PROGRAM).read_bytes() == script(NEW)
     assert left(disk) == {"k3s"}
 
 
-async def test_a_k3s_of_another_version_elsewhere_is_in_the_way(disk: Disk, releases: Releases) -> None:
+async def test_a_k3s_of_another_version_outside_usr_local_bin_is_an_error(disk: Disk, releases: Releases) -> None:
     there(disk, OLD, "/usr/bin/k3s")
-    with pytest.raises(EngineError, match=rf"/usr/bin/k3s is k3s v1\.30.*wants {NEW[:5]}.*leaves it alone"):
+    with pytest.raises(EngineError, match=rf"/usr/bin/k3s is k3s v1\.30.*version is {NEW[:5]}.*not change it"):
         await made(disk, releases, version=NEW).provide_program()
     assert not disk.path(PROGRAM).exists()
     assert releases.asked == []
 
 
-async def test_without_settings_nothing_is_downloaded_and_the_error_names_them(disk: Disk) -> None:
+async def test_without_install_settings_nothing_is_downloaded_and_the_error_lists_them(disk: Disk) -> None:
     with pytest.raises(EngineError, match=r"Put the k3s binary.*k3s\.install\.version.*channel.*url.*source"):
         await made(disk).provide_program()
 
 
-async def test_a_version_that_is_not_there_is_an_error_that_names_it(disk: Disk, releases: Releases) -> None:
+async def test_an_unknown_version_is_an_error_that_names_it(disk: Disk, releases: Releases) -> None:
     with pytest.raises(EngineError, match=r"404 .*Is there a v9\.9\.9\+k3s1 for this machine \(x86_64\)\?"):
         await made(disk, releases, version="v9.9.9+k3s1").provide_program()
     assert not disk.state().program
@@ -123,22 +123,22 @@ async def test_a_version_that_is_not_there_is_an_error_that_names_it(disk: Disk,
 
 async def test_without_a_checksum_nothing_is_installed(disk: Disk, releases: Releases) -> None:
     releases.files["/v1.31.4%2Bk3s1/sha256sum-amd64.txt"] = b"<html>sign in to this network</html>"
-    with pytest.raises(EngineError, match="has no checksum of k3s, and none is installed without"):
+    with pytest.raises(EngineError, match="has no checksum of k3s, so it cannot be verified"):
         await made(disk, releases, version=NEW).provide_program()
     assert not disk.path(PROGRAM).exists()
 
 
-async def test_a_download_that_broke_off_goes_on_at_the_next_apply(disk: Disk, releases: Releases) -> None:
+async def test_an_interrupted_download_resumes_at_the_next_apply(disk: Disk, releases: Releases) -> None:
     engine = made(disk, releases, version=NEW)
     releases.breaks = [1000, 500]
-    with pytest.raises(EngineError, match="goes on from there"):
+    with pytest.raises(EngineError, match="resumes it"):
         await engine.provide_program()
     assert left(disk) == {f".k3s.{NEW}.part", f".k3s.{NEW}.part.tag"}
     assert Path(await engine.provide_program()).read_bytes() == script(NEW)
     assert [each["Range"] for each in releases.asked_for("/k3s")] == [None, "bytes=1000-", "bytes=1500-"]
 
 
-async def test_a_change_of_mind_leaves_no_part(disk: Disk, releases: Releases) -> None:
+async def test_changing_the_version_deletes_the_old_partial_download(disk: Disk, releases: Releases) -> None:
     releases.breaks = [1000, 500]
     with pytest.raises(EngineError):
         await made(disk, releases, version=OLD).provide_program()
@@ -170,24 +170,24 @@ async def test_a_damaged_release_is_fetched_again_after_a_while(
     assert Path(await engine.provide_program()).read_bytes() == script(NEW)
 
 
-async def test_a_release_that_is_another_version_than_its_name_says_is_refused(disk: Disk, releases: Releases) -> None:
+async def test_a_binary_that_reports_the_wrong_version_is_rejected(disk: Disk, releases: Releases) -> None:
     releases.files["/v1.31.4%2Bk3s1/sha256sum-amd64.txt"] = b""
     releases.add(NEW, "k3s", script(OLD))
     there(disk, OLD)
-    with pytest.raises(EngineError, match=r"/k3s is k3s v1\.30.*and not v1\.31"):
+    with pytest.raises(EngineError, match=r"/k3s is k3s v1\.30.*, not v1\.31"):
         await made(disk, releases, version=NEW).provide_program()
     assert disk.path(PROGRAM).read_bytes() == script(OLD)
     assert left(disk) == {"k3s"}
 
 
-async def test_a_program_that_does_not_run_here_is_refused(disk: Disk, tmp_path: Path) -> None:
+async def test_a_binary_that_cannot_run_on_this_machine_is_rejected(disk: Disk, tmp_path: Path) -> None:
     (tmp_path / "k3s").write_bytes(b"\x7fELF of another machine")
-    with pytest.raises(EngineError, match="is no k3s for this machine"):
+    with pytest.raises(EngineError, match="is not a k3s binary for this machine"):
         await made(disk, source=tmp_path / "k3s").provide_program()
     assert left(disk) == set()
 
 
-async def test_a_source_with_the_wrong_version_is_refused_until_it_has_another(disk: Disk, tmp_path: Path) -> None:
+async def test_a_source_with_the_wrong_version_is_rejected_until_the_file_changes(disk: Disk, tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()
     (source / "k3s").write_bytes(script(OLD))
@@ -199,9 +199,7 @@ async def test_a_source_with_the_wrong_version_is_refused_until_it_has_another(d
     assert await engine.provide_program() == str(disk.path(PROGRAM))
 
 
-async def test_a_source_with_images_only_leaves_k3s_to_the_download(
-    disk: Disk, releases: Releases, tmp_path: Path
-) -> None:
+async def test_k3s_is_downloaded_if_the_source_has_only_images(disk: Disk, releases: Releases, tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()
     (source / "k3s-airgap-images-amd64.tar.zst").write_bytes(b"images")
@@ -213,12 +211,12 @@ async def test_a_source_with_images_only_leaves_k3s_to_the_download(
     assert disk.path("/data/agent/images/k3s-airgap-images-amd64.tar.zst").read_bytes() == b"images"
 
 
-async def test_no_source_means_no_images(disk: Disk) -> None:
+async def test_no_images_are_installed_without_a_source(disk: Disk) -> None:
     await made(disk).provide_images("/data")
     assert not disk.path("/data").exists()
 
 
-async def test_a_node_that_ends_does_not_wait_for_a_silent_server(disk: Disk, releases: Releases) -> None:
+async def test_cancelling_a_download_does_not_wait_for_a_stalled_server(disk: Disk, releases: Releases) -> None:
     releases.wait = 0.3
     task = asyncio.create_task(made(disk, releases, version=NEW).provide_program())
     await asyncio.to_thread(releases.reached.wait, 10)
@@ -227,7 +225,7 @@ async def test_a_node_that_ends_does_not_wait_for_a_silent_server(disk: Disk, re
     assert task.cancelled()
 
 
-async def test_the_status_says_how_far_the_download_is_and_the_log_does_not(
+async def test_download_progress_appears_in_the_status_but_not_in_the_log(
     disk: Disk, releases: Releases, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG")
@@ -242,7 +240,7 @@ async def test_the_status_says_how_far_the_download_is_and_the_log_does_not(
         if status.state is EngineState.STARTING and status.message not in said:
             said.append(status.message)
         await asyncio.sleep(0.002)
-    assert applying.exception() is not None, "it is no program"
+    assert applying.exception() is not None, "the file is not executable"
     assert "downloading k3s v1.32.0+k3s1: 2 of 4 MB" in said
     assert said == sorted(said), "it only grows"
     assert len(said) < 12
@@ -250,7 +248,7 @@ async def test_the_status_says_how_far_the_download_is_and_the_log_does_not(
     assert [each for each in caplog.messages if "downloading" in each] == []
 
 
-async def test_what_a_thread_raises_comes_out() -> None:
+async def test_in_thread_propagates_results_and_exceptions() -> None:
     with pytest.raises(ZeroDivisionError):
         await in_thread(lambda stopped: 1 // 0)
     assert await in_thread(lambda stopped: stopped.is_set()) is False

@@ -22,7 +22,7 @@ def test_a_plan_that_cannot_run_is_refused_with_the_reason(role: Role, reason: s
         launch_of(NodePlan(role, "a", Attachment()), ServerSettings(), AgentSettings())
 
 
-def test_without_automatic_roles_the_operator_says_what_a_worker_joins() -> None:
+def test_with_manual_roles_a_worker_joins_the_configured_server() -> None:
     agent = AgentSettings.checked({"env": {"K3S_URL": "https://10.0.0.1:6443", "K3S_TOKEN": "t"}})
     launch = launch_of(NodePlan(Role.WORKER, "a", Attachment()), ServerSettings(), agent)
     assert launch.environment["K3S_URL"].get_secret_value() == "https://10.0.0.1:6443"
@@ -34,20 +34,20 @@ def test_without_automatic_roles_the_operator_says_what_a_worker_joins() -> None
         )
 
 
-def test_a_further_master_of_an_external_database_needs_the_token() -> None:
+def test_an_additional_master_with_an_external_database_needs_the_token() -> None:
     plan = NodePlan(Role.HA, "a", Attachment(), datastore=SecretStr("etcd"))
     with pytest.raises(EngineError, match="needs the cluster's token"):
         launch_of(plan, ServerSettings(), AgentSettings())
 
 
 @pytest.mark.parametrize("name", ["../../etc/passwd.yaml", "script.sh", "a/b.yaml"])
-def test_a_manifest_cannot_be_written_elsewhere(name: str) -> None:
+def test_a_manifest_name_cannot_escape_the_manifest_directory(name: str) -> None:
     plan = NodePlan(Role.MASTER, "a", Attachment(manifests=(Manifest(name, ""),)))
-    with pytest.raises(EngineError, match="no name for a manifest"):
+    with pytest.raises(EngineError, match="not a valid manifest name"):
         launch_of(plan, ServerSettings(), AgentSettings())
 
 
-def test_servers_and_agents_are_services_of_their_own_and_only_servers_tell_when_they_are_ready() -> None:
+def test_servers_and_agents_are_separate_services_and_only_servers_notify_readiness() -> None:
     join = Join("https://10.1.0.2:6443", SecretStr("t"))
     server, agent = (
         launch_of(NodePlan(role, "a", Attachment(), join=join), ServerSettings(), AgentSettings())
@@ -63,11 +63,11 @@ def test_servers_and_agents_are_services_of_their_own_and_only_servers_tell_when
     )  # fmt: skip
 
 
-def test_what_an_earlier_version_has_written_is_looked_for_where_it_is() -> None:
+def test_the_state_and_settings_paths_match_earlier_releases() -> None:
     assert Home("/var/lib/kairos/engine_k3s", "/etc/rancher/k3s") == HOME
 
 
-def test_the_shorter_lease_restarts_no_master_and_yields_to_the_operators() -> None:
+def test_the_shorter_leader_lease_restarts_no_master_and_can_be_overridden() -> None:
     plan = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("t"))
     launch = launch_of(plan, ServerSettings(), AgentSettings())
     assert "--kube-controller-manager-arg=leader-elect-lease-duration=12s" in launch.arguments
@@ -78,7 +78,7 @@ def test_the_shorter_lease_restarts_no_master_and_yields_to_the_operators() -> N
         assert [each for each in arguments if "leader-elect" in each] == [theirs]
 
 
-def test_a_first_master_that_may_join_another_runs_on_as_it_is() -> None:
+def test_adding_a_rejoin_address_does_not_restart_the_first_master() -> None:
     first = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("t"))
     alone, safe, elsewhere = (
         launch_of(replace(first, rejoin=server), ServerSettings(), AgentSettings())
@@ -89,13 +89,13 @@ def test_a_first_master_that_may_join_another_runs_on_as_it_is() -> None:
     assert "--cluster-init" not in safe.arguments
     assert alone.lasting == safe.lasting == elsewhere.lasting
     sqlite = launch_of(replace(first, role=Role.MASTER), ServerSettings(), AgentSettings())
-    assert sqlite.lasting != alone.lasting, "a move from SQLite to etcd is a start"
+    assert sqlite.lasting != alone.lasting, "a move from SQLite to etcd needs a restart"
     joins = Join("https://10.1.0.2:6443", SecretStr("t"))
     joined = launch_of(replace(first, role=Role.HA, join=joins), ServerSettings(), AgentSettings())
-    assert joined.lasting != safe.lasting, "another role is a start"
+    assert joined.lasting != safe.lasting, "another role needs a restart"
 
 
-def test_files_follow_the_operators_directories() -> None:
+def test_file_paths_follow_the_configured_directories() -> None:
     settings = ServerSettings.checked(
         {"args": ("-d /srv/k3s", "-o=/root/admin.yaml"), "env": {"K3S_DATA_DIR": "/not/this"}}
     )
@@ -118,12 +118,12 @@ def test_files_follow_the_operators_directories() -> None:
         (("--https-listen-port 7443", "--supervisor-port=9345"), 9345),
     ],
 )
-def test_others_join_where_k3s_listens_for_them(arguments: tuple[str, ...], port: int) -> None:
+def test_the_join_port_follows_the_k3s_port_flags(arguments: tuple[str, ...], port: int) -> None:
     plan = NodePlan(Role.MASTER, "a", Attachment())
     assert launch_of(plan, ServerSettings(args=arguments), AgentSettings()).port == port
 
 
-def test_an_interface_that_was_made_anew_is_a_start() -> None:
+def test_a_recreated_interface_restarts_k3s() -> None:
     plan = NodePlan(Role.MASTER, "a", Attachment("kairos0", "10.1.0.1", made="b00t.3"))
     one, same, other = (
         launch_of(replace(plan, attachment=replace(plan.attachment, made=made)), ServerSettings(), AgentSettings())
@@ -134,12 +134,12 @@ def test_an_interface_that_was_made_anew_is_a_start() -> None:
 
 
 @pytest.mark.parametrize("name", ["a", "Edge-1.example", "1", "x" * 253])
-def test_names_of_kubernetes_are_taken_in_any_case(name: str) -> None:
+def test_valid_node_names_are_accepted_in_upper_or_lower_case(name: str) -> None:
     assert launch_of(NodePlan(Role.MASTER, name, Attachment()), ServerSettings(), AgentSettings())
 
 
 @pytest.mark.parametrize("name", ["my_host", "-a", "a.", "a..b", "größe", "x" * 254])
-def test_a_name_that_kubernetes_refuses_is_refused_before_the_start(name: str) -> None:
+def test_an_invalid_node_name_is_rejected_before_k3s_starts(name: str) -> None:
     plan = NodePlan(Role.MASTER, name, Attachment())
     with pytest.raises(EngineError, match="Give the machine another host name"):
         launch_of(plan, ServerSettings(), AgentSettings())

@@ -1,4 +1,4 @@
-"""What is read of k3s' log, and what of it no waiting mends."""
+"""Finding errors in k3s' log, and recognizing the permanent ones."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ REFUSED = _line(
 @pytest.mark.parametrize(
     "then", [START, _line("info", "k3s agent is up and running"), _line("info", "k3s is up and running")]
 )
-def test_what_was_before_a_start_or_is_mended_is_forgotten(then: str) -> None:
+def test_errors_before_a_restart_or_a_successful_start_are_ignored(then: str) -> None:
     assert JOURNAL.last_complaint(f"{START}\n{REFUSED}") is not None
     assert JOURNAL.last_complaint(f"{START}\n{REFUSED}\n{then}") is None
 
 
-def test_what_waiting_does_not_mend_is_told_apart() -> None:
+def test_permanent_errors_are_distinguished_from_temporary_ones() -> None:
     refused = JOURNAL.last_complaint(f"{START}\n{REFUSED}")
     assert refused
     assert refused.is_hopeless
@@ -44,7 +44,7 @@ def test_the_reason_for_a_failed_join_is_reported_although_its_level_is_info() -
     assert (complaint.message, complaint.is_hopeless) == (f"k3s says: {reason}", False)
 
 
-def test_kubernetes_own_lines_are_read_too() -> None:
+def test_klog_lines_are_parsed_too() -> None:
     error = "E1120 15:33:52.123456    1234 kubelet.go:1511] out of luck"
     complaint = JOURNAL.last_complaint(f"{START}\n{error}")
     assert complaint
@@ -80,11 +80,11 @@ def test_kubernetes_own_lines_are_read_too() -> None:
         (
             "Error: preparing server: failed to bootstrap cluster data: failed to validate server configuration: "
             "critical configuration value mismatch between servers",
-            "a setting that all masters must share is another one here",
+            "a setting that must be the same on all masters differs",
         ),
     ],
 )
-def test_the_refusals_of_todays_k3s_are_hopeless_at_any_level(message: str, told: str) -> None:
+def test_join_errors_of_current_k3s_are_permanent_at_any_log_level(message: str, told: str) -> None:
     for level in ("info", "error", "fatal"):
         complaint = JOURNAL.last_complaint(f"{START}\n{_line(level, message)}")
         assert complaint
@@ -92,7 +92,7 @@ def test_the_refusals_of_todays_k3s_are_hopeless_at_any_level(message: str, told
         assert complaint.message.startswith(told)
 
 
-def test_the_reason_of_an_end_may_stand_in_a_line_of_its_own() -> None:
+def test_the_exit_reason_is_read_from_the_shutdown_line() -> None:
     end = _line("error", r"Shutdown request received: \"failed to start networking: no interface\"")
     after = _line("error", "Failed to close the database")
     complaint = JOURNAL.last_complaint(f"{START}\n{end}\n{after}")
@@ -101,7 +101,7 @@ def test_the_reason_of_an_end_may_stand_in_a_line_of_its_own() -> None:
     assert JOURNAL.last_complaint(f"{START}\n{_line('info', 'Shutdown request received')}") is None
 
 
-def test_an_error_in_a_field_of_its_own_is_part_of_the_message() -> None:
+def test_a_separate_error_field_is_appended_to_the_message() -> None:
     for line in (
         _line("error", "Out of luck") + r' error="dial tcp: no \"route\"" url="wss://10.1.0.2:6443"',
         r'E1120 15:33:52.123456    1234 kubelet.go:1] "Out of luck" node="a" err="dial tcp: no \"route\""',
@@ -128,7 +128,7 @@ def test_an_error_in_a_field_of_its_own_is_part_of_the_message() -> None:
         'E1225 18:47:27.075340      68 wrap.go:54] timeout or abort while handling: GET "/apis/coordination.k8s.io"',
     ],
 )
-def test_what_k3s_calls_an_error_and_does_without_is_not_told(line: str) -> None:
+def test_harmless_k3s_errors_are_not_reported(line: str) -> None:
     assert JOURNAL.last_complaint(f"{START}\n{line}") is None
 
 
@@ -143,7 +143,7 @@ def test_what_k3s_calls_an_error_and_does_without_is_not_told(line: str) -> None
         '"Error syncing pod, skipping" err="ErrImagePull: unexpected status: 401 Unauthorized" pod="default/db"',
     ],
 )
-def test_the_trouble_of_a_pod_is_neither_quoted_nor_taken_for_a_wrong_join_token(message: str) -> None:
+def test_pod_errors_are_neither_reported_nor_mistaken_for_a_wrong_join_token(message: str) -> None:
     assert (
         JOURNAL.last_complaint(f"{START}\nE1225 18:48:30.945675      68 kuberuntime_manager.go:864] {message}") is None
     )
@@ -167,6 +167,6 @@ def test_the_advice_for_a_rotated_token_names_the_variable_that_k3s_reads() -> N
     assert " K3S_TOKEN in k3s.env" in complaint.message
 
 
-def test_join_tokens_are_blotted_out_though_nobody_named_them() -> None:
+def test_unknown_join_tokens_are_redacted_by_pattern() -> None:
     text = f"K10{'a' * 64}::server:pw and https://10.1.0.2:6443"
     assert JOURNAL.blotted(text, []) == "K10… and https://10.1.0.2:6443"

@@ -1,4 +1,4 @@
-"""What networks want deployed, in a cluster of the stand-in k3s, which deletes as little as the real one."""
+"""Deploying the networks' manifests with the fake k3s, which keeps a deleted file's objects as the real one does."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ DEPLOYED = ["DaemonSet/kube-system/vip"]
 MANIFESTS, PODS = "var/lib/rancher/k3s/server/manifests", "var/lib/rancher/k3s/agent/pod-manifests"
 
 
-def test_only_what_k3s_deploys_is_emptied_and_only_where_it_runs_now() -> None:
+def test_only_obsolete_manifests_in_the_current_deploy_directory_are_emptied() -> None:
     made = ["/etc/k3s.service", *(f"/{place}/server/manifests/{name}" for place in ("k3s", "old") for name in "ab")]
     wanted = (File(made[1], "kind: Pod"),)
     assert emptied_files([*made, "/k3s/agent/pod-manifests/c"], wanted, "/k3s") == (File(made[2], EMPTY),)
@@ -72,7 +72,7 @@ async def become(machine: Any, expected: list[str]) -> None:
 
 
 @pytest.mark.system
-async def test_what_a_network_wants_no_more_leaves_the_cluster_without_a_restart(machine: Make) -> None:
+async def test_a_withdrawn_manifest_is_deleted_from_the_cluster_without_a_restart(machine: Make) -> None:
     a = machine("a")
     a.write({f"{MANIFESTS}/mine.yaml": "kind: Service\n"})
     engine, _ = await begun(a)
@@ -83,14 +83,14 @@ async def test_what_a_network_wants_no_more_leaves_the_cluster_without_a_restart
     await a.engine().apply(plan(a))
     await become(a, ["Service//"])
     await a.engine().apply(plan(a))
-    assert file.read_text() == EMPTY, "what an equal plan leaves is what k3s finds at its next start"
+    assert file.read_text() == EMPTY, "the file stays empty for k3s' next start"
     assert a.pid() == pid
     await a.engine().apply(plan(a, VIP))
     await become(a, [*DEPLOYED, "Service//"])
 
 
 @pytest.mark.system
-async def test_a_static_pod_takes_the_place_of_what_was_deployed_and_ends_with_its_file(machine: Make) -> None:
+async def test_a_static_pod_replaces_the_deployed_manifest_and_is_deleted_when_withdrawn(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a)
     await engine.apply(plan(a, VIP))
@@ -103,12 +103,12 @@ async def test_a_static_pod_takes_the_place_of_what_was_deployed_and_ends_with_i
 
 
 @pytest.mark.system
-async def test_of_several_masters_the_last_one_ends_it_whatever_was_restarted_meanwhile(machine: Make) -> None:
+async def test_a_manifest_is_gone_once_the_last_master_withdraws_it_despite_restarts(machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, join = await begun(first)
     joining = await joined(second, Role.HA, join)
     await engine.apply(plan(first, VIP))
-    own = Manifest("own.yaml", "kind: Service\n")  # shows that the second has deployed its files, and the first knows
+    own = Manifest("own.yaml", "kind: Service\n")  # shows that the second master's files have been deployed
     await joining.apply(plan(second, VIP, own, role=Role.HA, join=join))
     await become(first, [*DEPLOYED, "Service//"])
     await engine.apply(plan(first))

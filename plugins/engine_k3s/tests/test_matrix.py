@@ -1,4 +1,4 @@
-"""What each role runs in each network, with and without a database, and under the operator's overrides.
+"""The k3s command line for each role and network, with and without a database, and with user overrides.
 
 Regenerate with: python plugins/engine_k3s/tests/test_matrix.py
 """
@@ -77,9 +77,9 @@ def cases() -> Iterator[tuple[str, NodePlan, ServerSettings, AgentSettings]]:
 CASES = {name: (plan, server, agent) for name, plan, server, agent in cases()}
 
 
-def test_the_matrix_is_as_it_was() -> None:
+def test_all_launches_match_the_golden_file() -> None:
     found = table(CASES, launch_of, described)
-    assert found == GOLDEN.read_text(), "regenerate as the head of this file says, and read the difference"
+    assert found == GOLDEN.read_text(), "regenerate (see the module docstring) and review the diff"
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -88,7 +88,7 @@ def test_no_secret_is_in_the_arguments_or_a_repr(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in CASES if "k3s-agent" not in name])
-def test_k3s_takes_every_argument(name: str) -> None:
+def test_k3s_accepts_every_generated_argument(name: str) -> None:
     launch = launch_of(*CASES[name])
     environment = {key: secret.get_secret_value() for key, secret in launch.environment.items()}
     options = Options(launch.arguments[0], launch.arguments[1:], environment)

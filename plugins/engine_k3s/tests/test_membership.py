@@ -1,4 +1,4 @@
-"""What an operator is told whose master has another address."""
+"""The advice for a master whose address differs from the one in etcd."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ WORDS = "k3s says: Failed to test data store connection: this server is a not a 
 
 
 @pytest.mark.parametrize("label", ["data store", "etcd"])
-def test_the_only_master_is_told_the_command_that_gives_etcd_its_address(label: str) -> None:
+def test_a_single_master_with_a_new_address_is_advised_to_reset_the_cluster(label: str) -> None:
     words = WORDS.replace("data store", label)
     found = "Found [edge-1-0a1b2c3d=https://10.0.0.5:2380], expect: edge-1-0a1b2c3d=https://10.0.0.9:2380"
     advice = way_back(words + found, LAUNCH)
@@ -22,13 +22,13 @@ def test_the_only_master_is_told_the_command_that_gives_etcd_its_address(label: 
     assert len(advice) <= 256, "a status is cut there"
 
 
-def test_the_operators_data_directory_is_named_too() -> None:
+def test_the_reset_command_includes_a_custom_data_directory() -> None:
     launch = Launch("k3s", ("server", "--data-dir=/srv/k3s", "--node-ip=10.0.0.9"), {})
     found = "Found [a-0a=https://10.0.0.5:2380], expect: a-0a=https://10.0.0.9:2380"
     assert "--cluster-reset --data-dir=/srv/k3s --node-ip=10.0.0.9;" in way_back(WORDS + found, launch)
 
 
-def test_one_of_several_is_told_to_join_anew_and_never_to_reset() -> None:
+def test_one_of_several_masters_is_advised_to_rejoin_and_never_to_reset() -> None:
     found = (
         "Found [edge-2-99=https://10.0.0.6:2380 edge-1-0a=https://[fd00::5]:2380 edge-3-77=https://10.0.0.7:2380], "
         "expect: edge-1-0a=https://[fd00::9]:2380"
@@ -40,22 +40,22 @@ def test_one_of_several_is_told_to_join_anew_and_never_to_reset() -> None:
     assert len(advice) <= 256
 
 
-def test_who_is_not_in_the_list_is_no_member_any_more() -> None:
+def test_a_master_missing_from_the_member_list_is_reported_as_no_longer_a_member() -> None:
     found = "Found [edge-2-99=https://10.0.0.6:2380], expect: edge-1-0a=https://10.0.0.9:2380"
-    assert "no member" in way_back(WORDS + found, LAUNCH)
+    assert "no longer a member" in way_back(WORDS + found, LAUNCH)
 
 
 @pytest.mark.parametrize("text", ["", "k3s says: 401 Unauthorized", WORDS, WORDS + "Found [], expect: nothing"])
-def test_other_complaints_have_no_advice_here(text: str) -> None:
+def test_other_errors_get_no_etcd_address_advice(text: str) -> None:
     assert way_back(text, LAUNCH) == ""
 
 
 @pytest.mark.parametrize("url", ["https://[", "nonsense", "=", "https://10.0.0.5:99999999"])
-def test_a_damaged_list_breaks_nothing(url: str) -> None:
+def test_a_malformed_member_list_raises_no_exception(url: str) -> None:
     assert isinstance(way_back(f"{WORDS}Found [a={url}], expect: a={url}", LAUNCH), str)
 
 
-def test_no_waiting_mends_it() -> None:
+def test_an_etcd_address_mismatch_is_a_permanent_error() -> None:
     line = f'time="2026-11-20T15:33:52Z" level=info msg="{WORDS}Found [a=https://x:2380], expect: a=https://y:2380"'
     complaint = JOURNAL.last_complaint(line)
     assert complaint is not None

@@ -1,4 +1,4 @@
-"""What the engine finds missing on a machine: the program, unless it will be installed."""
+"""The preflight checks for k3s: the binary and the ports."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ def test_each_role_needs_its_ports(role: Role, expected: list[int]) -> None:
     assert numbers(role) == expected
 
 
-def test_a_shared_database_needs_no_etcd_and_arguments_move_ports() -> None:
+def test_an_external_database_needs_no_etcd_ports_and_flags_change_the_ports() -> None:
     assert numbers(Role.CLUSTER_INIT, datastore="postgres://db/k3s") == [6443, 6444, 10250]
     assert numbers(Role.MASTER, "--https-listen-port=7443", "--kubelet-arg=port=11250") == [7443, 7444, 11250]
     assert numbers(Role.WORKER, "--lb-server-port", "7444") == [7444, 10250]
 
 
-def test_a_supervisor_and_an_api_server_with_ports_of_their_own_need_them() -> None:
+def test_separate_supervisor_and_api_server_ports_are_checked() -> None:
     assert numbers(Role.MASTER, "--supervisor-port=9345") == [6443, 6444, 9345, 10250]
     assert numbers(Role.MASTER, "--supervisor-port=9345", "--apiserver-port=6443") == [6443, 9345, 10250]
     assert numbers(Role.MASTER, "--supervisor-port=0", "--apiserver-port=7000") == [6443, 7000, 10250]
@@ -87,12 +87,12 @@ def test_masters_are_reached_at_the_ports_of_api_and_supervisor(
         (Role.MASTER, ("--flannel-backend=none",), "6443/tcp 10250/tcp 10.42.0.0/16 10.43.0.0/16"),
     ],
 )
-def test_each_role_is_sent_something_by_others(role: Role, arguments: tuple[str, ...], expected: str) -> None:
+def test_each_role_lists_its_inbound_ports_and_networks(role: Role, arguments: tuple[str, ...], expected: str) -> None:
     inbound = inbound_of(launch_of(PLANS[role], ServerSettings(args=arguments), AgentSettings(args=arguments)))
     assert " ".join((*inbound.ports, *inbound.networks)) == expected
 
 
-def test_a_port_of_a_possible_role_that_another_process_holds_is_wrong_until_the_role_is_another(
+def test_a_port_conflict_is_an_error_only_for_a_role_that_the_node_may_run(
     tmp_path: Path,
 ) -> None:
     with socket.socket() as held:
@@ -116,7 +116,7 @@ def test_a_port_of_a_possible_role_that_another_process_holds_is_wrong_until_the
     ("program", "installs", "verdict"),
     [("/usr/bin/k3s", False, Severity.OK), (None, True, Severity.OK), (None, False, Severity.WRONG)],
 )
-def test_a_missing_k3s_is_wrong_unless_it_will_be_installed(
+def test_a_missing_k3s_is_an_error_unless_it_will_be_installed(
     program: str | None, installs: bool, verdict: Severity
 ) -> None:
     [found, *others] = examine(Path("/"), program, installs=installs)

@@ -1,4 +1,4 @@
-"""How far a download is, in a few words and a few steps."""
+"""The progress message of a k3s download."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from kairos_engine_k3s.progress import STEPS, Progress
         (68 << 20, 68 << 20, ": 68 of 68 MB"),
     ],
 )
-def test_it_says_how_much_has_come_of_how_much(done: int, total: int, said: str) -> None:
+def test_the_progress_message_shows_downloaded_and_total_megabytes(done: int, total: int, said: str) -> None:
     assert str(Progress("v1.31.2+k3s1", done, total)) == f"downloading k3s v1.31.2+k3s1{said}"
 
 
-def test_it_changes_a_few_times_only() -> None:
+def test_the_progress_message_changes_only_a_few_times() -> None:
     assert len({str(Progress("v1", done, 70_000_000)) for done in range(0, 70_000_001, 50_000)}) == STEPS + 1

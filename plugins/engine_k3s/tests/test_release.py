@@ -30,12 +30,12 @@ ONE, OTHER = "a" * 64, "0123456789abcdef" * 4
         ("riscv64", "k3s-riscv64", "sha256sum-riscv64.txt"),
     ],
 )
-def test_files_are_called_as_k3s_calls_them(machine: str, program: str, sums: str) -> None:
+def test_asset_names_match_the_k3s_releases(machine: str, program: str, sums: str) -> None:
     assets = assets_of(machine)
     assert (assets.program, assets.sums) == (program, sums)
 
 
-def test_of_the_archives_of_images_the_smallest_comes_first() -> None:
+def test_the_smallest_image_archive_is_preferred() -> None:
     assert assets_of("armv7l").images == (
         "k3s-airgap-images-arm.tar.zst",
         "k3s-airgap-images-arm.tar.gz",
@@ -49,7 +49,7 @@ def test_a_mirror_has_the_layout_of_the_releases_at_github(base: str) -> None:
     assert channel_url(base, "stable") == "https://mirror.example/k3s/stable"
 
 
-def test_a_checksum_file_is_read_as_sha256sum_writes_it_and_other_lines_are_left_out() -> None:
+def test_a_sha256sum_file_is_parsed_and_other_lines_are_ignored() -> None:
     text = f"{ONE}  k3s\n{OTHER.upper()} *./k3s-arm64\n\n<html>\n{ONE}\nabc  k3s-armhf\n"
     assert parse_sums(text) == {"k3s": ONE, "k3s-arm64": OTHER}
 
@@ -70,23 +70,23 @@ def test_a_channel_names_its_version_by_a_url_or_as_text(answer: str) -> None:
 @pytest.mark.parametrize(
     "answer", ["", "https://update.k3s.io/v1-release/channels/stable", "<html>", "https://[", "v1.31.4+k3s1/../../etc"]
 )
-def test_what_names_no_version_is_none(answer: str) -> None:
+def test_a_channel_response_without_a_version_parses_to_none(answer: str) -> None:
     assert parse_channel(answer) is None
 
 
-def test_k3s_tells_its_version_and_its_commit() -> None:
+def test_the_version_is_extracted_without_the_commit_hash() -> None:
     assert version_told("v1.31.4+k3s1 (a562d090)") == "v1.31.4+k3s1"
     assert version_told("") == ""
 
 
 @pytest.mark.parametrize("version", ["", "v1.31.4+k3s1", "v1.29.1-rc2+k3s1", "v1.31.4+k3s1-custom"])
-def test_a_version_is_written_as_releases_are_called(version: str) -> None:
+def test_release_names_are_valid_versions(version: str) -> None:
     assert checked_version(version) == version
 
 
 @pytest.mark.parametrize("version", ["1.31.4+k3s1", "v1.31", "v1.31.4", "stable", "v1.31.4+k3s1/..", "../x"])
-def test_what_is_no_version_is_refused_with_an_example(version: str) -> None:
-    with pytest.raises(ValueError, match=r"is no version of k3s.*v1\.36\.3\+k3s1"):
+def test_an_invalid_version_is_rejected_with_an_example(version: str) -> None:
+    with pytest.raises(ValueError, match=r"is not a valid k3s version.*v1\.36\.3\+k3s1"):
         checked_version(version)
 
 
@@ -94,7 +94,7 @@ def test_a_channel_is_one_word() -> None:
     for channel in ("", "stable", "latest", "v1.31", "testing"):
         assert checked_channel(channel) == channel
     for wrong in ("v1.31.4+k3s1", "a/b", "..", " "):
-        with pytest.raises(ValueError, match="is no channel"):
+        with pytest.raises(ValueError, match="is not a valid k3s channel"):
             checked_channel(wrong)
 
 
@@ -109,7 +109,7 @@ def test_a_mirror_is_reached_by_https_http_or_file(place: str) -> None:
     "place",
     ["ftp://mirror", "/mnt/usb", "https://", "file://host/mnt", "https://m/?key=1", "https://m/#x", "http://a b"],
 )
-def test_other_urls_are_refused(place: str) -> None:
+def test_unsupported_mirror_urls_are_rejected(place: str) -> None:
     with pytest.raises(ValueError, match="expected an https, http or file URL"):
         checked_place(place)
 
@@ -125,7 +125,7 @@ def test_a_login_in_a_url_is_refused_and_not_shown() -> None:
     [
         ({"version": "v1.31.4+k3s1", "channel": "stable"}, "exclude each other; set one"),
         ({"channel_url": "https://mirror.example"}, "set channel too"),
-        ({"version": "latest"}, "is no version"),
+        ({"version": "latest"}, "is not a valid k3s version"),
         ({"url": "ftp://mirror.example"}, "expected an https, http or file URL"),
     ],
 )
@@ -134,7 +134,7 @@ def test_settings_that_contradict_each_other_are_refused(values: dict[str, Any],
         Install.checked(values)
 
 
-def test_nothing_is_downloaded_unless_the_operator_says_what_or_from_where() -> None:
+def test_nothing_is_downloaded_without_a_version_channel_or_mirror() -> None:
     assert not Install.checked({}).is_download
     assert not Install.checked({"source": "/mnt/usb", "version": "", "channel": None}).is_download
     for values in ({"version": "v1.31.4+k3s1"}, {"channel": "v1.31"}, {"url": "https://mirror.example"}):

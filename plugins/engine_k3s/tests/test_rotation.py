@@ -1,4 +1,4 @@
-"""A token that is rotated, servers that move: what the engine changes, and what it leaves running. Real processes."""
+"""Token rotation and address changes: what the engine restarts and what keeps running. Uses real processes."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ def rotate(machine: Any, new: str) -> None:
 
 
 def given(machine: Any, service: str = "k3s") -> str:
-    """Return the token with which k3s is started next."""
+    """Return the token for k3s' next start."""
     lines = (machine.root / f"etc/rancher/k3s/{service}.env").read_text().splitlines()
     return next(line for line in lines if line.startswith("K3S_TOKEN")).partition("=")[2].strip("'\"")
 
 
 async def started_again(engine: Engine) -> None:
-    """Start Kubernetes again as an operator does, and wait until it is ready."""
+    """Restart Kubernetes as an administrator would, and wait until it is ready."""
     service = await engine.service()
     assert service is not None
     await service.stop()
@@ -40,15 +40,15 @@ async def started_again(engine: Engine) -> None:
 
 
 async def knows_the_rotation(machine: Any) -> None:
-    """Wait until the etcd of a server has it: one that has not is refused its own data with the new token."""
+    """Wait until the rotation reaches a server's etcd; before that, the new token cannot decrypt its data."""
     state = machine.root / "var/lib/rancher/k3s/server/db/state.json"
     async with asyncio.timeout(20):
         while "rotations" not in state.read_text():  # noqa: ASYNC110 - a file has no event
             await asyncio.sleep(0.05)
 
 
-async def all_told(engine: Engine, secret: str) -> Join:
-    """Wait until a master tells others to join with this secret; return how. The port is for the caller to know."""
+async def published_join(engine: Engine, secret: str) -> Join:
+    """Wait until a master publishes a join token with this secret; return a Join without a server address."""
     async with asyncio.timeout(20):
         while True:
             status = await engine.status()
@@ -57,33 +57,33 @@ async def all_told(engine: Engine, secret: str) -> Join:
             await asyncio.sleep(0.05)
 
 
-async def test_what_runs_goes_on_with_a_rotated_token_and_starts_again_with_the_new_one(machine: Make) -> None:
+async def test_a_token_rotation_restarts_nothing_and_the_next_start_uses_the_new_token(machine: Make) -> None:
     (first, second, worker), engines, join = await formed(machine)
     pids = first.pid(), second.pid(), worker.pid("k3s-agent")
     rotate(second, "rotated-token")
-    told = replace(await all_told(engines[1], "rotated-token"), server=join.server)
+    published = replace(await published_join(engines[1], "rotated-token"), server=join.server)
     plans = (
-        replace(first.plan(Role.CLUSTER_INIT), cluster_token=told.token),
-        second.plan(Role.HA, told),
-        worker.plan(Role.WORKER, told),
+        replace(first.plan(Role.CLUSTER_INIT), cluster_token=published.token),
+        second.plan(Role.HA, published),
+        worker.plan(Role.WORKER, published),
     )
     for engine, plan in zip(engines, plans, strict=True):
         await engine.apply(plan)
         await engine.apply(plan)
-    assert (first.pid(), second.pid(), worker.pid("k3s-agent")) == pids, "what runs needs no token"
+    assert (first.pid(), second.pid(), worker.pid("k3s-agent")) == pids, "running nodes need no restart"
     assert given(first) == "rotated-token"
-    assert given(second) == given(worker, "k3s-agent") == told.token.get_secret_value()
-    await all_told(engines[0], "rotated-token")  # should the second be lost
+    assert given(second) == given(worker, "k3s-agent") == published.token.get_secret_value()
+    await published_join(engines[0], "rotated-token")  # in case the second master is lost
     check_secrets(first, "rotated-token")
     check_secrets(worker, "rotated-token", service="k3s-agent")
     await knows_the_rotation(first)
     for engine in engines:
         await started_again(engine)
     late = machine("late")
-    await joined(late, Role.HA, replace(told, server=f"https://127.0.0.1:{second.port}"))
+    await joined(late, Role.HA, replace(published, server=f"https://127.0.0.1:{second.port}"))
 
 
-async def test_a_master_that_was_off_is_not_started_with_the_token_from_before_its_rotation(machine: Make) -> None:
+async def test_a_master_stopped_after_a_rotation_starts_with_the_new_token(machine: Make) -> None:
     a = machine("a")
     before, _ = await begun(a)
     rotate(a, "rotated-token")
@@ -91,26 +91,26 @@ async def test_a_master_that_was_off_is_not_started_with_the_token_from_before_i
     assert service is not None
     await service.stop()
     after = a.engine()
-    await after.apply(a.plan(Role.CLUSTER_INIT))  # the network has not heard of it
+    await after.apply(a.plan(Role.CLUSTER_INIT))  # the plan still has the old token
     await reached(after, EngineState.READY)
     assert given(a) == "rotated-token"
     await a.engine().apply(a.plan(Role.CLUSTER_INIT))
     assert given(a) == "rotated-token"
 
 
-async def test_a_k3s_that_dies_after_its_rotation_comes_back(machine: Make) -> None:
+async def test_a_k3s_that_dies_after_a_token_rotation_recovers(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a)
     rotate(a, "rotated-token")
-    told = await all_told(engine, "rotated-token")
-    await engine.apply(replace(a.plan(Role.CLUSTER_INIT), cluster_token=told.token))
+    published = await published_join(engine, "rotated-token")
+    await engine.apply(replace(a.plan(Role.CLUSTER_INIT), cluster_token=published.token))
     os.kill(a.pid(), signal.SIGKILL)
     await reached(engine, EngineState.FAILED)
     await reached(engine, EngineState.READY)
 
 
 @pytest.mark.parametrize("role", [Role.WORKER, Role.HA])
-async def test_who_was_refused_with_an_old_token_is_started_again_with_the_new_one(role: Role, machine: Make) -> None:
+async def test_a_node_rejected_with_an_old_token_is_restarted_with_the_new_one(role: Role, machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     joining = other.engine()
@@ -122,7 +122,7 @@ async def test_who_was_refused_with_an_old_token_is_started_again_with_the_new_o
     await reached(joining, EngineState.READY)
 
 
-async def test_a_token_of_another_authority_starts_what_runs_again(machine: Make) -> None:
+async def test_a_token_from_another_certificate_authority_restarts_k3s(machine: Make) -> None:
     master, worker = machine("master"), machine("worker")
     _, join = await begun(master)
     joining = await joined(worker, Role.WORKER, join)
@@ -132,7 +132,7 @@ async def test_a_token_of_another_authority_starts_what_runs_again(machine: Make
     assert worker.pid("k3s-agent") != pid
 
 
-async def test_token_and_kubeconfig_are_read_from_k3s_files_at_each_look(machine: Make) -> None:
+async def test_each_status_rereads_the_token_and_the_kubeconfig(machine: Make) -> None:
     a = machine("a")
     engine = a.engine()
     await engine.apply(a.plan(Role.MASTER))
@@ -149,7 +149,7 @@ async def test_token_and_kubeconfig_are_read_from_k3s_files_at_each_look(machine
     assert "renewed" in now.kubeconfig.get_secret_value()
 
 
-async def test_another_server_to_join_matters_to_a_worker_and_not_to_a_master_that_has_joined(machine: Make) -> None:
+async def test_a_new_join_address_restarts_a_worker_but_not_a_joined_master(machine: Make) -> None:
     (first, second, worker), engines, join = await formed(machine)
     pids = second.pid(), worker.pid("k3s-agent")
     moved = replace(join, server=f"https://localhost:{first.port}")
@@ -162,7 +162,7 @@ async def test_another_server_to_join_matters_to_a_worker_and_not_to_a_master_th
     await reached(engines[2], EngineState.READY)
 
 
-async def test_the_first_master_begins_no_second_cluster_where_its_data_is_gone(machine: Make) -> None:
+async def test_a_first_master_that_lost_its_data_does_not_create_a_second_cluster(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a)
     service = await engine.service()
@@ -170,7 +170,7 @@ async def test_the_first_master_begins_no_second_cluster_where_its_data_is_gone(
     await service.stop()
     db = a.root / "var/lib/rancher/k3s/server/db"
     db.rename(db.with_name("db.old"))
-    with pytest.raises(EngineError, match="would begin another one"):
+    with pytest.raises(EngineError, match="would create a new one"):
         await engine.apply(a.plan(Role.CLUSTER_INIT))
     db.with_name("db.old").rename(db)
     await engine.apply(a.plan(Role.CLUSTER_INIT))
@@ -178,7 +178,7 @@ async def test_the_first_master_begins_no_second_cluster_where_its_data_is_gone(
 
 
 @pytest.mark.parametrize("role", [Role.MASTER, Role.CLUSTER_INIT])
-async def test_a_master_with_another_address_goes_on_or_says_what_to_do(role: Role, machine: Make) -> None:
+async def test_a_master_with_a_new_address_keeps_working_or_reports_the_fix(role: Role, machine: Make) -> None:
     a = machine("a")
     engine, plan = a.engine(), a.plan(role)
     await engine.apply(plan)

@@ -1,4 +1,4 @@
-"""k3s' service as an operator handles it, in a process that has applied nothing."""
+"""Controlling the k3s service from a process that has not applied a plan, as `kairos engine` does."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ def left(tmp_path: Path) -> Left:
     return Left(K3sEngine, HOME, tmp_path)
 
 
-async def test_where_nothing_was_applied_there_is_no_service(left: Left) -> None:
+async def test_there_is_no_service_before_the_first_apply(left: Left) -> None:
     await check_no_service(left)
 
 
-async def test_its_log_shows_neither_tokens_nor_logins_but_the_servers_address(left: Left) -> None:
+async def test_the_service_log_hides_tokens_and_logins_but_shows_the_server_address(left: Left) -> None:
     environment = {"K3S_TOKEN": SecretStr(TOKEN), "K3S_URL": SecretStr("https://10.1.0.2:6443")}
     lines = {
         f"joining https://10.1.0.2:6443 with {TOKEN}": "joining https://10.1.0.2:6443 with …",
@@ -40,7 +40,7 @@ async def test_its_log_shows_neither_tokens_nor_logins_but_the_servers_address(l
     await check_log(left, Launch("k3s", ("server",), environment).definition, lines)
 
 
-async def test_how_it_does_is_told_from_the_disk_by_who_has_applied_nothing(left: Left) -> None:
+async def test_the_status_is_read_from_disk_without_a_prior_apply(left: Left) -> None:
     launch = Launch("k3s", ("server", "--data-dir=/var/lib/rancher/k3s"), {"K3S_TOKEN": SecretStr("hush-hush")})
     record = {"data_directory": launch.data_directory, "health_port": 10248}
     log = 'level=fatal msg="starting kubernetes: failed with hush-hush"\n'
@@ -48,10 +48,10 @@ async def test_how_it_does_is_told_from_the_disk_by_who_has_applied_nothing(left
     await check_end_is_told(left, launch.definition, log, message, **record)
 
 
-async def test_what_somebody_has_stopped_is_no_failure(left: Left) -> None:
+async def test_a_manually_stopped_service_is_not_a_failure(left: Left) -> None:
     launch = Launch("k3s-agent", ("agent",), {})
     await check_stop_is_told(left, launch.definition, data_directory="/var/lib/k3s", health_port=10248)
 
 
-async def test_a_record_that_is_damaged_is_a_failure(left: Left) -> None:
+async def test_a_damaged_state_file_is_a_failure(left: Left) -> None:
     await check_damaged_record(left)

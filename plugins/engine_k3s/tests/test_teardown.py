@@ -1,4 +1,4 @@
-"""What is left of a k3s that ran containers, played by files, a mount and processes."""
+"""Cleaning up after k3s; files, a mount and processes simulate its containers."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ def root(tmp_path: Path) -> Path:
     return tmp_path
 
 
-async def test_the_pods_volumes_stay_and_so_does_another_kubelet(root: Path) -> None:
+async def test_teardown_keeps_pod_volumes_and_the_files_of_another_kubelet(root: Path) -> None:
     await tear_down(root, f"/{DATA}")
     assert sorted(path.name for path in (root / DATA).iterdir()) == ["storage"]
     assert (root / "var/lib/kubelet/pods/p/file").exists()
 
 
-async def test_what_is_gone_is_removed_again(root: Path) -> None:
+async def test_teardown_is_idempotent(root: Path) -> None:
     await tear_down(root, f"/{DATA}")
     await tear_down(root, f"/{DATA}")
     await tear_down(root, "/nowhere/at/all")
 
 
-async def test_the_kubelets_directory_goes_when_k3s_ran_it(root: Path) -> None:
+async def test_the_kubelet_directory_is_deleted_if_k3s_ran_the_kubelet(root: Path) -> None:
     (root / DATA / "data/0123").mkdir(parents=True)
     await tear_down(root, f"/{DATA}")
     assert not (root / "var/lib/kubelet").exists()
@@ -67,7 +67,7 @@ async def test_containers_that_k3s_left_running_are_killed(root: Path, shim: sub
 
 
 def _runs(pid: int) -> bool:
-    """Say whether a process runs; one that nobody has reaped yet does not."""
+    """Return True if a process is running and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
     except (FileNotFoundError, ProcessLookupError):

@@ -8,7 +8,7 @@ __all__ = ["KubeadmSettings", "register_engine"]
 
 @hookimpl
 def register_engine(register: Register[Engine]) -> None:
-    """Offer the engine "kubeadm", configured by the block `kubeadm`."""
+    """Register the engine "kubeadm", configured by the section `kubeadm`."""
     register("kubeadm", _make_engine, settings=KubeadmSettings, section="kubeadm", services=("kubelet",))
 
 

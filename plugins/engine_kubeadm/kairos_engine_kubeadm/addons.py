@@ -12,7 +12,7 @@ from kairos_engine_kubeadm.programs import kubectl_command
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
 DIRECTORY = f"{paths.HOME.state}/manifests"
-"""The manifests that were applied. When a network withdraws one, its objects are deleted by this copy."""
+"""Copies of the applied manifests. When a network withdraws a manifest, the copy is used to delete its objects."""
 
 _OWN = "kairos.yaml"
 

@@ -22,14 +22,14 @@ _log = logging.getLogger(__name__)
 
 
 class Bootstrap:
-    """kubeadm's work on this machine. Its methods raise EngineError."""
+    """Runs kubeadm init, join and reset on this machine. Its methods raise EngineError."""
 
     def __init__(self, disk: Disk, settings: KubeadmSettings) -> None:
         self._disk, self._settings = disk, settings
         self._etcd_data = f"{settings.etcd_directory}/member"
 
     def record(self) -> Membership | None:
-        """Return the record; None if kubeadm has not run here."""
+        """Return the saved membership record, or None if kubeadm has not run here."""
         text = self._disk.read(_RECORD)
         try:
             return None if text is None else Membership.decode(text)
@@ -39,7 +39,7 @@ class Bootstrap:
             ) from None
 
     def save(self, record: Membership) -> None:
-        """Replace the record."""
+        """Save the membership record."""
         self._disk.write(File(_RECORD, record.encode()))
 
     def next_action(self, plan: NodePlan, secrets: JoinSecrets) -> Action:
@@ -104,7 +104,7 @@ class Bootstrap:
             self._disk.remove(name)
 
     async def _remove_own_etcd_member(self, plan: NodePlan) -> None:
-        """Remove the member that lost data or an interrupted join has left: kubeadm joins only a healthy etcd."""
+        """Remove the etcd member left by data loss or an interrupted join: kubeadm joins only a healthy etcd."""
         for phase in ("download-certs", "certs", "kubeconfig"):
             await run_kubeadm(self._disk, "join", "phase", "control-plane-prepare", phase, _CONFIG)
         cluster = ClusterObjects(self._disk.read(paths.ADMIN_KUBECONFIG) or "", owner="kairos")

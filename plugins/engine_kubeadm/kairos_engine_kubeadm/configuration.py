@@ -114,7 +114,7 @@ def _control_plane(plan: NodePlan, secrets: JoinSecrets) -> dict[str, Any]:
 
 
 def _merge(ours: Any, theirs: Any) -> Any:
-    """Merge the operator's values into ours: mappings key by key, and lists add up."""
+    """Merge the user's values into ours: mappings are merged key by key, and lists are concatenated."""
     if isinstance(theirs, Mapping):
         base = ours if isinstance(ours, Mapping) else {}
         return {**base, **{key: _merge(base.get(key), value) for key, value in theirs.items()}}

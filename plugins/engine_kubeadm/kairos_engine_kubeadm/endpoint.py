@@ -20,7 +20,7 @@ from kairos_engine_kubeadm.programs import require
 TABLE = "ip kairos_kubeadm_api"
 
 PROBE_TIMEOUT = 2.0
-"""Seconds for an API server to report its readiness. Lowering it fails over sooner, also from one that is only busy."""
+"""Timeout of an API server's readiness probe, in seconds. A lower value fails over sooner, even from a busy server."""
 
 _CURRENT = "/run/kairos/kubeadm-api-server"
 _log = logging.getLogger(__name__)

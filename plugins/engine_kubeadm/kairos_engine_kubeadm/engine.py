@@ -45,7 +45,7 @@ _DELETE_KUBE_PROXY = "; ".join(f"{verb} table {ip} kube-proxy" for ip in ("ip", 
 
 
 class KubeadmEngine(Engine):
-    """Upstream Kubernetes on this machine. The operator installs its programs and a container runtime.
+    """Runs upstream Kubernetes on this machine. The administrator installs its binaries and a container runtime.
 
     `root` is put before the paths that the engine reads and writes; kubeadm itself always works on the real root.
     """
@@ -116,7 +116,7 @@ class KubeadmEngine(Engine):
         self._disk.forget()
 
     async def expel(self, node_name: str) -> None:
-        """Drain the node, remove its member of etcd if it has one, and delete it."""
+        """Drain the node, remove its etcd member if it has one, and delete it."""
         record = self._bootstrap.record()
         if record is None or not record.is_master:
             raise EngineError("only a master can remove a node from the cluster, and this machine is not one.")
@@ -124,7 +124,7 @@ class KubeadmEngine(Engine):
         node = await kubectl.node(node_name)
         if node is not None:
             await kubectl.drain(node)
-        # Also without a node: somebody may have deleted it by hand.
+        # Even without a Node object, which may have been deleted by hand.
         await etcd.remove_member(self._disk, ["127.0.0.1"], node_name)
         if node is not None:
             await kubectl.delete(node.name)
@@ -172,9 +172,9 @@ def _check(plan: NodePlan) -> None:
     if plan.datastore is not None:
         raise EngineError("the kubeadm engine does not support an external database. Remove p2p.auto.ha.external_db.")
     if plan.join is None and plan.role in (Role.WORKER, Role.HA):
-        raise EngineError(f"{plan.role} needs a master to join. The kubeadm engine learns of one by automatic roles.")
+        raise EngineError(f"{plan.role} needs a master to join. The kubeadm engine needs automatic roles to find one.")
 
 
 def _identity(plan: NodePlan, secrets: JoinSecrets) -> tuple[object, ...]:
-    """Return the parts of a plan whose change makes a running kubeadm pointless."""
+    """Return the parts of a plan that cancel a running kubeadm when they change."""
     return plan.role.is_master, plan.node_name, plan.attachment.node_ip, secrets.secret or secrets.ca_hash

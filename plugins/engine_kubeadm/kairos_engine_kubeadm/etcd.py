@@ -15,7 +15,7 @@ from kairos_engine_kubeadm.paths import PKI
 CLIENT_PORT = 2379
 
 TIMEOUT = 10.0
-"""Seconds for one answer. etcd itself gives up on a change after 7."""
+"""Timeout of one etcd request, in seconds. etcd itself gives up on a change after 7."""
 
 
 async def remove_member(disk: Disk, hosts: Sequence[str], name: str, addresses: Collection[str] = ()) -> None:

@@ -24,7 +24,7 @@ from kairos_engine_kubeadm.tokens import JoinSecrets
 
 
 class Health:
-    """Reports the status. A message that differs from the last one only in numbers, such as a port, is not news."""
+    """Reports the status. A message that differs from the last one only in numbers, such as a port, is ignored."""
 
     def __init__(self, disk: Disk, supervisor: Supervisor) -> None:
         self._disk, self._supervisor = disk, supervisor

@@ -32,7 +32,7 @@ _PACKAGED_DROP_IN = File(
 
 
 def arguments(plan: NodePlan, settings: KubeadmSettings) -> tuple[str, ...]:
-    """Return the kubelet's arguments; the operator's come last, and so they win."""
+    """Return the kubelet's arguments; the user's come last, so they win."""
     return (
         f"--config={paths.KUBELET_CONFIG}",
         f"--kubeconfig={paths.KUBELET_KUBECONFIG}",
@@ -44,7 +44,7 @@ def arguments(plan: NodePlan, settings: KubeadmSettings) -> tuple[str, ...]:
 
 
 def wanted_service(plan: NodePlan, settings: KubeadmSettings, supervisor: Supervisor, kubelet: str) -> WantedService:
-    """Return the kubelet's service with all its files; `kubelet` is the path of the program."""
+    """Return the kubelet's service with all its files; `kubelet` is the path of the binary."""
     command = ("-c", _start_script(settings), kubelet, *arguments(plan, settings))
     # The kubelet needs no HTTP proxy: the container runtime pulls the images.
     service = Service(SERVICE, command, {}, title="kubelet", block="kubeadm", no_proxy=None)

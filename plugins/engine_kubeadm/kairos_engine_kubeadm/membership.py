@@ -43,7 +43,7 @@ class Membership:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundFiles:
-    """What is on the disk: the kubelet's kubeconfig, and data in `etcd_directory`."""
+    """The Kubernetes files found on disk: the kubelet's kubeconfig, and data in `etcd_directory`."""
 
     has_kubeconfig: bool
     has_etcd_data: bool
@@ -59,7 +59,7 @@ class Action(Enum):
 
 
 def next_action(plan: NodePlan, secrets: JoinSecrets, record: Membership | None, found: FoundFiles) -> Action:
-    """Return what kubeadm must do for a plan. Raises EngineError where only the operator can decide."""
+    """Return what kubeadm must do for a plan. Raises EngineError if the administrator must decide."""
     if record is None and (found.has_kubeconfig or found.has_etcd_data):
         raise EngineError(
             "this machine belongs to a Kubernetes cluster that Kairos did not set up. Nothing was changed. "

@@ -76,7 +76,7 @@ class NodeWatch:
         return str(listed["metadata"]["resourceVersion"])
 
     async def _watch(self, version: str) -> str:
-        """Follow changes until the server ends the watch; return the version to go on from, or "" to list again."""
+        """Follow changes until the server ends the watch; return the resource version to resume from, or ""."""
         query = f"watch=1&allowWatchBookmarks=true&resourceVersion={version}&timeoutSeconds={WATCH_SECONDS}"
         watch, last = request(API_ADDRESS, self._files, f"GET /api/v1/nodes?{query}"), ""
         async with asyncio.timeout(WATCH_SECONDS + 30), watch as (_, reader):

@@ -56,7 +56,7 @@ class PodNetwork:
 
     @property
     def subnet(self) -> str | None:
-        """The subnet of this node's pods. It is read from the disk, so a restarted agent knows it at once."""
+        """The subnet of this node's pods. It is read from disk, so it is known immediately after a restart."""
         found = re.search(r'"subnet": "([\d./]+)"', self._disk.read(CNI_CONFIG) or "")
         return found[1] if found else None
 
@@ -75,7 +75,7 @@ class PodNetwork:
         await self._set_routes({name: each for name, each in subnets.items() if name != plan.node_name})
 
     async def remove(self) -> None:
-        """Remove all that `converge` has made."""
+        """Remove everything that `converge` created."""
         self._disk.remove(CNI_CONFIG)
         await self._delete_bridge()
         await self._set_routes({})

@@ -34,7 +34,7 @@ def examine(root: Path, settings: KubeadmSettings, plans: Sequence[NodePlan]) ->
 
 
 def inbound(plan: NodePlan, settings: KubeadmSettings) -> Inbound:
-    """Return what a firewall must let in. Source: kubernetes.io, reference/networking/ports-and-protocols."""
+    """Return the ports that a firewall must allow. Source: kubernetes.io, reference/networking/ports-and-protocols."""
     api = (f"{API_PORT}/tcp",) if plan.role.is_master else ()
     control_plane = (*api, "2379-2380/tcp") if api else ()
     return Inbound((*control_plane, f"{_KUBELET_PORT}/tcp"), (settings.pod_range, settings.service_range), api)

@@ -21,13 +21,13 @@ PROGRAMS = {
     "ip": "the package iproute2",
     "nft": "the package nftables",
 }
-"""The programs that the engine needs, and what to install for each."""
+"""The binaries that the engine needs, and the package that provides each."""
 
 KUBEADM_TIMEOUT = 1800.0
 """Seconds for one kubeadm command, which may pull images. kubeadm has shorter timeouts for its other steps."""
 
 MAX_REASON = 400
-"""Characters of kubeadm's output in an error."""
+"""Maximum characters of kubeadm's output in an error message."""
 
 _DIRECTORIES = ("/usr/local/bin", "/usr/bin", "/opt/bin", "/usr/sbin", "/sbin")
 _LOCK = "/run/kairos/kubeadm.lock"
@@ -36,12 +36,12 @@ _ERROR = re.compile(r"^error(?::| execution phase) ?(.*)$", re.MULTILINE)
 
 
 def find(name: str, root: Path = Path("/")) -> str | None:
-    """Return the path of a program, or None."""
+    """Return the path of a binary, or None."""
     return locate_program(name, [f"{directory}/{name}" for directory in _DIRECTORIES], root)
 
 
 def require(name: str, root: Path = Path("/")) -> str:
-    """Return the path of a program. Raises EngineError."""
+    """Return the path of a binary. Raises EngineError if it is not installed."""
     program = find(name, root)
     if program is None:
         raise EngineError(

@@ -34,7 +34,7 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
 INTERVAL = 10.0
-"""Seconds between two rounds while nothing changes. A round runs four short programs that repair the network."""
+"""Seconds between reconciliations while nothing changes. Each runs four short commands that repair the network."""
 
 RETRY_DELAYS = (2.0, 30.0)
 """The first and the longest pause after a failure, in seconds."""
@@ -69,7 +69,7 @@ class Reconciler:
         self._addons: tuple[NodePlan | None, float] = (None, 0.0)  # the applied plan, and when it is due again
 
     def wake(self) -> None:
-        """Start the next round now."""
+        """Trigger a reconciliation now."""
         for waker in self._wakers:
             waker.set()
 
@@ -112,7 +112,7 @@ class Reconciler:
                     await waker.wait()
 
     async def _is_paused(self) -> bool:
-        """Return whether another process has removed Kubernetes, or has stopped it so that an operator can work."""
+        """Return True if another process has removed Kubernetes, or has stopped it for maintenance."""
         if not self._disk.state().service:
             return True
         record = self._bootstrap.record()

@@ -1,4 +1,4 @@
-"""The block `kubeadm` of the configuration. Pure."""
+"""The configuration section `kubeadm`. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _RANGES = {"pods": ("podSubnet", "10.244.0.0/16"), "services": ("serviceSubnet",
 
 
 class KubeadmSettings(Settings):
-    """The block `kubeadm`. `cluster`, `kubelet` and `proxy` are read once, when the cluster is created."""
+    """The section `kubeadm`. `cluster`, `kubelet` and `proxy` are read once, when the cluster is created."""
 
     cluster: Mapping[str, Any] = setting(
         default_factory=dict, repr=False, description="keys of kubeadm's ClusterConfiguration, merged into ours"

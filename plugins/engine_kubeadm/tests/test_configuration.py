@@ -19,7 +19,7 @@ FIRST = plan_of(Role.CLUSTER_INIT, NETWORKS["eip"])
 SECRETS = JoinSecrets.of_plan(FIRST)
 
 
-def test_the_operators_keys_are_merged_into_ours():
+def test_user_settings_are_merged_into_the_kubeadm_configuration():
     cluster = {"apiServer": {"certSANs": ["k8s.example"]}, "networking": {"dnsDomain": "edge.local"}}
     settings = KubeadmSettings(cluster=cluster, proxy={"mode": "iptables"})
     _, merged, _, proxy = yaml.safe_load_all(init_config(FIRST, settings, SECRETS, "v1.34.3"))

@@ -23,7 +23,7 @@ def left(tmp_path):
     return Left(KubeadmEngine, paths.HOME, tmp_path)
 
 
-async def test_an_engine_that_has_applied_nothing_reads_the_disk(left):
+async def test_the_status_is_read_from_disk_without_a_prior_apply(left):
     await check_no_service(left)
     await check_damaged_record(left)
 
@@ -47,7 +47,7 @@ async def test_a_plan_that_cannot_run_changes_nothing(left, plan, message):
     assert list(left.root.iterdir()) == []
 
 
-def test_doctor_names_all_that_an_empty_machine_lacks(left):
+def test_doctor_lists_every_missing_requirement(left):
     wrong = {each.check: each for each in left.engine().examine([MASTER]) if each.verdict is Severity.WRONG}
     assert wrong["kubeadm"].message == "not installed: kubeadm, kubelet, kubectl, ip, nft"
     assert wrong["container runtime"].remedy

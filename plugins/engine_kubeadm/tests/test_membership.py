@@ -57,7 +57,7 @@ def test_the_action_follows_from_the_plan_and_the_disk(plan, record, found, acti
 
 
 @pytest.mark.parametrize(("plan", "record", "found", "message"), REFUSALS.values(), ids=REFUSALS)
-def test_what_could_lose_data_or_split_the_cluster_is_refused(plan, record, found, message):
+def test_a_plan_that_could_lose_data_or_split_the_cluster_is_refused(plan, record, found, message):
     with pytest.raises(EngineError, match=message):
         next_action(plan, JoinSecrets.of_plan(plan), record, found)
 
@@ -66,5 +66,5 @@ def test_a_master_that_moved_joins_again_once_its_data_is_moved_aside_as_advised
     assert next_action(FURTHER, SECRETS, replace(AS_MASTER, address="10.1.0.9"), KUBECONFIG) is Action.JOIN
 
 
-def test_a_record_with_keys_of_a_later_version_opens():
+def test_a_membership_record_with_unknown_keys_is_parsed():
     assert Membership.decode(AS_MASTER.encode().replace("{", '{"later": 1,')) == AS_MASTER

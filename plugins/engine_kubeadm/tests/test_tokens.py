@@ -23,7 +23,7 @@ def test_a_reported_token_may_come_back_as_the_cluster_token():
     assert JoinSecrets.of_plan(replace(PLAN, cluster_token=MASTER.master_token())) == MASTER
 
 
-def test_a_worker_gets_nothing_that_joins_a_master():
+def test_the_worker_token_contains_no_master_secret():
     text = MASTER.worker_token(0).get_secret_value()
     assert JoinSecrets.parse(text) == JoinSecrets(bootstrap_token=MASTER.worker_bootstrap_token(0), ca_hash="c" * 64)
     assert not [each for each in (MASTER.secret, MASTER.certificate_key, MASTER.bootstrap_token) if each in text]
@@ -45,7 +45,7 @@ def test_the_derivation_is_fixed_so_that_masters_of_all_versions_agree():
 @given(
     st.sampled_from(["", "K10abc::server:", "kubeadm1:worker:", f"kubeadm1:master:{'c' * 64}:"]), st.text(max_size=60)
 )
-def test_any_other_token_is_refused_without_being_shown(prefix, rest):
+def test_a_malformed_join_token_is_rejected_without_being_shown(prefix, rest):
     with pytest.raises(EngineError, match=r"^the master's join token is not for kubeadm\. Set .* all machines\.$"):
         JoinSecrets.parse(prefix + rest)
 

@@ -1,4 +1,4 @@
-"""Names for machines and pods, such as node-2.kairos: the job `names` and the command `kairos name`."""
+"""DNS names for machines and pods, such as node-2.kairos: the job `names` and the command `kairos name`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from kairos_core import Job, Register, hookimpl
-from kairos_names.job import Names, NamesSettings, Switch
+from kairos_names.job import Names
+from kairos_names.settings import NamesSettings, Switch
 
 if TYPE_CHECKING:
     import click

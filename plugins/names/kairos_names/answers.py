@@ -13,27 +13,27 @@ from kairos_names.patterns import Patterns
 from kairos_names.zone import DOMAIN, TTL, Zone
 
 MAX_DATAGRAM = 1232
-"""Bytes of an answer over UDP, for clients that take more than 512: what fits the least MTU of IPv6."""
+"""Maximum bytes of a UDP answer to a client that accepts more than 512. It fits the minimum IPv6 MTU."""
 
 MAX_ALIASES = 4
-"""CNAME records that one answer follows; ends a circle of them."""
+"""Maximum number of CNAME records followed for one answer; this stops CNAME loops."""
 
 UPSTREAM_TIMEOUT = 2.0
-"""Seconds to wait for the upstream server. Raising it lets a dead one keep more queries waiting."""
+"""Seconds to wait for the upstream server. With a higher value, more queries pile up while that server is down."""
 
 _ORIGIN = name.from_text(DOMAIN)
 
 
 @dataclass(frozen=True, slots=True)
 class Resolver:
-    """The sources of answers, in their order."""
+    """Answers DNS queries from the zone first, then the patterns, then the upstream server."""
 
     zone: Zone
     patterns: Patterns
     upstream: Address | None = None
 
     async def answer(self, wire: bytes, *, is_datagram: bool) -> bytes | None:
-        """Return the answer to a query; None for bytes that are no query."""
+        """Return the answer to a DNS query, or None if the bytes are not a valid query."""
         try:
             query = message.from_wire(wire)
             reply = message.make_response(query, recursion_available=True, our_payload=MAX_DATAGRAM)
@@ -73,13 +73,15 @@ class Resolver:
         if self.upstream is None:
             return rcode.NOERROR if reply.answer else rcode.REFUSED
         query = message.make_query(owner, reply.question[0].rdtype, payload=MAX_DATAGRAM)
-        told, _ = await asyncquery.udp_with_fallback(query, self.upstream.host, UPSTREAM_TIMEOUT, self.upstream.port)
-        reply.answer += told.answer
-        reply.authority += told.authority
-        return told.rcode()
+        response, _ = await asyncquery.udp_with_fallback(
+            query, self.upstream.host, UPSTREAM_TIMEOUT, self.upstream.port
+        )
+        reply.answer += response.answer
+        reply.authority += response.authority
+        return response.rcode()
 
 
 def _records(owner: name.Name, kind: rdatatype.RdataType, texts: list[str]) -> rrset.RRset:
-    """Parse data as a zone file has it. Raises DNSException."""
+    """Parse record data in zone file syntax. Raises DNSException."""
     parsed = [rdata.from_text(rdataclass.IN, kind, text, origin=name.root, relativize=False) for text in texts]
     return rrset.from_rdata_list(owner, TTL, parsed)

@@ -1,6 +1,6 @@
-"""Keeps a block of lines in a text that belongs to somebody else: a hosts file, a Corefile. Pure.
+"""Maintains a block of lines in a file that Kairos does not own, such as /etc/hosts or a Corefile. Pure.
 
-Each line carries the mark. With marks only at both ends, deleting one of them would cost the owner's lines.
+Every line is marked. With only start and end markers, a deleted marker would make us remove other lines too.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _ADDED_BREAK = "# The line above had no line break."
 
 
 def with_block(text: str, lines: Sequence[str]) -> str:
-    """Return a text with these lines in place of its block, else at its end. No lines restore the original text."""
+    """Replace the marked block in `text` with `lines`, or append it. Empty `lines` restore the original text."""
     present: list[str] = re.findall(r"[^\n]*\n|[^\n]+", text)
     start = next((number for number, line in enumerate(present) if _is_marked(line)), len(present))
     before, after = "".join(present[:start]), "".join(line for line in present[start:] if not _is_marked(line))

@@ -53,7 +53,7 @@ def list_names(api: str | None, as_json: bool) -> None:
 @click.argument("addresses", nargs=-1, required=True)
 @api_option
 def add_name(name: str, addresses: tuple[str, ...], api: str | None) -> None:
-    """Let NAME.kairos stand for ADDRESSES, in place of its former ones. NAME may be a wildcard: '*.apps'."""
+    """Point NAME.kairos to ADDRESSES, replacing its current addresses. NAME may be a wildcard: '*.apps'."""
     client, name = ApiClient(api), _relative(name)
     try:
         addresses = parse_record(name, addresses)
@@ -87,7 +87,7 @@ def remove_name(name: str, api: str | None) -> None:
     stored = {*_stored(client, ""), *signed}
     key = next((key for key in (RECORDS + name, PATTERNS + name, RECORDS + _relative(name)) if key in stored), None)
     if key is None:
-        raise ControlError(f"no record is called {name!a}. See: kairos name list")
+        raise ControlError(f"there is no record named {name!a}. See: kairos name list")
     if key in signed:
         Signer.require(client, f"remove {name!a}").set_value(key, None)
     client.delete("ledger", "values", key)
@@ -105,5 +105,5 @@ def _members(client: ApiClient) -> list[Member]:
 
 
 def _stored(client: ApiClient, prefix: str) -> dict[str, Any]:
-    values = client.get("ledger").get("values", {})  # to ask for an empty bucket is an error
+    values = client.get("ledger").get("values", {})  # requesting an empty bucket directly is an error
     return {key.removeprefix(prefix): value for key, value in values.items() if key.startswith(prefix)}

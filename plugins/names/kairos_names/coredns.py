@@ -1,8 +1,8 @@
-"""Gives the cluster's CoreDNS a server block for the domain, so that pods resolve its names.
+"""Adds a server block for .kairos to the cluster's CoreDNS, so that pods can resolve these names.
 
-The block goes into the ConfigMap `coredns-custom` where the Corefile imports that (k3s since pull request 4397) and
-nobody else has made it. Otherwise it goes into the Corefile, as marked lines. It never stays in both: CoreDNS does not
-start with two blocks for one zone.
+The block goes into the ConfigMap `coredns-custom` if the Corefile imports it (k3s since pull request 4397) and it was
+not created by someone else. Otherwise it goes into the Corefile, as marked lines. It never stays in both: CoreDNS does
+not start with two blocks for one zone.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ _IMPORT = re.compile(r"^[ \t]*import /etc/coredns/custom/\*\.server", re.MULTILI
 _ZONE = re.compile(rf"^([^#\n]*[ \t,/])?{DOMAIN}\.?(:53)?([ \t,][^#\n]*)?\{{", re.MULTILINE | re.IGNORECASE)
 
 MAX_SERVERS = 5
-"""Servers to which CoreDNS forwards; it refuses more than 15."""
+"""Maximum number of servers that CoreDNS forwards to; CoreDNS rejects more than 15."""
 
 
 def server_block(zone: Zone, servers: Sequence[Address]) -> list[str]:
-    """Return the lines of the block: the names, which so resolve without any agent, and `servers` for the rest."""
+    """Return a CoreDNS block that lists the names, so they resolve without an agent, and forwards the rest."""
     hosts = (*zone.host_lines(), f"ttl {TTL}", *(["fallthrough"] if servers else []))
     forward = [f"    forward . {' '.join(map(str, servers[:MAX_SERVERS]))}"] if servers else []
     return [f"{DOMAIN}:53 {{", "    hosts /dev/null {", *(f"        {line}" for line in hosts), "    }", *forward, "}"]
@@ -40,7 +40,7 @@ async def configure(cluster: ClusterObjects, block: Sequence[str]) -> None:
             raise EngineError(f"the cluster has no ConfigMap {_NAMESPACE}/coredns with a Corefile")
         return
     foreign = (with_block(corefile, ()), *(text for key, text in files.items() if key != _KEY))
-    if any(_ZONE.search(text) for text in foreign):  # the operator serves the domain
+    if any(_ZONE.search(text) for text in foreign):  # the administrator already configured this zone
         block = ()
     is_imported = bool(_IMPORT.search(corefile)) and (custom is None or _KEY in files)
     wanted = with_block(corefile, () if is_imported else block)

@@ -17,14 +17,14 @@ _ENCODING = "latin-1"  # maps every byte to a character and back
 
 
 class HostsFile:
-    """The hosts file below a root directory. The first agent or bridge that writes it keeps it until `release`."""
+    """/etc/hosts below `root`. The first agent or bridge that writes it holds a lock until `release`."""
 
     def __init__(self, root: Path) -> None:
         self.path, self._lock_path = root / "etc/hosts", root / "run/kairos-names.lock"
         self._lock: int | None = None
 
     def write(self, lines: Sequence[str]) -> None:
-        """Make these lines the block of the file; a file that has them is not touched. Raises NetworkError."""
+        """Write `lines` as the Kairos block, unless the file already has them. Raises NetworkError."""
         try:
             if not self._acquire():
                 raise NetworkError(f"another agent or bridge of this machine keeps its names in {self.path}")
@@ -33,7 +33,7 @@ class HostsFile:
             raise NetworkError(f"cannot write the names into {self.path}: {error.strerror}") from None
 
     def clear(self) -> bool:
-        """Remove the block unless another process keeps it; return whether it was removed. Raises NetworkError."""
+        """Remove the block unless another process holds the lock; return True if removed. Raises NetworkError."""
         try:
             is_ours = self.path.exists() and MARK.encode() in self.path.read_bytes() and self._acquire()
             return is_ours and self._rewrite(())
@@ -45,7 +45,7 @@ class HostsFile:
             self.release()
 
     def release(self) -> None:
-        """Let other processes write the file."""
+        """Release the lock, so that other processes can write the file."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
@@ -75,23 +75,23 @@ class HostsFile:
 
 
 def _replace(path: Path, content: bytes) -> None:
-    """Replace a file atomically; keep its owner, mode and extended attributes (the label of SELinux)."""
-    draft, status = path.with_name(f".{path.name}.kairos"), path.stat()
+    """Replace a file atomically; keep its owner, mode and extended attributes (the SELinux label)."""
+    temporary, status = path.with_name(f".{path.name}.kairos"), path.stat()
     try:
-        with draft.open("wb") as file:
-            os.chown(draft, status.st_uid, status.st_gid)
-            shutil.copystat(path, draft)  # before the write: resolvers notice a change by the file's time
+        with temporary.open("wb") as file:
+            os.chown(temporary, status.st_uid, status.st_gid)
+            shutil.copystat(path, temporary)  # before the write: resolvers detect a change by the modification time
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        draft.replace(path)
+        temporary.replace(path)
     finally:
         with suppress(OSError):
-            draft.unlink()
+            temporary.unlink()
 
 
 def _overwrite(path: Path, content: bytes) -> None:
-    """Write a file in place. Room is reserved first, so that a full disk costs none of its lines."""
+    """Write a file in place. Space is reserved first, so that no lines are lost on a full disk."""
     with path.open("r+b") as file:
         os.posix_fallocate(file.fileno(), 0, max(1, len(content)))
         file.write(content)

@@ -1,35 +1,20 @@
-"""The job `names` and its settings. An agent without `p2p.dns` imports no other module of this plugin."""
+"""The job `names`. An agent without `p2p.dns` imports only this module and the settings."""
 # ruff: noqa: PLC0415
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from ipaddress import IPv4Address
 from pathlib import Path
 
-from kairos_core import Finding, Job, JobHost, Settings, setting
+from kairos_core import Finding, Job, JobHost
+from kairos_names.settings import NamesSettings, Switch
 
 USED_MARK = "names-used"
-"""A file in the state directory: an agent has written names, which must go when `p2p.dns` is turned off."""
-
-
-class Switch(Settings):
-    """The key of the section `p2p` that turns names on."""
-
-    dns: bool = setting(default=False, description="Give machines and pods names such as node-2.kairos.")
-
-
-class NamesSettings(Settings):
-    """The section `p2p.names`."""
-
-    port: int = setting(default=53, ge=0, le=65535, description="Port of the DNS server in the VPN; 0: no server.")
-    upstream: IPv4Address | None = setting(
-        default=None, description="DNS server that is asked for all other names; unset: those are refused."
-    )
+"""Marker file in the state directory: names were written, and must be removed when `p2p.dns` is turned off."""
 
 
 class Names(Job):
-    """Keeps the names of the network in the hosts file, in a DNS server and in CoreDNS. Files are below `root`."""
+    """Publishes the network's names in the hosts file, a DNS server and CoreDNS. Paths are relative to `root`."""
 
     def __init__(self, switch: Switch, settings: NamesSettings, root: Path = Path("/")) -> None:
         self._is_on, self._settings, self._root = switch.dns, settings, root

@@ -1,7 +1,7 @@
 """Matches names against EdgeVPN's records, whose keys are regular expressions, in bounded time.
 
-Any member may write `(a+)+b`, which takes years for one name. The module `re` handles signals while it matches, so a
-timer of processor time ends the search. That works in the main thread only, where the agent's event loop runs.
+Any member can write `(a+)+b`, which takes years to match one name. `re` handles signals while it matches, so a CPU
+timer interrupts the search. That works only in the main thread, where the agent's event loop runs.
 """
 
 from __future__ import annotations
@@ -17,40 +17,40 @@ PATTERNS = "dns/"
 """The prefix under which `POST /api/dns` stores a record in the bucket `values`: `dns/web.*` is `{"A": "10.1.0.9"}`."""
 
 MAX_PATTERNS = 256
-"""Patterns that are used. Each costs a query about 1 us."""
+"""Maximum number of patterns in use. Each adds about 1 us to a query."""
 
 MAX_DATA = 1024
-"""Characters of a record's data. Raising it lets a small query ask for a larger answer."""
+"""Maximum characters of a record's data. A higher value lets a small query trigger a larger answer."""
 
 SEARCH_TIME = 0.02
-"""Seconds of processor time for one name and all patterns. Raising it lets a query hold up the agent for longer."""
+"""CPU seconds allowed to match one name against all patterns. A query can block the agent for this long."""
 
 
 class Patterns:
-    """The usable records among those that `update` was given."""
+    """The valid DNS records whose keys are regular expressions."""
 
     def __init__(self) -> None:
         self._records: dict[str, Mapping[object, object]] = {}
-        self._compiled: dict[str, re.Pattern[bytes] | str] = {}  # or why it is left out
+        self._compiled: dict[str, re.Pattern[bytes] | str] = {}  # a string is the reason why it is ignored
         self._count = 0
 
     @property
     def faults(self) -> list[str]:
-        """A sentence for each pattern that is left out."""
+        """A warning for each ignored pattern."""
         found = [f"the pattern {text!a} {why}" for text, why in self._compiled.items() if isinstance(why, str)]
         too_many = f"only the first {MAX_PATTERNS} of {self._count} patterns are used"
         return [too_many, *found] if self._count > MAX_PATTERNS else found
 
     def update(self, stored: Mapping[str, object]) -> None:
-        """Take the records of the ledger; only new patterns are compiled."""
+        """Load the records from the ledger; only new patterns are compiled."""
         records = {text: value for text, value in stored.items() if isinstance(value, Mapping)}
         self._records, self._count = {text: records[text] for text in sorted(records)[:MAX_PATTERNS]}, len(records)
         self._compiled = {text: self._compiled.get(text) or _compile(text) for text in self._records}
 
     def find(self, name: str) -> dict[str, str]:
-        """Return data by record type, of the patterns that match a whole name with or without its last dot.
+        """Return record data by type from the patterns that match the whole name, with or without its final dot.
 
-        Raises TimeoutError after SEARCH_TIME; the slowest pattern is left out from then on.
+        Raises TimeoutError after SEARCH_TIME; the slowest pattern is then disabled.
         """
         found: dict[str, str] = {}
         spent = dict.fromkeys(self._compiled, 0.0)
@@ -65,7 +65,7 @@ class Patterns:
                     finally:
                         spent[text] = time.thread_time() - began
         except TimeoutError:
-            self._compiled[max(spent, key=spent.__getitem__)] = "takes too long, and is left out"
+            self._compiled[max(spent, key=spent.__getitem__)] = "takes too long to match and is ignored"
             raise
         return found
 
@@ -79,15 +79,15 @@ class Patterns:
 
 def _compile(text: str) -> re.Pattern[bytes] | str:
     try:
-        with warnings.catch_warnings(action="error"):  # Python only warns of Go's [[:alpha:]], and reads it otherwise
+        with warnings.catch_warnings(action="error"):  # Python misreads Go's [[:alpha:]] with only a warning
             return re.compile(text.encode(), re.IGNORECASE)  # as bytes: a wide range of Unicode compiles slowly
     except (re.error, Warning, ValueError, OverflowError):
-        return "is no regular expression that Python reads"
+        return "is not a valid Python regular expression"
 
 
 @contextmanager
 def _time_limit(seconds: float) -> Iterator[None]:
-    """Raise TimeoutError inside the context once this thread has computed for so long."""
+    """Raise TimeoutError inside the context once this thread has used `seconds` of CPU time."""
     deadline = time.thread_time() + seconds
 
     def check(*_: object) -> None:
@@ -100,5 +100,5 @@ def _time_limit(seconds: float) -> Iterator[None]:
     try:
         yield
     finally:
-        deadline = float("inf")  # the handler stays: without one a late signal ends the process
+        deadline = float("inf")  # keep the handler: without one, a late signal kills the process
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)

@@ -1,4 +1,4 @@
-"""Follows the ledger, and keeps its names in three places that work or fail each on its own.
+"""Watches the ledger and publishes its names to three targets, which fail independently.
 
 ledger ──> Zone ──┬──> /etc/hosts     for this machine
                   ├──> DNS server     for wildcards, patterns and phones
@@ -15,29 +15,29 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from kairos_core import Address, ClusterObjects, Finding, JobHost, KairosError, Severity, interface_addresses
-from kairos_names import coredns
+from kairos_names.coredns import OWNER, configure, server_block
 from kairos_names.hosts_file import HostsFile
-from kairos_names.job import NamesSettings
 from kairos_names.patterns import PATTERNS, Patterns
 from kairos_names.resolved import routing_domain
 from kairos_names.server import DnsServer
+from kairos_names.settings import NamesSettings
 from kairos_names.zone import DOMAIN, RECORDS, Zone, make_zone
 
 logger = logging.getLogger(__name__)
 
 TOPIC = "names"
-"""The topic in which a master tells the port of its DNS server: `{"port": 53}`."""
+"""The ledger topic in which a master publishes the port of its DNS server: `{"port": 53}`."""
 
 REPAIR_INTERVAL = 10.0
-"""Seconds until a place is looked at again: cloud-init rewrites the hosts file, k3s the Corefile. Lowering it mends
-that sooner, for two requests to Kubernetes each time."""
+"""Seconds between checks of each target: cloud-init rewrites the hosts file, and k3s the Corefile. A lower value
+repairs them sooner; each check costs two Kubernetes API requests."""
 
 MAX_FAULTS = 3
-"""Faults that the doctor spells out."""
+"""Maximum number of ignored names that `kairos doctor` lists."""
 
 
 class Publisher:
-    """One run of the job. It keeps `findings` up to date, by check."""
+    """Publishes the names during one run of the job, and updates `findings` (keyed by check name)."""
 
     def __init__(self, host: JobHost, settings: NamesSettings, root: Path, findings: dict[str, Finding]) -> None:
         self._host, self._settings, self._root, self._findings = host, settings, root, findings
@@ -48,16 +48,20 @@ class Publisher:
         self._changed = asyncio.Event()
 
     async def run(self) -> None:
-        """Publish the names until cancelled. They stay in the hosts file if Kubernetes goes on."""
-        places = (
+        """Publish the names until cancelled. They stay in the hosts file if Kubernetes keeps running."""
+        targets = (
             ("hosts file", self._write_hosts, "run one agent or bridge with p2p.dns, as root"),
             ("DNS server", self._listen, "run as root and free the port, or set p2p.names.port"),
-            ("names in pods", self._configure_pods, f"let the cluster's DNS forward .{DOMAIN} to a node's VPN address"),
+            (
+                "names in pods",
+                self._configure_pods,
+                f"configure the cluster's DNS to forward .{DOMAIN} to a node's VPN address",
+            ),
         )
         try:
             async with self._listening, asyncio.TaskGroup() as tasks:
-                for place in places:
-                    tasks.create_task(self._maintain(*place))
+                for target in targets:
+                    tasks.create_task(self._maintain(*target))
                 await self._follow()
         finally:
             if self._host.is_needed:
@@ -71,7 +75,7 @@ class Publisher:
         self._host.publish(TOPIC, None)
         async for _ in self._host.changes():
             if cluster := self._cluster():
-                await coredns.configure(cluster, ())
+                await configure(cluster, ())
                 return
             if (role := self._host.me.role) and not role.is_master:
                 return
@@ -96,11 +100,11 @@ class Publisher:
                 self._changed = asyncio.Event()
 
     async def _maintain(self, check: str, update: Callable[[], Awaitable[None]], remedy: str) -> None:
-        """Update one place at each change, and at intervals; a failure becomes a finding."""
+        """Update one target on every change and periodically; report a failure as a finding."""
         while True:
             changed = self._changed
             try:
-                if self._host.me.address is not None:  # until then the last agent's names are the better ones
+                if self._host.me.address is not None:  # until then, keep the names from the previous run
                     await update()
                 self._findings.pop(check, None)
             except KairosError as error:
@@ -124,11 +128,11 @@ class Publisher:
         writing = asyncio.create_task(asyncio.to_thread(self._hosts.write, self._zone.host_lines()))
         try:
             await asyncio.shield(writing)
-        finally:  # a write that outlasted the job would bring back the names that its end removes
+        finally:  # a write that finished after the job would restore the names removed on exit
             await asyncio.gather(writing, return_exceptions=True)
 
     async def _listen(self) -> None:
-        """Keep the DNS server on this node's VPN address, also when that changes or its interface is made anew."""
+        """Bind the DNS server to this node's VPN address, again if the address or the interface is replaced."""
         me, port = self._host.me, self._settings.port
         interface = next((each.interface for each in interface_addresses() if str(each.own.ip) == me.address), "")
         index = next((index for index, name in socket.if_nameindex() if name == interface), 0)
@@ -146,7 +150,7 @@ class Publisher:
                 self._host.publish(TOPIC, {"port": port} if self._bound and me.role.is_master else None)
 
     async def _answer(self, query: bytes, is_datagram: bool) -> bytes | None:
-        from kairos_names.answers import Resolver  # noqa: PLC0415 - dnspython is large, and most nodes are never asked
+        from kairos_names.answers import Resolver  # noqa: PLC0415 - dnspython is large; most nodes get no queries
 
         upstream = Address(str(self._settings.upstream), 53) if self._settings.upstream else None
         answer = await Resolver(self._zone, self._patterns, upstream).answer(query, is_datagram=is_datagram)
@@ -155,8 +159,8 @@ class Publisher:
 
     async def _configure_pods(self) -> None:
         if cluster := self._cluster():
-            await coredns.configure(cluster, coredns.server_block(self._zone, self._servers))
+            await configure(cluster, server_block(self._zone, self._servers))
 
     def _cluster(self) -> ClusterObjects | None:
         kubeconfig = self._host.kubeconfig
-        return ClusterObjects(kubeconfig.get_secret_value(), coredns.OWNER) if kubeconfig else None
+        return ClusterObjects(kubeconfig.get_secret_value(), OWNER) if kubeconfig else None

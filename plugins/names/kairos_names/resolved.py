@@ -1,4 +1,4 @@
-"""Lets systemd-resolved ask this machine's DNS server for the domain, and for no other. Source: resolvectl(1)."""
+"""Configures systemd-resolved to send only .kairos queries to this machine's DNS server. Source: resolvectl(1)."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from kairos_names.zone import DOMAIN
 logger = logging.getLogger(__name__)
 
 RESOLVECTL_TIMEOUT = 5.0
-"""Seconds for one call. Raising it lets a hanging resolver hold up the end of the agent for longer."""
+"""Timeout of one resolvectl call, in seconds. A hanging resolver can delay the agent's shutdown for this long."""
 
 
 @asynccontextmanager
 async def routing_domain(root: Path, interface: str, server: Address) -> AsyncIterator[None]:
-    """Route the domain to a server while the context lasts; does nothing on a machine without systemd-resolved."""
+    """Route .kairos queries to `server` inside the context. Does nothing without systemd-resolved."""
     if not (root / "run/systemd/resolve").is_dir():
         yield
         return
     try:
-        await _resolvectl("domain", interface, f"~{DOMAIN}")  # first: a server without it is asked for all names
+        await _resolvectl("domain", interface, f"~{DOMAIN}")  # first, or the server would receive all queries
         await _resolvectl("dns", interface, str(server).removesuffix(":53"))
     except KairosError as error:
         logger.warning("wildcards do not resolve on this machine: %s", error)

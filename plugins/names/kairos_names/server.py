@@ -1,6 +1,6 @@
-"""Serves DNS on one address, over UDP and TCP (RFC 7766), with a fixed number of tasks.
+"""Serves DNS on one address, over UDP and TCP (RFC 7766), with a bounded number of tasks.
 
-Queries beyond those wait in the kernel's buffers, which drop what is too much.
+Further queries wait in the kernel's buffers, and are dropped when those are full.
 """
 
 from __future__ import annotations
@@ -15,29 +15,30 @@ from typing import Any, TypeAlias
 from kairos_core import Address, NetworkError
 
 Answer: TypeAlias = Callable[[bytes, bool], Awaitable[bytes | None]]
-"""Takes a query and whether it came as a datagram; returns the answer, if there is one."""
+"""A query handler. It receives the query and True for UDP, and returns the answer or None."""
 
 MAX_QUERY = 1232
-"""Bytes of a query. One question takes 271 at most; the rest is for options."""
+"""Maximum bytes of a query. One question needs at most 271; the rest is for options."""
 
 MAX_PENDING = 64
-"""Datagrams, and connections, that are served at a time. Raising it bears a slower upstream, for a socket each."""
+"""Maximum concurrent UDP queries, and TCP connections. A higher value tolerates a slower upstream; each uses a socket.
+"""
 
 CONNECTION_TIME = 10.0
-"""Seconds that a connection lasts. Raising it lets idle clients keep others out for longer."""
+"""Maximum lifetime of a TCP connection, in seconds. Idle clients can block others for this long."""
 
 
 class DnsServer:
-    """Passes queries to a function, and its answers back."""
+    """A UDP and TCP server that passes each DNS query to a handler and sends its answer."""
 
     def __init__(self, answer: Answer) -> None:
         self._answer = answer
         self._tasks: set[asyncio.Task[None]] = set()
-        self._turn = asyncio.Lock()
+        self._throttle_lock = asyncio.Lock()
 
     @asynccontextmanager
     async def listening(self, address: Address) -> AsyncIterator[None]:
-        """Serve on an IPv4 address while the context lasts. Raises NetworkError on entry."""
+        """Serve DNS on an IPv4 address inside the context. Raises NetworkError on entry."""
         with ExitStack() as sockets:
             try:
                 udp = sockets.enter_context(socket.socket(type=socket.SOCK_DGRAM))
@@ -63,36 +64,36 @@ class DnsServer:
         return task
 
     async def _receive(self, udp: socket.socket) -> None:
-        room = asyncio.Semaphore(MAX_PENDING)
-        while await room.acquire():
+        slots = asyncio.Semaphore(MAX_PENDING)
+        while await slots.acquire():
             query, client = await asyncio.get_running_loop().sock_recvfrom(udp, MAX_QUERY)
-            self._start(self._reply(udp, query, client)).add_done_callback(lambda _: room.release())
+            self._start(self._reply(udp, query, client)).add_done_callback(lambda _: slots.release())
 
     async def _reply(self, udp: socket.socket, query: bytes, client: tuple[str, int]) -> None:
-        await self._wait_for_turn()
+        await self._throttle()
         if answer := await self._answer(query, True):
             with suppress(OSError):
                 udp.sendto(answer, client)
 
     async def _accept(self, tcp: socket.socket) -> None:
-        room = asyncio.Semaphore(MAX_PENDING)
-        while await room.acquire():
+        slots = asyncio.Semaphore(MAX_PENDING)
+        while await slots.acquire():
             try:
                 connection, _ = await asyncio.get_running_loop().sock_accept(tcp)
             except OSError:  # no file descriptor is left
-                room.release()
+                slots.release()
                 await asyncio.sleep(1)
             else:
-                self._start(self._converse(connection)).add_done_callback(lambda _: room.release())
+                self._start(self._serve_connection(connection)).add_done_callback(lambda _: slots.release())
 
-    async def _converse(self, connection: socket.socket) -> None:
+    async def _serve_connection(self, connection: socket.socket) -> None:
         reader, writer = await asyncio.open_connection(sock=connection)
         writer.transport.set_write_buffer_limits(0)  # so that nothing is left to send after `drain`
         try:
             async with asyncio.timeout(CONNECTION_TIME):
                 while (size := int.from_bytes(await reader.readexactly(2))) <= MAX_QUERY:
                     query = await reader.readexactly(size)
-                    await self._wait_for_turn()
+                    await self._throttle()
                     if not (answer := await self._answer(query, False)):
                         return
                     writer.write(len(answer).to_bytes(2) + answer)
@@ -102,7 +103,7 @@ class DnsServer:
         finally:
             writer.transport.abort()
 
-    async def _wait_for_turn(self) -> None:
-        """Let one query pass in a round of the event loop, so that a flood of them does not hold up the gossip."""
-        async with self._turn:
+    async def _throttle(self) -> None:
+        """Admit one query per event loop iteration, so that a query flood does not delay gossip."""
+        async with self._throttle_lock:
             await asyncio.sleep(0)

@@ -1,6 +1,6 @@
-"""Makes the zone `kairos` from members and records. Pure.
+"""Builds the DNS zone `kairos` from members and records. Pure.
 
-Only checked host names and IP addresses get into a zone, so files and manifests can take them as they are.
+A zone contains only validated host names and IP addresses, so files and manifests can use them without escaping.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ RECORDS = "names/"
 """The prefix of records in the bucket `values`: `names/db` is `["10.1.0.50"]`."""
 
 TTL = 5
-"""Seconds for which resolvers keep an answer. Raising it saves queries, and a changed address is seen later."""
+"""Seconds for which resolvers cache an answer. A higher value saves queries, but delays address changes."""
 
 MAX_NAME = 100
-"""Characters of a name without the domain; a key of the ledger has 128."""
+"""Maximum characters of a name without the domain; a ledger key allows 128."""
 
 MAX_RECORDS, MAX_ADDRESSES = 1000, 4
-"""Records that are used, and addresses of each. Raising them lets a member slow down each look-up on all machines,
-and outgrow the 1 MiB of a ConfigMap."""
+"""Maximum number of records, and of addresses per record. Higher values let a member slow down lookups on all machines
+and exceed the 1 MiB limit of a ConfigMap."""
 
 _LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")  # RFC 1123, 2.1
 
 
 @dataclass(slots=True)
 class Zone:
-    """Addresses by name without the domain, machines first. `faults` has a sentence for each name that is left out."""
+    """Addresses by name (without the domain), machines first. `faults` has a warning for each ignored name."""
 
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)
     faults: list[str] = field(default_factory=list)
@@ -55,7 +55,7 @@ def make_zone(
     *,
     signed: Mapping[str, object] | None = None,
 ) -> Zone:
-    """Return the zone as a cluster sees it. The operator's `signed` records come first, then machines, then records."""
+    """Return the zone for a cluster. Precedence: `signed` records, then machines, then unsigned records."""
     zone, signed = Zone(), signed or {}
     _add_machines(zone, members, cluster)
     _add_records(zone, {name: record for name, record in records.items() if name not in signed})
@@ -63,7 +63,7 @@ def make_zone(
     _add_records(protected, signed)
     for name in list(filter(protected.find, zone.names)) if signed else ():
         del zone.names[name]
-        zone.faults.append(f"{name!a} is left out: a record of the operator covers this name")
+        zone.faults.append(f"{name!a} is ignored: a signed record covers this name")
     zone.names |= protected.names
     return zone
 
@@ -77,7 +77,7 @@ def _add_records(zone: Zone, records: Mapping[str, object]) -> None:
                 raise ValueError("a machine has this name")
             zone.names[name] = parse_record(name, records[name])
         except ValueError as error:
-            zone.faults.append(f"the record {name!a} is left out: {error}")
+            zone.faults.append(f"the record {name!a} is ignored: {error}")
 
 
 def parse_record(name: str, addresses: object) -> tuple[str, ...]:
@@ -91,11 +91,11 @@ def parse_record(name: str, addresses: object) -> tuple[str, ...]:
 
 def _parse_address(text: object) -> str:
     try:
-        if isinstance(text, str) and "%" not in text:  # after % Python takes any text, line breaks too
+        if isinstance(text, str) and "%" not in text:  # Python accepts any text after %, even line breaks
             return str(ip_address(text))
     except ValueError:
         pass
-    raise ValueError(f"{str(text)[:50]!a} is no IP address; write it like 10.1.0.50")
+    raise ValueError(f"{str(text)[:50]!a} is not a valid IP address (example: 10.1.0.50)")
 
 
 def _is_host_name(name: str) -> bool:
@@ -114,13 +114,13 @@ def _add_machines(zone: Zone, members: Iterable[Member], cluster: str) -> None:
         if holder is not None:
             zone.names.setdefault(name, (str(holder.address),))
         else:
-            why = f"the name of {len(claimants)} machines" if _is_host_name(name) else "no host name"
+            why = f"the name of {len(claimants)} machines" if _is_host_name(name) else "not a valid host name"
             aliases = " or ".join(f"{alias}.{DOMAIN}" for alias in list(by_id)[:3])
             zone.faults.append(f"{name[:MAX_NAME]!a} is {why}: use {aliases}")
 
 
 def _holder(claimants: Sequence[Member], cluster: str) -> Member | None:
-    """Choose among machines of one name: that of this cluster, then the living one. A tie gives it to none."""
+    """Choose which machine gets a duplicate name: prefer this cluster, then a live machine. None on a tie."""
     ranks = [(each.cluster == cluster, each.alive) for each in claimants]
     best = max(ranks)
     return claimants[ranks.index(best)] if ranks.count(best) == 1 else None

@@ -1,4 +1,4 @@
-"""The hosts file, in a directory of the test: the owner's bytes stay, whatever happens."""
+"""Editing a temporary hosts file: the lines that Kairos does not own are always preserved."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from kairos_names.block import with_block
 from kairos_names.hosts_file import HostsFile
-from kairos_names.job import Names, NamesSettings, Switch
+from kairos_names.job import Names
+from kairos_names.settings import NamesSettings, Switch
 
 from kairos_core import NetworkError, Role
 from kairos_testing.jobs import FakeJobHost, check_job, running
@@ -41,24 +42,24 @@ def names(root: Path, *, dns: bool = True) -> Names:
 
 
 async def until(holds: Callable[[], bool]) -> None:
-    while not holds():  # noqa: ASYNC110 - a file tells nobody
+    while not holds():  # noqa: ASYNC110 - a file has no event to wait for
         await asyncio.sleep(0.01)
 
 
 @settings(derandomize=True, max_examples=60, deadline=None)
 @given(st.text("a #\n\r\x85"))
-def test_any_text_comes_back_when_its_block_goes(text: str) -> None:
+def test_removing_the_block_restores_any_original_text(text: str) -> None:
     written = with_block(with_block(text, ["one"]), ["two"])
     assert written == with_block(text, ["two"])
     assert with_block(written, ()) == text
 
 
-def test_lines_that_somebody_puts_into_or_behind_the_block_stay() -> None:
+def test_lines_added_inside_or_after_the_block_are_kept() -> None:
     edited = with_block("first", ["one", "two"]).replace("two", "inside\ntwo") + "last\n"
     assert with_block(with_block(edited, ["three"]), ()) == "first\ninside\nlast\n"
 
 
-def test_link_and_mode_stay_and_a_second_writer_is_kept_out(tmp_path: Path, hosts: Path) -> None:
+def test_the_symlink_and_mode_are_kept_and_a_second_writer_is_locked_out(tmp_path: Path, hosts: Path) -> None:
     hosts.chmod(0o664)
     first, second = HostsFile(tmp_path), HostsFile(tmp_path)
     first.write(["10.1.0.1 a.kairos"])
@@ -68,12 +69,14 @@ def test_link_and_mode_stay_and_a_second_writer_is_kept_out(tmp_path: Path, host
     assert (hosts.read_bytes(), hosts.is_symlink(), hosts.stat().st_mode & 0o777) == (ORIGINAL, True, 0o664)
 
 
-async def test_the_job_passes_the_check(tmp_path: Path) -> None:
+async def test_the_names_job_passes_the_job_conformance_check(tmp_path: Path) -> None:
     await check_job(lambda: names(tmp_path))
 
 
 @pytest.mark.parametrize("end", ["no kubernetes", "uninstall", "turned off"])
-async def test_the_file_is_as_it_was_in_the_end(tmp_path: Path, hosts: Path, host: FakeJobHost, end: str) -> None:
+async def test_the_hosts_file_is_restored_when_names_are_no_longer_needed(
+    tmp_path: Path, hosts: Path, host: FakeJobHost, end: str
+) -> None:
     host.is_needed = end != "no kubernetes"
     async with running(names(tmp_path), host):
         await until(lambda: b"\n192.0.2.7 node-1.kairos " in hosts.read_bytes())
@@ -85,7 +88,7 @@ async def test_the_file_is_as_it_was_in_the_end(tmp_path: Path, hosts: Path, hos
     assert hosts.read_bytes() == ORIGINAL
 
 
-async def test_a_file_that_cannot_be_written_is_a_finding_until_it_can(
+async def test_an_unwritable_hosts_file_is_reported_until_it_is_writable(
     tmp_path: Path, hosts: Path, host: FakeJobHost
 ) -> None:
     hosts.unlink()

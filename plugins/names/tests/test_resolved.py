@@ -1,4 +1,4 @@
-"""The calls of resolvectl(1), as a stand-in on the PATH receives them."""
+"""The calls to resolvectl(1), recorded by a fake on the PATH."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Machine:
     root: Path
 
     def install(self, *refused: str) -> None:
-        """Install a `resolvectl` that notes its arguments, and fails for some verbs."""
+        """Install a fake `resolvectl` that records its arguments, and fails for the given verbs."""
         refusals = "".join(f'[ "$1" = {verb} ] && echo "Access denied" >&2 && exit 1\n' for verb in refused)
         program = self.root / "resolvectl"
         program.write_text(f'#!/bin/sh\necho "$@" >>"$0.calls"\n{refusals}exit 0\n')
@@ -44,7 +44,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
 
 
 @pytest.mark.parametrize(("port", "written"), [(53, "10.1.0.2"), (5353, "10.1.0.2:5353")])
-async def test_the_domain_is_set_before_the_server_and_both_go_at_the_end(
+async def test_the_routing_domain_is_set_before_the_server_and_both_are_reverted(
     machine: Machine, port: int, written: str
 ) -> None:
     async with routing_domain(machine.root, "kairos0", Address(SERVER.host, port)):
@@ -59,7 +59,7 @@ async def test_without_systemd_resolved_nothing_is_called(machine: Machine) -> N
     assert machine.calls == []
 
 
-async def test_where_the_domain_is_refused_no_server_is_set_that_would_get_all_names(
+async def test_no_dns_server_is_set_if_setting_the_routing_domain_fails(
     machine: Machine, caplog: pytest.LogCaptureFixture
 ) -> None:
     machine.install("domain", "revert")

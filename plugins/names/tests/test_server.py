@@ -1,4 +1,4 @@
-"""The DNS server on the loopback interface: records, EdgeVPN's patterns, and what is neither."""
+"""The DNS server on loopback: records, EdgeVPN's patterns, and other names."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def ask(server: Address, question: str, by=asyncquery.udp) -> str:
         ("db.kairos TXT CH", "NOTIMP"),
     ],
 )
-async def test_udp_and_tcp_give_the_answer(question: str, expected: str) -> None:
+async def test_udp_and_tcp_queries_get_the_expected_answer(question: str, expected: str) -> None:
     async with serving(resolver()) as server:
         assert await ask(server, question) == await ask(server, question, asyncquery.tcp) == expected
 
@@ -76,23 +76,23 @@ async def test_other_names_go_upstream_and_a_long_answer_needs_tcp() -> None:
 
 
 @pytest.mark.parametrize("pattern", ["(a+)+b", ".*" * 40 + "b", "((a?){9999}){99999}b"])
-async def test_a_pattern_that_would_take_years_costs_one_query(pattern: str) -> None:
+async def test_a_catastrophic_regex_fails_one_query_and_is_then_disabled(pattern: str) -> None:
     source, question = resolver({pattern: {"A": "10.0.0.6"}, "a+.kairos": {"A": "10.1.0.1"}}), "a" * 60 + ".kairos A"
     async with serving(source) as server:
         began = time.thread_time()
         assert await ask(server, question) == "SERVFAIL"
         assert time.thread_time() - began < 1
         assert await ask(server, question) == "NOERROR 10.1.0.1"
-    assert source.patterns.faults == [f"the pattern {pattern!r} takes too long, and is left out"]
+    assert source.patterns.faults == [f"the pattern {pattern!r} takes too long to match and is ignored"]
 
 
 @pytest.mark.parametrize("pattern", ["(\x1b", "[[:alpha:]]", "a{99999999999}", "(?u)a"])
-def test_a_pattern_that_cannot_be_read_is_told(pattern: str) -> None:
+def test_an_invalid_pattern_is_reported(pattern: str) -> None:
     (fault,) = resolver({pattern: {"A": "10.0.0.6"}}).patterns.faults
     assert fault.isprintable()
 
 
-async def test_damaged_queries_raise_nothing_and_an_answer_gets_none() -> None:
+async def test_malformed_queries_raise_nothing_and_responses_are_not_answered() -> None:
     source, chance = resolver(), random.Random(1)
     for _ in range(300):
         wire = bytearray(message.make_query("www.kairos", "A", use_edns=True, id=1).to_wire())
@@ -101,7 +101,7 @@ async def test_damaged_queries_raise_nothing_and_an_answer_gets_none() -> None:
             assert await source.answer(answer, is_datagram=True) is None
 
 
-async def test_a_server_keeps_its_port_and_frees_its_places() -> None:
+async def test_the_server_binds_its_port_exclusively_and_releases_query_slots() -> None:
     async with serving(resolver()) as server:
         with pytest.raises(NetworkError, match="in use"):
             await serving(resolver(), server).__aenter__()

@@ -1,4 +1,4 @@
-"""The zone: which machine or record gets a name, and that strangers' text stays out."""
+"""The DNS zone: which machine or record gets a name, and validation of untrusted text."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ def test_a_name_with_dots_stays_below_the_domain() -> None:
     assert make_zone([member(1, "Bank.example.com")], {}, "home").host_lines() == ["10.1.0.1 bank.example.com.kairos"]
 
 
-def test_neither_of_two_equal_machines_gets_their_name_and_each_is_reached_by_its_id() -> None:
-    twins = [member(1, "pi"), member(2, "PI")]
-    zone = make_zone(twins, {}, "home")
-    assert zone.names == {each.peer.short.lower(): (each.address,) for each in twins}
+def test_two_machines_with_the_same_name_are_reachable_only_by_id() -> None:
+    duplicates = [member(1, "pi"), member(2, "PI")]
+    zone = make_zone(duplicates, {}, "home")
+    assert zone.names == {each.peer.short.lower(): (each.address,) for each in duplicates}
     assert "'pi' is the name of 2 machines" in zone.faults[0]
 
 
 @pytest.mark.parametrize("rival", [member(1, "pi", "shop"), member(1, "pi", alive=False)], ids=["foreign", "dead"])
-def test_the_living_machine_of_this_cluster_gets_a_contested_name(rival: Member) -> None:
+def test_a_live_machine_of_this_cluster_wins_a_name_conflict(rival: Member) -> None:
     assert make_zone([rival, member(2, "pi")], {}, "home").find("pi") == ("10.1.0.2",)
 
 
-def test_a_machine_goes_before_a_record_and_a_near_wildcard_before_a_far_one() -> None:
+def test_a_machine_overrides_a_record_and_the_nearest_wildcard_wins() -> None:
     zone = make_zone([member(1, "a")], {"a": ["10.0.0.1"], "*.a": ["10.0.0.2"], "*.b.a": ["10.0.0.3"]}, "home")
     assert [zone.find(name) for name in ("a", "b.a", "y.x.b.a", "b")] == [
         ("10.1.0.1",),
@@ -53,7 +53,7 @@ def test_ten_thousand_records_push_out_none_of_300_machines() -> None:
 @given(st.text("aZ1.-* \n\x1b#}ä", max_size=5), st.none() | st.lists(st.just("10.0.0.1") | st.text() | st.integers()))
 @example("a\n", ["10.0.0.1"])
 @example("a", ["fe80::1%x\n10.0.0.6 bank.example"])
-def test_only_addresses_and_host_names_get_into_a_line(name: str, addresses: object) -> None:
+def test_hosts_lines_contain_only_valid_addresses_and_host_names(name: str, addresses: object) -> None:
     zone = make_zone([member(1, name)], {f"r{name}": addresses}, "home")
     assert all(re.fullmatch(r"[0-9a-f.:]+ [a-z0-9.-]+\.kairos", line) for line in zone.host_lines())
     assert all(fault.isprintable() for fault in zone.faults)
@@ -64,4 +64,4 @@ def test_no_machine_or_record_replaces_a_signed_record() -> None:
     records = {name: ["192.0.2.66"] for name in ("db", "*.apps", "shop.apps", "*.eu.apps", "free")}
     zone = make_zone([member(1, "db"), member(2, "web.apps")], records, "home", signed=signed)
     assert zone.names == {"db": ("10.1.0.50",), "*.apps": ("10.1.0.7",), "free": ("192.0.2.66",)}
-    assert "'shop.apps' is left out: a record of the operator covers this name" in zone.faults
+    assert "'shop.apps' is ignored: a signed record covers this name" in zone.faults

@@ -1,4 +1,4 @@
-"""Kairos services between the clusters of one token."""
+"""Shares Kubernetes Services between clusters that use the same network token."""
 
 from kairos_core import Job, Register, VpnSettings, hookimpl
 from kairos_shares.job import Shares
@@ -8,5 +8,4 @@ __all__ = ["Shares", "register_job"]
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    """Offer the job `shares`."""
     register("shares", Shares, settings=VpnSettings, section="p2p.vpn")

@@ -1,7 +1,7 @@
-"""Reads the shares of other clusters from the ledger. Pure; the entries are strangers' values.
+"""Reads the Services that other clusters share from the ledger. Pure; the entries are untrusted.
 
 Each master publishes `{"services": {NAME: [[port name, protocol, port, node port], …]}, "current": bool}`. An entry
-names no address: the reader takes the VPN leases of the author's cluster, so no share can point outside the VPN.
+contains no address: the reader uses the VPN leases of the author's cluster, so no share can point outside the VPN.
 """
 
 from __future__ import annotations
@@ -15,23 +15,25 @@ from typing import Any, NamedTuple
 
 from kairos_core import Member, PeerId, Role
 
+TOPIC = "shares"
+
 MAX_SERVICES = 64
-"""Services that one cluster shares. With MAX_CLUSTERS it stops a member from filling the others' datastores."""
+"""Maximum shared Services per cluster. With MAX_CLUSTERS, it stops a member from filling other clusters' datastores."""
 
 MAX_CLUSTERS = 32
-"""Clusters whose shares are imported; each gets a namespace."""
+"""Maximum number of clusters whose shares are imported; each gets a namespace."""
 
 MAX_PORTS = 16
-"""Ports of one shared Service. Each costs rules of kube-proxy on every importing node."""
+"""Maximum ports of one shared Service. Each adds kube-proxy rules on every importing node."""
 
 MAX_ENDPOINTS = 16
-"""Nodes by which a cluster is entered. Raising it spreads the load, and costs rules of kube-proxy."""
+"""Maximum endpoint nodes per remote cluster. A higher value spreads the load, but adds kube-proxy rules."""
 
 _LABEL = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 
 
 class SharedPort(NamedTuple):
-    """A port of a Service, and the node port that leads to it."""
+    """A Service port and its node port."""
 
     name: str
     protocol: str
@@ -50,7 +52,7 @@ class Share:
 
 
 def is_namespace(cluster: str) -> bool:
-    """Say whether a network id can name a namespace: an RFC 1123 label that Kubernetes does not reserve."""
+    """Return True if a network id is a valid namespace name: an RFC 1123 label that Kubernetes does not reserve."""
     return _is_label(cluster) and cluster not in ("default", "svc") and not cluster.startswith("kube-")
 
 
@@ -59,18 +61,18 @@ def read_shares(
 ) -> list[Share]:
     """Return the well-formed shares of all clusters but `own`, the same on every master."""
     authors = [each for each in members if each.peer in entries and each.cluster != own and is_namespace(each.cluster)]
-    # The last author of a cluster speaks for it. A dead master may: its workers still serve.
+    # For each cluster, the author that sorts last wins. It may be a dead master, since its workers still serve.
     authors.sort(key=lambda each: (each.alive, entries[each.peer].get("current") is True, each.peer))
-    spoken = {author.cluster: entries[author.peer] for author in authors}
+    by_cluster = {author.cluster: entries[author.peer] for author in authors}
     shares: list[Share] = []
-    for cluster in sorted(spoken)[:MAX_CLUSTERS]:
+    for cluster in sorted(by_cluster)[:MAX_CLUSTERS]:
         addresses = _addresses([each for each in members if each.cluster == cluster], pool)
-        shares += [Share(cluster, name, ports, addresses) for name, ports in _services(spoken[cluster])]
+        shares += [Share(cluster, name, ports, addresses) for name, ports in _services(by_cluster[cluster])]
     return shares
 
 
 def _addresses(members: Sequence[Member], pool: IPv4Network) -> tuple[str, ...]:
-    """Return the VPN addresses of the living nodes; of all where none seems alive, as just after our own start."""
+    """Return the VPN addresses of the live nodes, or of all nodes if none seems alive (as just after startup)."""
     leased = [each for each in members if each.is_in_vpn and each.address and ip_address(each.address) in pool]
     nodes = [each for each in leased if each.role not in (None, Role.NONE)]
     chosen = [each for each in nodes if each.alive] or nodes
@@ -85,7 +87,7 @@ def _services(entry: Mapping[str, Any]) -> Iterator[tuple[str, tuple[SharedPort,
 
 
 def _ports(listed: object) -> tuple[SharedPort, ...]:
-    """Return the ports of a Service; none where Kubernetes would refuse them."""
+    """Return the ports of a Service, or an empty tuple if Kubernetes would reject them."""
     if not isinstance(listed, list) or len(listed) > MAX_PORTS or not all(map(_is_port, listed)):
         return ()
     ports = tuple(SharedPort(*each) for each in listed)

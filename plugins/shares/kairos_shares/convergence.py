@@ -1,4 +1,4 @@
-"""Brings the cluster's objects in line with the shares once: makes what is wanted, and deletes the rest of ours."""
+"""Reconciles the cluster with the shares: creates the desired objects, and deletes this plugin's obsolete ones."""
 
 from __future__ import annotations
 
@@ -8,27 +8,26 @@ from typing import Any
 
 from kairos_core import ClusterObjects, EngineError, Finding, Severity, has_fields
 from kairos_shares import manifests
-from kairos_shares.catalogue import MAX_CLUSTERS, MAX_PORTS, MAX_SERVICES, Share
-from kairos_shares.job import TOPIC
+from kairos_shares.catalogue import MAX_CLUSTERS, MAX_PORTS, MAX_SERVICES, TOPIC, Share
 from kairos_shares.manifests import Key, Object
 
 MAX_LISTING = 15_000
-"""Characters of the exported services as JSON, which is longer than their entry of at most 16 KiB."""
+"""Maximum characters of the exported Services as JSON. The ledger entry is shorter than that, and limited to 16 KiB."""
 
 DOMAINS = frozenset(("com", "net", "org", "edu", "gov", "mil", "int", "info", "biz", "app", "internal", "local"))
-"""Much used top-level domains, beside those of two letters. Pods look for `A.B` among Services first: a member that
-calls its cluster `com` and shares `example` would get their connections to example.com."""
+"""Common top-level domains, besides the two-letter ones. Pods resolve `A.B` as a Service first: a member that names its
+cluster `com` and shares `example` would receive their connections to example.com."""
 
 
 class Convergence:
-    """One pass. A share that fails becomes a finding, and keeps no other from working."""
+    """One reconciliation pass. A share that fails is reported as a finding and does not affect the others."""
 
     def __init__(self, cluster: ClusterObjects) -> None:
         self.exported: dict[str, list[list[Any]]] = {}
         self.imported = 0
         self.findings: list[Finding] = []
         self.has_failed = False
-        """Whether a request has failed, so that another pass may do better."""
+        """True if an API request failed, so the pass should be retried."""
         self._cluster = cluster
         self._owned: dict[Key, Object] = {}
         self._kept: set[Key] = set()
@@ -42,7 +41,7 @@ class Convergence:
         for share in shares:
             await self._import(share)
         for key in self._owned:
-            # Deleting a namespace would delete all that others have put into it.
+            # Deleting a namespace would also delete the objects that others created in it.
             if key not in self._kept and key.kind != "Namespace":
                 await self._cluster.delete(*key)
 
@@ -51,22 +50,22 @@ class Convergence:
         if obstacle := self._obstacle(service):
             self._note(f"the {key} is not shared: {obstacle[0]}", obstacle[1])
             return
-        entrance = service if _has_node_ports(service) else await self._keep(manifests.node_port_service(service))
-        if entrance is not None and _has_node_ports(entrance):
-            self.exported[key.name] = _listing(entrance)
+        exposed = service if _has_node_ports(service) else await self._ensure(manifests.node_port_service(service))
+        if exposed is not None and _has_node_ports(exposed):
+            self.exported[key.name] = _listing(exposed)
 
     def _obstacle(self, service: Object) -> tuple[str, str] | None:
         """Return why a Service cannot be shared, and the remedy."""
         key, spec = Key.of(service), service["spec"]
         if key.name in self.exported:
-            return "an older one of another namespace is shared under this name", "Label one with another name"
+            return "an older Service in another namespace is shared under this name", "Share it under another name"
         if not 0 < len(spec.get("ports", ())) <= MAX_PORTS:
             return f"it has no port, or more than {MAX_PORTS}", "Label a Service with just the ports to share"
         if not spec.get("selector") and not _has_node_ports(service):
             return "it has neither a selector nor node ports", "Give it the type NodePort"
         size = len(json.dumps({**self.exported, key.name: _listing(service)}))
         if len(self.exported) >= MAX_SERVICES or size > MAX_LISTING:
-            return f"the {len(self.exported)} older ones fill the cluster's entry", "Take the label from some"
+            return f"the {len(self.exported)} older shares fill the cluster's ledger entry", "Unlabel some Services"
         return None
 
     async def _import(self, share: Share) -> None:
@@ -75,37 +74,37 @@ class Convergence:
             remedy = f"If it is yours: kubectl create namespace {name} && kubectl label namespace {name} {label}"
             self._note(f"the cluster {name} gets no namespace for its shares: {why}", remedy)
             return
-        # In this order: a slice beside a stranger's Service would divert its connections.
+        # The order matters: an EndpointSlice for a Service that we do not own would divert its connections.
         for make in (manifests.namespace, manifests.imported_service, manifests.endpoint_slice):
-            if await self._keep(make(share)) is None:
+            if await self._ensure(make(share)) is None:
                 return
         self.imported += 1
 
     def _namespace_obstacle(self, cluster: str) -> str | None:
-        """Return why only an administrator may make the namespace of a cluster."""
+        """Return why a cluster's namespace must be created by an administrator, or None if we may create it."""
         namespaces = {key.name for key in self._owned if key.kind == "Namespace"}
         if cluster in namespaces:
             return None
         if (len(cluster) == 2 and cluster.isalpha()) or cluster in DOMAINS:
             return f"they would hide names in the domain .{cluster} from pods"
-        return f"{MAX_CLUSTERS} other clusters have one" if len(namespaces) >= MAX_CLUSTERS else None
+        return f"the limit of {MAX_CLUSTERS} namespaces is reached" if len(namespaces) >= MAX_CLUSTERS else None
 
-    async def _keep(self, wanted: Object) -> Object | None:
-        """Make or update an object, and return it as the cluster has it; None where we have none in its place."""
+    async def _ensure(self, wanted: Object) -> Object | None:
+        """Create or update an object and return the stored version; None if we own no object of that name."""
         key = Key.of(wanted)
         self._kept.add(key)
         if has_fields(self._owned.get(key), wanted):
             return self._owned[key]
         try:
             if not await self._cluster.apply(wanted):
-                remedy = "Delete it, or let the shared Service or its cluster have another name"
-                self._note(f"a share needs the {key}, which somebody else has made", remedy)
+                remedy = "Delete it, or rename the shared Service or its cluster"
+                self._note(f"a share needs the {key}, which already exists and is not managed by Kairos", remedy)
                 return None
             if found := await self._cluster.get(*key):
                 self._owned[key] = found
         except EngineError as error:
             self.has_failed = True
-            self._note(f"cannot write the {key}: {error}", "It is tried again; mend what the API server names")
+            self._note(f"cannot write the {key}: {error}", "Fix this error; Kairos retries automatically")
         return self._owned.get(key)
 
     def _note(self, message: str, remedy: str) -> None:
@@ -115,7 +114,7 @@ class Convergence:
 
 
 def _has_node_ports(service: Object) -> bool:
-    """Say whether every node of the cluster leads to every port of a Service."""
+    """Return True if every port of the Service can be reached through a node port on every node."""
     spec = service["spec"]
     return spec.get("externalTrafficPolicy") != "Local" and all(port.get("nodePort") for port in spec["ports"])
 

@@ -1,4 +1,4 @@
-"""The job `shares`: sleeps until this node is a master and its token has a second cluster, then keeps shares."""
+"""The job `shares`. It stays idle until this node is a master and the network has a second cluster."""
 
 from __future__ import annotations
 
@@ -11,13 +11,11 @@ from kairos_core import Finding, Job, JobHost, Severity, VpnSettings
 
 logger = logging.getLogger(__name__)
 
-TOPIC = "shares"
-
 INTERVAL = 2.0
-"""Seconds between two rounds. A label takes effect after two at most; each costs a request to the API server."""
+"""Seconds between syncs. A label takes effect within two syncs; each costs one request to the API server."""
 
 MARK = "shares-in-use"
-"""A file in the state directory: the cluster may have objects of ours, also if the other clusters are gone by now."""
+"""Marker file in the state directory: the cluster may contain our objects, even if the other clusters are gone."""
 
 
 class Shares(Job):
@@ -30,7 +28,7 @@ class Shares(Job):
     async def run(self, host: JobHost) -> None:
         if not (host.state_directory / MARK).exists():
             await _until_needed(host)
-        from kairos_shares.rounds import Rounds  # noqa: PLC0415 - most nodes never come here
+        from kairos_shares.rounds import Rounds  # noqa: PLC0415 - most nodes never need it
 
         rounds = Rounds(host, self._pool)
         while True:

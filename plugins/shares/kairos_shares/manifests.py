@@ -1,4 +1,4 @@
-"""Makes the Kubernetes objects of shares. Pure.
+"""Builds the Kubernetes objects for shared Services. Pure.
 
 Source: kubernetes.io, concepts/services-networking/service (services without selectors) and endpoint-slices.
 """
@@ -20,7 +20,7 @@ _SLICE_MANAGER = "endpointslice.kubernetes.io/managed-by"
 
 
 class Key(NamedTuple):
-    """The place of an object in a cluster."""
+    """Identifies a Kubernetes object by kind, namespace and name."""
 
     kind: str
     namespace: str
@@ -35,17 +35,17 @@ class Key(NamedTuple):
 
 
 def is_ours(found: Object) -> bool:
-    """Say whether this plugin has made an object that has its owner's label.
+    """Return True if an object that has this plugin's owner label was really created by the plugin.
 
-    Kubernetes copies the labels of a Service to the EndpointSlices that it makes for the Service's pods.
+    Kubernetes copies the labels of a Service to the EndpointSlices that it creates for the Service's pods.
     """
     return bool(found["kind"] != "EndpointSlice" or found["metadata"]["labels"].get(_SLICE_MANAGER) == OWNER)
 
 
 def node_port_service(service: Object) -> Object:
-    """Return a Service with node ports for the pods of another, which stays as its owner made it.
+    """Return a NodePort Service that selects the same pods as `service`, which is left unchanged.
 
-    The selector is in the name: a merge patch would add a new selector to the old one.
+    The name includes a hash of the selector: a merge patch would add a new selector to the old one.
     """
     metadata, spec = service["metadata"], service["spec"]
     digest = hashlib.sha256(json.dumps([metadata["name"], spec["selector"]], sort_keys=True).encode()).hexdigest()
@@ -73,13 +73,13 @@ def namespace(share: Share) -> Object:
 
 
 def imported_service(share: Share) -> Object:
-    """Return the Service without selector that stands for a share."""
+    """Return the selectorless Service that represents a share in the importing cluster."""
     ports = [{"name": each.name or None, "protocol": each.protocol, "port": each.port} for each in share.ports]
     return {"kind": "Service", "metadata": {"namespace": share.cluster, "name": share.name}, "spec": {"ports": ports}}
 
 
 def endpoint_slice(share: Share) -> Object:
-    """Return the EndpointSlice that leads an imported Service to the node ports of the other cluster."""
+    """Return the EndpointSlice that points an imported Service to the node ports of the other cluster."""
     labels = {"kubernetes.io/service-name": share.name, _SLICE_MANAGER: OWNER}
     return {
         "kind": "EndpointSlice",

@@ -1,4 +1,4 @@
-"""Compares labels and ledger with the last round, converges the cluster when they differ, and publishes its shares."""
+"""Reconciles the cluster when labelled Services or ledger entries change, and publishes the cluster's shares."""
 
 from __future__ import annotations
 
@@ -8,19 +8,18 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from kairos_core import ClusterObjects, EngineError, Finding, JobHost, Member, Severity
-from kairos_shares.catalogue import is_namespace, read_shares
+from kairos_shares.catalogue import TOPIC, is_namespace, read_shares
 from kairos_shares.convergence import Convergence
-from kairos_shares.job import TOPIC
 from kairos_shares.manifests import OWNER
 
 LABEL = "kairos.io/share=yes"
 
 RESYNC = 30.0
-"""Seconds until objects that somebody has changed or deleted are mended. Each time costs three requests."""
+"""Seconds between full resyncs, which restore modified or deleted objects. Each costs three API requests."""
 
 
 class Rounds:
-    """The state of one master between its rounds."""
+    """Syncs shared Services on one master, and keeps the state between syncs."""
 
     def __init__(self, host: JobHost, pool: IPv4Network) -> None:
         self._host, self._pool = host, pool
@@ -29,16 +28,16 @@ class Rounds:
         self._due = 0.0
 
     async def run(self) -> Sequence[Finding]:
-        """Run one round and return its findings. Raises NetworkError when the ledger is full."""
+        """Sync once and return the findings. Raises NetworkError when the ledger is full."""
         kubeconfig = self._host.kubeconfig
         if kubeconfig is None or self._host.me.address is None:
-            self._stand_back()
+            self._mark_outdated()
             return ()
         try:
             return await self._converge(ClusterObjects(kubeconfig.get_secret_value(), OWNER))
         except EngineError as error:
-            self._stand_back()
-            return [Finding(TOPIC, Severity.NOTE, f"shares stay as they were: {error}", "kairos engine logs")]
+            self._mark_outdated()
+            return [Finding(TOPIC, Severity.NOTE, f"cannot update the shared Services: {error}", "kairos engine logs")]
 
     async def _converge(self, cluster: ClusterObjects) -> Sequence[Finding]:
         labelled = await cluster.list("Service", LABEL)
@@ -55,14 +54,17 @@ class Rounds:
         summary = f"services shared with other clusters: {len(last.exported)}, by other clusters: {last.imported}"
         return [Finding(TOPIC, Severity.OK, summary), *obstacles, *last.findings]
 
-    def _publish(self, services: Mapping[str, Any], fellows: Sequence[Member]) -> None:
-        """Publish the exports. An empty list is published only to overrule the old list of another master."""
+    def _publish(self, services: Mapping[str, Any], peers: Sequence[Member]) -> None:
+        """Publish the exported Services. An empty list is published only to override another master's old list."""
         entries = self._host.published(TOPIC)
-        is_news = services or any(entries.get(each.peer, {}).get("services") for each in fellows)
-        self._host.publish(TOPIC, {"services": services, "current": True} if is_news else None)
+        is_needed = services or any(entries.get(each.peer, {}).get("services") for each in peers)
+        self._host.publish(TOPIC, {"services": services, "current": True} if is_needed else None)
 
-    def _stand_back(self) -> None:
-        """Let other masters speak for the cluster. Shares outlast a restart of the only one, but not its role."""
+    def _mark_outdated(self) -> None:
+        """Mark our entry as outdated, so that other masters take precedence; delete it if we are no longer a master.
+
+        Keeping the entry lets shares survive a restart of the only master.
+        """
         me = self._host.me
         if entry := self._host.published(TOPIC).get(me.peer):
             self._host.publish(TOPIC, {**entry, "current": False} if me.role is None or me.role.is_master else None)

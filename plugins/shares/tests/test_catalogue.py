@@ -1,4 +1,4 @@
-"""Reading the shares of other clusters, whatever their masters write."""
+"""Reading the shares of other clusters, including malformed entries."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def read(services: object, *members: Member) -> list[Share]:
     return read_shares({each.peer: {"services": services} for each in members}, members, "shop", POOL)
 
 
-def test_a_share_leads_only_to_living_nodes_of_its_cluster_inside_the_vpn():
+def test_a_share_points_only_to_live_nodes_of_its_cluster_inside_the_vpn():
     unfit = [{"address": "192.0.2.1"}, {"address": "::1"}, {"address": None}, {"is_in_vpn": False}, {"alive": False}]
     unfit += [{"role": Role.NONE}, {"role": None}, {"cluster": "shop"}]
     others = [node(number, **changes) for number, changes in enumerate(unfit, 3)]
@@ -34,7 +34,7 @@ def test_a_share_leads_only_to_living_nodes_of_its_cluster_inside_the_vpn():
 
 
 @pytest.mark.parametrize("name", ["", "a.b", "a/b", "A", "a\n", "\x1b[2J", "a" * 64])
-def test_a_name_that_is_no_label_is_left_out(name):
+def test_a_name_that_is_not_a_dns_label_is_ignored(name):
     assert read({name: [PORT]}, node(1)) == read({"db": [PORT]}, node(1, cluster=name)) == []
 
 
@@ -46,7 +46,7 @@ def test_nothing_is_imported_under_a_reserved_name_or_our_own(cluster):
 @pytest.mark.parametrize(
     "ports", [[], [PORT, PORT], [PORT, ["b", "TCP", 1, 1]], [["", "TCP", True, 1]], [["", "TCP", 1, 65536]], [PORT[:3]]]
 )
-def test_ports_that_kubernetes_would_refuse_cost_only_their_own_service(ports):
+def test_invalid_ports_exclude_only_their_own_service(ports):
     assert [share.name for share in read({"bad": ports, "db": [PORT]}, node(1))] == ["db"]
 
 
@@ -59,7 +59,7 @@ _VALUES = st.recursive(
 
 @seed(1)
 @given(_VALUES)
-def test_no_value_raises_or_hides_a_good_share(value):
+def test_a_malformed_value_raises_nothing_and_hides_no_valid_share(value):
     assert all(share.ports for share in read(value, node(1)))
     assert read({"odd": value, "db": [PORT]}, node(1))[-1].name == "db"
 

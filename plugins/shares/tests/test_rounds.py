@@ -1,4 +1,4 @@
-"""Two masters with one ledger, each with the stand-in's API server."""
+"""Sharing Services between two masters with one ledger, each with a fake API server."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Master(FakeJobHost):
 
 
 async def settle(*masters: Master) -> str:
-    """Run a round on each master, and return their complaints."""
+    """Sync once on each master, and return their warnings."""
     findings = [finding for master in masters for finding in await master.rounds.run()]
     return "\n".join(finding.message for finding in findings if finding.verdict is not Severity.OK)
 
@@ -56,7 +56,7 @@ def shop(tmp_path, home):
         yield made
 
 
-async def test_a_share_comes_with_the_label_follows_the_service_and_goes_with_the_label(home, shop, monkeypatch):
+async def test_a_share_is_created_updated_and_deleted_with_its_labelled_service(home, shop, monkeypatch):
     monkeypatch.setattr(rounds, "RESYNC", 0)
     await home.service()
     assert not await settle(home, shop)
@@ -80,13 +80,13 @@ async def test_a_share_comes_with_the_label_follows_the_service_and_goes_with_th
     assert await shop.user.get("Namespace", "", "home")
 
 
-async def test_the_slice_that_kubernetes_makes_for_our_node_ports_stays(home, monkeypatch):
+async def test_the_endpoint_slice_that_kubernetes_creates_for_the_node_port_service_is_kept(home, monkeypatch):
     monkeypatch.setattr(rounds, "RESYNC", 0)
     await home.service()
     await settle(home)
     (entrance,) = await home.made()
     name = entrance["metadata"]["name"]
-    # The stand-in has no controllers. Kubernetes' own copies the labels of a Service to its slices.
+    # The fake has no controllers. Kubernetes' controller copies the labels of a Service to its slices.
     labels = entrance["metadata"]["labels"] | {
         "kubernetes.io/service-name": name,
         "endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io",
@@ -99,13 +99,13 @@ async def test_the_slice_that_kubernetes_makes_for_our_node_ports_stays(home, mo
 
 
 @pytest.mark.parametrize("obstacle", ["Namespace home", "Service home/db"])
-async def test_an_object_of_somebody_else_is_neither_changed_nor_deleted_nor_given_endpoints(home, shop, obstacle):
+async def test_an_object_not_managed_by_kairos_is_never_changed_deleted_or_given_endpoints(home, shop, obstacle):
     maker = shop.user if obstacle == "Namespace home" else shop.job
     await maker.apply({"kind": "Namespace", "metadata": {"name": "home"}})
     await shop.service(namespace="home", share=None)
     before = await shop.user.list("Service")
     await home.service()
-    assert f"{obstacle}, which somebody else has made" in await settle(home, shop)
+    assert f"{obstacle}, which already exists" in await settle(home, shop)
     assert await shop.made() == []
     await home.service(share=None)
     assert not await settle(home, shop)
@@ -125,7 +125,7 @@ async def test_a_namespace_like_a_domain_or_over_the_limit_needs_an_administrato
     assert await shop.made()
 
 
-async def test_services_that_cannot_be_shared_are_named_and_stop_no_other(home, shop, monkeypatch):
+async def test_services_that_cannot_be_shared_are_reported_and_do_not_block_others(home, shop, monkeypatch):
     monkeypatch.setattr(convergence, "MAX_SERVICES", 1)
     await home.service("bare", selector=None)
     await home.service("closed", ports=None)
@@ -133,19 +133,19 @@ async def test_services_that_cannot_be_shared_are_named_and_stop_no_other(home, 
     await home.service("late")
     await home.service(namespace="kube-system")
     said = await settle(home, shop)
-    assert all(why in said for why in ("neither a selector", "no port", "fill the cluster's entry", "under this name"))
+    assert all(why in said for why in ("neither a selector", "no port", "fill the cluster's ledger", "under this name"))
     assert (len(await home.made()), len(await shop.made())) == (0, 2)
 
 
 @pytest.mark.parametrize(("change", "why"), [({"is_in_vpn": False}, "no VPN"), ({"cluster": "a.b"}, "'a.b' cannot")])
-async def test_a_cluster_that_cannot_share_says_so_and_opens_no_port(home, change, why):
+async def test_a_cluster_that_cannot_share_reports_why_and_opens_no_port(home, change, why):
     home.me = replace(home.me, **change)
     await home.service()
     assert why in await settle(home)
     assert not await home.made()
 
 
-async def test_a_share_outlasts_its_masters_outage_and_another_master_can_end_it(home, shop, tmp_path):
+async def test_a_share_survives_its_masters_outage_and_another_master_can_withdraw_it(home, shop, tmp_path):
     second = Master(tmp_path, 1, "home", home.kubeconfig.get_secret_value())
     second.topics, second.others = home.topics, [home.me]
     await home.service()
@@ -159,7 +159,7 @@ async def test_a_share_outlasts_its_masters_outage_and_another_master_can_end_it
     assert not await shop.made()
 
 
-async def test_the_job_sleeps_beside_no_other_cluster_unless_it_has_to_clean_up(home, shop, monkeypatch):
+async def test_the_job_is_idle_without_another_cluster_unless_it_must_clean_up(home, shop, monkeypatch):
     monkeypatch.setattr(job, "INTERVAL", 0.01)
 
     async def first_round(shares: Shares) -> None:
@@ -182,5 +182,5 @@ async def test_the_job_sleeps_beside_no_other_cluster_unless_it_has_to_clean_up(
     assert not await shop.made()
 
 
-async def test_the_job_passes_the_check_for_jobs():
+async def test_the_shares_job_passes_the_job_conformance_check():
     await check_job(Shares)

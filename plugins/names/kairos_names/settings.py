@@ -1,0 +1,22 @@
+"""The settings `p2p.dns` and `p2p.names`."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address
+
+from kairos_core import Settings, setting
+
+
+class Switch(Settings):
+    """The setting `p2p.dns`, which enables DNS names."""
+
+    dns: bool = setting(default=False, description="Give machines and pods names such as node-2.kairos.")
+
+
+class NamesSettings(Settings):
+    """The section `p2p.names`."""
+
+    port: int = setting(default=53, ge=0, le=65535, description="Port of the DNS server in the VPN; 0: no server.")
+    upstream: IPv4Address | None = setting(
+        default=None, description="Upstream DNS server for all other names; if unset, they are refused."
+    )
