@@ -48,10 +48,10 @@ def carrier_of(launch: Launch, attachment: Attachment) -> str:
     if not attachment.carries_pods or not launch.runs_node:
         return ""
     if _has_custom_routing(launch) or argument_value(launch.effective, "flannel-iface") != attachment.interface:
-        return "the VPN leaves pods' packets to flannel or your CNI, as your flags say"
+        return "pod traffic is routed by flannel or your CNI, as your flags specify"
     if launch.is_server:
-        return "the VPN carries pods' packets itself, beside flannel"
-    return "the VPN carries pods' packets itself if the masters' flannel is vxlan (the default) or host-gw"
+        return "the VPN routes pod traffic directly, bypassing flannel's tunnel"
+    return "the VPN routes pod traffic directly if the flannel backend is vxlan (the default) or host-gw"
 
 
 def parse_subnets(text: str, interface: str) -> PodNetworks:

@@ -68,7 +68,7 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
     block, section = block_of(plan, *settings), _section(plan)
     _, secrets = take_secrets(parse_arguments(block.args))
     ours = {
-        "K3S_TOKEN": "the join token, which a master has sealed to this node in the ledger"
+        "K3S_TOKEN": "the join token, which a master encrypted for this node in the ledger"
         if plan.join
         else "the cluster's secret, with which masters join",
         "K3S_AGENT_TOKEN": "the join secret for workers only; it is the same on all masters",
