@@ -106,10 +106,10 @@ def test_what_the_operator_gives_says_what_it_replaces(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("more", "said"),
     [
-        ("", "the VPN carries pods' packets itself"),
-        ("k3s: {args: [--flannel-backend=host-gw]}", "the VPN carries pods' packets itself"),
-        ("k3s: {args: [--flannel-backend=vxlan]}", "the VPN leaves pods' packets to flannel"),
-        ("k3s: {args: [--flannel-iface=eth1]}", "the VPN leaves pods' packets to flannel"),
+        ("", "the VPN routes pod traffic directly"),
+        ("k3s: {args: [--flannel-backend=host-gw]}", "the VPN routes pod traffic directly"),
+        ("k3s: {args: [--flannel-backend=vxlan]}", "pod traffic is routed by flannel"),
+        ("k3s: {args: [--flannel-iface=eth1]}", "pod traffic is routed by flannel"),
     ],
 )
 def test_the_plan_says_what_carries_the_packets_of_pods(more: str, said: str, tmp_path: Path) -> None:
@@ -118,7 +118,7 @@ def test_the_plan_says_what_carries_the_packets_of_pods(more: str, said: str, tm
 
 def test_a_worker_leaves_pods_to_the_flannel_that_was_chosen_for_masters(tmp_path: Path) -> None:
     said = planned(tmp_path, P2P + "k3s: {args: [--flannel-backend=vxlan]}", "--role=worker").stdout
-    assert "the VPN leaves pods' packets to flannel" in said
+    assert "pod traffic is routed by flannel" in said
 
 
 def test_a_forced_role_is_the_only_one_that_is_shown(tmp_path: Path) -> None:

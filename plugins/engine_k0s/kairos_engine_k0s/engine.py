@@ -41,7 +41,7 @@ from kairos_engine_k0s.binary import (
     program_version,
     reset,
 )
-from kairos_engine_k0s.health import Examiner
+from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
 from kairos_engine_k0s.launch import ADMIN, HOME, Launch, launch_of, launch_on
 from kairos_engine_k0s.log_patterns import JOURNAL
@@ -76,7 +76,7 @@ class K0sEngine(Engine):
         self._root, self._disk = root, Disk(HOME, root)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
         self._changing = asyncio.Lock()
-        self._health, self._issuer = Examiner(self._supervisor, self._disk), Issuer(self._disk)
+        self._health, self._issuer = HealthChecker(self._supervisor, self._disk), Issuer(self._disk)
         self._applied: tuple[NodePlan, Launch] | None = None
         self._program = ""
         self._tokens: dict[str, str] = {}  # those that this master had issued when the service was written

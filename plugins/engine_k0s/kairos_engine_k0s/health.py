@@ -15,10 +15,13 @@ from kairos_core import (
     Supervisor,
     ask_kubelet,
     is_same_message,
+    keep_old_names,
     server_health,
 )
 from kairos_engine_k0s.launch import ADMIN, KUBELET_CONFIG, Launch
 from kairos_engine_k0s.log_patterns import JOURNAL
+
+keep_old_names(__name__)
 
 _IN_USE = {"controller": "/run/k0s/kubelet-direct.conf", "worker": "/run/k0s/nllb/kubeconfig.yaml"}
 """By role, the kubeconfig that the kubelet uses if it exists: for the local API server, or the local load balancer.
@@ -34,7 +37,7 @@ class Health:
     pod_networks: tuple[str, ...] = ()
 
 
-class Examiner:
+class HealthChecker:
     """Reports the health of the k0s service."""
 
     def __init__(self, supervisor: Supervisor, disk: Disk) -> None:

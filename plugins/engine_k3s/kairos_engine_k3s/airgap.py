@@ -12,8 +12,8 @@ import threading
 from pathlib import Path
 
 from kairos_core import Disk, EngineError
-from kairos_engine_k3s.binary import UnfitError
-from kairos_engine_k3s.partial_download import check_room
+from kairos_engine_k3s.binary import InvalidReleaseError
+from kairos_engine_k3s.partial_download import check_disk_space
 from kairos_engine_k3s.release import Assets, parse_sums
 
 
@@ -34,12 +34,12 @@ def images_in(source: Path | None, assets: Assets) -> Path | None:
 def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Event) -> None:
     """Copy a k3s release file to the temporary file `draft` and sync it to disk. On error, `draft` is deleted.
 
-    Verifies the checksum if a checksum file is next to the original. Raises UnfitError on a mismatch, else EngineError.
+    Uses a checksum file next to the original, if any. Raises InvalidReleaseError on a mismatch, else EngineError.
     """
     expected = _expected(file, assets)
     try:
         draft.parent.mkdir(parents=True, exist_ok=True)
-        check_room(draft.parent, file.stat().st_size)
+        check_disk_space(draft.parent, file.stat().st_size)
         found = _copy(file, draft, stopped)
     except OSError as error:
         _discard(draft)
@@ -52,7 +52,7 @@ def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Ev
         raise
     if expected not in (None, found):
         _discard(draft)
-        raise UnfitError(
+        raise InvalidReleaseError(
             f"{file} is damaged: its SHA-256 is {found}, {assets.sums} beside it says {expected}. "
             "Copy both files again."
         )

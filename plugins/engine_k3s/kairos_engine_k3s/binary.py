@@ -7,7 +7,9 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import Disk, EngineError, locate_program, run_program
+from kairos_core import Disk, EngineError, keep_old_names, locate_program, run_program
+
+keep_old_names(__name__)
 
 PROGRAM = "/usr/local/bin/k3s"
 """The path where Kairos installs k3s, as k3s' installer does."""
@@ -30,7 +32,7 @@ VERSION_TIMEOUT = 20.0
 """Timeout for `k3s --version`, in seconds. A small, busy machine needs several to load the 70 MB binary."""
 
 
-class UnfitError(EngineError):
+class InvalidReleaseError(EngineError):
     """The file is damaged or is not the requested k3s, so an immediate retry would not help."""
 
 
@@ -48,7 +50,7 @@ async def program_version(program: str) -> str:
     return _version_in(output) or "unknown"
 
 
-def told_version(program: str) -> str:
+def program_version_sync(program: str) -> str:
     """Return the version that `k3s --version` prints, or "" on failure. Blocking."""
     try:
         done = subprocess.run(

@@ -21,11 +21,13 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import urlsplit
 from urllib.request import HTTPRedirectHandler, Request, build_opener
 
-from kairos_core import EngineError
-from kairos_engine_k3s.binary import UnfitError
-from kairos_engine_k3s.partial_download import Part, check_room, opened_part
+from kairos_core import EngineError, keep_old_names
+from kairos_engine_k3s.binary import InvalidReleaseError
+from kairos_engine_k3s.partial_download import PartialDownload, check_disk_space, open_partial_download
 from kairos_engine_k3s.progress import Progress
 from kairos_engine_k3s.release import parse_channel
+
+keep_old_names(__name__)
 
 LARGEST = 512 << 20
 """Maximum size of the binary in bytes; k3s has 70 MB. Stops a wrong or hostile server from filling the disk."""
@@ -44,7 +46,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class Timeouts:
     """The time limits of a download, in seconds.
 
     `silence`: the read timeout. `total`: the limit for one file, including retries. 30 minutes are enough for k3s at 40
@@ -64,9 +66,9 @@ class Downloader:
     """
 
     def __init__(
-        self, stopped: threading.Event, patience: Patience | None = None, progress: Progress | None = None
+        self, stopped: threading.Event, patience: Timeouts | None = None, progress: Progress | None = None
     ) -> None:
-        self._stopped, self._timeouts = stopped, patience or Patience()
+        self._stopped, self._timeouts = stopped, patience or Timeouts()
         self._progress = progress or Progress("")
 
     def text(self, url: str, advice: str) -> str:
@@ -93,27 +95,27 @@ class Downloader:
     def file(self, url: str, path: Path, digest: str, advice: str) -> None:
         """Download a file to `path` (mode 0600), resuming a partial download, and verify its checksum.
 
-        Raises UnfitError and deletes the file if its SHA-256 is not `digest`. Other errors raise EngineError and keep
-        the partial file.
+        Raises InvalidReleaseError and deletes the file if its SHA-256 is not `digest`. Other errors raise EngineError
+        and keep the partial file.
         """
-        with opened_part(path) as part:
+        with open_partial_download(path) as part:
             found = self._fetched(url, part, advice)
             if found != digest and part.is_resumed:  # the file may have changed on the server in between
                 part.restart()
                 found = self._fetched(url, part, advice)
             if found != digest:
                 part.discard()
-                raise UnfitError(
+                raise InvalidReleaseError(
                     f"{url} is damaged: its SHA-256 is {found}, its checksum file says {digest}. "
                     "It was deleted. Check the mirror and any proxy in between."
                 )
             part.finish()
 
-    def _fetched(self, url: str, part: Part, advice: str) -> str:
+    def _fetched(self, url: str, part: PartialDownload, advice: str) -> str:
         self._retry(url, lambda deadline: self._continue(url, part, deadline, advice))
         return part.digest()
 
-    def _continue(self, url: str, part: Part, deadline: float, advice: str) -> None:
+    def _continue(self, url: str, part: PartialDownload, deadline: float, advice: str) -> None:
         with self._opened(url, advice, _Redirects(), part.headers()) as response:
             if response.status == 416:
                 return  # nothing left to download; the checksum shows whether the file is complete
@@ -125,7 +127,7 @@ class Downloader:
             length = _length(response) or 0
             if part.size + length > LARGEST:
                 raise EngineError(f"{url} has {length >> 20} MB, which is too large for k3s. {advice}")
-            check_room(part.path.parent, length)
+            check_disk_space(part.path.parent, length)
             self._progress.done, self._progress.total = part.size, part.size + length if length else 0
             for chunk in self._chunks(response, deadline):
                 part.append(chunk)

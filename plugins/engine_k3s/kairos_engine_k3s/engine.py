@@ -33,22 +33,29 @@ from kairos_core import (
     node_networks,
     with_server,
 )
-from kairos_engine_k3s.binary import PROGRAM, find_program, link_kubectl, program_version, told_version, unlink_kubectl
+from kairos_engine_k3s.binary import (
+    PROGRAM,
+    find_program,
+    link_kubectl,
+    program_version,
+    program_version_sync,
+    unlink_kubectl,
+)
 from kairos_engine_k3s.config_checks import advise
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.dual_stack import stable_ipv6
 from kairos_engine_k3s.flannel import pod_networks
-from kairos_engine_k3s.health import Examiner
+from kairos_engine_k3s.health import HealthChecker
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import AGENT_TOKEN, HOME, Launch, block_of, launch_of, launch_on, token_of, with_token
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.manifests import emptied_files
-from kairos_engine_k3s.partial_download import remove_parts
+from kairos_engine_k3s.partial_download import remove_partial_downloads
 from kairos_engine_k3s.preflight import examine, examine_launches, inbound_of
 from kairos_engine_k3s.preview import steps_of
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.teardown import tear_down
-from kairos_engine_k3s.tokens import Memory, authority, next_token, password, shared_token
+from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
 
 _log = logging.getLogger(__name__)
 
@@ -80,11 +87,11 @@ class K3sEngine(Engine):
         self._root, self._disk = root, Disk(HOME, root)
         self._installer = Installer(self._server.install, self._disk)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
-        self._health = Examiner(self._supervisor, self._disk)
+        self._health = HealthChecker(self._supervisor, self._disk)
         self._changing = asyncio.Lock()
         self._launch: Launch | None = None
         self._host: str | None = None
-        self._tokens = Memory()
+        self._tokens = TokenState()
 
     async def installed(self) -> str | None:
         program = await asyncio.to_thread(find_program, self._root)
@@ -145,7 +152,7 @@ class K3sEngine(Engine):
             if state.data_directory:
                 await tear_down(self._root, state.data_directory)
             await asyncio.to_thread(self._remove_files, state)
-            self._launch, self._tokens = None, Memory()
+            self._launch, self._tokens = None, TokenState()
 
     async def expel(self, node_name: str) -> None:
         """Drain and delete the node, which also removes its etcd member.
@@ -178,7 +185,9 @@ class K3sEngine(Engine):
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
         install, program, launches = self._server.install, find_program(self._root), self._launches(plans)
         found = examine(self._root, program, installs=install.source is not None or install.is_download)
-        advice = advise(self._root, launches, lambda: install.version or (told_version(program) if program else ""))
+        advice = advise(
+            self._root, launches, lambda: install.version or (program_version_sync(program) if program else "")
+        )
         return *found, *advice, examine_launches(self._root, launches)
 
     def _launch_of(self, plan: NodePlan, *, is_preview: bool = False) -> Launch:
@@ -215,9 +224,9 @@ class K3sEngine(Engine):
         )
         return service if service.name else None
 
-    def _resolve_token(self, plan: NodePlan) -> tuple[Launch, Memory]:
+    def _resolve_token(self, plan: NodePlan) -> tuple[Launch, TokenState]:
         """Return the launch with the current join token, and the token state to save."""
-        before = Memory.decode(self._disk.read(MEMORY))
+        before = TokenState.decode(self._disk.read(MEMORY))
         given = token_of(plan)
         if plan.role is Role.CLUSTER_INIT and plan.rejoin is None and before.server and given == before.given:
             plan = replace(plan, rejoin=before.server)  # an agent that has just started may see no peer yet
@@ -229,7 +238,7 @@ class K3sEngine(Engine):
         if token != given:
             launch = self._launch_of(with_token(plan, token))
         server = plan.join.server if plan.join else plan.rejoin or ""
-        return launch, Memory(given, found, token, server)
+        return launch, TokenState(given, found, token, server)
 
     def _retire_server(self, data_directory: str) -> None:
         """Move the data of a k3s server aside when this machine becomes an agent.
@@ -245,7 +254,7 @@ class K3sEngine(Engine):
         server = self._disk.path(f"{launch.data_directory}/server")
         begins = launch.is_server and plan.join is None and plan.datastore is None
         is_gone = not (server / "db").exists() or (server / "db/etcd/tombstone").exists()
-        before = Memory.decode(self._disk.read(MEMORY))  # stored outside k3s' directory, so it survives its loss
+        before = TokenState.decode(self._disk.read(MEMORY))  # stored outside k3s' directory, so it survives its loss
         has_run = (server / "token").exists() or bool(before.found and before.given and before.given == token_of(plan))
         if begins and is_gone and has_run and argument_value(launch.effective, "server") is None:
             raise EngineError(
@@ -253,13 +262,13 @@ class K3sEngine(Engine):
                 "a new one. Restore the data, or start another master to join: see docs/how-to/new-address.md"
             )
 
-    async def _needs_restart(self, launch: Launch, tokens: Memory) -> bool:
+    async def _needs_restart(self, launch: Launch, tokens: TokenState) -> bool:
         """Return True if a change of the join token or the join server requires a restart of k3s.
 
         A token from another certificate authority always does. Other changes matter only until k3s has joined, and
         after that at its next start.
         """
-        before = Memory.decode(await asyncio.to_thread(self._disk.read, MEMORY))
+        before = TokenState.decode(await asyncio.to_thread(self._disk.read, MEMORY))
         authorities = {authority(before.written), authority(tokens.written)} - {""}
         if "K3S_TOKEN" in launch.passing and len(authorities) > 1:
             return True
@@ -268,9 +277,9 @@ class K3sEngine(Engine):
             return not tokens.found and (is_new or before.server != tokens.server)
         return is_new and not await ask_kubelet(launch.health_port)
 
-    def _save_tokens(self, tokens: Memory) -> None:
+    def _save_tokens(self, tokens: TokenState) -> None:
         self._tokens = tokens
-        if Memory.decode(self._disk.read(MEMORY)) != tokens:
+        if TokenState.decode(self._disk.read(MEMORY)) != tokens:
             self._disk.write(File(MEMORY, tokens.encode()))
 
     def _shared(self, found: str) -> str:
@@ -314,7 +323,7 @@ class K3sEngine(Engine):
 
     def _remove_files(self, state: DiskState) -> None:
         """Remove the remaining files that Kairos created: binary, images, kubeconfig, log and saved state."""
-        remove_parts(self._disk.path(PROGRAM).parent)
+        remove_partial_downloads(self._disk.path(PROGRAM).parent)
         unlink_kubectl(self._disk)
         for name in (state.program, state.images, state.kubeconfig, MEMORY):
             if name:

@@ -16,12 +16,15 @@ from kairos_core import (
     Supervisor,
     ask_kubelet,
     is_same_message,
+    keep_old_names,
     server_health,
 )
 from kairos_engine_k3s.crash_loop import CrashLoop
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.log_patterns import JOURNAL
-from kairos_engine_k3s.membership import way_back
+from kairos_engine_k3s.membership import address_change_advice
+
+keep_old_names(__name__)
 
 _REJOIN_HINT = "To let it join again: kairos engine restart"
 _LOOPS = "k3s ends soon after each start"
@@ -29,7 +32,7 @@ _BOOKMARK = 1000
 """Length of the log excerpt that marks a position in the log. It spans several lines, so it includes a timestamp."""
 
 
-class Examiner:
+class HealthChecker:
     """Reports the status of the k3s service.
 
     A message that differs from the previous one only in numbers, such as a client port, does not replace it: each new
@@ -121,7 +124,7 @@ class Examiner:
         if reason := JOURNAL.repeated_end(log, launch.secrets):
             return EngineStatus(EngineState.FAILED, f"{_LOOPS}; {reason.message}")
         status = JOURNAL.explained(EngineStatus(state, message), log, launch.secrets)
-        advice = way_back(status.message, launch)
+        advice = address_change_advice(status.message, launch)
         return replace(status, message=advice) if advice else status
 
 

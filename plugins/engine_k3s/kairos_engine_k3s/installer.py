@@ -13,9 +13,9 @@ from pathlib import Path
 
 from kairos_core import Disk, EngineError
 from kairos_engine_k3s.airgap import copy_images, copy_verified, images_in, program_in
-from kairos_engine_k3s.binary import MISSING, PROGRAM, UnfitError, find_program, program_version, put_program
+from kairos_engine_k3s.binary import MISSING, PROGRAM, InvalidReleaseError, find_program, program_version, put_program
 from kairos_engine_k3s.blocking import in_thread
-from kairos_engine_k3s.partial_download import remove_parts
+from kairos_engine_k3s.partial_download import remove_partial_downloads
 from kairos_engine_k3s.progress import Progress
 from kairos_engine_k3s.release import (
     CHANNELS,
@@ -25,7 +25,7 @@ from kairos_engine_k3s.release import (
     assets_of,
     channel_url,
     parse_sums,
-    version_told,
+    parse_version,
 )
 from kairos_engine_k3s.settings import Install
 
@@ -78,7 +78,7 @@ class Installer:
     async def _is_wanted(self, found: str) -> bool:
         """Return True if k3s has the configured version. Raises EngineError if not, and Kairos did not install it."""
         reported = await program_version(found)
-        if version_told(reported) == self._install.version:
+        if parse_version(reported) == self._install.version:
             return True
         if found != str(self._disk.path(PROGRAM)):
             raise EngineError(
@@ -121,7 +121,7 @@ class Installer:
         advice = (
             f"Is there a {version} for this machine ({self._machine})? Check k3s.install.version and k3s.install.url."
         )
-        remove_parts(draft.parent, but=draft)
+        remove_partial_downloads(draft.parent, but=draft)
         downloader = Downloader(stopped, progress=progress)
         sums = asset_url(self._install.url or RELEASES, version, self._assets.sums)
         digest = parse_sums(downloader.text(sums, advice)).get(self._assets.program)
@@ -134,9 +134,9 @@ class Installer:
         try:
             await asyncio.to_thread(draft.chmod, 0o755)  # its checksum was right
             reported = await self._version_of(draft, origin)
-            if version and version_told(reported) != version:
-                raise UnfitError(f"{origin} is k3s {reported}, not {version}. Check the k3s.install settings.")
-        except UnfitError:
+            if version and parse_version(reported) != version:
+                raise InvalidReleaseError(f"{origin} is k3s {reported}, not {version}. Check the k3s.install settings.")
+        except InvalidReleaseError:
             await asyncio.to_thread(draft.unlink, missing_ok=True)
             raise
         return await asyncio.to_thread(put_program, draft, self._disk)
@@ -145,20 +145,22 @@ class Installer:
         try:
             return await program_version(str(draft))
         except EngineError as error:
-            raise UnfitError(f"{origin} is not a k3s binary for this machine ({self._machine}): {error}") from None
+            raise InvalidReleaseError(
+                f"{origin} is not a k3s binary for this machine ({self._machine}): {error}"
+            ) from None
 
     @contextmanager
     def _with_backoff(self, what: str) -> Iterator[None]:
-        """Reject a source for AGAIN seconds after it raised UnfitError. Raises EngineError."""
+        """Reject a source for AGAIN seconds after it raised InvalidReleaseError. Raises EngineError."""
         until, reason = self._refused.get(what, (0.0, ""))
         if time.monotonic() < until:
             raise EngineError(reason)
         try:
             yield
-        except UnfitError as error:
+        except InvalidReleaseError as error:
             reason = f"{error} The next try is after {AGAIN / 60:.0f} minutes, or when the agent starts."
             self._refused[what] = time.monotonic() + AGAIN, reason
-            raise UnfitError(reason) from None
+            raise InvalidReleaseError(reason) from None
 
 
 def _signature(file: Path) -> str:

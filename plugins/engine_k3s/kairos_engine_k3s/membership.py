@@ -10,14 +10,16 @@ from __future__ import annotations
 import re
 from urllib.parse import urlsplit
 
-from kairos_core import argument_value
+from kairos_core import argument_value, keep_old_names
 from kairos_engine_k3s.launch import Launch
+
+keep_old_names(__name__)
 
 _NOT_A_MEMBER = re.compile(r"not a member of the etcd cluster\. Found \[(.*)\], expect: (\S+=\S+)")
 _PAGE = "docs/how-to/new-address.md"
 
 
-def way_back(complaint: str, launch: Launch) -> str:
+def address_change_advice(complaint: str, launch: Launch) -> str:
     """Return the suggested fix if k3s reports that etcd has its old address; otherwise "".
 
     The text is short because a status is truncated after 256 characters.

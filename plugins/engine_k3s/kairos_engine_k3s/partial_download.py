@@ -12,12 +12,14 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import EngineError
+from kairos_core import EngineError, keep_old_names
+
+keep_old_names(__name__)
 
 _RANGE = re.compile(r"bytes (\d+)-\d+/(?:\d+|\*)\Z")
 
 
-class Part:
+class PartialDownload:
     """An open partial download, locked to one process. Only its owner can read it until the checksum is verified."""
 
     def __init__(self, path: Path, descriptor: int) -> None:
@@ -81,11 +83,11 @@ def _is_strong(tag: str) -> bool:
 
 
 @contextlib.contextmanager
-def opened_part(path: Path) -> Iterator[Part]:
+def open_partial_download(path: Path) -> Iterator[PartialDownload]:
     """Open or create a partial download. Raises EngineError, also for disk errors inside the context."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        part = Part(path, _opened(path))
+        part = PartialDownload(path, _opened(path))
         try:
             yield part
         except OSError as error:
@@ -112,7 +114,7 @@ def _opened(path: Path) -> int:
     return descriptor
 
 
-def remove_parts(directory: Path, but: Path | None = None) -> None:
+def remove_partial_downloads(directory: Path, but: Path | None = None) -> None:
     """Remove unfinished downloads and copies from a directory, except `but`, which will be resumed."""
     for path in (*directory.glob(".k3s.*.part"), *directory.glob(".k3s.*.part.tag"), directory / ".k3s.new"):
         if but is None or not path.name.startswith(but.name):
@@ -120,7 +122,7 @@ def remove_parts(directory: Path, but: Path | None = None) -> None:
                 path.unlink()
 
 
-def check_room(directory: Path, length: int) -> None:
+def check_disk_space(directory: Path, length: int) -> None:
     """Raise EngineError if the disk has fewer than `length` free bytes."""
     free = shutil.disk_usage(directory).free
     if length > free:

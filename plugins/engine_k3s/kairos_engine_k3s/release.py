@@ -10,6 +10,10 @@ import re
 from dataclasses import dataclass
 from urllib.parse import quote, unquote, urlsplit
 
+from kairos_core import keep_old_names
+
+keep_old_names(__name__)
+
 RELEASES = "https://github.com/k3s-io/k3s/releases/download"
 CHANNELS = "https://update.k3s.io/v1-release/channels"
 STABLE = "stable"
@@ -77,7 +81,7 @@ def parse_channel(answer: str) -> str | None:
     return last if _VERSION.match(last) else None
 
 
-def version_told(output: str) -> str:
+def parse_version(output: str) -> str:
     """Return the version alone from what `k3s --version` prints: `v1.31.4+k3s1 (a562d090)`."""
     return (output.split() or [""])[0]
 
@@ -96,7 +100,7 @@ def checked_channel(value: str) -> str:
     return value
 
 
-def checked_place(value: str) -> str:
+def checked_mirror_url(value: str) -> str:
     """Validate and return a mirror URL. The ValueError omits the URL, which may contain credentials."""
     if "@" in value:  # anywhere: a password may hold a slash, too
         raise ValueError("a URL with a login in it would show in logs; use a mirror that needs none")

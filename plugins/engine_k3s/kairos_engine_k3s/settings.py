@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
 from kairos_core import After, Before, Role, ServiceSettings, Settings, setting
-from kairos_engine_k3s.release import checked_channel, checked_place, checked_version
+from kairos_engine_k3s.release import checked_channel, checked_mirror_url, checked_version
 
 
 def _empty_is_unset(value: Any) -> Any:
@@ -30,10 +30,10 @@ class Install(Settings):
         default="",
         description="the release channel to use if k3s is missing: stable, latest, or a minor version like v1.36",
     )
-    url: Annotated[_Text, After(checked_place)] = setting(
+    url: Annotated[_Text, After(checked_mirror_url)] = setting(
         default="", description="https, http or file URL of a mirror of k3s' releases; default: GitHub"
     )
-    channel_url: Annotated[_Text, After(checked_place)] = setting(
+    channel_url: Annotated[_Text, After(checked_mirror_url)] = setting(
         default="", description="URL of a mirror of k3s' channels; default: update.k3s.io"
     )
 

@@ -11,12 +11,16 @@ from __future__ import annotations
 import json
 from dataclasses import asdict, dataclass
 
+from kairos_core import keep_old_names
+
+keep_old_names(__name__)
+
 _LENGTH = 64
 """Hexadecimal digits of the authority's SHA-256 in a full token: K10<hash>::<user>:<password>."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Memory:
+class TokenState:
     """The tokens of the last `apply`: `given` by the plan, `found` in k3s' file, `written` for the next start of k3s.
 
     `server` is the URL of the server to join. All may be empty. The repr shows nothing: three of the fields are tokens.
@@ -32,7 +36,7 @@ class Memory:
         return json.dumps(asdict(self)) + "\n"
 
     @classmethod
-    def decode(cls, text: str | None) -> Memory:
+    def decode(cls, text: str | None) -> TokenState:
         """Parse the output of `encode`; invalid text gives an empty state."""
         try:
             saved = json.loads(text or "{}")
@@ -52,7 +56,7 @@ def authority(token: str) -> str:
     return digest if token.startswith("K10") and separator and len(digest) == _LENGTH else ""
 
 
-def next_token(given: str, found: str, memory: Memory) -> str:
+def next_token(given: str, found: str, memory: TokenState) -> str:
     """Return the token for the next start; `given` comes from the plan, and `found` from k3s' token file.
 
     The token that changed since the last call wins. If both changed, the file wins, because the plan is only as recent
@@ -65,7 +69,7 @@ def next_token(given: str, found: str, memory: Memory) -> str:
     return memory.written if given == memory.given else given
 
 
-def shared_token(found: str, memory: Memory) -> str:
+def shared_token(found: str, memory: TokenState) -> str:
     """Return the join token to give to other nodes; `found` is the one in k3s' token file.
 
     If a peer has sent a newer token, return that one, so that it survives the loss of the master that rotated it.

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from kairos_engine_k3s.airgap import copy_images, copy_verified, images_in, program_in
-from kairos_engine_k3s.binary import UnfitError
+from kairos_engine_k3s.binary import InvalidReleaseError
 from kairos_engine_k3s.launch import HOME
 from kairos_engine_k3s.release import assets_of
 
@@ -83,7 +83,7 @@ def test_a_file_without_a_checksum_is_copied_unverified(release: Path, draft: Pa
 
 def test_a_checksum_mismatch_is_rejected_and_the_copy_is_deleted(release: Path, draft: Path) -> None:
     add_sum(release, "k3s", "0" * 64)
-    with pytest.raises(UnfitError, match=r"k3s is damaged: .*sha256sum-amd64\.txt beside it says 000"):
+    with pytest.raises(InvalidReleaseError, match=r"k3s is damaged: .*sha256sum-amd64\.txt beside it says 000"):
         copy(release / "k3s", draft)
     assert not draft.exists()
 
@@ -145,7 +145,7 @@ def test_an_image_archive_from_the_administrator_is_not_overwritten(release: Pat
 def test_a_damaged_image_archive_is_rejected(release: Path, tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path / "root")
     add_sum(release, IMAGES, "0" * 64)
-    with pytest.raises(UnfitError, match="is damaged"):
+    with pytest.raises(InvalidReleaseError, match="is damaged"):
         install(archived(release, IMAGES, b"images"), disk)
     assert not list((tmp_path / "root").rglob("*.tar*"))
 

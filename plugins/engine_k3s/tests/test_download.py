@@ -17,9 +17,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kairos_engine_k3s import download
-from kairos_engine_k3s.binary import UnfitError
-from kairos_engine_k3s.download import Downloader, Patience
-from kairos_engine_k3s.partial_download import opened_part, remove_parts
+from kairos_engine_k3s.binary import InvalidReleaseError
+from kairos_engine_k3s.download import Downloader, Timeouts
+from kairos_engine_k3s.partial_download import open_partial_download, remove_partial_downloads
 from kairos_engine_k3s.progress import Progress
 
 from kairos_core import EngineError
@@ -46,7 +46,7 @@ def part(tmp_path: Path) -> Path:
 
 def downloader(**timeouts: float) -> Downloader:
     values = {"silence": 5.0, "total": 20.0, **timeouts}
-    return Downloader(threading.Event(), Patience(**values, pauses=(0.0, 0.0)))
+    return Downloader(threading.Event(), Timeouts(**values, pauses=(0.0, 0.0)))
 
 
 def left(part: Path) -> set[str]:
@@ -82,7 +82,7 @@ def test_download_progress_includes_resumed_bytes(releases: Releases, part: Path
     progress = Progress("v1")
     releases.breaks = [100_000, 50_000, 0]
     with pytest.raises(EngineError):
-        Downloader(threading.Event(), Patience(5.0, 20.0, (0.0, 0.0)), progress).file(
+        Downloader(threading.Event(), Timeouts(5.0, 20.0, (0.0, 0.0)), progress).file(
             f"{releases.url}/k3s", part, DIGEST, ADVICE
         )
     assert (progress.done, progress.total) == (150_000, 300_000)
@@ -141,7 +141,7 @@ def test_a_download_resumes_only_if_the_content_range_starts_at_the_partial_size
     answer: str | None, part: Path
 ) -> None:
     begun(part, b"abc")
-    with opened_part(part) as opened:
+    with open_partial_download(part) as opened:
         assert not opened.resume(answer)
         assert opened.resume("bytes 3-9/10")
         assert opened.resume("bytes 3-9/*")
@@ -163,7 +163,7 @@ def test_an_already_complete_partial_download_is_reused(releases: Releases, part
 
 
 def test_a_damaged_file_is_deleted_and_the_error_says_so(releases: Releases, part: Path) -> None:
-    with pytest.raises(UnfitError, match=rf"/k3s is damaged: .*{DIGEST[:8]}.*says {'0' * 64}.*was deleted"):
+    with pytest.raises(InvalidReleaseError, match=rf"/k3s is damaged: .*{DIGEST[:8]}.*says {'0' * 64}.*was deleted"):
         downloader().file(f"{releases.url}/k3s", part, "0" * 64, ADVICE)
     assert left(part) == set()
     assert len(releases.asked_for("/k3s")) == 1
@@ -171,7 +171,7 @@ def test_a_damaged_file_is_deleted_and_the_error_says_so(releases: Releases, par
 
 def test_a_damaged_file_from_an_unstable_server_is_not_retried_forever(releases: Releases, part: Path) -> None:
     releases.breaks = [1000, 300_000, 1000, 300_000]
-    with pytest.raises(UnfitError, match="is damaged"):
+    with pytest.raises(InvalidReleaseError, match="is damaged"):
         downloader().file(f"{releases.url}/k3s", part, "0" * 64, ADVICE)
     assert left(part) == set()
 
@@ -318,7 +318,7 @@ def test_a_download_is_refused_if_disk_space_is_insufficient(
 
 
 def test_two_processes_cannot_write_the_same_partial_download(releases: Releases, part: Path) -> None:
-    with opened_part(part), pytest.raises(EngineError, match="another process writes"):
+    with open_partial_download(part), pytest.raises(EngineError, match="another process writes"):
         downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
 
 
@@ -377,7 +377,7 @@ def test_partial_downloads_of_other_versions_are_deleted(part: Path) -> None:
     begun(part, b"some", '"one"')
     for name in (".k3s.v1.30.0+k3s1.part", ".k3s.v1.30.0+k3s1.part.tag", ".k3s.new", "k3s"):
         part.with_name(name).write_text("")
-    remove_parts(part.parent, but=part)
+    remove_partial_downloads(part.parent, but=part)
     assert left(part) == {part.name, f"{part.name}.tag", "k3s"}
-    remove_parts(part.parent)
+    remove_partial_downloads(part.parent)
     assert left(part) == {"k3s"}

@@ -38,7 +38,7 @@ def releases(monkeypatch: pytest.MonkeyPatch) -> Iterator[Releases]:
     for name in ("http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(platform, "machine", lambda: "x86_64")
-    monkeypatch.setattr(download, "Patience", lambda: Patience(pauses=(0.0,)))
+    monkeypatch.setattr(download, "Timeouts", lambda: Timeouts(pauses=(0.0,)))
     with served() as server:
         for version in (OLD, NEW):
             server.add(version, "k3s", script(version))
@@ -46,7 +46,7 @@ def releases(monkeypatch: pytest.MonkeyPatch) -> Iterator[Releases]:
         yield server
 
 
-Patience = download.Patience
+Timeouts = download.Timeouts
 
 
 def made(disk: Disk, releases: Releases | None = None, **values: Any) -> Installer:

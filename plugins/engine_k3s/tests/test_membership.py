@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.log_patterns import JOURNAL
-from kairos_engine_k3s.membership import way_back
+from kairos_engine_k3s.membership import address_change_advice
 
 LAUNCH = Launch("k3s", ("server", "--node-name=edge-1", "--node-ip=10.0.0.9", "--cluster-init"), {})
 WORDS = "k3s says: Failed to test data store connection: this server is a not a member of the etcd cluster. "
@@ -15,7 +15,7 @@ WORDS = "k3s says: Failed to test data store connection: this server is a not a 
 def test_a_single_master_with_a_new_address_is_advised_to_reset_the_cluster(label: str) -> None:
     words = WORDS.replace("data store", label)
     found = "Found [edge-1-0a1b2c3d=https://10.0.0.5:2380], expect: edge-1-0a1b2c3d=https://10.0.0.9:2380"
-    advice = way_back(words + found, LAUNCH)
+    advice = address_change_advice(words + found, LAUNCH)
     assert "its old address 10.0.0.5, and now it has 10.0.0.9" in advice
     command = "k3s server --cluster-reset --node-name=edge-1 --node-ip=10.0.0.9"
     assert advice.endswith(f"run: kairos engine stop; {command}; kairos engine start")
@@ -25,7 +25,7 @@ def test_a_single_master_with_a_new_address_is_advised_to_reset_the_cluster(labe
 def test_the_reset_command_includes_a_custom_data_directory() -> None:
     launch = Launch("k3s", ("server", "--data-dir=/srv/k3s", "--node-ip=10.0.0.9"), {})
     found = "Found [a-0a=https://10.0.0.5:2380], expect: a-0a=https://10.0.0.9:2380"
-    assert "--cluster-reset --data-dir=/srv/k3s --node-ip=10.0.0.9;" in way_back(WORDS + found, launch)
+    assert "--cluster-reset --data-dir=/srv/k3s --node-ip=10.0.0.9;" in address_change_advice(WORDS + found, launch)
 
 
 def test_one_of_several_masters_is_advised_to_rejoin_and_never_to_reset() -> None:
@@ -33,7 +33,7 @@ def test_one_of_several_masters_is_advised_to_rejoin_and_never_to_reset() -> Non
         "Found [edge-2-99=https://10.0.0.6:2380 edge-1-0a=https://[fd00::5]:2380 edge-3-77=https://10.0.0.7:2380], "
         "expect: edge-1-0a=https://[fd00::9]:2380"
     )
-    advice = way_back(WORDS + found, LAUNCH)
+    advice = address_change_advice(WORDS + found, LAUNCH)
     assert "its old address fd00::5, and now it has fd00::9" in advice
     assert "kubectl delete node edge-1;" in advice
     assert "reset" not in advice
@@ -42,17 +42,17 @@ def test_one_of_several_masters_is_advised_to_rejoin_and_never_to_reset() -> Non
 
 def test_a_master_missing_from_the_member_list_is_reported_as_no_longer_a_member() -> None:
     found = "Found [edge-2-99=https://10.0.0.6:2380], expect: edge-1-0a=https://10.0.0.9:2380"
-    assert "no longer a member" in way_back(WORDS + found, LAUNCH)
+    assert "no longer a member" in address_change_advice(WORDS + found, LAUNCH)
 
 
 @pytest.mark.parametrize("text", ["", "k3s says: 401 Unauthorized", WORDS, WORDS + "Found [], expect: nothing"])
 def test_other_errors_get_no_etcd_address_advice(text: str) -> None:
-    assert way_back(text, LAUNCH) == ""
+    assert address_change_advice(text, LAUNCH) == ""
 
 
 @pytest.mark.parametrize("url", ["https://[", "nonsense", "=", "https://10.0.0.5:99999999"])
 def test_a_malformed_member_list_raises_no_exception(url: str) -> None:
-    assert isinstance(way_back(f"{WORDS}Found [a={url}], expect: a={url}", LAUNCH), str)
+    assert isinstance(address_change_advice(f"{WORDS}Found [a={url}], expect: a={url}", LAUNCH), str)
 
 
 def test_an_etcd_address_mismatch_is_a_permanent_error() -> None:

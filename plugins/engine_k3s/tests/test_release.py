@@ -8,11 +8,11 @@ from kairos_engine_k3s.release import (
     assets_of,
     channel_url,
     checked_channel,
-    checked_place,
+    checked_mirror_url,
     checked_version,
     parse_channel,
     parse_sums,
-    version_told,
+    parse_version,
 )
 from kairos_engine_k3s.settings import Install
 from pydantic import ValidationError
@@ -75,8 +75,8 @@ def test_a_channel_response_without_a_version_parses_to_none(answer: str) -> Non
 
 
 def test_the_version_is_extracted_without_the_commit_hash() -> None:
-    assert version_told("v1.31.4+k3s1 (a562d090)") == "v1.31.4+k3s1"
-    assert version_told("") == ""
+    assert parse_version("v1.31.4+k3s1 (a562d090)") == "v1.31.4+k3s1"
+    assert parse_version("") == ""
 
 
 @pytest.mark.parametrize("version", ["", "v1.31.4+k3s1", "v1.29.1-rc2+k3s1", "v1.31.4+k3s1-custom"])
@@ -102,7 +102,7 @@ def test_a_channel_is_one_word() -> None:
     "place", ["https://mirror.example:8443/k3s", "http://10.0.0.1", "file:///mnt/usb/k3s", "file://localhost/mnt", ""]
 )
 def test_a_mirror_is_reached_by_https_http_or_file(place: str) -> None:
-    assert checked_place(place) == place
+    assert checked_mirror_url(place) == place
 
 
 @pytest.mark.parametrize(
@@ -111,12 +111,12 @@ def test_a_mirror_is_reached_by_https_http_or_file(place: str) -> None:
 )
 def test_unsupported_mirror_urls_are_rejected(place: str) -> None:
     with pytest.raises(ValueError, match="expected an https, http or file URL"):
-        checked_place(place)
+        checked_mirror_url(place)
 
 
 def test_a_login_in_a_url_is_refused_and_not_shown() -> None:
     with pytest.raises(ValueError, match="login") as caught:
-        checked_place("https://me:hidden-word@mirror.example")
+        checked_mirror_url("https://me:hidden-word@mirror.example")
     assert "hidden-word" not in str(caught.value)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from kairos_engine_k3s.tokens import Memory, authority, next_token, password, shared_token
+from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
 
 HASH, OTHER = "a" * 64, "b" * 64
 
@@ -21,46 +21,46 @@ def test_a_token_splits_into_a_password_and_an_optional_ca_hash() -> None:
 @pytest.mark.parametrize(
     ("given", "found", "memory", "token"),
     [
-        ("", full("T0"), Memory(), ""),  # no token in the plan: k3s reads its own
-        ("T0", "", Memory(), "T0"),  # the first start
-        ("T0", full("T0"), Memory("T0", "", "T0"), "T0"),  # an agent that starts again
-        ("T0", full("T1"), Memory("T0", full("T0"), "T0"), full("T1")),  # rotated here
-        ("T0", full("T1"), Memory("T0", full("T1"), full("T1")), full("T1")),  # the plan is still outdated
-        (full("T1"), full("T1"), Memory("T0", full("T1"), full("T1")), full("T1")),  # the plan has caught up
-        (full("T1"), full("T0"), Memory("T0", full("T0"), "T0"), full("T1")),  # rotated elsewhere
-        (full("T1"), full("T0"), Memory("T0", "", "T0"), full("T1")),
-        (full("T1"), full("T0"), Memory(full("T1"), full("T0"), full("T1")), full("T1")),  # not yet started with it
-        (full("T1"), full("T1"), Memory(full("T1"), full("T0"), full("T1")), full("T1")),  # started with it
-        (full("T1"), full("T2"), Memory(full("T1"), full("T1"), full("T1")), full("T2")),
-        (full("T2"), full("T0"), Memory(full("T1"), full("T0"), full("T1")), full("T2")),
-        (full("T0", OTHER), full("T0"), Memory(full("T0"), full("T0"), full("T0")), full("T0", OTHER)),
-        (full("T0"), "", Memory("", "", ""), full("T0")),
+        ("", full("T0"), TokenState(), ""),  # no token in the plan: k3s reads its own
+        ("T0", "", TokenState(), "T0"),  # the first start
+        ("T0", full("T0"), TokenState("T0", "", "T0"), "T0"),  # an agent that starts again
+        ("T0", full("T1"), TokenState("T0", full("T0"), "T0"), full("T1")),  # rotated here
+        ("T0", full("T1"), TokenState("T0", full("T1"), full("T1")), full("T1")),  # the plan is still outdated
+        (full("T1"), full("T1"), TokenState("T0", full("T1"), full("T1")), full("T1")),  # the plan has caught up
+        (full("T1"), full("T0"), TokenState("T0", full("T0"), "T0"), full("T1")),  # rotated elsewhere
+        (full("T1"), full("T0"), TokenState("T0", "", "T0"), full("T1")),
+        (full("T1"), full("T0"), TokenState(full("T1"), full("T0"), full("T1")), full("T1")),  # not yet started with it
+        (full("T1"), full("T1"), TokenState(full("T1"), full("T0"), full("T1")), full("T1")),  # started with it
+        (full("T1"), full("T2"), TokenState(full("T1"), full("T1"), full("T1")), full("T2")),
+        (full("T2"), full("T0"), TokenState(full("T1"), full("T0"), full("T1")), full("T2")),
+        (full("T0", OTHER), full("T0"), TokenState(full("T0"), full("T0"), full("T0")), full("T0", OTHER)),
+        (full("T0"), "", TokenState("", "", ""), full("T0")),
     ],
 )
-def test_the_most_recently_changed_token_wins(given: str, found: str, memory: Memory, token: str) -> None:
+def test_the_most_recently_changed_token_wins(given: str, found: str, memory: TokenState, token: str) -> None:
     assert next_token(given, found, memory) == token
 
 
 @pytest.mark.parametrize(
     ("found", "memory", "token"),
     [
-        (full("T0"), Memory(), full("T0")),
-        (full("T0"), Memory("T0", full("T0"), "T0"), full("T0")),
-        (full("T0"), Memory(full("T1"), full("T0"), full("T1")), full("T1")),  # received, not yet in use
-        (full("T2"), Memory(full("T1"), full("T0"), full("T1")), full("T2")),  # rotated here meanwhile
-        (full("T0"), Memory("T1", full("T0"), "T1"), full("T0")),  # no CA hash, so it cannot be verified
+        (full("T0"), TokenState(), full("T0")),
+        (full("T0"), TokenState("T0", full("T0"), "T0"), full("T0")),
+        (full("T0"), TokenState(full("T1"), full("T0"), full("T1")), full("T1")),  # received, not yet in use
+        (full("T2"), TokenState(full("T1"), full("T0"), full("T1")), full("T2")),  # rotated here meanwhile
+        (full("T0"), TokenState("T1", full("T0"), "T1"), full("T0")),  # no CA hash, so it cannot be verified
     ],
 )
-def test_other_nodes_get_the_token_of_the_next_start(found: str, memory: Memory, token: str) -> None:
+def test_other_nodes_get_the_token_of_the_next_start(found: str, memory: TokenState, token: str) -> None:
     assert shared_token(found, memory) == token
 
 
 def test_the_token_state_round_trips_and_a_damaged_one_is_empty() -> None:
-    memory = Memory("a", "b", "c", "d")
-    assert Memory.decode(memory.encode()) == memory
+    memory = TokenState("a", "b", "c", "d")
+    assert TokenState.decode(memory.encode()) == memory
     for damaged in (None, "", "{", "[]", "{}", '{"given": "a"}', "null"):
-        assert Memory.decode(damaged) == Memory()
+        assert TokenState.decode(damaged) == TokenState()
 
 
 def test_the_token_state_repr_shows_no_token() -> None:
-    assert "hush" not in repr(Memory("hush-1", "hush-2", "hush-3", "https://hush:6443"))
+    assert "hush" not in repr(TokenState("hush-1", "hush-2", "hush-3", "https://hush:6443"))

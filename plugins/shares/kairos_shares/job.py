@@ -28,11 +28,11 @@ class Shares(Job):
     async def run(self, host: JobHost) -> None:
         if not (host.state_directory / MARK).exists():
             await _until_needed(host)
-        from kairos_shares.rounds import Rounds  # noqa: PLC0415 - most nodes never need it
+        from kairos_shares.sync import ShareSync  # noqa: PLC0415 - most nodes never need it
 
-        rounds = Rounds(host, self._pool)
+        sync = ShareSync(host, self._pool)
         while True:
-            self._report(await rounds.run())
+            self._report(await sync.run())
             await asyncio.sleep(INTERVAL)
 
     def examine(self) -> Sequence[Finding]:

@@ -18,7 +18,7 @@ RESYNC = 30.0
 """Seconds between full resyncs, which restore modified or deleted objects. Each costs three API requests."""
 
 
-class Rounds:
+class ShareSync:
     """Syncs shared Services on one master, and keeps the state between syncs."""
 
     def __init__(self, host: JobHost, pool: IPv4Network) -> None:

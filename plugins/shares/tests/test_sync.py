@@ -7,7 +7,7 @@ from dataclasses import replace
 from ipaddress import IPv4Network
 
 import pytest
-from kairos_shares import Shares, convergence, job, rounds
+from kairos_shares import Shares, convergence, job, sync
 from kairos_shares.manifests import OWNER
 
 from kairos_core import ClusterObjects, Member, PeerId, Role, SecretStr, Severity
@@ -25,7 +25,7 @@ class Master(FakeJobHost):
         self.me = Member(PeerId(bytes([number]) * 32), "m", cluster, str(POOL[number]), Role.MASTER, is_in_vpn=True)
         self.kubeconfig = SecretStr(kubeconfig)
         self.user, self.job = ClusterObjects(kubeconfig, "user"), ClusterObjects(kubeconfig, OWNER)
-        self.rounds = rounds.Rounds(self, POOL)
+        self.sync = sync.ShareSync(self, POOL)
 
     async def service(self, name="db", namespace="default", share="yes", **spec) -> None:
         metadata = {"namespace": namespace, "name": name, "labels": {"kairos.io/share": share}}
@@ -38,7 +38,7 @@ class Master(FakeJobHost):
 
 async def settle(*masters: Master) -> str:
     """Sync once on each master, and return their warnings."""
-    findings = [finding for master in masters for finding in await master.rounds.run()]
+    findings = [finding for master in masters for finding in await master.sync.run()]
     return "\n".join(finding.message for finding in findings if finding.verdict is not Severity.OK)
 
 
@@ -57,7 +57,7 @@ def shop(tmp_path, home):
 
 
 async def test_a_share_is_created_updated_and_deleted_with_its_labelled_service(home, shop, monkeypatch):
-    monkeypatch.setattr(rounds, "RESYNC", 0)
+    monkeypatch.setattr(sync, "RESYNC", 0)
     await home.service()
     assert not await settle(home, shop)
     (entrance,), (service, endpoints) = before = await home.made(), await shop.made()
@@ -81,7 +81,7 @@ async def test_a_share_is_created_updated_and_deleted_with_its_labelled_service(
 
 
 async def test_the_endpoint_slice_that_kubernetes_creates_for_the_node_port_service_is_kept(home, monkeypatch):
-    monkeypatch.setattr(rounds, "RESYNC", 0)
+    monkeypatch.setattr(sync, "RESYNC", 0)
     await home.service()
     await settle(home)
     (entrance,) = await home.made()
@@ -114,7 +114,7 @@ async def test_an_object_not_managed_by_kairos_is_never_changed_deleted_or_given
 
 @pytest.mark.parametrize(("name", "limit"), [("com", 32), ("io", 32), ("home", 0)])
 async def test_a_namespace_like_a_domain_or_over_the_limit_needs_an_administrator(home, shop, monkeypatch, name, limit):
-    monkeypatch.setattr(rounds, "RESYNC", 0)
+    monkeypatch.setattr(sync, "RESYNC", 0)
     monkeypatch.setattr(convergence, "MAX_CLUSTERS", limit)
     home.me = shop.others[0] = replace(home.me, cluster=name)
     await home.service()
@@ -162,7 +162,7 @@ async def test_a_share_survives_its_masters_outage_and_another_master_can_withdr
 async def test_the_job_is_idle_without_another_cluster_unless_it_must_clean_up(home, shop, monkeypatch):
     monkeypatch.setattr(job, "INTERVAL", 0.01)
 
-    async def first_round(shares: Shares) -> None:
+    async def first_sync(shares: Shares) -> None:
         while not shares.examine():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
 
@@ -174,11 +174,11 @@ async def test_the_job_is_idle_without_another_cluster_unless_it_must_clean_up(h
         assert not (shop.state_directory / job.MARK).exists()
         shop.others = [home.me]
         shop.wake()
-        await first_round(shares)
+        await first_sync(shares)
     assert await shop.made()
     shop.others = []
     async with running(shares := Shares(), shop):
-        await first_round(shares)
+        await first_sync(shares)
     assert not await shop.made()
 
 
