@@ -110,7 +110,7 @@ class Launch:
 
     @property
     def definition(self) -> Service:
-        """The service as the supervisor runs it."""
+
         return Service(
             self.service,
             self.arguments,
@@ -161,10 +161,7 @@ def launch_of(
 
 
 def launch_on(disk: Disk) -> Launch | None:
-    """Rebuild the launch from the saved state, as far as `status` needs it; None if no service was started.
-
-    Raises EngineError.
-    """
+    """Rebuild what `status` needs of the launch from saved state; None if never started. Raises EngineError."""
     state = disk.state()
     if not state.service:
         return None
@@ -193,7 +190,7 @@ def arguments_of(plan: NodePlan, block: ServiceSettings) -> tuple[str, ...]:
 
 
 def service_of(plan: NodePlan) -> str:
-    """Return the name of the service that runs a plan."""
+
     return f"k0s{_role(plan)}"
 
 

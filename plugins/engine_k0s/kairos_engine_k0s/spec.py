@@ -1,7 +1,4 @@
-"""The values of k0s.yaml that Kairos itself needs: ports, storage and networks. Pure.
-
-Source: docs.k0sproject.io, pages configuration and networking.
-"""
+"""The ports, storage and networks in k0s.yaml. Pure. Source: docs.k0sproject.io, configuration and networking."""
 
 from __future__ import annotations
 

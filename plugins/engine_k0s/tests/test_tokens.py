@@ -58,7 +58,7 @@ def test_equal_tokens_give_equal_files_at_any_time(make_token: Make, monkeypatch
         ("K10f00d::server:secret", "not a k0s token"),
         ("AAAA", "not gzipped"),
         (base64.b64encode(gzip.compress(b"secret: [", mtime=0)).decode(), "not YAML"),
-        (base64.b64encode(gzip.compress(b"clusters: 1", mtime=0)).decode(), "no kubeconfig"),
+        (base64.b64encode(gzip.compress(b"clusters: 1", mtime=0)).decode(), "not a kubeconfig"),
         (base64.b64encode(gzip.compress(b"a" * MAX_TOKEN * 20, mtime=0)).decode(), "larger than"),
         (base64.b64encode(gzip.compress(b"\xff\xfe", mtime=0)).decode(), "not a kubeconfig"),
     ],

@@ -42,10 +42,7 @@ def find_program(root: Path) -> str | None:
 
 
 async def program_version(program: str) -> str:
-    """Return the version that `k3s --version` prints. Raises EngineError.
-
-    The first line is `NAME version v1.35.1+k3s1 (c5b15879)`, where NAME is the current file name.
-    """
+    """Return the version from `k3s --version`: `FILE_NAME version v1.35.1+k3s1 (c5b15879)`. Raises EngineError."""
     _, output = await run_program(program, "--version", timeout=VERSION_TIMEOUT)
     return _version_in(output) or "unknown"
 

@@ -34,7 +34,6 @@ def read_configuration(disk: Disk, block: ServiceSettings) -> tuple[Argument, ..
 
 
 def merged_flags(files: Iterable[Mapping[str, Any]]) -> tuple[Argument, ...]:
-    """Return the keys of all files as flags."""
     merged: dict[str, list[Any]] = {}
     for file in files:
         for key, value in file.items():

@@ -191,10 +191,7 @@ class K3sEngine(Engine):
         return *found, *advice, examine_launches(self._root, launches)
 
     def _launch_of(self, plan: NodePlan, *, is_preview: bool = False) -> Launch:
-        """Return the launch for a plan, with k3s' own configuration file and the node's addresses. Raises EngineError.
-
-        In a preview the interface may not exist yet.
-        """
+        """Return a plan's launch with config.yaml applied. A preview needs no interface. Raises EngineError."""
         place = plan.attachment
         configured = read_configuration(self._disk, block_of(plan, self._server, self._agent))
         ipv6 = stable_ipv6(self._disk, place.interface, place.endpoint)

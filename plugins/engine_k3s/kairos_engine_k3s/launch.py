@@ -132,7 +132,7 @@ class Launch:
 
     @property
     def definition(self) -> Service:
-        """The service as the supervisor runs it."""
+
         return Service(
             self.service,
             self.arguments,
@@ -204,10 +204,7 @@ def launch_of(
     *,
     ipv6: str | None = None,
 ) -> Launch:
-    """Return the launch for a plan; `configured` are the flags of k3s' own file, `ipv6` is the node's IPv6 address.
-
-    Raises EngineError for a plan that cannot run.
-    """
+    """Return a plan's launch, given the flags from config.yaml and the node's IPv6 address. Raises EngineError."""
     plan.check()
     ours = without_overridden(our_arguments(plan, server), configured)
     secrets = _datastore(plan)
@@ -243,10 +240,7 @@ def launch_of(
 
 
 def launch_on(disk: Disk) -> Launch | None:
-    """Rebuild the launch from the saved state, as far as `status` needs it; None if no service was started.
-
-    Raises EngineError.
-    """
+    """Rebuild what `status` needs of the launch from saved state; None if never started. Raises EngineError."""
     state = disk.state()
     if not state.service:
         return None

@@ -22,10 +22,7 @@ EMPTY = "# Emptied by Kairos: so k3s deletes what it deployed from here, which i
 def manifest_files(
     plan: NodePlan, data_directory: str, api_port: int, kubeconfig: str = Manifest.DEFAULT_KUBECONFIG
 ) -> tuple[File, ...]:
-    """Return the networks' manifests as files in k3s' auto-deploy directory or its static pod directory.
-
-    Raises EngineError for a name that k3s does not read.
-    """
+    """Return the networks' manifests as auto-deploy or static pod files. Raises EngineError for an invalid name."""
     files = []
     for manifest in plan.attachment.manifests if plan.role.is_master else ():
         if "/" in manifest.name or not manifest.name.endswith((".yaml", ".yml", ".json")):
@@ -40,10 +37,7 @@ def manifest_files(
 
 
 def emptied_files(made: Iterable[str], wanted: Iterable[File], data_directory: str) -> tuple[File, ...]:
-    """Return empty files to replace obsolete manifests; `made` are the paths in the saved state.
-
-    Static pods need none: the kubelet stops them when their file is deleted.
-    """
+    """Return empty files for the obsolete manifests in `made`. Static pods need none: deleting the file stops them."""
     kept = {file.path for file in wanted}
     directory = f"{data_directory}/{_DEPLOYED}/"
     return tuple(File(path, EMPTY) for path in made if path.startswith(directory) and path not in kept)

@@ -20,10 +20,7 @@ _PAGE = "docs/how-to/new-address.md"
 
 
 def address_change_advice(complaint: str, launch: Launch) -> str:
-    """Return the suggested fix if k3s reports that etcd has its old address; otherwise "".
-
-    The text is short because a status is truncated after 256 characters.
-    """
+    """Return the fix if k3s reports that etcd has its old address, or "". It must fit a 256-character status."""
     match = _NOT_A_MEMBER.search(complaint)
     if match is None:
         return ""

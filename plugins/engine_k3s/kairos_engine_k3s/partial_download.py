@@ -58,7 +58,6 @@ class PartialDownload:
             view = view[written:]
 
     def digest(self) -> str:
-        """Return the SHA-256 of the bytes on the disk."""
         self._file.seek(0)
         return hashlib.file_digest(self._file, "sha256").hexdigest()
 

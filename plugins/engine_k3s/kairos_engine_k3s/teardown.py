@@ -56,10 +56,7 @@ async def _remove_pods(root: Path, data: Path) -> None:
 
 
 def _kill_containers(data: Path) -> None:
-    """Kill the container shims that run from our data directory, and all their descendants.
-
-    Parents are killed first, so that they cannot restart their children.
-    """
+    """Kill our container shims and their descendants, parents first so that they cannot restart their children."""
     doomed = [pid for pid in _processes() if _is_shim(pid, data)]
     families = {pid: _parent(pid) for pid in _processes()}
     while children := {pid for pid, parent in families.items() if parent in doomed}.difference(doomed):

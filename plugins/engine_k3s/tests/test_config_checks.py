@@ -83,7 +83,7 @@ def test_an_embedded_registry_needs_a_list_of_registries(tmp_path: Path) -> None
 def test_overriding_keys_in_config_yaml_are_reported_without_their_values(tmp_path: Path) -> None:
     launch = launched(role=Role.MASTER, token="hidden", debug=True)
     found = findings(tmp_path, launch)["k3s' own file"]
-    assert "config.yaml sets token: " in found
+    assert "config.yaml sets token, " in found
     assert "hidden" not in found
 
 
@@ -92,7 +92,7 @@ def test_cgroup_v1_is_an_error_for_k3s_versions_that_reject_it(tmp_path: Path) -
     [found] = advise(tmp_path, [launched(role=Role.MASTER)], lambda: "v1.35.1+k3s1 (c5b15879)")
     assert (found.check, found.verdict) == ("cgroup v1", Severity.WRONG)
     assert findings(tmp_path, launched(role=Role.MASTER), "v1.34.3+k3s1") == {}
-    assert findings(tmp_path, launched(role=Role.MASTER), "stand-in v1.0") == {}
+    assert findings(tmp_path, launched(role=Role.MASTER), "unknown v1.0") == {}
     assert findings(tmp_path, launched("--kubelet-arg=fail-cgroupv1=false", role=Role.MASTER)) == {}
     (tmp_path / "sys/fs/cgroup/cgroup.controllers").touch()
     assert findings(tmp_path, launched(role=Role.MASTER)) == {}

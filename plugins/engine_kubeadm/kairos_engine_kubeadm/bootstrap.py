@@ -39,7 +39,6 @@ class Bootstrap:
             ) from None
 
     def save(self, record: Membership) -> None:
-        """Save the membership record."""
         self._disk.write(File(_RECORD, record.encode()))
 
     def next_action(self, plan: NodePlan, secrets: JoinSecrets) -> Action:
@@ -75,13 +74,11 @@ class Bootstrap:
         )
 
     async def init(self, plan: NodePlan, secrets: JoinSecrets) -> None:
-        """Create the cluster."""
         await self._write_init_config(plan, secrets)
         await run_kubeadm(self._disk, "init", _CONFIG, "--skip-token-print", "--skip-certificate-key-print")
         self._finish()
 
     async def join(self, plan: NodePlan, secrets: JoinSecrets) -> None:
-        """Join the cluster."""
         record = self.record()
         secrets = replace(secrets, ca_hash=record.ca_hash) if record else secrets
         self._disk.write(File(paths.KUBEADM_CONFIG, join_config(plan, self._settings, secrets)))

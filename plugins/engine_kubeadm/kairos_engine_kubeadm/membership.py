@@ -26,7 +26,6 @@ class Membership:
     is_complete: bool = False
 
     def encode(self) -> str:
-        """Return the record as JSON."""
         return json.dumps(asdict(self), indent=1) + "\n"
 
     @classmethod

@@ -28,10 +28,7 @@ SECRETS = re.compile(r"\b[a-z0-9]{6}\.[a-z0-9]{16}\b|(?<![:0-9a-f])[0-9a-f]{64}\
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinSecrets:
-    """What a node needs to create or join a cluster.
-
-    `ca_hash` is empty until the cluster has a certificate authority. Only masters have `secret`.
-    """
+    """The secrets to create or join a cluster. `ca_hash` is empty until the CA exists; only masters have `secret`."""
 
     bootstrap_token: str = field(repr=False)
     ca_hash: str = ""
@@ -39,7 +36,6 @@ class JoinSecrets:
 
     @classmethod
     def of_master(cls, secret: str, ca_hash: str = "") -> JoinSecrets:
-        """Return the secrets of a master."""
         return cls(bootstrap_token=_bootstrap_token(secret, "masters"), ca_hash=ca_hash, secret=secret)
 
     @classmethod
@@ -72,11 +68,9 @@ class JoinSecrets:
         return _bootstrap_token(self.secret, f"workers {revocations}")
 
     def master_token(self) -> SecretStr:
-        """Return the join token for masters."""
         return SecretStr(f"{_PREFIX}master:{self.ca_hash}:{self.secret}")
 
     def worker_token(self, revocations: int) -> SecretStr:
-        """Return the join token for workers."""
         return SecretStr(f"{_PREFIX}worker:{self.ca_hash}:{self.worker_bootstrap_token(revocations)}")
 
 

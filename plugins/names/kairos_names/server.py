@@ -21,8 +21,7 @@ MAX_QUERY = 1232
 """Maximum bytes of a query. One question needs at most 271; the rest is for options."""
 
 MAX_PENDING = 64
-"""Maximum concurrent UDP queries, and TCP connections. A higher value tolerates a slower upstream; each uses a socket.
-"""
+"""Maximum concurrent UDP queries, and TCP connections. More tolerate a slower upstream, but each uses a socket."""
 
 CONNECTION_TIME = 10.0
 """Maximum lifetime of a TCP connection, in seconds. Idle clients can block others for this long."""
