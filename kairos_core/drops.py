@@ -4,38 +4,38 @@ from enum import StrEnum
 
 
 class Drop(StrEnum):
-    """The reason why a datagram, an entry or a stream of a peer was refused."""
+    """The reason why a peer's datagram, entry or stream was dropped."""
 
     # datagrams and blocks
     TRUNCATED = "truncated"  # shorter than its format needs
     OVERSIZED = "oversized"  # longer than its limit
-    VERSION = "version"  # a format version we do not speak
-    UNKNOWN_KEY = "unknown_key"  # sealed under no accepted key: a stranger, or a clock far off
+    VERSION = "version"  # an unsupported format version
+    UNKNOWN_KEY = "unknown_key"  # not encrypted with an accepted key: a non-member, or a very wrong clock
     UNSEAL = "unseal"  # authentication failed: altered or forged
-    REPLAYED = "replayed"  # this very datagram came before
-    MALFORMED = "malformed"  # authentic, but not of the format
-    UNKNOWN_KIND = "unknown_kind"  # authentic, of a kind we do not know
-    UNKNOWN_SENDER = "unknown_sender"  # authentic, from a peer we have not met yet
+    REPLAYED = "replayed"  # the same datagram was already received
+    MALFORMED = "malformed"  # authentic, but in the wrong format
+    UNKNOWN_KIND = "unknown_kind"  # authentic, but of an unknown message type
+    UNKNOWN_SENDER = "unknown_sender"  # authentic, but from a peer that is not known yet
     LOOPED = "looped"  # our own message came back
-    REVOKED = "revoked"  # from a machine that the operator has revoked
+    REVOKED = "revoked"  # from a revoked machine
     BAD_NEWS = "bad_news"  # a membership update with an incarnation that the peer cannot have reached
-    BAD_SKETCH = "bad_sketch"  # cells of a sketch that are of no set: a peer that lies
-    GREEDY = "greedy"  # asks for more than we answer at a time
-    UNHANDLED = "unhandled"  # a discovery failed with it; the first time is in the log
+    BAD_SKETCH = "bad_sketch"  # sketch cells that no set could produce
+    GREEDY = "greedy"  # the peer's requests exceed a size or rate limit
+    UNHANDLED = "unhandled"  # a discovery plugin failed to handle it; the first failure is logged
     # entries
     NOT_CANONICAL = "not_canonical"  # an entry with more than one encoding
     BAD_SIGNATURE = "bad_signature"  # not signed by its author
-    SHUNNED = "shunned"  # from a peer or address on the blocklist: it has just sent many forged entries
+    SHUNNED = "shunned"  # from a peer or address that is blocklisted for sending many forged entries
     FORGED_AUTHOR = "forged_author"  # the bucket does not let this author write this key
     EXPIRED = "expired"  # older than its lease
     AHEAD = "ahead"  # signed by a clock too far ahead of ours
-    STALE = "stale"  # we hold a newer one: normal in gossip
-    TOO_FAST = "too_fast"  # its author writes faster than we take
+    STALE = "stale"  # a newer entry exists: normal in gossip
+    TOO_FAST = "too_fast"  # its author exceeds the write rate limit
     LEDGER_FULL = "ledger_full"  # over a limit of the ledger
-    BAD_CARGO = "bad_cargo"  # carried for an author who did not write it, or not to be carried at all
+    BAD_CARGO = "bad_cargo"  # a republished entry that is forged or not persistent
     BAD_ORDER = "bad_order"  # an order that the operator's key did not sign for this network
     # streams
-    STRANGER = "stranger"  # TLS with a certificate of no accepted network key
-    BAD_HELLO = "bad_hello"  # the first message was not a greeting we understand
+    STRANGER = "stranger"  # a TLS certificate that matches no accepted network key
+    BAD_HELLO = "bad_hello"  # the first message was not a valid hello
     SLOW_PEER = "slow_peer"  # did not finish in time
-    TOO_MANY_SESSIONS = "too_many_sessions"  # more at once than we answer, or than we dial
+    TOO_MANY_SESSIONS = "too_many_sessions"  # over the limit of concurrent incoming or outgoing sessions

@@ -1,35 +1,35 @@
-"""Every error that Kairos raises on purpose.
+"""The exceptions that Kairos raises deliberately.
 
     KairosError
-    ├── ConfigError      the operator's file, flag or token is wrong
-    ├── PluginError      a plugin is missing, broken, or named twice
-    ├── ProtocolError    a peer's bytes break the rules: counted, never fatal
-    ├── TransportError   a peer cannot be reached, or left
+    ├── ConfigError      a config file, flag or token is invalid
+    ├── PluginError      a plugin is missing, broken, or registers a duplicate name
+    ├── ProtocolError    a peer sent invalid data: counted, never fatal
+    ├── TransportError   a peer is unreachable or disconnected
     ├── StoreError       the ledger cannot be read or written on this disk
-    ├── NetworkError     an interface, address or route cannot be made
-    ├── EngineError      Kubernetes cannot be installed, started or asked
+    ├── NetworkError     an interface, address or route cannot be created
+    ├── EngineError      Kubernetes cannot be installed, started or queried
     ├── ServiceError     the agent's service cannot be installed, started or removed
-    └── ControlError     a command cannot be carried out by the running agent
+    └── ControlError     the running agent cannot carry out a command
 
-A message says what happened (with the value), why or what was expected, and what to do next. No message
-carries a secret. The command line prints it as one line and exits with 1.
+A message says what happened (with the value), why or what was expected, and what to do next. No message contains a
+secret. The command line prints it as one line and exits with 1.
 """
 
 
 class KairosError(Exception):
-    """The base of all errors that Kairos raises on purpose."""
+    """The base class of all errors that Kairos raises deliberately."""
 
 
 class ConfigError(KairosError):
-    """The operator's configuration, flag or token is wrong."""
+    """The configuration, a flag or the token is invalid."""
 
 
 class PluginError(KairosError):
-    """A plugin is missing, broken, or offers a name that another offers too."""
+    """A plugin is missing or broken, or two plugins register the same name."""
 
 
 class ProtocolError(KairosError):
-    """A peer's bytes break the rules.
+    """A peer sent data that violates the protocol.
 
     `drop` is the name under which the drop is counted (see `kairos_core.drops.Drop`).
     """
@@ -40,7 +40,7 @@ class ProtocolError(KairosError):
 
 
 class TransportError(KairosError):
-    """A peer cannot be reached, refused us, or left."""
+    """A peer is unreachable, refused the connection, or disconnected."""
 
 
 class StoreError(KairosError):
@@ -48,7 +48,7 @@ class StoreError(KairosError):
 
 
 class NetworkError(KairosError):
-    """An interface, an address or a route cannot be made."""
+    """An interface, an address or a route cannot be created."""
 
 
 class AddressTakenError(NetworkError):
@@ -56,7 +56,7 @@ class AddressTakenError(NetworkError):
 
 
 class EngineError(KairosError):
-    """Kubernetes cannot be installed, started or asked."""
+    """Kubernetes cannot be installed, started or queried."""
 
 
 class ServiceError(KairosError):

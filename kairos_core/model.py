@@ -12,7 +12,7 @@ from kairos_core.errors import EngineError
 from kairos_core.settings import SecretStr
 
 API_PORT = 6443
-"""The port of the Kubernetes API, through which others join, unless an engine names another."""
+"""The default port of the Kubernetes API, through which nodes join. An engine may use another."""
 
 _Status = TypeVar("_Status")
 
@@ -22,11 +22,11 @@ _LIBP2P_PREFIX = bytes.fromhex("002408011220")
 
 
 class Role(StrEnum):
-    """The role of a node in the Kubernetes cluster. The values are the reference's, so its files keep working."""
+    """The role of a node in the Kubernetes cluster. The values match upstream Kairos, so its files keep working."""
 
     MASTER = "master"  # the only server, or (forced) one that may initialise
     CLUSTER_INIT = "master/clusterinit"  # the first server of an HA control plane
-    HA = "master/ha"  # a further server of an HA control plane
+    HA = "master/ha"  # an additional server of an HA control plane
     WORKER = "worker"
     NONE = "none"  # takes part in the network only
 
@@ -50,7 +50,7 @@ class PeerId:
 
     @classmethod
     def parse(cls, text: str) -> PeerId:
-        """Read `12D3KooW…`. Raises ValueError for anything else."""
+        """Parse `12D3KooW…`. Raises ValueError for anything else."""
         return _parse_peer_id(text)
 
     @property
@@ -93,7 +93,7 @@ def _parse_peer_id(text: str) -> PeerId:
 
 
 DETOURS = "127.77."
-"""The beginning of each address that a discovery may give to a detour: 127.77.0.0/16."""
+"""The prefix of all relayed addresses: 127.77.0.0/16."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -119,7 +119,7 @@ class Address:
 
     @property
     def is_detour(self) -> bool:
-        """Whether this is a local address that leads to a peer through a relay; it means nothing on other machines."""
+        """True for a relayed address: it forwards to a peer through a relay, and is valid only on this machine."""
         return self.host.startswith(DETOURS)
 
     @property
@@ -162,15 +162,15 @@ class Manifest:
 
 @dataclass(frozen=True, slots=True)
 class Attachment:
-    """The attachment of this node to a network: the only data about the network that the engine gets.
+    """This node's attachment to a network: the only network data that the engine receives.
 
-    `interface` and `node_ip` say where Kubernetes binds; `endpoint` is the host under which the control plane
-    is reached (an elastic IP), None for "the address of the master itself"; `manifests` go to masters.
+    Kubernetes binds to `interface` and `node_ip`. `endpoint` is the host of the control plane (an elastic IP), or None
+    for the master's own address. `manifests` are deployed on masters.
 
-    `made` tells an interface from an earlier one with the same name: routes and devices that Kubernetes had on the
-    earlier one are gone, and only a restart makes them again. Empty for an interface that the network did not make.
+    `made` distinguishes the interface from an earlier one with the same name. Kubernetes loses its routes and devices
+    with the old interface, and must restart to recreate them. Empty if the network did not create the interface.
 
-    `carries_pods`: the network routes pods' packets over `interface` itself, once the engine reports `PodNetworks`.
+    `carries_pods`: the network routes pod traffic over `interface` itself, once the engine reports `PodNetworks`.
     """
 
     interface: str | None = None
@@ -202,14 +202,13 @@ class Join:
 
 @dataclass(frozen=True, slots=True)
 class NodePlan:
-    """All that an engine needs to run Kubernetes on this node; equal plans mean nothing to do.
+    """Everything that an engine needs to run Kubernetes on this node. An unchanged plan requires no action.
 
-    `cluster_token` is the secret that the initialising master starts the cluster with (None: the engine makes one).
-    `worker_token` is for masters: the secret with which workers join, and only workers (None: the engine's choice).
-    `join` is None for that master and set for everyone else. `rejoin` is for the initialising master: the URL of
-    another master's API server, once one is up. Should the data be gone when Kubernetes starts again, the master joins
-    there and begins no second cluster. `tls_names` are further names and addresses under which the API server is
-    reached. What the operator overrides is in the engine's own settings.
+    `cluster_token` is the secret with which the first master creates the cluster (None: the engine generates one).
+    `worker_token`, for masters, is the join token that admits only workers (None: the engine decides). `join` is None
+    for the first master and set for all other nodes. `rejoin`, for the first master, is the URL of another master's API
+    server: if the local data is lost, the master joins there instead of creating a second cluster. `tls_names` are
+    additional names and addresses of the API server. The administrator's overrides are in the engine's own settings.
     """
 
     role: Role
@@ -221,21 +220,21 @@ class NodePlan:
     datastore: SecretStr | None = None
     tls_names: tuple[str, ...] = ()
     worker_token: SecretStr | None = None
-    revocations: int = 0  # for masters: when it grows, an engine that can do so replaces the token of workers
+    revocations: int = 0  # for masters: when it increases, the engine rotates the worker token if it can
 
     def check(self) -> None:
-        """Refuse a plan that no engine can run, whatever its settings. Raises EngineError."""
+        """Raise EngineError for a plan that no engine can run, whatever its settings."""
         if self.role is Role.NONE:
             raise EngineError("role 'none' runs no Kubernetes, so there is nothing to apply. Remove the engine.")
         if self.role is Role.CLUSTER_INIT and self.join is not None:
             raise EngineError(
-                f"the plan initialises a cluster and joins {self.join.server} at once. Give the node the role "
-                "master/ha to join, or take the server out of the plan."
+                f"the plan both initialises a cluster and joins {self.join.server}. Give the node the role "
+                "master/ha to join, or remove the server from the plan."
             )
 
 
 class StepKind(StrEnum):
-    """The kinds of settings that an engine makes for a plan."""
+    """The kinds of settings that an engine generates for a plan."""
 
     ARGUMENT = "argument"
     VARIABLE = "variable"
@@ -244,7 +243,7 @@ class StepKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One setting that an engine makes for a plan, and why. It is shown to people: `***` stands for secrets."""
+    """One setting that an engine generates for a plan, and why. Shown to users, with `***` in place of secrets."""
 
     kind: StepKind
     text: str
@@ -268,7 +267,7 @@ class Inbound:
 class Preview:
     """The preview of a plan: the service, its command without the arguments, and all settings of the engine.
 
-    `inbound` are the packets that a firewall must let in, as far as the engine says.
+    `inbound` is the traffic that the engine needs the firewall to allow.
     """
 
     service: str
@@ -287,7 +286,7 @@ class Severity(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `remedy` is a command or an advice; "" where none is needed."""
+    """The result of one check. `verdict` is its severity; `remedy` is a command or advice, or "" if none is needed."""
 
     check: str
     verdict: Severity
@@ -302,19 +301,18 @@ class EngineState(StrEnum):
     STARTING = "starting"
     READY = "ready"
     FAILED = "failed"
-    STOPPED = "stopped"  # somebody has stopped it on purpose
+    STOPPED = "stopped"  # stopped deliberately
 
 
 @dataclass(frozen=True, slots=True)
 class PodNetworks:
-    """The addresses of pods, for a network that can carry their packets between nodes itself.
+    """The pod address ranges, for a network plugin that can route pod traffic between nodes itself.
 
-    `own` are the networks of this node's pods (`10.42.1.0/24`), `ranges` the networks from which every node of the
-    cluster gets its own (`10.42.0.0/16`). `interface` is the one over which Kubernetes sends pods' packets to other
-    nodes. Without any, pods are left to Kubernetes.
+    `own` are this node's pod CIDRs (`10.42.1.0/24`), and `ranges` the cluster CIDRs (`10.42.0.0/16`). `interface` is
+    the interface over which Kubernetes sends pod traffic to other nodes. If these are empty, Kubernetes routes it.
 
-    `has_fallback` says that Kubernetes has a tunnel of its own, such as flannel's VXLAN, which carries pod traffic
-    whenever the network does not. Without one, the network must route pod traffic at once, and must not give it up.
+    `has_fallback` means that Kubernetes has its own tunnel, such as flannel's VXLAN, which carries pod traffic whenever
+    the plugin does not. Without one, the plugin must route pod traffic immediately and must not stop.
     """
 
     interface: str = ""
@@ -327,8 +325,8 @@ class PodNetworks:
 class AddressRange:
     """A range from which Kubernetes assigns addresses, so that no VPN, LAN or elastic IP may overlap it.
 
-    `purpose` is "pods" or "services". `networks` is one prefix, or two with a comma. `setting` says where an operator
-    changes it: "spec.network.podCIDR in k0s.config".
+    `purpose` is "pods" or "services". `networks` is one prefix, or two with a comma. `setting` says where to
+    change it: "spec.network.podCIDR in k0s.config".
     """
 
     purpose: str
@@ -337,10 +335,10 @@ class AddressRange:
 
 
 def _with_first_argument_order(cls: type[_Status]) -> type[_Status]:
-    """Let `EngineStatus` also take `(state, message, join_token, kubeconfig, nodes)`, its first released order.
+    """Let `EngineStatus` also accept `(state, message, join_token, kubeconfig, nodes)`, its first released order.
 
-    There the fifth argument is a sequence, not a secret. With only four, the fourth is the kubeconfig if it looks like
-    one, or if the status is ready and names no other: a ready master always reports its kubeconfig.
+    In that order the fifth argument is a sequence, not a secret. With only four, the fourth is the kubeconfig if it
+    looks like one, or if the state is ready and no kubeconfig keyword is given: a ready master always reports one.
     """
     init = cls.__init__
 
@@ -360,7 +358,7 @@ def _with_first_argument_order(cls: type[_Status]) -> type[_Status]:
 @_with_first_argument_order
 @dataclass(frozen=True, slots=True)
 class EngineStatus:
-    """The report of an engine: its state, one sentence for people, and on a ready master the secrets for other nodes.
+    """An engine's status: its state, a one-sentence message and, on a ready master, the secrets for other nodes.
 
     `worker_token` is the join token of workers where they have one of their own; it grants less than `join_token`.
     `pods` is None while the engine does not know them: the last reported ones stay in effect. An empty `PodNetworks`
@@ -373,19 +371,19 @@ class EngineStatus:
     worker_token: SecretStr | None = field(default=None)
     kubeconfig: SecretStr | None = field(default=None)
     nodes: tuple[str, ...] = ()
-    port: int = API_PORT  # where others join
+    port: int = API_PORT  # the API server port for joining nodes
     pods: PodNetworks | None = None
 
 
 class Reachability(StrEnum):
-    """The way in which UDP from other networks reaches a node. Source of the kinds of NAT: RFC 4787, section 4.1."""
+    """How UDP from other networks reaches a node. Source of the NAT types: RFC 4787, section 4.1."""
 
     PUBLIC = "public"  # others see the machine's own address
     FORWARDED = "forwarded"  # its router forwards ports to it
     CONE = "cone"  # a NAT with one external port for all destinations
-    SYMMETRIC = "symmetric"  # a NAT with another port for each
-    NAT = "nat"  # one of these two: too few hosts have told
-    BLOCKED = "blocked"  # nobody outside answers
+    SYMMETRIC = "symmetric"  # a NAT with a different external port for each destination
+    NAT = "nat"  # cone or symmetric: too few replies to tell which
+    BLOCKED = "blocked"  # no external host replies
 
 
 Verdict = Severity  # an earlier name, which stays supported

@@ -1,13 +1,12 @@
-"""Detects a twin: another machine with this one's identity, from a copied disk. To other nodes the two are one.
+"""Detects a clone: another machine with this node's identity, from a copied disk. Peers see the two as one node.
 
-Both machines write the `peers` entry of the node, each with its own fingerprint in it (`fingerprint`). An entry that
-was signed with our key after our start and has another fingerprint is a twin's: no replay can be that young. Both
-machines notice this and publish an entry that names the twin. So all nodes hear of it, whichever of the two entries
-they see.
+Both machines write the node's `peers` entry, each with its own fingerprint (`host.fingerprint`). An entry signed with
+our key after our start, but with another fingerprint, must come from a clone: a replay would be older. Both machines
+detect this and publish an entry that names the other, so all nodes learn of it from either entry.
 
-A machine whose fingerprint differs from the saved one asks first: for some seconds it only gossips. If a twin answers,
-and no Kubernetes is here yet, this machine is the copy, and takes an identity of its own. If none answers, it is the
-original machine after a change, with another network card, say.
+A machine whose fingerprint differs from the saved one first searches for a clone, and only gossips for some seconds. If
+a clone answers and Kubernetes is not installed here, this machine is the copy and creates a new identity. If none
+answers, it is the original after a hardware change, such as a new network interface.
 """
 
 from __future__ import annotations
@@ -29,32 +28,32 @@ from kairos_core.runtime.gossip_driver import GossipDriver
 logger = logging.getLogger(__name__)
 
 SEARCH_TIME = 15.0
-"""Seconds that a machine with a changed fingerprint waits for a twin, once it has an address. Raising it finds twins on
-slow networks too; lowering it lets a machine with a new network card take part sooner, once."""
+"""Seconds that a machine with a changed fingerprint waits for a clone, once it has an address. A higher value finds
+clones on slow networks, but delays the first start after a hardware change."""
 
 ANSWER_DELAY, ANSWER_INTERVAL = 0.5, 10.0
-"""Seconds until a twin is answered, and until further answers. Lowering the second fills the network with the answers
-of two twins that nobody repairs."""
+"""Seconds until the first answer to a clone, and between further answers. The interval limits the traffic of two clones
+that keep running."""
 
 TWIN_LIFETIME = 40.0
-"""Seconds for which a twin is reported after its last entry. A running twin writes every ten to twenty."""
+"""Seconds for which a clone is reported after its last entry. A running clone writes every ten to twenty seconds."""
 
 _LONGEST = 64
 
 
 class CloneDetection:
-    """Watches for a machine with our identity, and answers it."""
+    """Watches for another machine with this node's identity, and answers it."""
 
     def __init__(self, driver: GossipDriver, record: FingerprintFile, introduce: Callable[[], None]) -> None:
         """`introduce` publishes our `peers` entry, if the ledger has another value."""
         self.is_certain = asyncio.Event()
-        """Whether this machine may act under its identity."""
+        """Set once this machine may act under its identity."""
         self.is_copy = asyncio.Event()
-        """Whether this machine is the copy, and is to take an identity of its own."""
+        """Set if this machine is the copy and must create a new identity."""
         self._driver, self._record, self._introduce = driver, record, introduce
         self._since = 0
         self._entry: Entry | None = None
-        self._is_noticed, self._is_asking = asyncio.Event(), record.is_elsewhere
+        self._is_noticed, self._is_searching = asyncio.Event(), record.is_elsewhere
 
     def begin(self) -> None:
         """Watch entries that are signed from now on; the saved ones are older."""
@@ -63,30 +62,30 @@ class CloneDetection:
 
     @property
     def marks(self) -> dict[str, Any]:
-        """The fields of our `peers` entry about this machine and its twin."""
-        marks: dict[str, Any] = {"machine": self._record.fingerprint.digest}
-        if self._is_asking:
-            marks["asks"] = True
+        """The fields of our `peers` entry that describe this machine and its clone (`twin`)."""
+        fields: dict[str, Any] = {"machine": self._record.fingerprint.digest}
+        if self._is_searching:
+            fields["asks"] = True
         if self._entry is None:
-            return marks
-        marks["answers"] = _marks_of(self._entry)
-        # A twin that asks takes another identity in a moment: people should not be told to remove that machine.
-        return marks if self._entry.content.get("asks") else marks | {"twin": _described(self._entry)}
+            return fields
+        fields["answers"] = _fingerprint_in(self._entry)
+        # A clone that is still searching will change its identity soon, so do not tell users to remove it.
+        return fields if self._entry.content.get("asks") else fields | {"twin": _described(self._entry)}
 
     async def run(self, has_kubernetes: Callable[[], Awaitable[bool]]) -> None:
-        """Answer twins until cancelled; first find out whether this machine is the copy."""
+        """Answer clones until cancelled; first determine whether this machine is the copy."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._answer())
-            if self._is_asking and not await has_kubernetes():
-                await self._ask()
+            if self._is_searching and not await has_kubernetes():
+                await self._search()
             if not self.is_copy.is_set():
-                self._is_asking = False
+                self._is_searching = False
                 self._record.settle()
                 self.is_certain.set()
 
-    async def _ask(self) -> None:
-        logger.info("the identity here is from another machine, or this one was changed: looking for a twin")
-        while not lan_addresses():  # noqa: ASYNC110 - the kernel wakes nobody
+    async def _search(self) -> None:
+        logger.info("the hardware has changed, or this disk was copied from another machine: looking for a clone")
+        while not lan_addresses():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(ANSWER_DELAY)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SEARCH_TIME):
@@ -97,17 +96,17 @@ class CloneDetection:
         while True:
             await self._notice()
             assert self._entry is not None
-            marks = _marks_of(self._entry)
-            if marks != answered:
+            fingerprint = _fingerprint_in(self._entry)
+            if fingerprint != answered:
                 logger.warning("%s has this machine's identity too", printable(_described(self._entry)))
-            await asyncio.sleep(ANSWER_INTERVAL if marks == answered else ANSWER_DELAY)
-            answered = marks
+            await asyncio.sleep(ANSWER_INTERVAL if fingerprint == answered else ANSWER_DELAY)
+            answered = fingerprint
             self._introduce()
             for address in addresses_of(self._entry):  # there may be no other node to pass the entry on
                 self._driver.hail(address)
 
     async def _notice(self) -> None:
-        """Wait for an entry of a twin. When a twin falls silent, publish our entries again that it has changed."""
+        """Wait for an entry of a clone. When the clone goes silent, republish our entries that it has overwritten."""
         while not self._is_noticed.is_set():
             try:
                 async with asyncio.timeout(None if self._entry is None else TWIN_LIFETIME):
@@ -122,18 +121,18 @@ class CloneDetection:
         if not stands or entry.bucket != PEERS or entry.author != self._driver.me or entry.hlc <= self._since:
             return
         ours = self._record.fingerprint.digest
-        if isinstance(entry.content, dict) and _marks_of(entry) != ours:
+        if isinstance(entry.content, dict) and _fingerprint_in(entry) != ours:
             self._entry = entry
             self._is_noticed.set()
-            if self._is_asking and entry.content.get("answers") == ours:
+            if self._is_searching and entry.content.get("answers") == ours:
                 self.is_copy.set()
 
 
-def _marks_of(entry: Entry) -> str:
+def _fingerprint_in(entry: Entry) -> str:
     return str(entry.content.get("machine", ""))[:_LONGEST]
 
 
 def _described(entry: Entry) -> str:
-    """Return the name of a twin with its address."""
+    """Return the name and address of a clone."""
     name = str(entry.content.get("name", ""))[:_LONGEST]
     return f"{name} ({addresses_of(entry)[0].host})" if addresses_of(entry) else name

@@ -1,4 +1,4 @@
-"""Gives a machine that runs Kubernetes and belongs to no network one of its own, which no other machine can join."""
+"""Creates a private one-node network for a machine that runs Kubernetes without a `p2p` block."""
 
 from __future__ import annotations
 
@@ -46,9 +46,9 @@ def with_network(config: Config, installed: PluginRegistry, secret: bytes | None
 
 
 def _enabled_engine(config: Config, installed: PluginRegistry) -> str | None:
-    """Return the engine of the first block of an engine that is enabled."""
-    for offer in installed.offers(Kind.ENGINE).values():
-        blocks = (config.settings.get(section) for section in offer.sections)
+    """Return the name of the first engine whose configuration block is enabled."""
+    for provider in installed.offers(Kind.ENGINE).values():
+        blocks = (config.settings.get(section) for section in provider.sections)
         if any(isinstance(block, ServiceSettings) and block.enabled for block in blocks):
-            return offer.name
+            return provider.name
     return None

@@ -1,18 +1,18 @@
-"""The state directory of a node: its identity, and its promises in the election, beside the ledger.
+"""A node's state directory: its identity, its election state and its ledger.
 
 identity             the Ed25519 seed, 32 bytes, 0600, created once
 election-<cluster>   incarnation, promises, votes, intent; replaced atomically, with fsync, before it takes effect.
-                     Of the first master also the cluster's first join tokens
-voter-<cluster>      empty: this machine has taken part in that election, so a missing file of it is a lost memory
-ledger/              the ledger store's own
-orders-<network>     the operator's signed orders; see `trust`. They hold the current secret, sealed
-operators-<network>  the operator's keys that this machine has trusted, where `p2p.operator` has named one
-roll-<network>       the machines that this node remembers; see `cluster.roll`
-machine              the fingerprint of the machine with this identity; see `fingerprint`
-leased-address       this machine's VPN address; see `last_lease`
-holders-<network>    the VPN addresses of all machines that this node has seen; see `leases`
-lan-address          the LAN address that Kubernetes uses; see `node_address`
-left                 unix seconds, and `revoked` if it was: this machine has left for good; then there is nothing else
+                     On the first master also the cluster's initial join tokens
+voter-<cluster>      empty: marks that this machine took part in the election, to detect a lost election file
+ledger/              the files of the ledger store
+orders-<network>     the signed orders; see `trust.signed_orders`. They hold the current secret, encrypted
+operators-<network>  the operator keys that this machine has trusted, if `p2p.operator` has named one
+roll-<network>       the known members; see `trust.known_members`
+machine              the fingerprint of the machine with this identity; see `host.fingerprint`
+leased-address       this machine's VPN address; see `runtime.last_lease`
+holders-<network>    the VPN addresses of all machines that this node has seen; see `runtime.leases`
+lan-address          the LAN address that Kubernetes uses; see `runtime.node_ip`
+left                 unix seconds, and `revoked` if it was: this machine has left permanently; no other state remains
 """
 
 from __future__ import annotations
@@ -41,21 +41,21 @@ _IDENTITY = ("machine", "identity")
 
 
 class StateDirectory:
-    """The directory of one node's state, made with mode 0700. Another running agent locks it."""
+    """One node's state directory, created with mode 0700 and locked against other agents."""
 
     def __init__(self, path: Path) -> None:
-        """Raises StoreError when it cannot be made or written."""
+        """Raises StoreError if the directory cannot be created or written."""
         self.path = path
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._lock = _lock(path)
         except OSError as error:
             raise StoreError(
-                f"cannot make or write the state directory {path}: {error.strerror}. {_advice(error)}"
+                f"cannot create or write the state directory {path}: {error.strerror}. {_advice(error)}"
             ) from error
 
     def identity(self) -> Identity:
-        """Return this machine's identity, made at the first call. Raises StoreError."""
+        """Return this machine's identity, creating it on the first call. Raises StoreError."""
         file = self.path / "identity"
         try:
             if not file.exists():
@@ -81,13 +81,13 @@ class StateDirectory:
         try:
             directory.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
-            raise StoreError(f"cannot make {directory}: {error.strerror}. {_advice(error)}") from error
+            raise StoreError(f"cannot create {directory}: {error.strerror}. {_advice(error)}") from error
         return directory
 
     def forget(self, *, is_revoked: bool = False) -> None:
-        """Delete the identity and the state, and mark that this machine has left; it returns only without the mark.
+        """Delete the identity and state, and create the `left` marker, which keeps this machine from rejoining.
 
-        A crash in between does no harm: the next start deletes the rest. Raises StoreError.
+        Safe against crashes: the next start deletes what remains. Raises StoreError.
         """
         try:
             if not has_left(self.path):
@@ -96,24 +96,24 @@ class StateDirectory:
             self._clear()
         except OSError as error:
             raise StoreError(
-                f"cannot remove what is in {self.path}: {error.strerror}. Remove it yourself; the machine has left"
+                f"cannot remove the contents of {self.path}: {error.strerror}. Remove it yourself; the machine has left"
             ) from error
 
     def renew(self) -> None:
-        """Delete the state of the machine whose disk was copied to this one, so that the next start makes an identity.
+        """Delete the state that was copied from another machine, so that the next start creates a new identity.
 
-        The old identity goes last: after a crash in between this machine notices the copy again. Raises StoreError.
+        The old identity is deleted last, so after a crash the copy is detected again. Raises StoreError.
         """
         try:
             self._clear()
         except OSError as error:
             raise StoreError(
-                f"cannot remove what is in {self.path}: {error.strerror}. It was copied from another machine; remove "
-                "it yourself, and start the agent again"
+                f"cannot remove the contents of {self.path}: {error.strerror}. It is a copy from another machine; "
+                "remove it yourself, and start the agent again"
             ) from error
 
     def _clear(self) -> None:
-        """Delete all but the mark of having left and the lock, the identity last. Raises OSError."""
+        """Delete everything except the `left` marker and the lock, the identity last. Raises OSError."""
         for file in sorted(self.path.iterdir(), key=lambda file: file.name in _IDENTITY):
             if file.is_dir() and not file.is_symlink():
                 shutil.rmtree(file)
@@ -121,7 +121,7 @@ class StateDirectory:
                 file.unlink()
 
     def release(self) -> None:
-        """Unlock the directory for another agent. This one must not use it any more; its exit unlocks it too."""
+        """Unlock the directory for another agent; do not use it afterwards. Exiting the process also unlocks it."""
         os.close(self._lock)
 
 
@@ -131,12 +131,12 @@ def left_mark(path: Path) -> Path:
 
 
 def has_left(path: Path) -> bool:
-    """Whether the machine with this state directory has left its network for good."""
+    """Return True if the machine with this state directory has left its network permanently."""
     return (path / _LEFT).exists()
 
 
 def come_back(path: Path) -> bool:
-    """Remove the mark that this machine has left; return whether there was one. Raises StoreError."""
+    """Remove the `left` marker; return True if there was one. Raises StoreError."""
     try:
         (path / _LEFT).unlink()
     except FileNotFoundError:
@@ -153,10 +153,10 @@ class ElectionFile:
         self._file, self._marker = file, marker
 
     def load(self) -> DurableState:
-        """Return the saved state; a first start gets a new random incarnation.
+        """Return the saved election state; the first start gets a new random incarnation.
 
-        Where the file is gone although this machine took part before, it has lost its promises and must recover first.
-        Raises StoreError.
+        If the file is missing although this machine took part before, the state requires voter recovery. Raises
+        StoreError.
         """
         try:
             if not self._file.exists():
@@ -167,7 +167,7 @@ class ElectionFile:
         except (ValueError, KeyError, TypeError, ProtocolError) as error:
             raise StoreError(
                 f"{self._file} is damaged ({error}). Restore it from a backup: without it this machine could vote "
-                "twice. If there is none, remove this file alone: the machine then asks the others what it has promised"
+                "twice. If there is none, remove only this file: the machine then recovers its votes from other nodes"
             ) from error
         except OSError as error:
             raise StoreError(f"cannot read {self._file}: {error.strerror}. Check its owner and the disk") from error

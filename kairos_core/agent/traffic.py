@@ -1,4 +1,4 @@
-"""Counts the bytes that a node exchanges, by peer and by lane: datagrams, messages of streams, and tunnels."""
+"""Counts the bytes that a node exchanges, by peer and by traffic class: datagrams, streams and tunnels."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from kairos_core.model import Address, PeerId
 LANES = ("datagrams", "streams")
 
 RECENT = 10.0
-"""Seconds over which a rate is taken, and up to twice as many. Raising it evens out bursts."""
+"""Rates are averaged over this many seconds, and up to twice as many. A longer window smooths out bursts."""
 
 MAX_ACCOUNTS = 4096
-"""Addresses and peers with a counter of their own. Stops a flood from invented addresses from filling our memory."""
+"""Maximum addresses and peers with their own counter. Bounds memory during a flood from spoofed addresses."""
 
 
 @dataclass(frozen=True, slots=True)
 class Traffic:
-    """Bytes that this node's transport has received and sent since it started, and the rate of late in bytes/s."""
+    """Bytes received and sent since the node started, and the recent rates in bytes per second."""
 
     received: int
     sent: int
@@ -44,7 +44,7 @@ def total(traffics: Iterable[Traffic | None]) -> Traffic:
 
 @dataclass(slots=True)
 class Account:
-    """Bytes received and sent, now and at two earlier moments."""
+    """A traffic counter: bytes received and sent, with two earlier snapshots for computing rates."""
 
     received: int = 0
     sent: int = 0
@@ -52,36 +52,35 @@ class Account:
     _last: tuple[float, int, int] | None = field(default=None, repr=False)
 
     def add(self, now: float, received: int, sent: int) -> None:
-        """Count bytes."""
-        self._mark(now)
+        self._snapshot(now)
         self.received += received
         self.sent += sent
 
     def traffic(self, now: float) -> Traffic:
         """Return the bytes so far, and the recent rates."""
-        since, received, sent = self._mark(now)
+        since, received, sent = self._snapshot(now)
         span = max(now - since, 1.0)
         return Traffic(self.received, self.sent, (self.received - received) / span, (self.sent - sent) / span)
 
-    def _mark(self, now: float) -> tuple[float, int, int]:
-        """Return the moment from which rates are taken."""
+    def _snapshot(self, now: float) -> tuple[float, int, int]:
+        """Take a snapshot if one is due, and return the snapshot from which rates are computed."""
         if self._last is None or now >= self._last[0] + RECENT:
             self._before, self._last = self._last, (now, self.received, self.sent)
         return self._before or self._last
 
 
 class Meter:
-    """The accounts of one node. `clock` gives monotonic seconds."""
+    """The traffic counters of one node. `clock` returns monotonic seconds."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._whole, self._lanes = Account(), {lane: Account() for lane in LANES}
+        self._total, self._by_class = Account(), {lane: Account() for lane in LANES}
         self._others: dict[Hashable, Account] = {}  # by the address of datagrams, by the peer of streams
 
     def count(self, lane: str, other: Address | PeerId, *, received: int = 0, sent: int = 0) -> None:
         """Count bytes received from, or sent to, an address or a peer."""
         now = self._clock()
-        for account in (self._whole, self._lanes[lane], self._account(other)):
+        for account in (self._total, self._by_class[lane], self._account(other)):
             if account is not None:
                 account.add(now, received, sent)
 
@@ -91,13 +90,13 @@ class Meter:
         return self._others.get(other)
 
     def whole(self) -> Traffic:
-        """Return the whole traffic."""
-        return self._whole.traffic(self._clock())
+        """Return the total traffic."""
+        return self._total.traffic(self._clock())
 
     def by_lane(self) -> Mapping[str, Traffic]:
-        """Return the traffic of each lane."""
+        """Return the traffic of each class: datagrams and streams."""
         now = self._clock()
-        return {lane: account.traffic(now) for lane, account in self._lanes.items()}
+        return {lane: account.traffic(now) for lane, account in self._by_class.items()}
 
     def by_peer(self, members: Iterable[MemberState]) -> Mapping[PeerId, Traffic]:
         """Return the traffic of each of these peers."""
@@ -110,9 +109,9 @@ class Meter:
 
 
 class TunnelMeter:
-    """Turns the byte counters of the networks' tunnels into totals that never fall, and into rates.
+    """Converts the byte counters of tunnels into monotonic totals and rates.
 
-    The counters are read on request only: a rate is the mean since an earlier request, or since the start.
+    The counters are read only on request: a rate is the mean since an earlier request, or since the start.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
@@ -121,7 +120,7 @@ class TunnelMeter:
         self._counters: dict[tuple[str, str], tuple[int, int]] = {}
 
     def read(self, states: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Traffic]]:
-        """Take the networks' states; return the traffic by network and peer id. Guests count together, under ""."""
+        """Return the traffic by network and peer ID, given each network's `state()`. Guests are summed under ""."""
         before, self._counters = self._counters, {}
         for network, state in states.items():
             for member in members_of(state):
@@ -129,7 +128,7 @@ class TunnelMeter:
                     case {"key": str(key), "received": int(received), "sent": int(sent)}:
                         self._counters[network, key] = received, sent
                         old_in, old_out = before.get((network, key), (0, 0))
-                        if received < old_in or sent < old_out:  # the data plane has started anew
+                        if received < old_in or sent < old_out:  # the data plane has restarted
                             old_in = old_out = 0
                         account = self._account(network, str(member.get("peer") or ""))
                         account.add(self._read_at, received - old_in, sent - old_out)

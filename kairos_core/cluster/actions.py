@@ -16,27 +16,27 @@ from kairos_core.settings import SecretStr
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """The role and the rules that this node is configured for."""
+    """This node's configured role and rules. `wish` is the role requested by `p2p.role`."""
 
     name: str
     rules: Rules
     kind: str = "node"
     wish: Role | None = None
     has_engine: bool = True  # without one the node only coordinates
-    automatic: bool = True  # roles are decided by the network; else only `wish` counts
+    automatic: bool = True  # the network decides roles; otherwise only `wish` counts
     datastore: SecretStr | None = None
     cluster_token: Callable[[str], SecretStr] = field(default=lambda _: SecretStr(""), repr=False)
-    """Returns the token that follows from the network's: clusters that began without random ones have it."""
+    """Returns the join token derived from the network token, for clusters created without random tokens."""
     make_token: Callable[[], SecretStr] | None = None
     """Returns a new random token. None: clusters begin with `cluster_token`."""
     site: str = ""
-    """Where the machine stands, if it says so: masters are taken from one site if possible."""
+    """The machine's site, if configured. Masters are chosen from one site if possible."""
     outage: float = 300.0
-    """Seconds without a ready master after which this node supports a new generation that one member asks for. Raising
-    it lets operators wait longer for a new cluster; lowering it lets one hostile worker use a shorter failure."""
+    """Seconds without a ready master after which this node supports a single member's request for a new generation. A
+    higher value delays recovery; a lower one lets a malicious worker exploit a shorter outage."""
     patience: float = 300.0
-    """Seconds of silence after which a master counts as lost and is replaced. Raising it leaves the control plane one
-    short for longer; lowering it makes another master because a machine was restarted."""
+    """Seconds of silence after which a master counts as lost and is replaced. A higher value leaves the control plane
+    degraded for longer; a lower one may replace a master that is only rebooting."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,12 +56,12 @@ class Actions:
     publish: tuple[Publication, ...] = ()
     plan: NodePlan | None = None
     dismiss: bool = False  # remove Kubernetes from this machine
-    stop: bool = False  # stop Kubernetes on this machine, and keep all that it has
-    expel: tuple[NodeRemoval, ...] = ()  # take these nodes out of the cluster
+    stop: bool = False  # stop Kubernetes on this machine, but keep its data
+    expel: tuple[NodeRemoval, ...] = ()  # drain and remove these nodes
     share: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict)
     role: Role | None = None
     decision: Decision | None = None
-    fenced_by: Decision | None = None  # the cluster that stays, where two were found and ours does not
+    fenced_by: Decision | None = None  # the winning cluster, if two exist and ours lost
     phase: str = "discovering"
     message: str = ""
     wake_at: float = float("inf")

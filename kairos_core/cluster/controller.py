@@ -37,8 +37,8 @@ from kairos_core.settings import SecretStr
 __all__ = ["Actions", "DurableState", "LocalState", "Publication", "Spec", "reconcile"]
 
 TURN = 60.0
-"""Seconds that a further master waits for those before it to join. Raising it waits longer for one that never does;
-lowering it lets two join at once where images take long to load, of which etcd refuses one, and k3s tries again."""
+"""Seconds that a joining master waits for the masters before it. A higher value waits longer for one that never joins;
+with a lower one, two may join concurrently when images load slowly, so etcd rejects one and k3s retries."""
 
 
 def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Actions:
@@ -47,7 +47,7 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
     if not spec.automatic:
         return _manual(view, spec, local) if not local.durable.leaving else _leave(Actions(local), view, spec, moment)
     before = local.durable
-    local = obeying(_move_on(local, view), view)
+    local = obeying(_enter_generation(local, view), view)
     rules = spec.rules
     if rules.incarnation != local.durable.incarnation:
         rules = replace(rules, incarnation=local.durable.incarnation)
@@ -78,7 +78,7 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
 
 
 def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
-    """Have this node taken out of the cluster that it runs, then remove Kubernetes, then take no role."""
+    """Request this node's removal from its cluster, then uninstall Kubernetes, then run without a role."""
     durable = base.local.durable
     is_dismissed = base.local.is_dismissed or not spec.has_engine
     if is_dismissed and durable.runs is not None and node_removal.is_over(view, base.decision, durable):
@@ -97,10 +97,10 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
 
 
 def _step_down(base: Actions, view: View, decision: Decision) -> Actions:
-    """Make sure that nothing of a replaced master is left in the cluster; from then on it is a worker like others."""
+    """Remove a replaced master's remains from the cluster, so that it can rejoin as a worker."""
     if base.local.is_stopped and node_removal.is_over(view, decision, base.local.durable):
         return _with_durable(base, serves=False)
-    message = "another master took the place of this one while it was silent: it joins again as a worker"
+    message = "this master was replaced while it was unreachable: it joins again as a worker"
     base = replace(base, phase="waiting", message=message)
     if not base.local.is_stopped:
         return replace(base, stop=True)
@@ -109,7 +109,7 @@ def _step_down(base: Actions, view: View, decision: Decision) -> Actions:
     return replace(base, publish=(*base.publish, withdrawn, request))
 
 
-def _move_on(local: LocalState, view: View) -> LocalState:
+def _enter_generation(local: LocalState, view: View) -> LocalState:
     has_met_others = bool(view.nodes.keys() - {view.me})
     durable = in_generation(local.durable, view.generation)
     if durable is local.durable or (local.durable.generation == 0 and not has_met_others):
@@ -124,9 +124,9 @@ def _since(before: float | None, moment: Moment) -> float:
 def _generation(
     view: View, spec: Spec, local: LocalState, decision: Decision | None, moment: Moment
 ) -> tuple[tuple[Publication, ...], float]:
-    """Return the publication of the generation for which this node speaks, and when to look at it again.
+    """Return the entry for the generation that this node supports, and when to check again.
 
-    Each node repeats a later one, so it outlives its author.
+    Every node republishes a later generation, so that it outlives the entry of its first author.
     """
     if spec.kind != "node":
         return (), float("inf")
@@ -142,17 +142,17 @@ def _generation(
 
 
 def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
-    """Take part in the decided cluster, unless a stronger cluster was found (`fence`)."""
+    """Take part in the elected cluster, unless a stronger cluster fences it off (`fencing`)."""
     durable = base.local.durable
     if durable.runs != decision.cluster_id and is_disputed(view, decision):
         return replace(base, phase="waiting", message=DISPUTED)
     is_mine = view.me == decision.init
     rival = stronger(view, decision, is_mine and durable.intent is not None)
     if rival is not None and durable.runs != decision.cluster_id and durable.intent is None:
-        # Nothing of ours runs here yet, so nothing is given up.
+        # Our cluster does not run here yet, so switching loses nothing.
         base = _with_durable(replace(base, decision=rival), ballots=replace(durable.ballots, decided=rival))
         decision, rival = rival, None
-    base = _settle(base, view, spec, decision, moment)
+    base = _take_role(base, view, spec, decision, moment)
     if view.me != decision.init or base.local.durable.intent == decision.cluster_id:
         key = f"{spec.rules.network_id}/{decision.generation}/{view.me}"
         claim = Publication(buckets.DECISIONS, key, decision.encode())
@@ -163,21 +163,21 @@ def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
 
 
 def _fence(base: Actions, view: View, rival: Decision) -> Actions:
-    """Fence this node off: its Kubernetes goes on, no other node may join it, and a message names the remedy."""
+    """Fence this node off: Kubernetes keeps running, no other node may join it, and the status names the fix."""
     assert base.decision is not None
     ours = base.decision.cluster_id
     publish = [p for p in base.publish if p.bucket not in (buckets.CLUSTERS, buckets.ASSIGNMENTS)]
     if any(server.peer == view.me and server.cluster_id == ours for server in view.servers):
         publish.append(Publication(buckets.CLUSTERS, f"{ours}/{view.me}", None))
     message = (
-        f"fenced off: another cluster, {rival.cluster_id}, was decided too and stays. What runs here goes on; "
+        f"fenced off: another cluster, {rival.cluster_id}, was also elected and wins. Kubernetes keeps running here; "
         f"to give it up and join: kairos cluster adopt {rival.cluster_id}"
     )
     return replace(base, publish=tuple(publish), share={}, fenced_by=rival, phase="fenced", message=message)
 
 
-def _settle(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
-    """Take the role that this node has in the decided cluster."""
+def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
+    """Return the actions for this node's role in the elected cluster."""
     role = roles.role_of(view, decision, view.me)
     initialises = role in (Role.MASTER, Role.CLUSTER_INIT)
     if role is None or (initialises and _is_other_disk(decision, base.local.durable)):
@@ -191,33 +191,33 @@ def _settle(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
         return replace(base, phase="attaching", message="waiting for an address in the network")
     base = _name_node(base, view, spec)
     if (base.local.durable.runs, base.local.durable.serves) != (decision.cluster_id, role is not Role.WORKER):
-        # A Kubernetes that is ready here ran before: as an agent, or in the cluster of an earlier generation.
+        # If Kubernetes is ready here, it still runs the old plan: as a worker, or in an earlier generation's cluster.
         base = replace(base, local=replace(base.local, engine=EngineStatus(EngineState.STARTING)))
     join, missing = find_join(view, decision, base.local, role)
     if role is not Role.WORKER:
-        base = _take_out(_share(base, view, spec, decision), view, decision)
+        base = _remove_leaving_nodes(_share(base, view, spec, decision), view, decision)
     if not initialises and join is None:
         return replace(base, phase="waiting", message=missing)
     if role is Role.HA and base.local.durable.served != decision.cluster_id and spec.datastore is None:
-        base = _take_turn(base, view, decision, moment)
+        base = _wait_for_earlier_masters(base, view, decision, moment)
         if base.phase == "waiting":
             return base
     if initialises:
-        base = _begin(base, spec, decision)
+        base = _record_intent(base, spec, decision)
     base = _with_durable(base, runs=decision.cluster_id, serves=role is not Role.WORKER)
     return _run(base, view, spec, decision, None if initialises else join)
 
 
-def _begin(base: Actions, spec: Spec, decision: Decision) -> Actions:
-    """Note the intent to initialise the cluster, with new tokens for it; one that has begun keeps what it has."""
+def _record_intent(base: Actions, spec: Spec, decision: Decision) -> Actions:
+    """Record the intent to initialise the cluster, with new join tokens unless it was recorded before."""
     if base.local.durable.intent == decision.cluster_id or spec.make_token is None:
         return _with_durable(base, intent=decision.cluster_id)
     tokens = ClusterTokens(decision.cluster_id, masters=spec.make_token(), workers=spec.make_token())
     return _with_durable(base, intent=decision.cluster_id, tokens=tokens)
 
 
-def _take_turn(base: Actions, view: View, decision: Decision, moment: Moment) -> Actions:
-    """Let further masters join one after the other, since etcd adds one member at a time; wait TURN seconds at most."""
+def _wait_for_earlier_masters(base: Actions, view: View, decision: Decision, moment: Moment) -> Actions:
+    """Make additional masters join one at a time, as etcd requires; wait TURN seconds at most."""
     before = [view.nodes[peer].name for peer in roles.joining_before(view, decision, view.me) if peer in view.nodes]
     since = moment.now if base.local.queued is None else base.local.queued
     if not before or moment.now >= since + TURN:
@@ -227,24 +227,24 @@ def _take_turn(base: Actions, view: View, decision: Decision, moment: Moment) ->
 
 
 def _is_other_disk(decision: Decision, durable: DurableState) -> bool:
-    """Whether the decision names an earlier disk of its first machine: this one must never initialise again."""
+    """Return True if the first master was elected with an earlier disk, so it must never initialise again."""
     return durable.incarnation != decision.incarnation
 
 
 def _why_held(decision: Decision, role: Role, durable: DurableState) -> str:
-    """Return why a machine with the control plane of a cluster waits for an operator before it gives that up."""
+    """Return why this machine needs an administrator's consent to discard its control plane, or "" if it does not."""
     served = durable.served
     if not served or (served == decision.cluster_id and role is not Role.WORKER):
         return ""
-    way_out = f"kairos cluster adopt {decision.cluster_id}"
+    advice = f"kairos cluster adopt {decision.cluster_id}"
     if served == decision.cluster_id:
         return (
-            f"replaced: this machine was a master of {served} and was silent for so long that another took its place. "
-            f"Take it out of the cluster (kubectl delete node), then let it join as a worker: {way_out}"
+            f"replaced: this machine was a master of {served} and was unreachable for so long that it was replaced. "
+            f"Remove it from the cluster (kubectl delete node), then let it join as a worker: {advice}"
         )
     return (
         f"the control plane of cluster {served} is on this machine, and the network has moved on to "
-        f"{decision.cluster_id}. Nothing here is touched. When its data is not needed any more: {way_out}"
+        f"{decision.cluster_id}. Nothing here is touched. When its data is not needed any more: {advice}"
     )
 
 
@@ -279,7 +279,7 @@ def _cluster_token(local: LocalState, spec: Spec, decision: Decision) -> SecretS
 
 
 def _worker_token(local: LocalState, decision: Decision, *, joins: bool) -> SecretStr | None:
-    """Return the secret with which workers are to join at this master: all masters must have the same."""
+    """Return the worker join token for this master. All masters must use the same one."""
     tokens = _tokens_of(local, decision)
     return local.worker_token if joins else tokens.workers if tokens else None
 
@@ -314,7 +314,7 @@ def _manual(view: View, spec: Spec, local: LocalState) -> Actions:
 
 
 def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
-    """Repeat the assignment of the HA masters; change it if a master is missing and this master is the assigner."""
+    """Republish the assignment of HA masters; update it if a master is missing and this master is the assigner."""
     if decision.masters is None:
         return base
     silent = master_replacement.missing(view, decision)
@@ -327,11 +327,11 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     if roles.assigner(view, decision, lost) == view.me:
         before, last = last, master_replacement.renewed(view, decision)
         if last == before and base.local.engine.state is EngineState.READY:
-            due_out = master_replacement.expulsion(view, decision, lost, has_etcd=spec.datastore is None)
-            base = replace(base, expel=(due_out,) if due_out else ())
+            removal = master_replacement.expulsion(view, decision, lost, has_etcd=spec.datastore is None)
+            base = replace(base, expel=(removal,) if removal else ())
     if last.epoch == 0:
         return base
-    # Advisory: once the cluster is up, what counts is in its own etcd. Generation and epoch say how old a copy is.
+    # Advisory: once the cluster is up, its etcd is authoritative. Generation and epoch identify the latest copy.
     value = {"ha": [peer.public_key for peer in last.ha], "generation": decision.generation, "epoch": last.epoch}
     if last.expelled:
         value["expelled"] = [peer.public_key for peer in last.expelled]
@@ -340,10 +340,10 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
 
 
 def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions:
-    """Publish this master's API server, and seal the join tokens to the nodes.
+    """Publish this master's API server, and share the encrypted join tokens with the nodes.
 
-    The first master does so before it is ready: the Kubernetes of a worker waits for the server by itself, and takes as
-    long to start. Once the server is ready, masters and operators get the kubeconfig too.
+    The first master does so before it is ready, so that workers start in parallel: they wait for the server themselves.
+    Once the server is ready, masters and bridges also get the kubeconfig.
     """
     local = base.local
     is_ready, has_token = local.engine.state is EngineState.READY, local.engine.join_token is not None
@@ -351,28 +351,28 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
     if not may_join or local.attachment is None:
         return base
     endpoint = local.attachment.endpoint or local.attachment.node_ip
-    offer = {"endpoint": endpoint, "generation": decision.generation}
-    if local.engine.port != API_PORT:  # left out where it is the usual one, which is all that older versions know
-        offer["port"] = local.engine.port
+    value = {"endpoint": endpoint, "generation": decision.generation}
+    if local.engine.port != API_PORT:  # omitted for the default port, the only one that older versions support
+        value["port"] = local.engine.port
     if local.attachment.endpoint and local.attachment.node_ip:
-        offer["node_ip"] = local.attachment.node_ip
-    server = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", offer)
+        value["node_ip"] = local.attachment.node_ip
+    server = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", value)
     share = dict(tokens_to_share(view, decision, local))
     if is_ready:
         share[KUBECONFIG] = tuple(sorted((roles.masters(view, decision) | operators(view)) & set(view.nodes)))
     return replace(base, publish=(*base.publish, server), share=share)
 
 
-def _take_out(base: Actions, view: View, decision: Decision) -> Actions:
-    """Let a ready master expel the nodes that want to leave the cluster, and a master that is lost."""
-    said = tuple(Publication(*entry) for entry in node_removal.forgotten(view, decision))
+def _remove_leaving_nodes(base: Actions, view: View, decision: Decision) -> Actions:
+    """On a ready master, add the removal of the nodes that have asked to leave."""
+    deletions = tuple(Publication(*entry) for entry in node_removal.forgotten(view, decision))
     is_ready = base.local.engine.state is EngineState.READY
     leaving = node_removal.expulsions(view, decision) if is_ready else ()
-    return replace(base, publish=(*base.publish, *said), expel=(*leaving, *base.expel))
+    return replace(base, publish=(*base.publish, *deletions), expel=(*leaving, *base.expel))
 
 
 def _name_node(base: Actions, view: View, spec: Spec) -> Actions:
-    """Choose the Kubernetes node name once and keep it; a name that Kubernetes refuses is chosen anew."""
+    """Choose the Kubernetes node name once and keep it, unless it is not valid in Kubernetes."""
     name = base.local.durable.node_name
     if name and kubernetes_name(name) == name:
         return base
@@ -389,14 +389,14 @@ def _why_no_role(view: View, decision: Decision) -> str:
     wish = view.wish_of(view.me)
     if view.me == decision.init:
         others = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer != view.me]
-        way_out = (
+        advice = (
             "Let it come back as a new node: kairos leave, then kairos join"
             if others
             else "Restore its disk, or give the cluster up: kairos cluster new-generation"
         )
         return (
             f"this machine initialised cluster {decision.cluster_id}, but its disk was replaced since; it will not "
-            f"initialise a second one. {way_out}"
+            f"initialise a second one. {advice}"
         )
     if decision.masters is None and wish is not None and wish.is_master:
         return (

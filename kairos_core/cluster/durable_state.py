@@ -11,7 +11,7 @@ from kairos_core.settings import SecretStr
 
 
 class Leaving(StrEnum):
-    """Whether a machine leaves, and whether it waits for a master to take it out of the cluster first."""
+    """Whether a machine is leaving, and whether it first waits for a master to remove it from the cluster."""
 
     NO = ""
     ORDERLY = "orderly"
@@ -20,7 +20,7 @@ class Leaving(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ClusterTokens:
-    """The random join tokens with which the first master begins a cluster: `masters` administers it, `workers` not."""
+    """A new cluster's random join tokens: `masters` grants admin access, `workers` does not."""
 
     cluster_id: str
     masters: SecretStr
@@ -29,18 +29,18 @@ class ClusterTokens:
 
 @dataclass(frozen=True, slots=True)
 class DurableState:
-    """The state that survives the end of this process and a power cut."""
+    """The state that survives a restart of this process and a power cut."""
 
     incarnation: str
     ballots: Ballots = field(default_factory=Ballots)
     intent: str | None = None  # the cluster that this disk has begun to initialise
     node_name: str | None = None
-    generation: int = 1  # ballots and intent belong to it; 0 while a node that lost its memory has met nobody
+    generation: int = 1  # of `ballots` and `intent`; 0 after lost state, until a peer is seen
     runs: str | None = None  # the cluster whose Kubernetes was last started here
     serves: bool = False  # as a master: its data is on this disk
     past: tuple[str, ...] = ()  # the clusters of earlier generations
-    leaving: Leaving = Leaving.NO  # the operator wants this machine out of the network for good
-    tokens: ClusterTokens | None = None  # of the cluster in `intent`; None if its token follows from the network's
+    leaving: Leaving = Leaving.NO  # the administrator wants this machine to leave the network permanently
+    tokens: ClusterTokens | None = None  # of the cluster in `intent`; None if its token is derived
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:
@@ -54,13 +54,13 @@ class DurableState:
 
 
 def in_generation(durable: DurableState, generation: int) -> DurableState:
-    """Return the state with which a node takes part in a generation, without its ballots and intent of earlier ones.
+    """Return the state for taking part in a generation, without the ballots and intent of earlier ones.
 
-    The node neither votes nor initialises in those again. The cluster on its disk stays until it joins another.
+    The node never votes or initialises in those again. The cluster on its disk stays until it joins another.
     """
     if generation <= durable.generation:
         return durable
-    if durable.generation == 0:  # our lost self may have voted in this very generation
+    if durable.generation == 0:  # this node may have voted in this generation before it lost its state
         return replace(durable, generation=generation)
     decision = durable.ballots.decided
     past = (*durable.past, decision.cluster_id)[-16:] if decision else durable.past
@@ -84,12 +84,12 @@ def _new_incarnation(draw: Callable[[], float]) -> str:
 
 
 def fenced_off(before: DurableState, after: DurableState, draw: Callable[[], float]) -> DurableState:
-    """Return the state with a new incarnation if the node has just found its promises lost: the old never initialises.
+    """Return the state with a new incarnation if voter recovery has just started, so the node never initialises twice.
 
-    A disk that still knows its intent keeps its incarnation, and goes on with the cluster that it holds.
+    A node that still has its intent keeps its incarnation, and continues with the cluster on its disk.
     """
-    is_news = after.ballots.recovery is not None and before.ballots.recovery is None
-    if not is_news or after.intent is not None:
+    has_started_recovery = after.ballots.recovery is not None and before.ballots.recovery is None
+    if not has_started_recovery or after.intent is not None:
         return after
     return replace(after, incarnation=_new_incarnation(draw))
 
@@ -103,9 +103,9 @@ def adopted(durable: DurableState, decision: Decision) -> DurableState:
 
 
 def without_kubernetes(durable: DurableState, draw: Callable[[], float]) -> DurableState:
-    """Return the state of a node on which Kubernetes, and its data, are no more.
+    """Return the state of a node after Kubernetes and its data were removed.
 
-    It has a new incarnation, as after the loss of its disk: the first master of a cluster never initialises it again.
+    It gets a new incarnation, as after a disk loss, so that a first master never initialises its cluster again.
     """
     incarnation = _new_incarnation(draw)
     return replace(durable, incarnation=incarnation, intent=None, tokens=None, runs=None, serves=False)

@@ -1,7 +1,6 @@
-"""One node's part in the election of the initialiser: when it votes, when it leads, when it waits.
+"""One node's part in electing the initialiser (the first master): when it votes, leads a round, or waits.
 
-Waiting until the network has settled makes a good choice likely. That there is never a second choice is the work of
-`paxos`, whatever the timing.
+Waiting for the network to settle makes a good choice likely. `paxos` guarantees a single result, whatever the timing.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ from kairos_core.ledger import buckets
 from kairos_core.model import PeerId
 
 SETTLE = 10.0
-"""Seconds without a newcomer before a leader proposes. Raising it lets slow machines be chosen and counted;
-lowering it starts sooner. Quality only: safety needs no waiting."""
+"""Seconds without a new node before a leader proposes. A higher value includes slow machines; a lower one starts
+sooner. It affects only the quality of the choice, never safety."""
 
 SETTLE_ALL_HERE = 0.3
 """Seconds without a newcomer before a leader proposes when all expected nodes are here: no node is left to wait for."""
@@ -31,13 +30,13 @@ doubles with each round, up to MAX_ROUND_TIMEOUT, so that two leaders on slow ma
 MAX_ROUND_TIMEOUT = 8.0
 
 STALLED = 120.0
-"""Seconds after which a leader replaces a round that nobody has superseded, in case the ledger refused its entries.
-The ledger delivers every promise eventually, and a new round discards those that are on their way."""
+"""Seconds after which a leader replaces a round that was not superseded, in case the ledger rejected its entries. It is
+long because the ledger delivers every promise eventually, and a new round discards those in transit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The rules of the election: equal on all nodes of a network but for `incarnation` and `votes`."""
+    """The rules of the election: the same on all nodes of a network, except `incarnation` and `votes`."""
 
     network_id: str
     incarnation: str = ""
@@ -50,7 +49,7 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class Candidacy:
-    """The state of the election that lives only as long as this process. Times are monotonic seconds."""
+    """The election state that is kept only in memory. Times are monotonic seconds."""
 
     seen: tuple[PeerId, ...] = ()
     since: float = 0.0
@@ -59,7 +58,7 @@ class Candidacy:
 
 @dataclass(frozen=True, slots=True)
 class Election:
-    """The outcome of one step: the ballots to save, the entries to publish, and the message for people."""
+    """The outcome of one election step: the ballots to save, the entries to publish, and the status message."""
 
     ballots: Ballots
     candidacy: Candidacy
@@ -97,7 +96,7 @@ def elect(view: View, rules: Rules, ballots: Ballots, candidacy: Candidacy, mome
         candidacy = replace(candidacy, seen=candidates, since=moment.now)
     election = Election(ballots, candidacy, own)
     if ballots.recovery is not None:
-        return replace(election, message=_why_silent(view, rules))
+        return replace(election, message=_recovery_message(view, rules))
     return _lead(replace(view, registers=registers), rules, election, moment)
 
 
@@ -106,19 +105,19 @@ def _take_part(view: View, rules: Rules, ballots: Ballots) -> Ballots:
     if ballots.recovery is None and is_outranked(ballots, view.registers.get(view.me)):
         ballots = replace(ballots, recovery=Recovery())
     if ballots.recovery is None:
-        # Stops a member from having the votes that prove the decision replaced by votes for a cluster of its own.
+        # Stops a member from replacing the votes that prove the decision with votes for its own cluster.
         settled = ballots.decided if view.mandate is not None else None
         proposals = (each for each in view.proposals.values() if settled in (None, each[1]))
         return paxos.vote(_with_late_vote(view, rules, ballots), view.prepares.values(), proposals)
     seen = [*view.prepares.values(), *(ballot for ballot, _ in view.proposals.values())]
-    return recover(view.me, ballots, view.registers, seen, _enough(view, rules))
+    return recover(view.me, ballots, view.registers, seen, _read_quorum(view, rules))
 
 
 def _with_late_vote(view: View, rules: Rules, ballots: Ballots) -> Ballots:
-    """Let a node that has never voted vote for the proposal that has decided, also if only the votes still tell of it.
+    """Let a node that has never voted vote for the decided proposal, even if only the votes remain in the ledger.
 
-    A proposal expires a day after its proposer has gone. Without these votes, the proof of the decision would go with
-    the first machines of a cluster, and those that came after them could decide again.
+    A proposal expires a day after its proposer has gone. Without these late votes, the proof of the decision would
+    disappear with a cluster's first machines, and later ones could hold a second election.
     """
     if ballots.register is not None and ballots.register.ballot is not None:
         return ballots
@@ -127,39 +126,38 @@ def _with_late_vote(view: View, rules: Rules, ballots: Ballots) -> Ballots:
 
 
 def is_stranded(view: View, rules: Rules) -> bool:
-    """Say whether a voter that lost its promises cannot recover, since too few others can report them.
+    """Return True if a voter that lost its promises cannot recover, because too few other voters exist.
 
-    That is so where all voters make up the quorum, two of two: the decision needs the lost voter itself.
+    This happens when the quorum needs every voter, such as two of two.
     """
-    return len(view.voters() - {view.me}) < _enough(view, rules)
+    return len(view.voters() - {view.me}) < _read_quorum(view, rules)
 
 
-def _why_silent(view: View, rules: Rules) -> str:
+def _recovery_message(view: View, rules: Rules) -> str:
     if is_stranded(view, rules):
         return (
-            "what this machine has promised in the election was lost with its disk, and too few other nodes vote to "
-            "say what it was: add a machine, or begin a new election: kairos cluster new-generation"
+            "this machine's election state was lost with its disk, and there are too few other voters to "
+            "recover it: add a machine, or begin a new election: kairos cluster new-generation"
         )
     return (
-        "what this machine has promised in the election was lost with its disk, so it does not vote until "
-        f"{_enough(view, rules)} other nodes that vote have answered; are all of them running?"
+        "this machine's election state was lost with its disk, so it does not vote until "
+        f"{_read_quorum(view, rules)} other voters have answered; are all of them running?"
     )
 
 
 def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
-    """Open a round or propose a value if this node is the first of those who may."""
-    # minimum_nodes is for the first start: an operator who asks for a new generation has lost a machine, and starts
-    # with the others.
+    """Open a round or propose a value if this node is the first eligible initialiser."""
+    # minimum_nodes applies only to the first start: a new generation usually follows the loss of a machine.
     least = rules.nodes_to_start if view.generation == 1 else 1
     here, needed = len(election.candidacy.seen), max(rules.quorum, least)
     if here < needed:
         phase = "discovering" if here <= 1 else "deciding"
         return replace(election, phase=phase, message=f"{here} of {needed} nodes are here; waiting for the others")
-    who = roles.initialisers(view, view.generation)
-    if not who:
-        return replace(election, message="no node may initialise the cluster: p2p.role forces all of them otherwise")
-    if who[0] != view.me:
-        return replace(election, message=f"{here} nodes are here; {who[0].short} leads the decision")
+    eligible = roles.initialisers(view, view.generation)
+    if not eligible:
+        return replace(election, message="no node may initialise the cluster: p2p.role gives all of them another role")
+    if eligible[0] != view.me:
+        return replace(election, message=f"{here} nodes are here; {eligible[0].short} leads the decision")
     settle = SETTLE_ALL_HERE if rules.expected is not None and here >= rules.expected else SETTLE
     starts = election.candidacy.since + settle
     if moment.now < starts:
@@ -171,7 +169,7 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
 
 
 def _ends_at(view: View, round: Round) -> float:
-    """Return when the leader gives up a round."""
+    """Return when the leader abandons a round."""
     is_superseded = any(paxos.supersedes(ballot, round.ballot) for ballot in _ballots(view))
     return round.started + (round.patience if is_superseded else STALLED)
 
@@ -204,7 +202,7 @@ def _propose(view: View, rules: Rules, election: Election, round: Round, moment:
     election = replace(election, wake_at=_ends_at(view, round), message="waiting for promises and votes")
     if round.proposed:
         return election
-    enough = _enough(view, rules)
+    enough = _read_quorum(view, rules)
     wanted = _wanted(view, rules, round, moment)
     value = paxos.propose(round, view.registers, enough, wanted)
     if value is None:
@@ -219,7 +217,7 @@ def _propose(view: View, rules: Rules, election: Election, round: Round, moment:
     )
 
 
-def _enough(view: View, rules: Rules) -> int:
+def _read_quorum(view: View, rules: Rules) -> int:
     return paxos.read_quorum(rules.quorum, len(view.voters()))
 
 
@@ -233,9 +231,9 @@ def _wanted(view: View, rules: Rules, round: Round, moment: Moment) -> Decision:
 
 
 def _own_entries(view: View, rules: Rules, ballots: Ballots) -> tuple[tuple[str, str, Any], ...]:
-    """Return this voter's entries for the ledger: its register, or during a recovery its barrier.
+    """Return this voter's ledger entries: its register, or its barrier during recovery.
 
-    The register from before the loss stays as it is: it is signed, and still true.
+    The register from before the state loss stays unchanged: it is signed, and still true.
     """
     key, recovery = _key(view, rules), ballots.recovery
     if not rules.votes:
@@ -250,9 +248,9 @@ def _key(view: View, rules: Rules) -> str:
 
 
 def guarantee(view: View, rules: Rules, *, is_decided: bool = False) -> str:
-    """Say in one sentence how far this configuration rules out a second cluster.
+    """Return a sentence that describes how well this configuration prevents a second cluster.
 
-    After the decision, the votes of machines that have left count no more.
+    After the decision, the votes of machines that have left no longer count.
     """
     count, bound = len(view.members() if is_decided else view.voters()), 2 * rules.quorum - 1
     if count <= bound:
@@ -262,11 +260,11 @@ def guarantee(view: View, rules: Rules, *, is_decided: bool = False) -> str:
         )
     if is_decided:
         return (
-            "at most one cluster as long as its nodes knew of each other when it was decided. Further ones join it: "
-            "start them where they reach these"
+            "at most one cluster as long as its nodes knew of each other when it was decided. New nodes join it: "
+            "start them where they can reach the existing nodes"
         )
     return (
         f"at most one cluster as long as nodes know of each other when it is decided: {count} nodes may vote and "
-        f"{rules.quorum} votes decide, which alone rules out two clusters for up to {bound}. For a promise that holds "
-        f"under any partition make the token with: kairos generate-token --nodes {count}"
+        f"{rules.quorum} votes decide, which alone rules out two clusters for up to {bound}. For a guarantee "
+        f"under any partition, create the token with: kairos generate-token --nodes {count}"
     )

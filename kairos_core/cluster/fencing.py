@@ -1,16 +1,15 @@
-"""Fencing: when two clusters of one network meet, one stays and the other is fenced off until an operator decides.
+"""Fencing: when two clusters of one network meet, one wins and the other is fenced off until an administrator acts.
 
-Two clusters arise where more nodes voted than the quorum covers, and two parts of the network decided without knowing
-of each other. Nothing can undo that without loss, so nothing is destroyed: the nodes of the fenced cluster keep their
-Kubernetes running, let no other node join, and say so.
+Two clusters can form if there are more voters than the quorum covers, and two partitions elect independently. Merging
+them would lose data, so nothing is deleted: the fenced cluster's nodes keep Kubernetes running, let no other node join,
+and report their state.
 
-A cluster counts as soon as its initialiser says that it has begun. The cluster whose proposer saw more nodes stays: so
-fewer machines have to move. Among equals it is the one decided in the lower round, then the one with the lower id. All
-three are fixed when the cluster is decided and signed with it, so all nodes agree, the answer never swings
-with machines that come and go, and no clock decides.
+A cluster counts once its initialiser reports that it has started. The cluster whose proposer saw more nodes wins, so
+that fewer machines have to move; ties go to the lower round, then the lower ID. All three are fixed and signed with the
+decision, so all nodes agree, regardless of clocks and of machines that come and go.
 
-Any member can claim a larger cluster, and invent its voters. So where the network names an operator's key, no claim
-fences a cluster off: the one stays that the operator has confirmed. Until then nodes that run go on, and others wait.
+Any member can claim a larger cluster with fake voters. So in a network with an operator key, claims fence nothing: the
+cluster confirmed by a signed order wins. Until then, running nodes continue and the others wait.
 """
 
 from __future__ import annotations
@@ -19,19 +18,19 @@ from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
 
 CONFIRM = "kairos cluster confirm NODE"
-DISPUTED = f"members claim different clusters. Say which is yours, by a machine that you trust: {CONFIRM}"
+DISPUTED = f"members claim different clusters. Confirm yours by naming a node that you trust: {CONFIRM}"
 
 
 def is_disputed(view: View, decision: Decision) -> bool:
-    """Say whether a member claims another cluster, and the operator has yet to confirm one."""
+    """Return True if a member claims a different cluster and no signed order has confirmed one yet."""
     is_open = view.mandate is not None and view.confirmed is None
     return is_open and any(claim != decision for claim in view.claims.values())
 
 
 def stronger(view: View, decision: Decision, has_begun: bool) -> Decision | None:
-    """Return the cluster that fences this decision off, None if it is the one that stays.
+    """Return the cluster that fences this decision off, or None if this decision wins.
 
-    `has_begun`: this node is the initialiser of `decision` and has begun; the ledger may not show that yet.
+    `has_begun`: this node is the initialiser of `decision` and has started it; the ledger may not show that yet.
     """
     if view.mandate is not None:
         return view.confirmed if view.confirmed != decision else None

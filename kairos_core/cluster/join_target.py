@@ -23,24 +23,24 @@ def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> 
     token = (local.worker_token or token) if role is Role.WORKER else token
     if token is None:
         return None, f"waiting for the join token, which {name} has not sealed to this node yet"
-    # The initialiser while it is alive, else any living master: all serve the same API. k3s balances its load by itself
-    # once it has joined, so the choice stays as long as this process runs, and as long as one of the servers that k3s
-    # knows still has its address: k3s learns there of servers that have moved.
+    # Prefer the initialiser while it is alive, otherwise any live master. k3s balances its own load once it has joined,
+    # so keep the choice while this process runs and a server known to k3s still has its address: k3s learns about moved
+    # servers from that one.
     best = min(servers, key=lambda s: (s.peer not in view.alive, s.peer != decision.init, s.peer))
-    # A Kubernetes that does not run yet, as after a change of role, need not keep a server that is gone.
-    # And a changed plan must not start a Kubernetes that an operator has stopped.
+    # If Kubernetes is not running yet, as after a role change, a lost server can be replaced. But a changed plan must
+    # not start a Kubernetes that an administrator has stopped.
     is_up = local.engine.state in (EngineState.READY, EngineState.STOPPED) or local.joined in {
         _url(s) for s in servers if s.peer in view.alive
     }
-    stays = local.joined is not None and is_up and not local.known.isdisjoint(map(_url, servers))
-    return Join(local.joined if local.joined and stays else _url(best), token), ""
+    is_kept = local.joined is not None and is_up and not local.known.isdisjoint(map(_url, servers))
+    return Join(local.joined if local.joined and is_kept else _url(best), token), ""
 
 
 def find_rejoin(view: View, decision: Decision, local: LocalState) -> str | None:
-    """Return the API server of another master for the first master to rejoin, a living one if possible; None for none.
+    """Return another master's API server for the first master to rejoin, a live one if possible, or None.
 
-    The choice stays as long as that master is up, so that the plan does not change. It also stays while no other
-    machine answers, since then the others may expel this node.
+    The choice is kept while that master is up, so that the plan does not change. It is also kept while no other master
+    answers, because the others may then remove this node.
     """
     masters = (roles.masters(view, decision) & view.alive) - {view.me}
     up = sorted(_url(s) for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters)

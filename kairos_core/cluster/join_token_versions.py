@@ -1,8 +1,8 @@
-"""Numbers the join tokens that masters share, so that the newest is known. Pure.
+"""Numbers the join tokens that masters share, to identify the newest. Pure.
 
-An operator may give a running cluster another join token (`k3s token rotate`), on any master. The others hold the old
-one on their disks until they are started again, and no clock tells which of two is older. So tokens are numbered:
-a master whose own token changes to a new one gives it a number above all that it sees.
+An administrator may rotate the join token on any master (`k3s token rotate`). The other masters keep the old token on
+disk until they restart, and clocks cannot order the two. So a master whose own token changes gives it a number above
+all that it sees.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from kairos_core.model import PeerId
 from kairos_core.settings import SecretStr
 
-# Nine digits: a master that lies about its number can be outnumbered by a new generation only, as with its token.
+# Nine digits. Only a new generation can override a malicious master's number, as with its token.
 _NUMBERED = re.compile(r"([1-9]\d{0,8})\n(.*)", re.DOTALL)
 
 
@@ -32,15 +32,15 @@ class JoinToken:
 
     @classmethod
     def decode(cls, sealed: str) -> JoinToken:
-        """Read the text that `encode` has made."""
+        """Parse the result of `encode`."""
         match = _NUMBERED.fullmatch(sealed)
         return cls(SecretStr(match[2]), int(match[1])) if match else cls(SecretStr(sealed))
 
 
 def own_token(text: SecretStr, before: JoinToken | None, others: Iterable[JoinToken]) -> JoinToken:
-    """Number the token that a master's engine reports; `before` is its last shared one, `others` are those of others.
+    """Number the token that a master's engine reports. `before` is the last one it shared; `others` are other masters'.
 
-    A master that never shared one numbers nothing: its disk may be an old one.
+    A master that has never shared a token does not start a new number, because its disk may be outdated.
     """
     others = tuple(others)
     same = max((other.rotation for other in others if other.text == text), default=-1)

@@ -1,10 +1,10 @@
 """Address leases: each node writes its own claims to the ledger, and all nodes compute the same holder of an address.
 
-The key of a claim is `<address>/<peer id>`. If several peers claim one address, the best `Standing` wins: it rests on
-the election and on what other nodes have seen. A claim's own weight (epoch, renewals, hash) only breaks ties.
+The key of a claim is `<address>/<peer id>`. If several peers claim one address, the best `Standing` wins, which is
+based on the election and on what other nodes have seen. A claim's own weight (epoch, renewals, hash) only breaks ties.
 
-Each node lists holders that it remembers in the bucket `holders`. For a disputed address that is its statement as a
-witness; for an address without a claim it is a reservation for an absent machine.
+Each node lists the holders that it remembers in the bucket `holders`. For a disputed address, that makes it a witness
+for the holder; for an unclaimed address, it reserves the address for an offline machine.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Holding(NamedTuple):
 
 
 class Standing(NamedTuple):
-    """The support for one of several claims of an address. Standings compare field by field."""
+    """The rank of one of several claims to an address. Compared field by field."""
 
     is_master: bool = False
     is_node: bool = True
@@ -51,7 +51,7 @@ class Standing(NamedTuple):
 
     @property
     def precedence(self) -> tuple[bool, bool]:
-        """The part that no witness can change."""
+        """The fields that do not depend on witnesses."""
         return self.is_master, self.is_node
 
 
@@ -64,7 +64,7 @@ class Claim:
     epoch: int
     renewals: int
     guest: str = ""
-    """The name of the guest (no node) for which the peer holds the address; empty: the peer holds it for itself."""
+    """The name of the guest (a device that is not a node) that uses the address; empty if the peer uses it itself."""
 
     @property
     def holding(self) -> Holding:
@@ -177,9 +177,9 @@ def held_by(peer: PeerId, held: Mapping[IPv4Address, PeerId]) -> IPv4Address | N
 
 
 def free_address(pool: IPv4Network, peer: PeerId, held: Mapping[IPv4Address, PeerId]) -> IPv4Address | None:
-    """Return the address to claim: the first free one from a place in the pool that the peer id determines.
+    """Return the first free address, searching from a position derived from the peer ID; None if the pool is full.
 
-    So a node tends to get its former address, and nodes that start at once rarely claim the same. None: all are taken.
+    So a node tends to get its former address, and nodes that start together rarely claim the same one.
     """
     first, count = int(pool.network_address) + 1, pool.num_addresses - 2
     if count < 1:

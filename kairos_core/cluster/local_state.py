@@ -19,14 +19,14 @@ class LocalState:
     durable: DurableState
     candidacy: Candidacy = field(default_factory=Candidacy)
     attachment: Attachment | None = None
-    tls_names: tuple[str, ...] = ()  # further addresses of this machine under which an API server is reached
+    tls_names: tuple[str, ...] = ()  # additional addresses of this machine for the API server's certificate
     joined: str | None = None  # the API server that this process joined through; kept, so nothing restarts
     known: frozenset[str] = frozenset()  # API servers that Kubernetes has learned of since
-    queued: float | None = None  # since when this master waits for its turn to join (monotonic)
+    queued: float | None = None  # since when this master has been waiting to join (monotonic)
     unserved: float | None = None  # since when no master is ready (monotonic)
     absent: Mapping[PeerId, float] = field(default_factory=dict)  # since when masters are silent (monotonic)
     engine: EngineStatus = field(default_factory=lambda: EngineStatus(EngineState.ABSENT))
-    join_token: JoinToken | None = None  # the newest that masters share, ourselves among them
-    worker_token: SecretStr | None = None  # what workers join with in its place, where masters share such a one
+    join_token: JoinToken | None = None  # the newest that any master shares, including this one
+    worker_token: SecretStr | None = None  # the separate join token for workers, if masters share one
     is_dismissed: bool = False  # this process has removed Kubernetes from the machine
-    is_stopped: bool = False  # this process has stopped Kubernetes, and everything is still there
+    is_stopped: bool = False  # this process has stopped Kubernetes and kept its data

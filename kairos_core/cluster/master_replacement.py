@@ -1,12 +1,12 @@
-"""Replaces a master that is lost for good: it is expelled from the cluster first, then another one joins. Pure.
+"""Replaces a permanently lost master: it is first removed from the cluster, then another node joins. Pure.
 
-The order matters, since etcd takes no new member while an old one is silent ("unhealthy cluster": etcd-io/etcd,
-server/etcdserver/server.go, mayAddMember): the new master would wait for ever. And more than half of the masters must
-be ready: without them no master can be expelled, and a master that sees no other is perhaps itself the lost one.
+The order matters, because etcd accepts no new member while an old one is unreachable ("unhealthy cluster":
+etcd-io/etcd, server/etcdserver/server.go, mayAddMember). More than half of the masters must be ready: otherwise no
+member can be removed, and a master that sees no other may itself be the lost one.
 
-No master is expelled before there is another node for its place; until then a master that returns keeps its role.
-Afterwards it becomes a worker. Its old server may have joined etcd anew by itself as soon as it was back. So the server
-is stopped first, then a master checks that it is out, and only then an agent starts in its place.
+A master is removed only when a replacement is available; until then it keeps its role if it returns. Afterwards it
+becomes a worker. Its old server may have rejoined etcd by itself on its return, so the server is stopped first, then a
+master verifies its removal, and only then does it start as a worker.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from kairos_core.ledger import buckets
 from kairos_core.model import EngineState, PeerId
 
 MAX_EXPELLED = 16
-"""Expelled masters that an assignment names, beside the first one. Raising it recognises a master that returns after
-more others were replaced; each costs 32 bytes in the entry of every master."""
+"""Maximum removed masters that an assignment lists, besides the first master. A master that returns is recognised only
+while it is listed; each costs 32 bytes in every master's entry."""
 
 
 def renewed(view: View, decision: Decision) -> roles.Assignment:
-    """Return the assignment that should hold now, with replacements for masters expelled since the last one."""
-    last, out = roles.assigned(view, decision), _out_by_now(view, decision)
+    """Return the up-to-date assignment, with replacements for the masters removed since the last one."""
+    last, out = roles.assigned(view, decision), _removed_masters(view, decision)
     ha = roles.assignment(view, decision, out, _awaited(view, decision, out))
     others = [peer for peer in (*last.expelled, *sorted(out)) if peer != decision.init and peer not in ha]
     first = [decision.init] if decision.init in {*last.expelled, *out} else []
@@ -37,50 +37,50 @@ def renewed(view: View, decision: Decision) -> roles.Assignment:
     return last if (ha, expelled) == (last.ha, last.expelled) else roles.Assignment(ha, last.epoch + 1, expelled)
 
 
-def _out_by_now(view: View, decision: Decision) -> frozenset[PeerId]:
-    """Return the masters that were expelled for good, before the last assignment or since."""
+def _removed_masters(view: View, decision: Decision) -> frozenset[PeerId]:
+    """Return the masters that were removed permanently, before or since the last assignment."""
     members = roles.masters(view, decision)
-    return roles.assigned(view, decision).replaced | (_taken_out(view, decision, members) & members)
+    return roles.assigned(view, decision).replaced | (_reported_removed(view, decision, members) & members)
 
 
 def _awaited(view: View, decision: Decision, out: Collection[PeerId]) -> frozenset[PeerId]:
-    """Return the nodes that cannot be made masters yet: the farewell for them stands, and its author is away."""
-    return _taken_out(view, decision, roles.masters(view, decision) - set(out))
+    """Return the nodes that cannot become masters yet, because a current master still reports them as removed."""
+    return _reported_removed(view, decision, roles.masters(view, decision) - set(out))
 
 
-def _taken_out(view: View, decision: Decision, authors: Collection[PeerId]) -> frozenset[PeerId]:
-    """Return the nodes that these masters report as expelled."""
+def _reported_removed(view: View, decision: Decision, authors: Collection[PeerId]) -> frozenset[PeerId]:
+    """Return the nodes that these masters report as removed."""
     return frozenset(
         peer
-        for (cluster_id, peer, author), farewell in view.farewells.items()
-        if cluster_id == decision.cluster_id and farewell.is_done and author in authors
+        for (cluster_id, peer, author), status in view.farewells.items()
+        if cluster_id == decision.cluster_id and status.is_done and author in authors
     )
 
 
 def missing(view: View, decision: Decision) -> set[PeerId]:
-    """Return the masters that are silent, or that have returned during a failed expulsion and do not get ready.
+    """Return the masters that are unreachable, or that returned during a failed removal and do not become ready.
 
-    The expulsion may have taken such a master out of etcd before it failed: then only its replacement helps.
+    The removal may have deleted such a master's etcd member before it failed; then it must be replaced.
     """
     members = roles.masters(view, decision)
-    half_out = {
+    partly_removed = {
         peer
-        for (cluster_id, peer, author), farewell in view.farewells.items()
-        if cluster_id == decision.cluster_id and not farewell.is_done and {peer, author} <= members
+        for (cluster_id, peer, author), status in view.farewells.items()
+        if cluster_id == decision.cluster_id and not status.is_done and {peer, author} <= members
         if peer in view.reports and view.reports[peer].engine in (EngineState.STARTING, EngineState.FAILED)
     }
-    return (members - view.alive) | half_out
+    return (members - view.alive) | partly_removed
 
 
 def expulsion(view: View, decision: Decision, lost: Collection[PeerId], *, has_etcd: bool) -> NodeRemoval | None:
-    """Return the lost master that a ready one has to expel now, if that is possible and a replacement is there.
+    """Return the lost master to remove now, if that is possible and a replacement is available.
 
-    `lost` are the masters that were silent for long; the first master without its disk counts as one. `has_etcd`: the
-    masters are the members of the cluster's datastore.
+    `lost` are the masters that have been unreachable for a long time; a first master that lost its disk also counts.
+    `has_etcd`: the masters are the members of the cluster's datastore.
     """
     if has_etcd and not has_majority(view, decision):
         return None
-    before, out = set(roles.ha_masters(view, decision)), _out_by_now(view, decision)
+    before, out = set(roles.ha_masters(view, decision)), _removed_masters(view, decision)
     for peer in sorted(roles.masters(view, decision)):
         is_lost = peer in lost or roles.is_without_disk(view, decision, peer)
         name = _name_of(view, peer)
@@ -92,14 +92,14 @@ def expulsion(view: View, decision: Decision, lost: Collection[PeerId], *, has_e
 
 
 def is_replaced(view: View, decision: Decision, durable: DurableState) -> bool:
-    """Say whether another master has taken the place of this one, whose control plane is still on its disk."""
+    """Return True if this master was replaced, but its control plane is still on its disk."""
     return durable.served == decision.cluster_id and view.me in roles.assigned(view, decision).replaced
 
 
 def last_request(view: View, durable: DurableState) -> Entry:
-    """Return the departure of a replaced master whose server has ended: a request to expel its remains."""
-    said: dict[str, Any] = {"node": durable.node_name or "", "stopped": True, "stays": True}
-    return buckets.DEPARTURES, f"{durable.runs}/{view.me}", said
+    """Return the departure entry of a replaced master whose server has stopped: a request to remove it again."""
+    reported: dict[str, Any] = {"node": durable.node_name or "", "stopped": True, "stays": True}
+    return buckets.DEPARTURES, f"{durable.runs}/{view.me}", reported
 
 
 def withdrawn(view: View, decision: Decision) -> tuple[Entry, ...]:
@@ -107,13 +107,13 @@ def withdrawn(view: View, decision: Decision) -> tuple[Entry, ...]:
     asked = (place for place, departure in view.departures.items() if place[1] == view.me and departure.stays)
     entries = [(buckets.DEPARTURES, f"{cluster_id}/{peer}", None) for cluster_id, peer in asked]
     if view.me not in roles.masters(view, decision):
-        said = (place for place in view.farewells if place[2] == view.me)
-        entries += [(buckets.FAREWELLS, f"{cluster_id}/{peer}/{author}", None) for cluster_id, peer, author in said]
+        reported = (place for place in view.farewells if place[2] == view.me)
+        entries += [(buckets.FAREWELLS, f"{cluster_id}/{peer}/{author}", None) for cluster_id, peer, author in reported]
     return tuple(entries)
 
 
 def has_majority(view: View, decision: Decision) -> bool:
-    """Say whether more than half of the masters are here and ready."""
+    """Return True if more than half of the masters are alive and ready."""
     members = roles.masters(view, decision)
     ready = [p for p in members & view.alive & view.reports.keys() if view.reports[p].engine == EngineState.READY]
     return 2 * len(ready) > len(members)
@@ -123,5 +123,5 @@ def _name_of(view: View, peer: PeerId) -> str:
     """Return the Kubernetes name of a node; "" where it is unknown, or another node has it too."""
     node = view.nodes.get(peer)
     name = (node.node or node.name) if node else ""
-    twins = [other for other, each in view.nodes.items() if name in (each.node, each.node or each.name)]
-    return name if twins == [peer] else ""
+    owners = [other for other, each in view.nodes.items() if name in (each.node, each.node or each.name)]
+    return name if owners == [peer] else ""

@@ -1,4 +1,4 @@
-"""The Kubernetes node name of a machine: Kubernetes takes letters, digits, hyphens and dots only (RFC 1123)."""
+"""The Kubernetes node name of a machine, which may contain only letters, digits, hyphens and dots (RFC 1123)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _LONGEST, _LONGEST_LABEL = 253, 63
 
 
 def kubernetes_name(host_name: str) -> str:
-    """Return a host name in the form that Kubernetes takes: `rpi-node1` for `rpi_node1`. A valid name stays."""
+    """Convert a host name to a valid node name: `rpi-node1` for `rpi_node1`. A valid name is unchanged."""
     labels = (_OTHERS.sub("-", label).strip("-")[:_LONGEST_LABEL].strip("-") for label in host_name.split("."))
     return ".".join(filter(None, labels))[:_LONGEST].strip("-.") or "node"
 

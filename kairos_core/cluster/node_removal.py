@@ -1,17 +1,17 @@
-"""How a node leaves the cluster: it asks, a master expels it, and only then its Kubernetes ends. Pure.
+"""How a node leaves the cluster: it asks, a master drains and removes it, and only then does Kubernetes stop. Pure.
 
-    departures/<cluster id>/<who leaves>              I leave; this is my name in the cluster; my Kubernetes has ended
-    farewells/<cluster id>/<who leaves>/<a master>    it is out (or why it is not yet); its Kubernetes had ended
+    departures/<cluster id>/<leaving node>            the request: its node name, and whether Kubernetes has stopped
+    farewells/<cluster id>/<leaving node>/<master>    the removal status: done (or why not), and whether it had stopped
 
-A master expels the node, then the node's Kubernetes ends, then a master checks again: an expelled node may join anew by
-itself when its Kubernetes is started again in between (by its init system, say), and would leave a dead member behind.
+After Kubernetes has stopped, a master removes the node a second time. If Kubernetes restarted in between (through its
+init system, for example), the node may have rejoined by itself and would leave a dead member behind.
 
-One ready master drains the node and deletes it, with its member of the datastore. So a member that is gone costs no
-quorum, and the pods run elsewhere before the node ends. All nodes with the same view name the same master for this. Two
-masters with different views do no harm: expelling a node that is out already changes nothing.
+One ready master drains the node and deletes it, with its datastore member. So pods move before the node stops, and the
+quorum does not count a lost member. All nodes with the same view choose the same master. Two masters with different
+views do no harm, because removal is idempotent.
 
-The only master of a cluster waits, since the cluster would end with it. Data of a cluster that the network has given up
-stays on the disk until the operator says that this machine leaves.
+The only master of a cluster waits, because the cluster would end without it. The data of an abandoned cluster stays on
+disk until the administrator tells this machine to leave.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from kairos_core.ledger import buckets
 from kairos_core.model import EngineState, PeerId
 
 MAX_LISTED = 12_000
-"""Bytes of the names of Secrets in a farewell, which must fit one entry."""
+"""Maximum bytes of Secret names in a removal status, which must fit into one entry."""
 
 MORE = "… and more: see the log of the master"
 
@@ -39,28 +39,28 @@ Entry = tuple[str, str, Mapping[str, Any] | None]
 
 @dataclass(frozen=True, slots=True)
 class NodeRemoval:
-    """A node that a master has to take out of the cluster."""
+    """A node that a master must drain and remove from the cluster."""
 
     cluster_id: str
     peer: PeerId
     node_name: str
     stopped: bool = False
-    """Whether its Kubernetes has ended."""
+    """True if Kubernetes has stopped on the node."""
     is_revoked: bool = False
-    """Whether the operator has revoked it: it may register again, so its expulsion is never done."""
+    """True if the node is revoked. It may register again, so its removal is repeated."""
 
 
 def request(view: View, durable: DurableState, *, stopped: bool = False) -> tuple[Entry, ...]:
-    """Return the entries of a node that leaves its cluster: its departure, and the deletion of its API server's entry.
+    """Return a leaving node's entries: its departure, and the deletion of its API server's entry.
 
-    `stopped` once its Kubernetes has ended.
+    `stopped` is true once Kubernetes has stopped on it.
     """
     if durable.runs is None:
-        # A node that leaves for good says so until its last entry is gone: else it would be made a master once more.
+        # A node that leaves permanently keeps its departure to the end, or it could be made a master again.
         return () if durable.leaving else tuple(_withdrawn(view))
     place = f"{durable.runs}/{view.me}"
-    said = {"node": durable.node_name or ""} | ({"stopped": True} if stopped else {})
-    entries: list[Entry] = [(buckets.DEPARTURES, place, said)]
+    value = {"node": durable.node_name or ""} | ({"stopped": True} if stopped else {})
+    entries: list[Entry] = [(buckets.DEPARTURES, place, value)]
     if any((server.cluster_id, server.peer) == (durable.runs, view.me) for server in view.servers):
         entries.append((buckets.CLUSTERS, place, None))
     return tuple(entries)
@@ -78,49 +78,49 @@ def _withdrawn(view: View) -> Iterator[Entry]:
 
 
 def is_out(view: View, decision: Decision | None, durable: DurableState) -> bool:
-    """Say whether nothing holds a leaving node in the cluster any more, so that its Kubernetes may end."""
+    """Return True if a leaving node was removed from the cluster or need not wait for that, so Kubernetes may stop."""
     if durable.runs is None or durable.leaving is Leaving.AT_ONCE:
         return True
     if decision is None or decision.cluster_id != durable.runs:
-        return bool(durable.leaving)  # the network has given the cluster up: no master is left to expel this node
-    return any(farewell.is_done for farewell in _farewells(view, decision))
+        return bool(durable.leaving)  # the cluster was abandoned: no master is left to remove this node
+    return any(status.is_done for status in _removal_statuses(view, decision))
 
 
 def is_over(view: View, decision: Decision | None, durable: DurableState) -> bool:
-    """Say whether a node whose Kubernetes has ended is out of the cluster for good."""
+    """Return True if the removal of a node whose Kubernetes has stopped is complete."""
     if durable.leaving is Leaving.AT_ONCE or decision is None or decision.cluster_id != durable.runs:
         return True
-    return any(farewell.is_done and farewell.stopped for farewell in _farewells(view, decision))
+    return any(status.is_done and status.stopped for status in _removal_statuses(view, decision))
 
 
 def what_holds(view: View, decision: Decision | None, durable: DurableState) -> str:
-    """Return why a leaving node is not out of the cluster yet: one sentence."""
+    """Return a message that explains why a leaving node has not been removed yet."""
     if decision is None or decision.cluster_id != durable.runs:
         return (
             f"takes no role. The Kubernetes of cluster {durable.runs}, which the network has given up, is still here. "
             "To remove it with its data: kairos leave"
         )
-    if not _takers(view, decision):
+    if not _removers(view, decision):
         return (
-            "cannot leave yet: no other master is ready that could take this node out of the cluster. Start one, or "
-            "leave at once: kairos leave --force"
+            "cannot leave yet: no other master is ready to remove this node from the cluster. Start one, or "
+            "leave immediately: kairos leave --force"
         )
-    failures = [farewell.message for farewell in _farewells(view, decision) if farewell.message]
-    return f"leaving: {failures[0]}" if failures else "leaving: a master is taking this node out of the cluster"
+    failures = [status.message for status in _removal_statuses(view, decision) if status.message]
+    return f"leaving: {failures[0]}" if failures else "leaving: a master is removing this node from the cluster"
 
 
-def _farewells(view: View, decision: Decision) -> list[RemovalStatus]:
-    """Return the farewells that masters of the cluster have written for this node."""
+def _removal_statuses(view: View, decision: Decision) -> list[RemovalStatus]:
+    """Return the removal statuses that the cluster's masters have published for this node."""
     masters = roles.masters(view, decision) - {view.me}
     return [
-        farewell
-        for (cluster_id, peer, author), farewell in view.farewells.items()
+        status
+        for (cluster_id, peer, author), status in view.farewells.items()
         if (cluster_id, peer) == (decision.cluster_id, view.me) and author in masters
     ]
 
 
-def _takers(view: View, decision: Decision) -> list[PeerId]:
-    """Return the masters that can expel a node; the first one should do it."""
+def _removers(view: View, decision: Decision) -> list[PeerId]:
+    """Return the masters that can remove a node; the first one is responsible."""
     leaving = {peer for cluster_id, peer in view.departures if cluster_id == decision.cluster_id}
     return sorted(
         peer
@@ -130,8 +130,8 @@ def _takers(view: View, decision: Decision) -> list[PeerId]:
 
 
 def expulsions(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
-    """Return the nodes that this master should expel now; none if another master should do it."""
-    if _takers(view, decision)[:1] != [view.me]:
+    """Return the nodes that this master must remove now; none if another master is responsible."""
+    if _removers(view, decision)[:1] != [view.me]:
         return ()
     leaving = tuple(
         NodeRemoval(cluster_id, peer, asked.node, asked.stopped)
@@ -144,31 +144,31 @@ def expulsions(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
 
 def failed_removals(view: View, decision: Decision) -> Iterator[tuple[str, str]]:
     """Yield the name of each revoked node that the responsible master has failed to remove, with the reason."""
-    for master in _takers(view, decision)[:1] if view.revoked else ():
+    for master in _removers(view, decision)[:1] if view.revoked else ():
         for peer, name in _revoked(view):
-            farewell = view.farewells.get((decision.cluster_id, peer, master))
-            if farewell is not None and not farewell.is_done and farewell.message:
-                yield name, farewell.message
+            status = view.farewells.get((decision.cluster_id, peer, master))
+            if status is not None and not status.is_done and status.message:
+                yield name, status.message
 
 
 def _revoked(view: View) -> list[tuple[PeerId, str]]:
     """Return the revoked machines that have a node to remove, each with the node's name."""
-    in_use = {node.node.lower() for node in view.nodes.values()}  # a thief may have given the name of another node
+    in_use = {node.node.lower() for node in view.nodes.values()}  # an attacker may have claimed another node's name
     return [(peer, name) for peer, name in sorted(view.revoked.items()) if name and name.lower() not in in_use]
 
 
 def _is_its_name(view: View, peer: PeerId, name: str) -> bool:
-    """Say whether a leaving node alone has the name that it gives: so no node gets another one expelled."""
+    """Return True if only the leaving node has the name in its request, so that it cannot get another node removed."""
     return [other for other, node in view.nodes.items() if node.node == name] == [peer]
 
 
 def _is_done(view: View, cluster_id: str, peer: PeerId, asked: Departure) -> bool:
-    said = (farewell for place, farewell in view.farewells.items() if place[:2] == (cluster_id, peer))
-    return any(farewell.is_done and farewell.stopped >= asked.stopped for farewell in said)
+    statuses = (status for place, status in view.farewells.items() if place[:2] == (cluster_id, peer))
+    return any(status.is_done and status.stopped >= asked.stopped for status in statuses)
 
 
 def with_secrets_of(farewell: RemovalStatus, earlier: RemovalStatus | None) -> RemovalStatus:
-    """Return a farewell that keeps the Secrets of an earlier one, since the pods that used them are gone by now."""
+    """Return a removal status that keeps the Secrets of an earlier one, because the pods that used them are gone."""
     lists = [each.secrets for each in (farewell, earlier) if each and each.secrets is not None]
     if not lists:
         return farewell
@@ -178,9 +178,9 @@ def with_secrets_of(farewell: RemovalStatus, earlier: RemovalStatus | None) -> R
 
 
 def forgotten(view: View, decision: Decision) -> tuple[Entry, ...]:
-    """Return the deletions of this master's farewells that no node waits for any more.
+    """Return the deletions of this master's removal statuses that are no longer needed.
 
-    The farewell of a master stays until another master is assigned in its place, that of a revoked node for good.
+    The status of a removed master stays until its replacement is assigned; that of a revoked node stays permanently.
     """
     awaited = {(decision.cluster_id, peer) for peer in roles.masters(view, decision)} | view.departures.keys()
     return tuple(

@@ -1,4 +1,4 @@
-"""Reads what the operator has ordered for one cluster, and drafts the cluster of a new generation. Pure."""
+"""Reads the state that signed orders set for one cluster, and drafts the cluster of a new generation. Pure."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ _Value = TypeVar("_Value")
 
 
 class OrderedStateReader:
-    """Reads the mandate of one cluster from a book, anew only when the book has changed."""
+    """Reads one cluster's `OrderedState` from an `OrderBook`, and caches it until the book changes."""
 
     def __init__(self, book: OrderBook, network_id: str) -> None:
         self._book, self._network_id = book, network_id
-        self._version, self._mandate = -1, OrderedState()
+        self._version, self._state = -1, OrderedState()
 
     def read(self) -> OrderedState:
-        """Return the mandate. Orders whose bodies this version cannot read are left out."""
+        """Return the ordered state, ignoring orders whose bodies this version cannot parse."""
         if self._version != self._book.version:
             self._version = self._book.version
-            self._mandate = OrderedState(
+            self._state = OrderedState(
                 roles=self._by_peer(ROLE, lambda body: Role(body["role"])),
                 spares=frozenset(peer for peer, may in self._by_peer(LEAD, lambda body: body["may"]).items() if may),
                 operators=frozenset(self._by_peer(OPERATOR, lambda body: body["until"])),
                 revoked=self._by_peer(REVOKE, lambda body: str(body.get("node", ""))),
                 cluster=self._latest_cluster(),
             )
-        return self._mandate
+        return self._state
 
     def _by_peer(self, kind: str, read: Callable[[Mapping[str, Any]], _Value]) -> dict[PeerId, _Value]:
         found = {}
@@ -53,10 +53,10 @@ class OrderedStateReader:
 
 
 def draft_generation(view: View, cluster_id: str, ha_masters: int | None) -> Decision | None:
-    """Return the cluster of the next generation for the operator to sign; None if no node can begin it.
+    """Return the next generation's cluster for the administrator to sign; None if no node can initialise it.
 
-    The order takes the place of an election, which invented voters could win. Masters are the living nodes that the
-    operator has named, if there are any. A node's own wish to be one counts for nothing.
+    The order replaces an election, which fake voters could win. The masters are the live nodes named in signed orders,
+    if there are any. A node's own request for a master role is ignored.
     """
     assert view.mandate is not None
     named = frozenset(filter(view.mandate.may_lead, view.candidates()))

@@ -9,14 +9,14 @@ Every message is an entry that one node writes and that only grows, so gossip ma
 `q` votes for one ballot decide. A proposer reads the registers of at least `q` voters, and of so many that any `q`
 of the voters it knows would be seen: |R| + q > N (Howard et al. 2016, "Flexible Paxos"). With at most 2q - 1
 voters two decisions are impossible; beyond that, as long as the proposer knows of all who may vote.
-Source of the protocol: Lamport 2001, "Paxos Made Simple". No step reads a clock. `recovery` brings back a voter
-that has lost its memory.
+Source of the protocol: Lamport 2001, "Paxos Made Simple". No step reads a clock. `voter_recovery` restores a voter
+that has lost its state.
 
 A node ignores a ballot more than MAX_ROUND_LEAP rounds above all that it has opened or promised itself, as if it had
 not come: it neither promises nor votes for that ballot, nor opens one above it, nor counts a register that has promised
-it. Else one member that opens the last possible round would end all elections. The proof needs no message to arrive: a
+it. Otherwise one member could end all elections by opening the last round. Safety does not depend on delivery: a
 promise that is not given and a register that is not counted leave fewer votes and fewer promises, and a proposer still
-waits for its whole quorum of registers that it does count. Only how many may vote is counted with all.
+waits for its whole quorum of registers that it does count. The number of voters still includes all nodes.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ _BALLOT = 40
 LAST_ROUND = (1 << 64) - 1
 
 MAX_ROUND_LEAP = 1 << 40
-"""Rounds above our own highest up to which we take a ballot into account. Honest ones rise by one a second, and by 2^33
-when a voter that lost its memory comes back. Raising it lets a hostile member use up the 2^64 rounds in fewer entries
-(now 2^24 one after the other, ten days at the pace of an author); lowering it leaves a newcomer out of an election in
-which fewer machines have lost their memory (now over 100)."""
+"""How many rounds above our own highest a ballot may be and still count. Honest ballots rise by one per second, and by
+2^33 when a voter recovers from state loss. A higher limit lets a malicious member exhaust the 2^64 rounds with fewer
+entries (now 2^24 in sequence, ten days at an author's rate limit); a lower one locks new nodes out of an election after
+fewer recoveries (now over 100)."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -68,7 +68,7 @@ class Decision:
     ha: tuple[PeerId, ...] = ()
     masters: int | None = None  # HA masters wanted beside the initialiser; None: no HA at all
     generation: int = 1
-    seen: int = 0  # nodes that were here when it was first proposed
+    seen: int = 0  # live nodes when it was first proposed
     round: int = 0  # the round in which it was first proposed
 
     def encode(self) -> dict[str, Any]:
@@ -122,7 +122,7 @@ class VoterRegister:
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """The progress of a voter that has lost its memory and recovers; see `recovery`."""
+    """The progress of a voter that is recovering from state loss; see `voter_recovery`."""
 
     barrier: Ballot | None = None
     step: int = 0
@@ -140,7 +140,7 @@ class Ballots:
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """The ballot that this node leads, for as long as the process lives."""
+    """The ballot that this node is leading. Kept only in memory."""
 
     ballot: Ballot
     started: float  # monotonic seconds
@@ -168,13 +168,13 @@ def vote(state: Ballots, prepares: Iterable[Ballot], proposals: Iterable[tuple[B
 
 
 def next_ballot(me: PeerId, state: Ballots, seen: Iterable[Ballot]) -> Ballot:
-    """Return a ballot above all within reach that this node has seen or opened. Its round may be beyond LAST_ROUND."""
+    """Return a ballot above all that this node has opened, or seen within MAX_ROUND_LEAP. It may exceed LAST_ROUND."""
     last = state.max_round + MAX_ROUND_LEAP
     return Ballot(max([state.max_round, *(ballot.round for ballot in seen if ballot.round <= last)]) + 1, me)
 
 
 def supersedes(ballot: Ballot, ours: Ballot) -> bool:
-    """Return whether a ballot is above ours, and near enough to count."""
+    """Return True if a ballot is above ours, by at most MAX_ROUND_LEAP rounds."""
     return ballot > ours and ballot.round <= ours.round + MAX_ROUND_LEAP
 
 
@@ -200,9 +200,9 @@ def decided(registers: Mapping[PeerId, VoterRegister], quorum: int) -> Decision 
 
 
 def proven(registers: Mapping[PeerId, VoterRegister], quorum: int) -> list[tuple[Ballot, Decision]]:
-    """Return the proposals that have decided: those with `quorum` signed votes for one value under one ballot.
+    """Return the decided proposals: those with `quorum` signed votes for one value under one ballot.
 
-    An honest ballot has one value; who votes for another under it (a lie) is not counted with the others.
+    An honest ballot has one value; a malicious vote for another value under that ballot is counted separately.
     """
     votes = Counter((each.ballot, each.value) for each in registers.values() if each.ballot and each.value)
     return [proposal for proposal, count in votes.items() if count >= quorum]

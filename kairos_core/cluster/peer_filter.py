@@ -1,4 +1,4 @@
-"""Hides peers from the readers of the ledger: such a peer is in no roster, holds no lease, and gets no secret. Pure.
+"""Hides peers from ledger readers: a hidden peer is not listed, holds no lease and gets no secret. Pure.
 
 Its entries stay in the ledger until they expire, so digests agree with nodes that do not hide it.
 """
@@ -27,14 +27,14 @@ class PeerFilter:
         self._by_reason: dict[str, frozenset[PeerId]] = {}
 
     def hide(self, reason: str, peers: Iterable[PeerId]) -> bool:
-        """Set the peers that are hidden for one reason; say whether that changes what readers see."""
+        """Set the peers that are hidden for one reason; return True if the set of hidden peers has changed."""
         before = self.hidden
         self._by_reason[reason] = frozenset(peers) - {self._me}
         self.hidden = frozenset().union(*self._by_reason.values())
         return self.hidden != before
 
     def entries(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Leave out the entries of hidden peers, except what they wrote for all; see also `is_revoked_value`."""
+        """Filter out the entries of hidden peers, except shared (`lww`) ones; see also `is_revoked_value`."""
         if not self.hidden:
             return entries
         return (
@@ -49,10 +49,10 @@ class PeerFilter:
         return entry.bucket == VALUES and entry.author in self._by_reason.get(REVOKE, ())
 
     def view(self, view: View) -> View:
-        """Return a view without the hidden peers. They still count among those that may have voted.
+        """Return a view without the hidden peers. They still count as possible voters.
 
-        A vote of theirs counts where a visible node has cast the same: that node may have decided by it.
-        Assignments stay: the masters of today may have been assigned by one that is hidden now.
+        A hidden peer's vote counts if a visible node has cast the same vote, because that node may have relied on it.
+        Assignments are kept: the current masters may have been assigned by a peer that is now hidden.
         """
         hidden = self.hidden
         if not hidden:

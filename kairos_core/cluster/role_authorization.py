@@ -1,19 +1,18 @@
-"""Says whose wishes count once a cluster is decided: no worker makes a master, itself least of all. Pure.
+"""Authorizes role changes after the election. A worker cannot promote any node, including itself. Pure.
 
-Before the decision every wish counts, since nobody has more to say than another. From then on the masters are those of
-the decision and those that they assign:
+Before the election, every requested role counts. After it, the masters are the elected ones and those that they assign:
 
-- `p2p.role: master…` in a machine's own file no longer makes it one. It takes a place that is vacant as any other does.
-- `kairos role set` counts as before, unless it ran on a worker and gives a node the role of a master, or takes it from
-  one. A bridge counts: its operator has the network's token, and gets the kubeconfig too. So does a node that nobody
-  knows any more, since what a bridge has set outlives it.
+- `p2p.role: master…` in a machine's own config no longer makes it a master. It may fill a vacancy like any node.
+- `kairos role set` still counts, unless it ran on a worker and grants or removes a master role. It counts on a bridge,
+whose user has the network token and gets the kubeconfig anyway. It also counts if its author is no longer known,
+because a role set on a bridge outlives the bridge.
 
-A new generation gives the cluster up, so one worker's word is not enough for it (`view_builder.Electorate`). A master's
-is, and that of as many members as decide an election. Others support what one of them asks for once no master has been
-ready for long: then the cluster is lost, and an operator may ask on any machine.
+A new generation abandons the cluster, so one worker cannot start it (`view_builder.Electorate`). One master can, and so
+can a quorum of members. Other nodes support a single request once no master has been ready for a long time: the cluster
+is then lost, and an administrator may make the request on any machine.
 
-Where the network names an operator's key, roles, generations and the kubeconfig of a bridge come by signed orders alone
-(`view.Mandate`).
+In a network with an operator key, only signed orders set roles and generations, or give a bridge the kubeconfig
+(`view.OrderedState`).
 """
 
 from __future__ import annotations
@@ -30,16 +29,18 @@ from kairos_core.model import EngineState, PeerId, Role
 
 
 def settled(view: View, decision: Decision | None) -> View:
-    """Return the view with only those wishes that count in the decided cluster; the same object if all do."""
+    """Return the view without unauthorized role requests; the same object if there are none."""
     if decision is None:
         return view
     masters = roles.masters(view, decision)
-    void = {peer for peer, role in view.overrides.items() if not _counts(view, masters, peer, role)}
+    unauthorized = {peer for peer, role in view.overrides.items() if not _is_authorized(view, masters, peer, role)}
     late = {p for p, node in view.nodes.items() if node.wish and node.wish.is_master and p not in masters}
     if decision.masters is None:
-        late = set()  # a second master would be a second cluster: it waits for an operator
-    if void:
-        view = replace(view, overrides={peer: role for peer, role in view.overrides.items() if peer not in void})
+        late = set()  # a second master would create a second cluster: it waits for an administrator
+    if unauthorized:
+        view = replace(
+            view, overrides={peer: role for peer, role in view.overrides.items() if peer not in unauthorized}
+        )
     if late:
         nodes = {peer: replace(node, wish=None) if peer in late else node for peer, node in view.nodes.items()}
         view = replace(view, nodes=nodes)
@@ -47,7 +48,7 @@ def settled(view: View, decision: Decision | None) -> View:
 
 
 def obeying(local: LocalState, view: View) -> LocalState:
-    """Return the state of a node that follows the confirmed cluster, unless it would give up another for that."""
+    """Return the state that follows the cluster confirmed by a signed order, unless this node runs another cluster."""
     durable, confirmed = local.durable, view.confirmed
     decided = durable.ballots.decided
     if confirmed is None or confirmed == decided or confirmed.generation != durable.generation:
@@ -58,41 +59,41 @@ def obeying(local: LocalState, view: View) -> LocalState:
 
 
 def erasing(local: LocalState, view: View) -> LocalState:
-    """Return the state of a node that leaves at once if it is revoked: it removes Kubernetes and its own keys."""
+    """Return the state with an immediate leave if this node is revoked, so that it removes Kubernetes and its keys."""
     return replace(local, durable=replace(local.durable, leaving=Leaving.AT_ONCE)) if view.me in view.revoked else local
 
 
 def operators(view: View) -> frozenset[PeerId]:
-    """Return the bridges that get the kubeconfig: those with a grant; without a key, all that call themselves one."""
+    """Return the bridges that get the kubeconfig: those with a signed grant, or all if there is no operator key."""
     if view.mandate is not None:
         return view.mandate.operators
     return frozenset(peer for peer, node in view.nodes.items() if node.kind == "operator")
 
 
 def may_set(view: View, masters: set[PeerId], setter: PeerId, peer: PeerId, role: Role) -> bool:
-    """Say whether a role counts that was set for `peer` on the node `setter`."""
+    """Return True if the node `setter` is authorized to set this role for `peer`."""
     node = view.nodes.get(setter)
     is_worker = node is not None and node.kind == "node" and setter not in masters
     return not is_worker or not (role.is_master or peer in masters)
 
 
-def _counts(view: View, masters: set[PeerId], peer: PeerId, role: Role) -> bool:
+def _is_authorized(view: View, masters: set[PeerId], peer: PeerId, role: Role) -> bool:
     setter = view.setters.get(peer)
     return setter is None or may_set(view, masters, setter, peer, role)
 
 
 def is_served(view: View, decision: Decision | None) -> bool:
-    """Say whether a master is here and ready; before the decision is known, whether any member says so of itself."""
+    """Return True if a master is alive and ready. Before the decision is known, any self-reported master counts."""
     masters = roles.masters(view, decision) if decision else view.reports.keys()
     reports = (view.reports[peer] for peer in masters & view.alive if peer in view.reports)
     return any(each.engine == EngineState.READY and each.role.startswith(Role.MASTER) for each in reports)
 
 
 def generation_to_support(view: View, decision: Decision | None, unserved: float | None, outage: float) -> int:
-    """Return the generation for which this node speaks: its own, or the next one once no master was ready for long.
+    """Return the generation that this node supports: its current one, or a requested one after a long outage.
 
-    `unserved` is for how many seconds that is so. Without a decision there is nothing to lose, and newcomers need
-    SETTLE alone to hear of the cluster that there is.
+    `unserved` is the seconds without a ready master. Without a decision there is nothing to lose, so the wait is only
+    SETTLE, the time that a new node needs to learn of an existing cluster.
     """
     wait = outage if decision else SETTLE
     is_lost = unserved is not None and unserved >= wait

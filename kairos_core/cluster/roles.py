@@ -13,15 +13,15 @@ from kairos_core.cluster.view import View
 from kairos_core.model import EngineState, PeerId, Role
 
 _SETTLED = frozenset((EngineState.READY, EngineState.FAILED, EngineState.STOPPED))
-"""States of an engine for which no other master waits."""
+"""Engine states of a master for which the next joining master does not wait."""
 
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """The masters beside the first one, and how often they were assigned anew.
+    """The masters besides the first one; `epoch` counts how often the list has changed.
 
-    `expelled` are masters that were taken out of the cluster for good; if they return they are workers like others. The
-    first master stays among them when it is made a master again: it must never initialise anew.
+    `expelled` are the masters that were removed from the cluster; if they return, they are ordinary workers. The first
+    master stays in that list even if it becomes a master again, because it must never initialise a second time.
     """
 
     ha: tuple[PeerId, ...]
@@ -30,7 +30,7 @@ class Assignment:
 
     @property
     def replaced(self) -> frozenset[PeerId]:
-        """Return the expelled masters that were not made masters again."""
+        """The removed masters that have not become masters again."""
         return frozenset(self.expelled) - set(self.ha)
 
 
@@ -45,14 +45,14 @@ def _rank(public_key: bytes, generation: int) -> bytes:
 
 
 def initialisers(view: View, generation: int) -> list[PeerId]:
-    """Return the nodes that may initialise the cluster, best first: forced masters if any, else unforced nodes.
+    """Return the nodes that may initialise the cluster, best first: forced masters if any, otherwise unforced nodes.
 
-    The site with most machines comes first, since the further masters are taken from the same.
+    The site with the most machines comes first, because the other masters are chosen from the same site.
     """
     candidates = view.candidates()
     forced = [p for p in candidates if view.wish_of(p) in (Role.MASTER, Role.CLUSTER_INIT)]
     free = [p for p in candidates if view.wish_of(p) is None]
-    # A control plane of an earlier generation is kept: its machine initialises another only where there is no other.
+    # Preserve an earlier generation's control plane: choose its machine only if there is no other.
     ranked = order(forced or free, generation)
     machines = Counter(view.nodes[peer].site for peer in candidates if view.nodes[peer].site)
     return sorted(ranked, key=lambda peer: (bool(view.nodes[peer].serves), -machines[view.nodes[peer].site]))
@@ -65,7 +65,7 @@ def first_ha(view: View, init: PeerId, wanted: int, generation: int) -> tuple[Pe
 
 
 def _nearest(view: View, peers: Sequence[PeerId], master: PeerId) -> list[PeerId]:
-    """Return the nodes on the site of a master first: etcd waits for the slowest link between most of its members."""
+    """Sort the nodes at a master's site first, because etcd's latency depends on the links within its majority."""
     home = view.nodes[master].site if master in view.nodes else ""
     return sorted(peers, key=lambda peer: view.nodes[peer].site != home) if home else list(peers)
 
@@ -104,19 +104,19 @@ def assigner(view: View, decision: Decision, lost: Collection[PeerId]) -> PeerId
 
 
 def is_gone(view: View, decision: Decision, peer: PeerId, lost: Collection[PeerId]) -> bool:
-    """Say whether a master does nothing for the cluster any more: lost, leaving, expelled, or without its disk."""
+    """Return True if a master is lost, leaving or removed, or has lost its disk."""
     is_out = peer in assigned(view, decision).replaced
     return peer in lost or view.wish_of(peer) is Role.NONE or is_out or is_without_disk(view, decision, peer)
 
 
 def is_without_disk(view: View, decision: Decision, peer: PeerId) -> bool:
-    """Say whether this is the first master, and its disk was replaced since it initialised the cluster."""
+    """Return True if this is the first master, and its disk was replaced after it initialised the cluster."""
     is_first = peer == decision.init and peer not in assigned(view, decision).expelled
     return is_first and _init_role(view, decision) is None
 
 
 def joining_before(view: View, decision: Decision, me: PeerId) -> list[PeerId]:
-    """Return the masters that must be ready before this one joins, live, and are not: the first, and those listed."""
+    """Return the live masters that must finish starting before this one joins: the first, and those listed earlier."""
     ha = ha_masters(view, decision)
     engines = {peer: report.engine for peer, report in view.reports.items()}
     is_starting = decision.init in view.alive - {me} and engines.get(decision.init) == EngineState.STARTING
@@ -131,8 +131,8 @@ def joining_before(view: View, decision: Decision, me: PeerId) -> list[PeerId]:
 
 
 def masters(view: View, decision: Decision) -> set[PeerId]:
-    """Return the masters of the cluster: only these are believed when they offer an API server or a token."""
-    if not view.epochs and view.mandate is None:  # as in most clusters: nothing was assigned anew or revoked
+    """Return the cluster's masters. Only they are trusted to publish an API server or a join token."""
+    if not view.epochs and view.mandate is None:  # the usual case: nothing was reassigned or revoked
         return {decision.init, *decision.ha}
     last = assigned(view, decision)
     return {decision.init, *last.ha} - last.replaced - view.revoked.keys()
@@ -141,10 +141,10 @@ def masters(view: View, decision: Decision) -> set[PeerId]:
 def assignment(
     view: View, decision: Decision, expelled: Collection[PeerId] = (), barred: Collection[PeerId] = ()
 ) -> tuple[PeerId, ...]:
-    """Return the HA masters to assign now: the last list, completed by nodes that are no workers yet.
+    """Return the HA masters to assign now: the last list, filled up with nodes that are not workers yet.
 
-    Masters that are `expelled` by now or leave are replaced by a node without a role, else by a worker; the first one
-    too, by one more in the list. Nobody who is `barred` is added to it.
+    A removed (`expelled`) or leaving master is replaced by a node without a role, or else by a worker. If the first
+    master is gone, the list grows by one. Nodes in `barred` are never added.
     """
     last, init = assigned(view, decision), decision.init
     listed, is_headless = last.ha, init in {*expelled, *last.expelled} or view.wish_of(init) is Role.NONE
@@ -154,7 +154,7 @@ def assignment(
     ranked = [p for p in order(view.candidates(), generation) if p not in barred and p not in kept]
     ranked = _nearest(view, ranked, kept[0] if is_headless and kept else init)
     if view.mandate is not None:
-        return _fill_by_mandate(kept, view, decision, ranked, wanted)
+        return _fill_by_orders(kept, view, decision, ranked, wanted)
     full = _fill(kept, view, ranked, wanted, decision.cluster_id)
     vacant = len({*listed, *expelled, *([init] if is_headless else [])} - set(kept))
     free = [p for p in ranked if view.wish_of(p) is None and _is_worker(view, p)]
@@ -163,10 +163,10 @@ def assignment(
 
 
 def is_first_come(view: View, decision: Decision) -> bool:
-    """Say whether any node may take a master's vacant place.
+    """Return True if any node may fill a vacant master position.
 
-    With an operator's key that ends once the planned masters exist, or one has gone. Until then each assignment adds
-    one master, so the epoch tells whether the list has ever shrunk.
+    With an operator key, that ends once the planned masters exist or one has gone. Until then each assignment adds one
+    master, so the epoch shows whether the list has ever shrunk.
     """
     if view.mandate is None:
         return True
@@ -174,10 +174,10 @@ def is_first_come(view: View, decision: Decision) -> bool:
     return len(last.ha) == len(decision.ha) + last.epoch < (decision.masters or 0)
 
 
-def _fill_by_mandate(
+def _fill_by_orders(
     kept: tuple[PeerId, ...], view: View, decision: Decision, others: Sequence[PeerId], wanted: int
 ) -> tuple[PeerId, ...]:
-    """Fill vacant places with the nodes that the operator has named, even with workers; see `is_first_come`."""
+    """Fill vacant master positions with the nodes named in signed orders, even workers; see `is_first_come`."""
     assert view.mandate is not None
     named = list(filter(view.mandate.may_lead, others))
     full = _fill(kept, view, named, wanted, decision.cluster_id)
@@ -192,49 +192,49 @@ def _fill(
     kept: tuple[PeerId, ...], view: View, others: Sequence[PeerId], wanted: int, cluster_id: str = ""
 ) -> tuple[PeerId, ...]:
     forced = [p for p in others if view.wish_of(p) in (Role.HA, Role.MASTER, Role.CLUSTER_INIT)]
-    # Whoever has the control plane of another cluster on its disk waits for an operator. That of this one comes first:
-    # who assigned it may have crashed before that was saved, and assigned anew.
+    # A node with another cluster's control plane on disk waits for an administrator. A node with this cluster's is
+    # preferred: the assigner may have crashed before it saved that assignment.
     free = [p for p in others if view.wish_of(p) is None and not _is_worker(view, p)]
-    free = [p for p in free if view.nodes[p].serves in ("", cluster_id) and not _is_on_its_way_out(view, p)]
+    free = [p for p in free if view.nodes[p].serves in ("", cluster_id) and not _is_leaving(view, p)]
     free.sort(key=lambda peer: not view.nodes[peer].serves)
     room = max(0, wanted - len(kept) - len(forced))
     return (*kept, *forced, *free[:room])
 
 
 def _serves(view: View, decision: Decision, peer: PeerId) -> bool:
-    """Say whether the control plane of the cluster is on a node's disk, by the node's own entry."""
+    """Return True if a node reports that this cluster's control plane is on its disk."""
     return peer in view.nodes and view.nodes[peer].serves == decision.cluster_id
 
 
 def _is_worker(view: View, peer: PeerId) -> bool:
-    """A node that runs as a worker stays one: its workloads should not be moved to make a master."""
+    """Return True if a node runs as a worker. Workers are promoted last, to avoid moving their workloads."""
     report = view.reports.get(peer)
     return report is not None and report.role == Role.WORKER
 
 
-def _is_on_its_way_out(view: View, peer: PeerId) -> bool:
-    """Say whether a node is about to leave for good: older versions withdraw their departure a moment before that."""
+def _is_leaving(view: View, peer: PeerId) -> bool:
+    """Return True if a node reports that it is leaving. Older versions withdraw their departure entry too early."""
     report = view.reports.get(peer)
     return report is not None and report.phase in ("leaving", "left")
 
 
 def role_of(view: View, decision: Decision, peer: PeerId) -> Role | None:
-    """Return the role of a node; None while it has to wait (for an assignment, or for an operator)."""
-    wish = view.wish_of(peer)
-    if wish is Role.NONE:
+    """Return the role of a node; None while it waits for an assignment or an administrator."""
+    requested = view.wish_of(peer)
+    if requested is Role.NONE:
         return Role.NONE
     last = assigned(view, decision)
     if peer in last.replaced and _serves(view, decision, peer):
-        return Role.WORKER  # at first: nobody takes part in etcd again with the data of a member that was removed
+        return Role.WORKER  # until its data is gone: a removed member must not rejoin etcd with it
     if peer == decision.init and peer not in last.expelled:
         return _init_role(view, decision)
     if decision.masters is None:
-        # Another forced master would be a second cluster; it waits for an operator instead.
-        return None if wish is not None and wish.is_master else Role.WORKER
+        # Another forced master would create a second cluster, so it waits for an administrator.
+        return None if requested is not None and requested.is_master else Role.WORKER
     if peer in last.ha:
         return Role.HA
     is_awaited = len(last.ha) < decision.masters and decision.init in view.alive and is_first_come(view, decision)
-    waits = wish is not Role.WORKER and (is_awaited or wish is not None) and not _is_worker(view, peer)
+    waits = requested is not Role.WORKER and (is_awaited or requested is not None) and not _is_worker(view, peer)
     return None if waits else Role.WORKER
 
 

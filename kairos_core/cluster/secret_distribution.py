@@ -1,13 +1,13 @@
-"""Chooses the secrets that a master seals to others, and to whom. Pure.
+"""Chooses the secrets that a master shares in encrypted form, and their recipients. Pure.
 
-Where workers join with a token of their own, the one of masters, which administers the cluster, is for masters alone:
+If workers have their own join token, only masters get the masters' token, which grants admin access:
 
-    server-token   joins masters; sealed to masters
-    worker-token   joins workers and nobody else; sealed to every node. Masters start their server with it
-    join-token     for versions that do not read `server-token`: what a master joins with, if a master is one of
-                   those; else what a worker joins with
+    server-token   joins masters; encrypted for masters
+    worker-token   joins only workers; encrypted for every node. Masters start their server with it
+    join-token     for versions that do not read `server-token`: the masters' token if a master runs such a
+                   version, otherwise the workers' token
 
-An engine whose workers have no token of their own has one for all: `join-token`, sealed to every node.
+An engine without a separate worker token has one token for all: `join-token`, encrypted for every node.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ def tokens_to_share(view: View, decision: Decision, local: LocalState) -> Share:
 
 
 def text_to_share(name: str, share: Share, engine: EngineStatus, masters: Collection[PeerId], token: str) -> str | None:
-    """Return the text of a secret, None while there is none; "" takes back what was shared before.
+    """Return the text of a secret to share; None if there is none yet, or "" to withdraw an earlier one.
 
-    `token` is the join token of masters, as they share it. Other nodes get it only where there is none for workers.
+    `token` is the masters' join token in its shared form. Other nodes get it only if there is no worker token.
     """
     if name == KUBECONFIG:
         return _text(engine.kubeconfig)

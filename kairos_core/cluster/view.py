@@ -15,10 +15,10 @@ from kairos_core.model import API_PORT, PeerId, Role
 GENERATION_BYTES = 4
 
 MAX_SENTENCE = 256
-"""Characters of a report's message that are read. Raising it lets every node's table grow by as much."""
+"""Maximum characters read from a report's message. Every node stores one such message per peer."""
 
 MAX_OWN = 2048
-"""Characters of a message that a node shows of itself alone."""
+"""Maximum characters of the message in a node's own status."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,23 +28,23 @@ class NodeEntry:
     peer: PeerId
     name: str = ""
     kind: str = "node"  # or "operator": a bridge, which takes no role and has no vote
-    wish: Role | None = None  # what p2p.role forces
+    wish: Role | None = None  # the role requested by p2p.role
     incarnation: str = ""  # random at first start; a wiped disk has another
     serves: str = ""  # the cluster whose control plane is on its disk
     node: str = ""  # its name in Kubernetes
     seal_key: bytes = b""  # X25519, for secrets
-    reads: tuple[str, ...] = ()  # secrets that older versions do not know
+    reads: tuple[str, ...] = ()  # the newer secret names that it can read
     addresses: tuple[str, ...] = ()
     os: str = ""
     arch: str = ""
     version: str = ""
-    site: str = ""  # where it stands, if it says so
-    twin: str = ""  # another machine with this identity, from a copied disk
+    site: str = ""  # its site, if configured
+    twin: str = ""  # a clone: another machine with this identity, from a copied disk
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The state of a node in its own report."""
+    """The state that a node reports about itself."""
 
     role: str = ""
     engine: str = ""
@@ -78,7 +78,7 @@ class ApiServer:
 
 @dataclass(frozen=True, slots=True)
 class Departure:
-    """The request of a node that leaves a cluster: its name there, and whether its Kubernetes has ended.
+    """A node's request to leave a cluster: its Kubernetes node name, and whether Kubernetes has stopped.
 
     `stays`: only its role as a master ends; the machine joins again as a worker.
     """
@@ -90,9 +90,9 @@ class Departure:
 
 @dataclass(frozen=True, slots=True)
 class RemovalStatus:
-    """The report of a master about a node that leaves: the node is out of the cluster, or why not yet.
+    """A master's report on a leaving node: it was removed from the cluster, or why not yet.
 
-    `stopped` if the Kubernetes of the node had ended before: then it cannot have come back since.
+    `stopped`: Kubernetes had stopped on the node before the removal, so the node cannot have rejoined.
     """
 
     is_done: bool
@@ -109,16 +109,16 @@ class RemovalStatus:
 
 @dataclass(frozen=True, slots=True)
 class OrderedState:
-    """The operator's signed orders for one cluster; `mandate` reads them."""
+    """The state that signed orders set for one cluster; see `ordered_state`."""
 
     roles: Mapping[PeerId, Role] = field(default_factory=dict)
-    spares: frozenset[PeerId] = frozenset()  # may take the place of a master
+    spares: frozenset[PeerId] = frozenset()  # may replace a lost master
     operators: frozenset[PeerId] = frozenset()  # get the kubeconfig
     revoked: Mapping[PeerId, str] = field(default_factory=dict)  # each with its name in Kubernetes
-    cluster: Decision | None = None  # of the latest generation that the operator has begun or confirmed
+    cluster: Decision | None = None  # of the latest generation that an order has started or confirmed
 
     def may_lead(self, peer: PeerId) -> bool:
-        """Say whether the operator has named a node as a master, or as a spare for one."""
+        """Return True if a signed order names this node as a master or a spare master."""
         return peer in self.spares or (peer in self.roles and self.roles[peer].is_master)
 
 
@@ -127,9 +127,9 @@ class View:
     """One cluster, as this node sees it at one moment."""
 
     me: PeerId
-    generation: int = 1  # the latest that counts
-    asked: int = 0  # the next one that somebody asks for, 0 for none
-    supported: int = 0  # the one for which this node has spoken
+    generation: int = 1  # the latest that is in effect
+    asked: int = 0  # the next one that a member has requested, 0 for none
+    supported: int = 0  # the one that this node has published its support for
     nodes: Mapping[PeerId, NodeEntry] = field(default_factory=dict)
     alive: frozenset[PeerId] = frozenset()  # includes me
     prepares: Mapping[PeerId, Ballot] = field(default_factory=dict)
@@ -139,17 +139,21 @@ class View:
     claims: Mapping[PeerId, Decision] = field(default_factory=dict)  # the decision that each node follows
     assignments: Mapping[tuple[str, PeerId], tuple[PeerId, ...]] = field(default_factory=dict)
     epochs: Mapping[tuple[str, PeerId], int] = field(default_factory=dict)  # how often each assignment has changed
-    expelled: Mapping[tuple[str, PeerId], tuple[PeerId, ...]] = field(default_factory=dict)  # masters replaced by those
+    expelled: Mapping[tuple[str, PeerId], tuple[PeerId, ...]] = field(
+        default_factory=dict
+    )  # the masters removed from each
     overrides: Mapping[PeerId, Role] = field(default_factory=dict)
     setters: Mapping[PeerId, PeerId] = field(default_factory=dict)  # on which node each of these was set
     reports: Mapping[PeerId, Report] = field(default_factory=dict)
-    departures: Mapping[tuple[str, PeerId], Departure] = field(default_factory=dict)  # who leaves which cluster
+    departures: Mapping[tuple[str, PeerId], Departure] = field(
+        default_factory=dict
+    )  # requests to leave, by cluster and node
     farewells: Mapping[tuple[str, PeerId, PeerId], RemovalStatus] = field(
         default_factory=dict
-    )  # cluster, leaver, master
-    hidden_voters: frozenset[PeerId] = frozenset()  # see `screen`
+    )  # removal statuses, by cluster, leaving node and master
+    hidden_voters: frozenset[PeerId] = frozenset()  # see `peer_filter`
     hidden_votes: Mapping[PeerId, VoterRegister] = field(default_factory=dict)  # they help to prove a decision
-    mandate: OrderedState | None = None  # None: the network names no operator's key
+    mandate: OrderedState | None = None  # the state set by signed orders; None without an operator key
 
     @property
     def revoked(self) -> Mapping[PeerId, str]:
@@ -158,16 +162,16 @@ class View:
 
     @property
     def confirmed(self) -> Decision | None:
-        """The cluster of this generation, if the operator has signed one."""
+        """The cluster of this generation, if a signed order has confirmed one."""
         cluster = self.mandate.cluster if self.mandate else None
         return cluster if cluster and cluster.generation == self.generation else None
 
     def wish_of(self, peer: PeerId) -> Role | None:
-        """Return the forced role of a node: from `role set`, else from its configuration; None for one that leaves."""
-        return self._wishes.get(peer)
+        """Return a node's requested role: from `role set`, otherwise from its config. Role.NONE for a leaving node."""
+        return self._requested_roles.get(peer)
 
     def candidates(self) -> tuple[PeerId, ...]:
-        """Return the living nodes that count towards the cluster: no operators, none that is forced to `none`."""
+        """Return the live nodes that count towards the cluster: not bridges, and not nodes with the role `none`."""
         return self._candidates
 
     def members(self) -> frozenset[PeerId]:
@@ -175,11 +179,11 @@ class View:
         return frozenset(self._members)
 
     def voters(self) -> frozenset[PeerId]:
-        """Return all nodes that may have voted, dead or alive: a vote that cannot be seen must be outnumbered."""
+        """Return all nodes that may have voted, dead or alive: the read quorum must allow for unseen votes."""
         return self._voters
 
     @cached_property
-    def _wishes(self) -> dict[PeerId, Role | None]:
+    def _requested_roles(self) -> dict[PeerId, Role | None]:
         configured = {peer: node.wish for peer, node in self.nodes.items() if node.wish}
         return {**configured, **self.overrides, **dict.fromkeys(self._leaving, Role.NONE)}
 
@@ -189,8 +193,8 @@ class View:
 
     @cached_property
     def _members(self) -> list[PeerId]:
-        wishes = self._wishes
-        return [p for p, node in self.nodes.items() if node.kind == "node" and wishes.get(p) is not Role.NONE]
+        requested = self._requested_roles
+        return [p for p, node in self.nodes.items() if node.kind == "node" and requested.get(p) is not Role.NONE]
 
     @cached_property
     def _voters(self) -> frozenset[PeerId]:

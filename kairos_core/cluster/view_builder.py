@@ -1,11 +1,11 @@
-"""Builds the view of one cluster from the ledger's entries. Malformed entries are left out.
+"""Builds the view of one cluster from the ledger's entries, ignoring malformed ones.
 
-Several clusters may share one network: keys begin with the cluster's network id, and entries of other clusters are left
-out here. Each row of the view comes from the one entry whose key names the row and the author. So the view depends on
-the entries in the ledger and never on the order in which they came.
+Several clusters may share one network: keys start with the cluster's network ID, and other clusters' entries are
+ignored. Each row of the view comes from the one entry whose key names the row and the author, so the view never depends
+on the order in which entries arrived.
 
-A `ViewBuilder` follows a ledger and reads each entry once, when it comes: a node with thousands of entries looks at its
-cluster many times a second. It returns the same view as `read_view`, which reads all entries anew.
+A `ViewBuilder` tracks a ledger and parses each entry once, because a node with thousands of entries needs the view many
+times a second. It returns the same view as `read_view`, which parses all entries on each call.
 """
 
 from __future__ import annotations
@@ -38,21 +38,20 @@ Place = tuple[str, str]
 Row = tuple[Any, Any]
 
 GENERATION_REACH = 1 << 16
-"""Generations above our own up to which we take an order for a new one into account. Stops a member from ordering the
-last possible generation, after which operators could order none; lowering it strands a machine that was off while so
-many passed."""
+"""How far above our own generation a request may be and still count. Stops a member from requesting the last possible
+generation, which would block all later ones. A machine that misses more generations than this cannot catch up."""
 
 MAX_NAME = 253
-"""Characters of a name that are read: as long as a DNS name can be (RFC 1123), which node names are."""
+"""Maximum characters read from a name: the length limit of DNS names (RFC 1123), and so of node names."""
 
 EVER = float("inf")
 
 
 @dataclass(frozen=True, slots=True)
 class Electorate:
-    """The members whose word begins a new generation: as many as decide an election, or one of the masters.
+    """The members that can start a new generation: a quorum, or one of the masters.
 
-    With a `mandate` no member's word does, and roles come from the operator's orders alone.
+    With `mandate` (the state set by signed orders), only signed orders start generations and set roles.
     """
 
     quorum: int = 1
@@ -77,7 +76,7 @@ def read_view(
 
 
 class ViewBuilder:
-    """The rows of one cluster's view, kept up to date: `Ledger.follow` tells it of each entry that comes and goes."""
+    """Keeps one cluster's view up to date. Pass `note` to `Ledger.follow`."""
 
     def __init__(self, network_id: str) -> None:
         self._network_id = network_id
@@ -89,7 +88,7 @@ class ViewBuilder:
         self._tables: dict[str, dict[Any, Any]] = {bucket: {} for bucket in self._rows}
         self._from, self._until = EVER, -EVER  # the span in which no entry appears or expires
         self._view: View | None = None
-        self._alive: frozenset[PeerId] | None = None  # the living peers of that view
+        self._alive: frozenset[PeerId] | None = None  # the live peers of that view
 
     def note(self, entry: Entry, *, stands: bool) -> None:
         """Note an entry that was added to the ledger, or removed."""
@@ -144,18 +143,18 @@ class ViewBuilder:
         return stale
 
     def _latest(self, least: int, electorate: Electorate) -> int:
-        """Return the latest generation that counts for a node that takes part in `least`."""
+        """Return the latest generation in effect for a node that is at least in generation `least`."""
         if mandate := electorate.mandate:
             return max(1, least, mandate.cluster.generation if mandate.cluster else 1)
         asked = {peer: number for peer, number in self._asked.items() if number <= least + GENERATION_REACH}
-        # A master ends only its own generation: nodes in the next one have other masters, and would not follow.
+        # A master can advance only one generation: the next has other masters, and its nodes would not follow.
         following = max(1, least) + 1
         by_masters = (min(number, following) for peer, number in asked.items() if peer in electorate.masters)
         by_many = sorted(asked.values(), reverse=True)[electorate.quorum - 1 :]
         return max([1, least, *by_masters, *by_many[:1]])
 
     def _read(self, bucket: str, key: str, unix_now: float | None) -> bool:
-        """Read one entry; say whether its row has changed."""
+        """Parse one entry; return True if its row has changed."""
         rows, entry = self._rows[bucket], self._entries.get((bucket, key))
         before, row = rows.get(key), None
         if entry is not None and self._is_visible(entry, unix_now):
@@ -170,7 +169,7 @@ class ViewBuilder:
         return row != before
 
     def _is_visible(self, entry: Entry, unix_now: float | None) -> bool:
-        """Say whether readers see an entry, and narrow the span of time in which that holds."""
+        """Return True if an entry is visible, and narrow the time span in which the cached view is valid."""
         if unix_now is None or entry.is_deleted:
             return not entry.is_deleted
         for turn in (shown_from(entry), shown_until(entry)):
@@ -210,11 +209,11 @@ class ViewBuilder:
         )
 
 
-# -- the rows: a key and a value of a table, None for what is not of this cluster -------------------------------------
+# -- row parsers: return a table's key and value, or None for another cluster's entry ------------------------------
 
 
 def _is_of(entry: Entry, prefix: str) -> bool:
-    """Say whether an entry has the one key below a prefix that is its author's: another would add a second row."""
+    """Return True if an entry's key is exactly `<prefix>/<author>`. Any other key would add a second row."""
     return entry.key == f"{prefix}/{entry.author}"
 
 
@@ -237,8 +236,8 @@ def _read_node(entry: Entry, election: str) -> Row | None:
     if not isinstance(seal_key, bytes) or not is_exchange_key(seal_key):
         return None
     role = Role(wish) if wish else None
-    made = NodeEntry(entry.author, wish=role, seal_key=seal_key, reads=reads, addresses=addresses, **texts)
-    return entry.author, made
+    node = NodeEntry(entry.author, wish=role, seal_key=seal_key, reads=reads, addresses=addresses, **texts)
+    return entry.author, node
 
 
 def _read_report(entry: Entry, _: str) -> Row | None:
@@ -297,14 +296,14 @@ def _read_departure(entry: Entry, _: str) -> Row | None:
     return (cluster_id, entry.author), Departure(name, stopped, entry.content.get("stays") is True)
 
 
-def _read_farewell(entry: Entry, _: str) -> Row | None:
-    cluster_id, who, author = entry.key.split("/")
+def _read_removal_status(entry: Entry, _: str) -> Row | None:
+    cluster_id, leaver, author = entry.key.split("/")
     if author != str(entry.author):
         return None
     message = str(entry.content.get("message", ""))[:MAX_SENTENCE]
     secrets = tuple(map(str, entry.content["secrets"])) if "secrets" in entry.content else None
-    farewell = RemovalStatus(entry.content["done"] is True, message, entry.content.get("stopped") is True, secrets)
-    return (cluster_id, PeerId.parse(who), entry.author), farewell
+    status = RemovalStatus(entry.content["done"] is True, message, entry.content.get("stopped") is True, secrets)
+    return (cluster_id, PeerId.parse(leaver), entry.author), status
 
 
 def _read_override(entry: Entry, _: str) -> Row | None:
@@ -323,7 +322,7 @@ _READERS: Mapping[str, Callable[[Entry, str], Row | None]] = {
     buckets.ASSIGNMENTS: _read_assignment,
     buckets.ROLES: _read_override,
     buckets.DEPARTURES: _read_departure,
-    buckets.FAREWELLS: _read_farewell,
+    buckets.FAREWELLS: _read_removal_status,
 }
 
 _OF_A_GENERATION = (buckets.PREPARES, buckets.REGISTERS, buckets.PROPOSALS, buckets.DECISIONS)

@@ -1,22 +1,22 @@
-"""Recovery of a voter that has lost its promises and votes, or has an older disk, and keeps its identity.
+"""Recovery of a voter that keeps its identity but has lost its promises and votes, or was restored from an old disk.
 
-The voter must not vote from ignorance: a vote that it has forgotten may have decided. So it is silent until `enough`
-OTHER voters have promised a ballot (the barrier) above all that its lost self can have promised or voted for:
+A forgotten vote may be part of a decision. So the voter does not vote until `enough` OTHER voters have promised a
+ballot (the barrier) above every ballot that it can have promised or voted for before the loss:
 
-    step 1   open a barrier; when enough others have promised it, their promises show every ballot that our lost self
-             voted for: whoever asked for that vote had enough promises for it, so one of these others had promised too
-    step 2   open a second barrier above all of those; when enough others have promised it, each of them shows its
-             vote, or can no longer vote below the barrier. Take the highest promise and the highest vote among them
+    step 1   open a barrier. Once enough others have promised it, their promises cover every ballot that this voter
+             voted for: its proposer had a quorum of promises, which includes one of these others
+    step 2   open a second barrier above all of those. Once enough others have promised it, each of them shows its
+             vote, or can no longer vote below the barrier. Adopt the highest promise and the highest vote among them
 
-So for each vote that our lost self gave: were it part of a decision, one of these others shows that decision, and we
-now hold it. And as our promise is above all old ones, none of them is broken.
+So if a forgotten vote was part of a decision, one of these others shows that decision, and this voter now holds it. Its
+new promise is above all its old ones, so none of them is broken.
 
-For a barrier all ballots count, also those above MAX_ROUND_LEAP: a voter that has forgotten its own highest round
-cannot tell them from honest ones. So a member that claims the last rounds can keep the voter silent, but cannot make it
-break a promise.
+A barrier takes all ballots into account, even those beyond MAX_ROUND_LEAP: a voter that has lost its own highest round
+cannot tell them from honest ones. So a member that claims the last rounds can stop the voter from voting, but cannot
+make it break a promise.
 
-One step would not do, nor would "above all that is seen": the lost self may have promised a ballot that only its
-proposer has seen, and this proposer would still count that promise. RECOVERY_GAP puts the barrier above those too.
+Neither a single step nor a barrier just above the visible ballots would be safe: the voter may have promised a ballot
+that only its proposer has seen, and that proposer still counts the promise. RECOVERY_GAP covers those ballots.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from kairos_core.cluster.paxos import LAST_ROUND, MAX_ROUND_LEAP, Ballot, Ballot
 from kairos_core.model import PeerId
 
 RECOVERY_GAP = 1 << 32
-"""Rounds between all that is seen and a barrier. A ballot that our lost self promised and that nobody here has seen is
-at most so far ahead: a leader opens at most one round each ROUND_TIMEOUT. Raising it wastes rounds, of which there are
-2^64; lowering it lets a network that was cut off for long overtake the barrier unseen."""
+"""Rounds between the highest visible ballot and a barrier. A ballot promised before the state loss but not visible here
+is at most this far ahead, because a leader opens at most one round per ROUND_TIMEOUT. A larger gap wastes rounds (there
+are 2^64); a smaller one lets a long-isolated partition overtake the barrier unnoticed."""
 
 
 def is_outranked(state: Ballots, published: VoterRegister | None) -> bool:
-    """Say whether our signed register in the ledger is ahead of the one on our disk: then the disk is an old copy.
+    """Return True if our register in the ledger is newer than the one on disk, which means the disk is an old copy.
 
     A register is saved before it is published, so nothing else can cause this.
     """
@@ -62,7 +62,7 @@ def recover(
         return state
     if recovery.step == 1:
         return _raise_barrier(me, state, registers, seen)
-    # We did sign our registers in the ledger, and the one that an old disk still holds.
+    # Our own register in the ledger, and the one on an old disk, are still valid.
     ours = [register for register in (registers.get(me), state.register) if register is not None]
     votes = [register for register in (*shown, *ours) if register.ballot is not None]
     latest = max(votes, key=lambda register: register.ballot or register.promised, default=None)
@@ -79,5 +79,5 @@ def _raise_barrier(
     rounds = [ballot.round for ballot in seen] + [register.promised.round for register in registers.values()]
     barrier = Ballot(max([state.max_round, *rounds]) + RECOVERY_GAP, me)
     if barrier.round > LAST_ROUND:
-        return state  # somebody has claimed the last rounds: silence is safe, and a new generation begins anew
+        return state  # a member has claimed the last rounds: not voting is safe, and a new generation resets them
     return replace(state, max_round=barrier.round, recovery=Recovery(barrier, step))

@@ -19,7 +19,7 @@ class Identity:
     """A node's private key, with signatures and keys derived from it. Its repr shows only the peer id."""
 
     def __init__(self, seed: bytes) -> None:
-        """Take the 32-byte Ed25519 seed (RFC 8032, section 5.1.5)."""
+        """`seed` is the 32-byte Ed25519 seed (RFC 8032, section 5.1.5)."""
         self._seed = seed
         self.private_key = Ed25519PrivateKey.from_private_bytes(seed)
         self.peer_id = PeerId(self.private_key.public_key().public_bytes_raw())
@@ -40,14 +40,14 @@ class Identity:
         return hkdf(self._seed, salt, "secret " + purpose)
 
     def recipient_key(self) -> X25519PrivateKey:
-        """Return the X25519 key that opens what was sealed to this peer id; see `recipient_key_of`."""
+        """Return the X25519 private key that decrypts secrets sealed to this peer ID; see `recipient_key_of`."""
         return X25519PrivateKey.from_private_bytes(hashlib.sha512(self._seed).digest()[:32])
 
 
 def recipient_key_of(peer: PeerId) -> bytes:
-    """Convert a peer id to an X25519 public key, so that a secret can be sealed to a machine that is off or new.
+    """Convert a peer ID to an X25519 public key, so that a secret can be encrypted for an offline or new machine.
 
-    Source: RFC 7748, section 4.1: u = (1 + y) / (1 - y). An id that is no real key may give a point of low order.
+    Source: RFC 7748, section 4.1: u = (1 + y) / (1 - y). An ID that is not a valid key may give a low-order point.
     """
     y = int.from_bytes(peer.public_key, "little") & ((1 << 255) - 1)
     return ((1 + y) * pow(1 - y, _PRIME - 2, _PRIME) % _PRIME).to_bytes(32, "little")
@@ -59,7 +59,7 @@ def _public_key(peer: PeerId) -> Ed25519PublicKey:
 
 
 def is_signed_by(peer: PeerId, message: bytes, signature: bytes) -> bool:
-    """Say whether the signature of the message is this peer's. Costs about 140 us."""
+    """Return True if `signature` is the peer's signature of the message. Takes about 140 us."""
     try:
         _public_key(peer).verify(signature, message)
     except (InvalidSignature, ValueError):

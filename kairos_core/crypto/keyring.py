@@ -1,11 +1,11 @@
-"""Derives the rotating keys of a network from its token, by one-time passwords (HOTP, RFC 4226) and HKDF (RFC 5869).
+"""Derives a network's rotating keys from its token, with one-time passwords (HOTP, RFC 4226) and HKDF (RFC 5869).
 
-An epoch is `floor(unix time / interval)`. Its one-time password salts HKDF over the token's secret, and a
-label per purpose separates the keys. The epochs -1, 0 and +1 are accepted, so clocks may differ by an
-interval; the join key depends on no clock and lets a machine with a dead clock in.
+An epoch is `floor(unix time / interval)`. Its one-time password salts HKDF over the token's secret, and a label per
+purpose separates the keys. The epochs -1, 0 and +1 are accepted, so clocks may differ by one interval. The join key is
+independent of time, so a machine with a wrong clock can still join.
 
-An operator may replace the secret while the network runs (`eras`). The keys of members follow. The network's id, its
-rendezvous names and the door's key stay those of the first token, so a machine that was off still finds the others.
+A secret rotation (`trust.secret_versions`) changes the members' keys. The network ID, the rendezvous names and the
+enrollment key always derive from the original token, so a machine that was offline still finds the others.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from pyotp.hotp import HOTP
 from kairos_core.crypto.token import Token
 
 REMEMBERED_EPOCHS = 16
-"""Epochs whose keys are kept at hand. One node needs one; simulated nodes with skewed clocks share a keyring."""
+"""Number of epochs whose keys are cached. A node needs one; simulated nodes with skewed clocks share a keyring."""
 
 JOIN = "join"
 """The label of the clock-free key."""
@@ -46,7 +46,7 @@ class NetworkKey:
 
     @property
     def key_id(self) -> int:
-        """The 32 bits that name this key in a datagram; they reveal neither the key nor the epoch."""
+        """The 32-bit ID of this key in datagrams. It reveals neither the key nor the epoch."""
         return _key_id(self)
 
 
@@ -64,7 +64,7 @@ class Rendezvous:
 
 
 class Keyring:
-    """All keys of a network, made from its token on demand."""
+    """All keys of a network, derived from its token on demand."""
 
     def __init__(self, token: Token) -> None:
         self._crypto, self._dht = token.otp.crypto, token.otp.dht
@@ -82,22 +82,22 @@ class Keyring:
         return f"Keyring(network={self.network.hex()})"
 
     def secret(self, purpose: str) -> bytes:
-        """Return 32 bytes for a purpose that never change. Revoked machines know them too."""
+        """Derive 32 bytes for a purpose. A rotation does not change them, so revoked machines know them too."""
         return hkdf(self._secret, b"", purpose)
 
     def current_secret(self, purpose: str) -> bytes:
-        """Return 32 bytes for a purpose that only today's members know; equal to `secret` until a rotation."""
+        """Derive 32 bytes for a purpose that only current members know; equal to `secret` until a rotation."""
         return hkdf(self._current, b"", purpose)
 
     def switch(self, secret: bytes) -> None:
-        """Make the keys of members from another secret. The keys from before are refused at once."""
+        """Derive the members' keys from a new secret. The previous keys are rejected immediately."""
         if secret != self._current:
             self._current = secret
             self._accepted.clear()
             self.switches += 1
 
     def epoch(self, unix_now: float) -> int:
-        """Return the number of the epoch that holds at this time."""
+        """Return the number of the key epoch at this time."""
         return int(unix_now) // self._crypto.interval
 
     def epoch_ends(self, unix_now: float) -> float:
@@ -129,7 +129,7 @@ class Keyring:
         return NetworkKey(label, self._current, salt)
 
     def rendezvous(self, unix_now: float, *, join: bool = False) -> Rendezvous:
-        """Return the names to announce and to look for; `join` also announces the clock-free one."""
+        """Return the rendezvous names to announce and to accept; `join` also announces the clock-free name."""
         now = int(unix_now) // self._dht.interval
         names = [self._name(str(max(0, n))) for n in (now, now + 1, now - 1)]
         clock_free = self._name(JOIN)

@@ -1,10 +1,10 @@
-"""Two seals: one for datagrams, which every member opens, and one for secrets, which only the named peers open.
+"""Encryption ("sealing") of datagrams, which every member can decrypt, and of secrets for specific peers.
 
-A datagram is `version u8 | key id u32 | nonce 12 B | AES-256-GCM ciphertext | tag 16 B`, big endian; the
-first five bytes are authenticated too. The nonce is random and no counter, since all members share the key.
+A datagram is `version u8 | key id u32 | nonce 12 B | AES-256-GCM ciphertext | tag 16 B`, big endian; the first five
+bytes are authenticated too. The nonce is random instead of a counter, because all members share the key.
 
-A sealed secret has one wrapped key per recipient (ephemeral X25519, HKDF, AES-256-GCM), so each recipient
-opens it with its own exchange key and nobody else can.
+A sealed secret has one wrapped key per recipient (ephemeral X25519, HKDF, AES-256-GCM), so only the recipients can
+decrypt it, each with its own exchange key.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ VERSION = 1
 _HEAD = struct.Struct("!BI")
 NONCE = 12
 SEAL_OVERHEAD = _HEAD.size + NONCE + 16
-"""Bytes that the seal adds to a datagram: 33."""
+"""Bytes that encryption adds to a datagram: 33."""
 
 
 class DatagramSeal:
-    """Seals and opens datagrams under the keys of the accepted epochs."""
+    """Encrypts and decrypts datagrams with the keys of the accepted epochs."""
 
     def __init__(self) -> None:
         self._ciphers: dict[int, AESGCM] = {}
@@ -38,7 +38,7 @@ class DatagramSeal:
         self._keys: Sequence[NetworkKey] = ()
 
     def use(self, keys: Sequence[NetworkKey]) -> None:
-        """Take the accepted keys, the one to seal with first. Cheap when nothing changed."""
+        """Set the accepted keys; the first is used to encrypt. Cheap if they are unchanged."""
         if keys is self._keys:
             return
         self._keys = keys
@@ -49,7 +49,7 @@ class DatagramSeal:
             self._labels = labels
 
     def seal(self, plaintext: bytes, nonce: bytes) -> bytes:
-        """Seal with the current key. `nonce` is 12 random bytes, never used twice."""
+        """Encrypt a datagram with the current key. `nonce` is 12 random bytes, never used twice."""
         head = _HEAD.pack(VERSION, self._current)
         return head + nonce + self._ciphers[self._current].encrypt(nonce, plaintext, head)
 
@@ -71,12 +71,12 @@ class DatagramSeal:
 
 
 def key_id_of(datagram: bytes) -> int | None:
-    """Return the id of the key that a datagram names; None for bytes that are no sealed datagram."""
+    """Return the key ID in a datagram's header; None if the bytes are not a sealed datagram."""
     return _HEAD.unpack_from(datagram)[1] if len(datagram) > SEAL_OVERHEAD and datagram[0] == VERSION else None
 
 
 def nonce_of(datagram: bytes) -> bytes:
-    """Return the nonce of a sealed datagram, by which a replay is recognised."""
+    """Return the nonce of a sealed datagram, which is used to detect replays."""
     return datagram[_HEAD.size : _HEAD.size + NONCE]
 
 
@@ -98,22 +98,22 @@ def seal_to(recipients: Mapping[str, bytes], plaintext: bytes, context: bytes, r
 
 @lru_cache(maxsize=4096)
 def is_exchange_key(public_key: bytes) -> bool:
-    """Say whether a secret can be sealed to an X25519 key: it is not of low order. Source: RFC 7748, section 6.1."""
+    """Return True if an X25519 key is usable for encryption: not of low order (RFC 7748, section 6.1)."""
     try:
-        _probe().exchange(X25519PublicKey.from_public_bytes(public_key))
+        _throwaway_key().exchange(X25519PublicKey.from_public_bytes(public_key))
     except ValueError:
         return False
     return True
 
 
 @cache
-def _probe() -> X25519PrivateKey:
-    """Make a key that protects nothing. Only at the first use, since the library then loads another 1.5 MB."""
+def _throwaway_key() -> X25519PrivateKey:
+    """Create a throwaway key. Done lazily, because the library then loads another 1.5 MB."""
     return X25519PrivateKey.from_private_bytes(bytes(range(32)))
 
 
 def open_sealed(name: str, key: X25519PrivateKey, sealed: Mapping[str, object], context: bytes) -> bytes | None:
-    """Open a secret as the recipient `name`; None when it is not sealed to us.
+    """Decrypt a secret as the recipient `name`; return None if `name` is not a recipient.
 
     Raises ProtocolError (malformed, unseal).
     """

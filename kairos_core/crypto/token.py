@@ -1,13 +1,13 @@
-"""The network token: base64 of a YAML document, as EdgeVPN writes it, with one additional key of ours.
+"""The network token: base64 of a YAML document in EdgeVPN's format, with the additional key `kairos`.
 
     kairos: {version, quorum, nodes, operator, operator_check, secrets, approve, check}   (ours; EdgeVPN ignores it)
     otp: {dht: {interval, key, length}, crypto: {interval, key, length}}
     room, rendezvous, mdns: str        max_message_size: bytes
 
-`check` finds a token that lost its end when it was copied: cut inside a key it would still be YAML, and the
-token of another network. Ours comes first, so that no cut can take it away.
+`check` detects a truncated token: one that is cut inside a key is still valid YAML, but belongs to another network. The
+key `kairos` comes first, so that truncation cannot remove it.
 
-Whoever holds the token is a member, until its secret is rotated. No error or repr here shows any of it.
+The token grants membership until its secret is rotated. No error or repr in this module shows any part of it.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from kairos_core.model import PeerId
 from kairos_core.yaml_loading import load_yaml_strings
 
 MAX_TOKEN = 16 * 1024
-"""Characters in a token; real ones have about 700. Stops a pasted file from being parsed as YAML."""
+"""Maximum characters in a token; real ones have about 700. Prevents parsing a pasted file as YAML."""
 
 KEY_ALPHABET = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ1234567890"
 KEY_LENGTH = 43
 """Characters in each generated secret: 43 x log2(62) = 256 bits."""
 
 MIN_SECRET = 16
-"""Characters that a secret needs at least: 128 bits (RFC 4226, R6). EdgeVPN never made fewer than 32."""
+"""Minimum characters in a secret: 128 bits (RFC 4226, R6). EdgeVPN never generated fewer than 32."""
 
 MAX_SECRET = 256
 _EDGEVPN_KEYS = ("otp", "room", "rendezvous", "mdns", "max_message_size")
@@ -47,17 +47,17 @@ _YAML_OF_TOKEN = re.compile(r"^otp:\s*$", re.MULTILINE)
 _INVISIBLE = dict.fromkeys(map(ord, "\u00ad\u200b\u200c\u200d\u200e\u200f\u2060\ufeff"))
 
 WITH_ERAS = 2
-"""The version of a token with `secrets` or `approve`. Older programs refuse it, and so found no second cluster."""
+"""The version of a token with `secrets` or `approve`. Older releases reject it instead of forming a second cluster."""
 
 _SECRETS = re.compile(r"[0-9a-f]{64}( [0-9a-f]{64})*")
 
 MAX_INTERVAL = (1 << 63) - 1
-"""Seconds: how EdgeVPN writes a token that never rotates."""
+"""The interval in seconds that EdgeVPN writes for a token that never rotates."""
 
 
 @dataclass(frozen=True, slots=True)
 class Otp:
-    """One rotating secret: `interval` seconds an epoch."""
+    """One rotating secret; `interval` is the length of an epoch in seconds."""
 
     interval: int
     key: str = field(repr=False)
@@ -74,11 +74,11 @@ class OtpPair:
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """The key `kairos` of a token: the version of the format, and the votes that elect the initialiser of a cluster.
+    """The `kairos` section of a token. `quorum` is the number of votes needed to elect a cluster's first master.
 
-    `nodes` is the number of nodes expected. The checksum leaves it out, since older versions compute it so.
-    `operator` is the public key that signs orders; for the same reason it has a checksum of its own.
-    `secrets` are those of the eras that held when the token was renewed. With `approve` the token opens only the door.
+    `nodes` is the expected number of nodes; the checksum omits it, for compatibility with older versions. `operator` is
+    the public key that signs orders; for the same reason it has a separate checksum. `secrets` are the secret versions
+    that were current when the token was renewed. With `approve`, the token only allows a machine to request enrollment.
     """
 
     version: int = 1
@@ -90,7 +90,7 @@ class Terms:
 
     @property
     def expected(self) -> int | None:
-        """The number of nodes to wait for: `nodes` if it fits the quorum, else as many as the quorum covers."""
+        """The number of nodes to wait for: `nodes` if it matches the quorum, otherwise 2 x quorum - 1."""
         if self.quorum is None or (self.nodes is not None and self.nodes // 2 + 1 == self.quorum):
             return self.nodes
         return 2 * self.quorum - 1
@@ -114,19 +114,19 @@ def compact(text: str) -> str:
 
 
 def parse_token(text: str) -> Token:
-    """Read a token. Raises ConfigError that names the fault and shows nothing of the token."""
+    """Parse a token. Raises ConfigError, which describes the problem without showing the token."""
     document = _decode(text)
     token = _token(_Part(document))
-    if not _is_whole(token, document):
+    if not _is_complete(token, document):
         raise ConfigError(
-            "the network token is not whole: its end is missing, or a character was changed. Copy it again, "
-            "or make a new one with: kairos generate-token"
+            "the network token is incomplete: its end is missing, or a character was changed. Copy it again, "
+            "or create a new one with: kairos generate-token"
         )
     return token
 
 
 class _Part:
-    """A mapping in the token, and its path. Reading a wrong value raises ConfigError that shows nothing of it."""
+    """A mapping in the token, with its path. An invalid value raises ConfigError, which does not show the value."""
 
     def __init__(self, values: dict[str, Any], path: str = "") -> None:
         self._values, self._path = values, path
@@ -151,7 +151,7 @@ class _Part:
         return found
 
     def number(self, name: str, most: int) -> int:
-        """Return a whole number from 1 on."""
+        """Return a positive integer."""
         found = self._value(name)
         if not (isinstance(found, str) and found.isascii() and found.isdecimal() and len(found) < 100):
             self._refuse(name, "input should be a valid integer")
@@ -162,7 +162,7 @@ class _Part:
         return int(found)
 
     def public_key(self, name: str) -> PeerId:
-        """Return a key that fits the checksum beside it."""
+        """Return a public key after verifying its checksum."""
         text = self.text(name)
         if self.text(f"{name}_check") != _digest(text):
             self._refuse(name, "a character was changed")
@@ -184,8 +184,8 @@ class _Part:
 
     def _refuse(self, name: str, reason: str) -> NoReturn:
         raise ConfigError(
-            f"the network token is damaged: {self._path}{name}: {reason}. Copy it again as a whole, "
-            "or make a new one with: kairos generate-token"
+            f"the network token is damaged: {self._path}{name}: {reason}. Copy the whole token again, "
+            "or create a new one with: kairos generate-token"
         )
 
 
@@ -217,9 +217,9 @@ def _terms(part: _Part) -> Terms:
     )
 
 
-def _is_whole(token: Token, document: dict[str, Any]) -> bool:
+def _is_complete(token: Token, document: dict[str, Any]) -> bool:
     if token.kairos is None:
-        # The latter is what EdgeVPN writes last. Something else at the beginning is the rest of our own key.
+        # EdgeVPN writes max_message_size last. An unknown first key is a remnant of the `kairos` section.
         return next(iter(document)) in _EDGEVPN_KEYS and "max_message_size" in document
     return bool(document["kairos"].get("check") == _checksum(token))
 
@@ -238,46 +238,46 @@ def _digest(text: str) -> str:
 
 
 def _decode(text: str) -> dict[str, Any]:
-    advice = "Copy it again as a whole, or make a new one with: kairos generate-token"
+    advice = "Copy the whole token again, or create a new one with: kairos generate-token"
     token = compact(text)
     if not token:
         raise ConfigError(f"the network token is empty. {advice}")
     if len(token) > MAX_TOKEN:
         raise ConfigError(f"the network token has {len(token)} characters, more than {MAX_TOKEN}. {advice}")
-    foreign = _NO_BASE64.search(token) or _END_WITHIN.search(token)
-    if foreign is not None:
-        raise ConfigError(f"the network token {_cause(token, foreign)}. {advice}")
+    invalid = _NO_BASE64.search(token) or _END_WITHIN.search(token)
+    if invalid is not None:
+        raise ConfigError(f"the network token {_cause(token, invalid)}. {advice}")
     try:
         raw = base64.b64decode(token, validate=True)
     except ValueError:
         raise ConfigError(
-            f"the network token is not whole: of its {len(token)} characters, some are missing at the end or within"
+            f"the network token is incomplete: it has {len(token)} characters, and some are missing"
             f"{_placeholder(token)}. {advice}"
         ) from None
     try:
-        # Without YAML's guesses, as Go reads it into a string: a room named `yes` or `0123` stays one.
+        # Read all scalars as strings, as Go does: a room named `yes` or `0123` stays a string.
         document = load_yaml_strings(raw)
     except (yaml.YAMLError, ValueError, RecursionError):
         if raw.startswith((b"kairos:", b"otp:")):
             raise ConfigError(
-                f"the network token is not whole: it begins as one, then some of it is missing or changed. {advice}"
+                f"the network token is incomplete: it starts correctly, but a part is missing or changed. {advice}"
             ) from None
         raise ConfigError(f"the network token is base64 of something that is not YAML. {advice}") from None
     if not isinstance(document, dict):
         raise ConfigError(f"the network token holds no settings. {advice}")
     if next(iter(document), "") in ("kairos", "otp") and "max_message_size" not in document:
-        raise ConfigError(f"the network token is not whole: its end is missing. {advice}")
+        raise ConfigError(f"the network token is incomplete: its end is missing. {advice}")
     return document
 
 
-def _cause(token: str, foreign: re.Match[str]) -> str:
-    """Explain how a token was damaged in copying, by the first character that no token has."""
-    where = f"at character {foreign.start() + 1} of {len(token)}"
-    if foreign[0] in ("…", "...", ".."):
-        return f"was shortened {where}: dots stand there for what a screen had no room for"
-    if foreign[0].startswith("=") and len(token) > foreign.end():
-        return f"ends {where}, and more follows: two were pasted into one, perhaps"
-    return f"is not base64: {foreign[0][0]!a} stands {where}{_placeholder(token)}"
+def _cause(token: str, invalid: re.Match[str]) -> str:
+    """Explain how copying damaged a token, based on its first invalid character."""
+    where = f"at character {invalid.start() + 1} of {len(token)}"
+    if invalid[0] in ("…", "...", ".."):
+        return f"was shortened {where}: an ellipsis replaces part of it"
+    if invalid[0].startswith("=") and len(token) > invalid.end():
+        return f"ends {where}, and more text follows: perhaps two tokens were pasted together"
+    return f"is not base64: {invalid[0][0]!a} is {where}{_placeholder(token)}"
 
 
 def _placeholder(token: str) -> str:
@@ -316,11 +316,11 @@ def new_token(
     nodes: int | None = None,
     operator: PeerId | None = None,
 ) -> Token:
-    """Make a token whose keys rotate every `interval` seconds.
+    """Create a token whose keys rotate every `interval` seconds.
 
-    `pick` returns one character of the alphabet it is given and must be cryptographically random (`secrets.choice`).
-    `quorum` is the number of votes that decide which node initialises a cluster: with at most 2 x quorum - 1 nodes that
-    may vote, two clusters are impossible. Once `nodes` nodes are here, we wait for no more.
+    `pick` returns one character of the given alphabet and must be cryptographically random (`secrets.choice`). `quorum`
+    is the number of votes that elect a cluster's first master: with at most 2 x quorum - 1 voters, two clusters are
+    impossible. The election stops waiting for more nodes when `nodes` are present.
     """
 
     def key() -> str:

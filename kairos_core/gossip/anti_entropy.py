@@ -1,11 +1,11 @@
-"""Anti-entropy: two ledgers that differ reach the same entries by a few datagrams, or by a stream if they differ much.
+"""Anti-entropy: syncs two ledgers with a few datagrams, or over a stream if the difference is large.
 
-An ACK whose digest is not ours starts a comparison. We ask for the first cells of the peer's sketch, then for twice as
-many until the difference can be decoded from them (`sketch`). Then we send the entries that the peer lacks and ask for
-those that we lack. We compare with one peer at a time: else all peers would send an empty node the same ledger at once.
+An ACK with a different digest starts a comparison. We request the first cells of the peer's sketch, and double their
+number until the difference can be decoded (`sketch`). Then we send the entries that the peer lacks and request those
+that we lack. We compare with one peer at a time, so that an empty node does not get the same ledger from all.
 
-A peer that lies costs little. Each round asks for a bounded number of cells, and a peer whose rounds bring us no new
-entry is compared with more and more rarely.
+A malicious peer costs little: each round requests a bounded number of cells, and rounds that bring no new entry cause
+exponential backoff.
 """
 
 from __future__ import annotations
@@ -24,14 +24,13 @@ from kairos_core.ledger.sketch import CELLS, decode_cells
 from kairos_core.model import Address, PeerId
 
 FIRST_CELLS = 32
-"""Cells that the first round asks for: 512 bytes, enough for ten differences. Raising it costs more where little
-differs."""
+"""Cells requested in the first round: 512 bytes, enough for ten differences. More would be wasted on small ones."""
 
 QUIET_TIME = 0.4
-"""Seconds without a new entry after which a difference counts as loss, and not as entries still on their way."""
+"""Seconds without a new entry after which a difference is attributed to packet loss instead of entries in transit."""
 
 LOSS_TIMEOUT = 2.0
-"""Seconds after which a difference counts as loss even where new entries never cease."""
+"""Seconds after which a difference is attributed to packet loss even if new entries keep arriving."""
 
 CELLS_TIMEOUT = 1.0
 """Seconds to wait for cells before asking again, and for a stream to begin."""
@@ -40,28 +39,27 @@ MAX_TRIES = 2
 """Requests for the same cells before the two ledgers are compared over a stream instead."""
 
 FILL_TIMEOUT = 2.0
-"""Seconds after the last new entries of a stream for which that stream counts as going on. Meanwhile we compare with
-nobody, and ask peers that compare with us to come later. Else each peer would send its ledger again to a node that
-takes seconds to verify a large one. Raising it forgives slower machines, and waits longer for a peer that fell
-silent."""
+"""Seconds after its last new entries for which a stream counts as active. Meanwhile this node starts no comparison and
+tells peers to retry later; otherwise each peer would resend its ledger to a node that takes seconds to verify it. A
+higher value tolerates slower machines, but waits longer for a peer that has stopped sending."""
 
 STREAM_TIMEOUT = 10.0
-"""Seconds until a stream that was to reconcile two ledgers counts as lost."""
+"""Seconds until a sync over a stream counts as failed."""
 
 RETRY_AFTER, MAX_RETRY_AFTER = 2.0, 32.0
-"""Seconds until we compare with a peer again: doubled after each round without a new entry, until our digests
-are equal. Stops a false digest, and that of a ledger with entries that we refuse, from keeping us busy."""
+"""Seconds until the next comparison with a peer; doubles after each round without a new entry, until the digests match.
+Limits the work caused by a forged digest, or by a ledger with entries that we reject."""
 
 MAX_GIVEN_BYTES = 16 * 1024
-"""Bytes of entries that datagrams carry. More goes over a stream, which does not outrun the receiver."""
+"""Maximum bytes of entries to send in datagrams. More needs a stream, which has flow control."""
 
 MAX_WANTED = 64
-"""Entries that we ask for by datagrams. More are asked for over a stream."""
+"""Maximum entries to request by datagram. More are requested over a stream."""
 
 
 @dataclass
 class Comparison:
-    """One comparison under way: the cells received so far, all of the peer's ledger with the digest `digest`."""
+    """A comparison in progress: the sketch cells received so far, all from the peer's ledger with this `digest`."""
 
     member: MemberState
     address: Address
@@ -82,7 +80,7 @@ class Comparison:
 
 
 class AntiEntropy:
-    """Compares our ledger with those of peers, and asks for a stream where they differ much."""
+    """Compares our ledger with those of peers, and requests a stream if the difference is large."""
 
     def __init__(
         self, ledger: Ledger, disseminator: Disseminator, ours: bytes, send: Send, want_stream: WantStream
@@ -92,48 +90,48 @@ class AntiEntropy:
         self._current: Comparison | None = None
         self._streaming_until = -1e9
         self._filling_until = -1e9
-        self._is_new = True  # we have agreed with nobody yet
+        self._is_new = True  # no sync with any peer has completed yet
         self._differed: float | None = None  # since when our digest differs from some peer's
         self._last_change = -1e9
-        self._fruitless: dict[PeerId, tuple[int, float]] = {}  # comparisons without a new entry, next one
+        self._backoff: dict[PeerId, tuple[int, float]] = {}  # comparisons without a new entry, next due time
 
-    # -- what happens -------------------------------------------------------------------------------------------
+    # -- events -------------------------------------------------------------------------------------------------
 
     def changed(self, sender: PeerId | None, now: float) -> None:
         """Note that an entry of `sender` (None: of this node) has changed the ledger."""
         self._last_change = now
-        if sender in self._fruitless:
-            self._fruitless[sender] = (0, min(self._fruitless[sender][1], now + RETRY_AFTER))
+        if sender in self._backoff:
+            self._backoff[sender] = (0, min(self._backoff[sender][1], now + RETRY_AFTER))
 
     def filled(self, now: float) -> None:
-        """Note that a stream has brought many new entries, and may bring more: compare with nobody meanwhile."""
+        """Record that a stream delivered many new entries and may deliver more, which pauses comparisons."""
         self._filling_until = now + FILL_TIMEOUT
 
     def synced(self) -> None:
-        """Note that a peer calls the reconciliation of both ledgers over a stream finished."""
+        """Record that a sync over a stream has finished."""
         self._streaming_until = self._filling_until = -1e9
         self._is_new = False
 
     def forget(self, peer: PeerId) -> None:
-        self._fruitless.pop(peer, None)
+        self._backoff.pop(peer, None)
 
     def compare(self, member: MemberState, digest: bytes, address: Address, now: float) -> None:
-        """Take the digest in a peer's ACK, and start a comparison if the ledgers differ by loss."""
+        """Check the digest in a peer's ACK, and start a comparison if packet loss has made the ledgers differ."""
         if digest == self._ledger.digest:
-            self._fruitless.pop(member.peer, None)
+            self._backoff.pop(member.peer, None)
             self._differed, self._is_new = None, False
             return
         if self._differed is None:
             self._differed = now
-        # A newcomer lacks old entries, which nobody pushes any more.
+        # A new node lacks old entries, which are no longer pushed.
         is_loss = self._is_new or now - self._last_change > QUIET_TIME or now - self._differed > LOSS_TIMEOUT
-        if is_loss and self._is_free(now) and self._fruitless.get(member.peer, (0, now))[1] <= now:
+        if is_loss and self._is_free(now) and self._backoff.get(member.peer, (0, now))[1] <= now:
             self._note_try(member.peer, now)
             self._current = Comparison(member, address)
             self._ask(self._current, now)
 
     def may_stream(self, now: float) -> bool:
-        """Say whether a stream may be opened now, and count it as under way if so."""
+        """Return True if a sync stream may be opened now, and record it as in progress."""
         if now < max(self._streaming_until, self._filling_until):
             return False
         self._streaming_until = now + STREAM_TIMEOUT
@@ -156,12 +154,12 @@ class AntiEntropy:
         self._send(Cells(self._ledger.digest, asked.start, cells), source)
 
     def receive_cells(self, member: MemberState, message: Cells, now: float) -> None:
-        """Take the cells that answer our COMPARE. Raises ProtocolError (replayed, malformed, bad_sketch)."""
+        """Handle the cells that answer our COMPARE. Raises ProtocolError (replayed, malformed, bad_sketch)."""
         current = self._current
         if current is None or current.member is not member:
             raise ProtocolError(Drop.REPLAYED, "cells")
         if not message.cells or (current.digest and current.digest != message.digest):
-            self._current = None  # the peer's ledger is moving on; so will the next comparison
+            self._current = None  # the peer's ledger is changing; compare again later
             return
         wanted = dict(current.missing())
         cells = decode_cells(message.cells)
@@ -182,7 +180,7 @@ class AntiEntropy:
             raise
         if difference is not None:
             self._current = None
-            self._settle(current, difference, now)
+            self._exchange_difference(current, difference, now)
         elif current.size >= CELLS:
             self._current = None
             self._stream(current, (), (), now)
@@ -190,10 +188,10 @@ class AntiEntropy:
             current.size, current.tries = 2 * current.size, 1
             self._ask(current, now)
 
-    def _settle(self, current: Comparison, difference: set[bytes], now: float) -> None:
+    def _exchange_difference(self, current: Comparison, difference: set[bytes], now: float) -> None:
         """Send the entries that the peer lacks and ask for those that we lack: by datagrams if they are few."""
         self._is_new = False
-        ids = sorted(difference)  # a set of bytes has another order in each process; a seed must replay
+        ids = sorted(difference)  # set order differs between processes, and a simulation seed must be repeatable
         held = {short_id: entry for short_id in ids if (entry := self._ledger.find(short_id))}
         lacking = tuple(short_id for short_id in ids if not self._ledger.knows(short_id))
         if len(lacking) <= MAX_WANTED and sum(len(entry.raw) for entry in held.values()) <= MAX_GIVEN_BYTES:
@@ -203,9 +201,9 @@ class AntiEntropy:
             self._stream(current, tuple(held), lacking, now)
 
     def _yield_to(self, member: MemberState, now: float) -> None:
-        """Let a peer that compares with us go on; of two nodes that began at once, the lesser tag goes on."""
-        times, due = self._fruitless.get(member.peer, (0, 0.0))
-        self._fruitless[member.peer] = (times, max(due, now + CELLS_TIMEOUT))
+        """Defer to a peer that is comparing with us. If both started concurrently, the lower tag continues."""
+        times, due = self._backoff.get(member.peer, (0, 0.0))
+        self._backoff[member.peer] = (times, max(due, now + CELLS_TIMEOUT))
         if self._current is not None and self._current.member is member and member.tag < self._ours:
             self._current = None
 
@@ -224,15 +222,15 @@ class AntiEntropy:
             self._stream(current, (), (), now)
 
     def next_timer(self) -> float:
-        """Return when `handle_timer` has something to do (monotonic seconds)."""
+        """Return when `handle_timer` is next due (monotonic seconds)."""
         return self._current.deadline if self._current else inf
 
     def _is_free(self, now: float) -> bool:
         return self._current is None and now >= max(self._streaming_until, self._filling_until)
 
     def _note_try(self, peer: PeerId, now: float) -> None:
-        times, _ = self._fruitless.get(peer, (0, 0.0))
-        self._fruitless[peer] = (times + 1, now + min(MAX_RETRY_AFTER, RETRY_AFTER * 2.0**times))
+        times, _ = self._backoff.get(peer, (0, 0.0))
+        self._backoff[peer] = (times + 1, now + min(MAX_RETRY_AFTER, RETRY_AFTER * 2.0**times))
 
     def _ask(self, current: Comparison, now: float) -> None:
         current.deadline = now + CELLS_TIMEOUT * current.member.timeout_scale

@@ -1,4 +1,4 @@
-"""The callbacks by which the failure detector (`probing`) sends, reports, and asks about its node."""
+"""The callbacks through which the failure detector sends datagrams, reports changes and queries its node."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ Send = Callable[[Datagram, Address], None]
 
 @dataclass(frozen=True, slots=True)
 class ProbeCallbacks:
-    """The functions that a `Prober` calls. None of them may call the prober in turn."""
+    """The functions that a `FailureDetector` calls. They must not call back into it."""
 
     send: Send
     lived: Callable[[MemberState], None]
-    """Reports a member that is alive now, and was not before."""
+    """Reports a member that has become alive."""
     died: Callable[[MemberState], None]
     """Reports a member that is declared dead."""
     call: Callable[[MemberState], None]
-    """Asks for a stream to a member that answers no ping."""
+    """Requests a stream to a member that does not answer pings."""
     digest: Callable[[], bytes]
     """Returns the digest of the ledger, which each ACK carries."""
     find_detour: Callable[[PeerId], Address | None]
-    """Returns the detour to a peer, if there is one."""
+    """Returns the relayed address of a peer, if there is one."""
     addresses: Callable[[], Collection[Address]]
     """Returns the addresses of this node."""

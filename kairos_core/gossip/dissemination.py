@@ -1,8 +1,8 @@
-"""Dissemination of new entries: pushed to a few peers, announced by id to a few more, which pull the ones they lack.
+"""Spreads new entries: pushes them to a few peers, and announces their IDs to a few more, which pull what they lack.
 
-Each node that receives a new entry passes it on to random peers and to its neighbours in the ring of living peers
-(`Membership.neighbours`). Random peers make the spread fast. The ring makes it complete: without loss every node gets
-the entry, where chance alone would miss one node in twenty. Announcements repair loss, then `anti_entropy` does.
+Each node forwards a new entry to random peers and to its neighbours in the ring of live peers
+(`Membership.neighbours`). Random peers make it fast. The ring makes it complete: without packet loss every node gets
+the entry, whereas random choice alone would miss one node in twenty. Announcements repair loss, then `anti_entropy`.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ from kairos_core.model import Address, PeerId
 from kairos_core.rate_limit import RateLimiter
 
 PUSH_FANOUT = 3
-"""Peers that a new entry is pushed to at once: our successor in the ring, the others at random. Raising it spreads
-entries in fewer hops and sends each more often."""
+"""Peers to which a new entry is pushed immediately: our successor in the ring and random others. A higher value needs
+fewer hops but sends more duplicates."""
 
 ANNOUNCE_FANOUT = 2
-"""Further peers that get only the id of a new entry: our predecessor in the ring, the others at random. Raising it
-repairs loss sooner, at 8 bytes for each peer and entry, and 78 where the id travels alone."""
+"""Additional peers that get only the ID of a new entry: our predecessor in the ring and random others. A higher value
+repairs loss sooner, at 8 bytes per peer and entry, or 78 if the ID is sent alone."""
 
 ANNOUNCE_DELAY = 0.1
 """Seconds until the ids of new entries are announced; most peers hold the entries by then and need not pull them."""
 
 EAGER_BYTES = 512
-"""Bytes up to which an entry is pushed unasked. Raising it wastes more on peers that hold the entry already."""
+"""Maximum bytes of an entry that is pushed unrequested. Pushes are wasted on peers that already have the entry."""
 
 PULL_AGAIN = 1.0
 """Seconds until a missing entry is asked for again by datagram."""
@@ -45,27 +45,26 @@ FETCH_AGAIN = 5.0
 """Seconds until a missing entry is asked for again over a stream, which may have to wait for other streams."""
 
 ANNOUNCED_RATE, ANNOUNCED_BURST = 512.0, 2048.0
-"""Ids of entries from streams that are announced each second, and at once. Most need no announcement: a node that joins
-receives entries that all others hold, and when two halves of a network meet again, digests show the rest."""
+"""Rate per second and burst of announcements for entries received over streams. Most need none: a joining node receives
+entries that all others have, and after a partition heals, digests reveal the rest."""
 
 MAX_ASKED = 8192
-"""Entries asked for at a time. Stops a member from filling our memory by announcing entries that it does not hold."""
+"""Maximum outstanding requests for entries. Bounds memory if a member announces entries that it does not have."""
 
 ANSWER_RATE, ANSWER_BURST = 65_536.0, 131_072.0
-"""Bytes of entries and cells that we send to one peer in answer to its datagrams, each second and at once. A short
-request draws long answers: this stops an attacker from replaying one under the address of a victim to flood it. A peer
-that lacks more entries fetches them over a stream."""
+"""Rate per second and burst, in bytes, of entries and cells sent to one peer in response to its datagrams. Limits
+amplification attacks that replay a short request from a victim's address. A peer that needs more uses a stream."""
 
 _IDS = MAX_BODY // SHORT_ID
 
 _Target = tuple[PeerId, Address]
 
 WantStream = Callable[[MemberState, Address, tuple[bytes, ...], tuple[bytes, ...]], None]
-"""Asks for a stream to a member: the ids of entries to give and of those to fetch, or none to compare whole ledgers."""
+"""Requests a stream to a member, with the IDs of the entries to send and to fetch; both empty for a full sync."""
 
 
 class Disseminator:
-    """Passes new entries on to peers, and fetches over a stream those that are too large for datagrams."""
+    """Forwards new entries to peers, and fetches entries that are too large for datagrams over a stream."""
 
     def __init__(
         self, ledger: Ledger, membership: Membership, prober: FailureDetector, send: Send, want_stream: WantStream
@@ -73,7 +72,7 @@ class Disseminator:
         self.newcomers = JoinCatchup()
         self.budget = RateLimiter(ANSWER_RATE, ANSWER_BURST)
         self._announced = RateLimiter(ANNOUNCED_RATE, ANNOUNCED_BURST)
-        self._ledger, self._membership, self._prober = ledger, membership, prober
+        self._ledger, self._membership, self._detector = ledger, membership, prober
         self._send, self._want_stream = send, want_stream
         self._new: list[tuple[Entry, set[PeerId | None], float]] = []  # with its holders, and when it came
         self._late: deque[tuple[float, Address, bytes]] = deque()
@@ -87,7 +86,7 @@ class Disseminator:
         self._new.append((entry, holders, now))
 
     def push_new(self) -> None:
-        """Push the queued entries and announce their ids.
+        """Push the queued entries and announce their IDs.
 
         All go to the same peers and share datagrams, so the busier a node is, the less each entry costs it.
         """
@@ -117,7 +116,7 @@ class Disseminator:
             self._announce(entries, [address for _, address in push])
 
     def is_asked(self, short_id: bytes, now: float) -> bool:
-        """Say whether we asked for an entry by datagram in the last PULL_AGAIN seconds."""
+        """Return True if we requested an entry by datagram in the last PULL_AGAIN seconds."""
         return self._asked.get(short_id, now) > now
 
     def ask(self, ids: Iterable[bytes], source: Address, now: float) -> None:
@@ -128,9 +127,9 @@ class Disseminator:
             self._send(Pull(missing[at : at + _IDS]), source)
 
     def receive_bulk(self, member: MemberState, ids: Iterable[bytes], source: Address, now: float) -> None:
-        """Take an announcement of entries that only a stream carries, and fetch the missing ones.
+        """Handle an announcement of entries that are too large for datagrams, and fetch the missing ones over a stream.
 
-        A peer also answers our PULL so. Hence entries that we have just asked for by datagram are fetched too.
+        A peer may also answer a PULL this way, so entries that were just requested by datagram are fetched too.
         """
         missing = self._missing(ids, now, self._fetched)
         if missing:
@@ -174,7 +173,7 @@ class Disseminator:
         self._fetched = {short_id: until for short_id, until in self._fetched.items() if until > now}
 
     def next_timer(self) -> float:
-        """Return when `handle_timer` has something to do (monotonic seconds)."""
+        """Return when `handle_timer` is next due (monotonic seconds)."""
         return min(self._late[0][0] if self._late else inf, self.newcomers.due)
 
     def _missing(self, ids: Iterable[bytes], now: float, *asked: dict[bytes, float]) -> tuple[bytes, ...]:
@@ -198,7 +197,7 @@ class Disseminator:
         before, after = self._membership.neighbours()
         picked = {m.peer: m for m in (after, before) if m is not None and m.peer not in without}
         wanted = PUSH_FANOUT + ANNOUNCE_FANOUT - len(picked)
-        drawn = self._prober.some_living(wanted, without=without.union(picked))
+        drawn = self._detector.some_living(wanted, without=without.union(picked))
         others = [(m.peer, address) for m in drawn if (address := m.address)]
         push, announce = [], []
         if after is not None and after.peer in picked and after.address:

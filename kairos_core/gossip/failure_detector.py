@@ -1,11 +1,10 @@
-"""The failure detector: one probe a second, through others when it fails, and suspicion before anybody is dead.
+"""The failure detector: one probe per second, indirect probes if it fails, and suspicion before a member is dead.
 
-Source: Das, Gupta, Motivala 2002, "SWIM", sections 3.1 and 4.2. Each second this node pings one living member, in
-the order of `probe_order`. A member that does not answer is pinged again, also by HELPERS other members for us. When
-the second is over it is a suspect, and dead if it has not refuted that in time. Two ideas are of Dadgar, Phillips,
-Currey 2018, "Lifeguard" (arXiv:1707.00788): a suspect is the first to be told; and a node that was slow itself suspects
-nobody for that. An answer that comes after its probe has timed out still counts, and lengthens the timeouts
-(`late_answers`).
+Source: Das, Gupta, Motivala 2002, "SWIM", sections 3.1 and 4.2. Each second this node pings one live member, in the
+order of `probe_targets`. A member that does not answer is pinged again, also through HELPERS other members. After one
+second it becomes a suspect, and is declared dead unless it refutes that in time. Two ideas come from Dadgar, Phillips,
+Currey 2018, "Lifeguard" (arXiv:1707.00788): a suspect is notified first, and a node does not suspect others because of
+its own stalls. An answer after the timeout still counts, and lengthens the timeouts (`late_answers`).
 """
 
 from __future__ import annotations
@@ -34,19 +33,18 @@ PROBE_INTERVAL = 1.0
 bytes."""
 
 DIRECT_TIMEOUT = 0.4
-"""Seconds without an ACK until a member is pinged again, also through others. Raising it asks for less help on slow
-links."""
+"""Seconds without an ACK until a member is pinged again, also indirectly. A higher value suits slow links."""
 
 PROBE_BURST = 256
-"""Members probed out of turn in one second: the new ones, and the dead when one of them returned. Raising it knows a
-large network sooner after joining, in larger bursts."""
+"""Maximum extra probes per second: of new members, and of all dead ones after one has returned. With a higher value a
+joining node confirms a large network sooner, in larger bursts."""
 
 SUSPECT_PROBERS = 64
-"""Peers, about, that probe a suspect themselves when they hear of it. Raising it declares fewer living members dead
-where much is lost, and costs that many probes for each suspicion."""
+"""Approximate number of peers that probe a suspect themselves. A higher value declares fewer live members dead under
+heavy packet loss, and costs that many probes per suspicion."""
 
 DEAD_PROBE_PAUSE = 3.0
-"""Seconds between probes of all the dead. Stops a peer that comes and goes from making us probe them without end."""
+"""Minimum seconds between probes of all dead members, so that a flapping peer cannot cause endless probing."""
 
 MAX_MISSES = 4
 """Unanswered probes in a row after which a member that was never alive counts as dead."""
@@ -55,15 +53,14 @@ MISSES_BEFORE_STREAM = 2
 """Unanswered probes after which we open a stream to a member that is not alive: it may not know our tag yet."""
 
 STREAM_RATE, STREAM_BURST = 8.0, 16.0
-"""Streams asked for after unanswered probes, each second and at once. Where many machines start at the same moment,
-answers are late and not lost; a handshake with each machine would make them later still."""
+"""Rate per second and burst of streams requested after unanswered probes. When many machines start together, answers
+are late rather than lost, and a handshake with each machine would delay them further."""
 
 MAX_TIMER_DELAY = 0.5
-"""Seconds by which a timer may be late. If it is later, this process was stalled, and answers may wait in its
-socket."""
+"""Seconds by which a timer may be late. Beyond that this process was stalled, and answers may be in its socket."""
 
 UPDATE_FANOUT = 3
-"""Peers that membership updates are pushed to at once; probes carry them to the others. Raising it takes fewer hops."""
+"""Peers to which membership updates are pushed immediately; probes carry them to the rest. More need fewer hops."""
 
 
 class FailureDetector:
@@ -74,7 +71,7 @@ class FailureDetector:
     ) -> None:
         self.incarnation = 0
         self._callbacks = callbacks
-        self._detours = RelayedProber(random, self._ping, callbacks.find_detour, callbacks.addresses)
+        self._relayed = RelayedProber(random, self._ping, callbacks.find_detour, callbacks.addresses)
         self._table, self._random, self._ours, self._send = membership, random, ours, callbacks.send
         self._drops, self._queue = drops, UpdateQueue()
         self._next_round = 0.0
@@ -84,22 +81,22 @@ class FailureDetector:
         self._agenda: list[tuple[float, int, MemberState]] = []
         self._order = count()
         self._relays: dict[int, tuple[MemberState, int, Address, float]] = {}
-        self._calls = RateLimiter(STREAM_RATE, STREAM_BURST)
+        self._stream_limiter = RateLimiter(STREAM_RATE, STREAM_BURST)
         self._late = LateAnswers()
 
-    # -- what comes in ------------------------------------------------------------------------------------------
+    # -- inputs -------------------------------------------------------------------------------------------------
 
     def begin(self, member: MemberState, now: float) -> None:
-        """Probe a member that the ledger has just named."""
+        """Start probing a member that has just appeared in the ledger."""
         member.next_probe, member.timeout_scale = now, max(member.timeout_scale, self._late.shared_scale)
         self._schedule(member)
 
     def saw(self, member: MemberState, address: Address | None, now: float, incarnation: int | None = None) -> None:
-        """Take proof that a member is alive; `address` is its source, None for an answer through another member."""
+        """Record proof that a member is alive. `address` is its source, or None for an indirect answer."""
         was_alive, was_dead = member.alive, member.life is Life.DEAD
         if self._table.saw(member, now, incarnation):
-            self._tell(member.update, now)
-        # The rounds look at it from here on, once we know its incarnation: without it our suspicion says nothing.
+            self._broadcast(member.update, now)
+        # Regular rounds take over once we know its incarnation, without which peers would ignore our suspicion.
         member.end_probe()
         member.next_probe = inf if member.incarnation else now
         self._schedule(member)
@@ -109,33 +106,33 @@ class FailureDetector:
         if not was_alive:
             self._callbacks.lived(member)
         if was_dead:
-            self._try_the_dead(now, member.witness)
+            self._probe_all_dead(now, member.witness)
 
     def receive_ping(self, member: MemberState, ping: Ping, source: Address, now: float) -> None:
-        """Answer a ping. It may be a replay and proves nothing, so we ping a sender that we do not know alive."""
+        """Answer a ping. It could be a replay, so also ping the sender unless it is known to be alive."""
         self.receive_updates(ping.updates, now)
         self._compare(member, ping, now)
-        carried = self._queue.to_carry(_update_of(member))
-        self._send(Ack(ping.nonce, self.incarnation, self._callbacks.digest(), carried), source)
+        piggybacked = self._queue.to_carry(_update_of(member))
+        self._send(Ack(ping.nonce, self.incarnation, self._callbacks.digest(), piggybacked), source)
         if member.life is not Life.ALIVE:
             member.learn([source])
             if member.probe is None:
                 self.begin(member, now)
-        self._detours.test(member, source)
+        self._relayed.test(member, source)
 
     def receive_push(self, member: MemberState, source: Address, now: float) -> None:
-        """Ask a member that does not live for us, and sends entries, where they came from.
+        """Probe the source address of pushed entries if their sender is not known to be alive.
 
-        Of a member behind a NAT the ledger names addresses that lead nowhere from here.
+        The addresses that a member behind a NAT publishes in the ledger may be unreachable from here.
         """
         if not member.alive and member.address != source:
             member.prefer(source, now)
             member.probe = None
             self.begin(member, now)
-        self._detours.test(member, source)
+        self._relayed.test(member, source)
 
     def receive_ack(self, member: MemberState, ack: Ack, source: Address, now: float) -> None:
-        """Take an ACK. Raises ProtocolError (replayed) where its nonce is of no ping of ours."""
+        """Handle an ACK. Raises ProtocolError (replayed) if its nonce matches none of our pings."""
         relay = self._relays.pop(ack.nonce, None)
         if relay is not None and relay[0] is member:
             self._send(Reached(relay[1], ack.incarnation, member.tag), relay[2])
@@ -159,79 +156,79 @@ class FailureDetector:
         self._late.record(member, delay / PROBE_INTERVAL, now)
 
     def receive_probe(self, asking: Probe, source: Address, now: float) -> None:
-        """Ping a member for another member that gets no answer from it."""
+        """Ping a member on behalf of another member that gets no answer from it."""
         member = self._table.by_tag(asking.tag)
         if member is None or member.address is None or len(self._relays) >= MAX_RELAYS:
             return
         nonce = self._random.getrandbits(32)
         self._relays[nonce] = (member, asking.nonce, source, now + PROBE_INTERVAL * member.timeout_scale)
         self._ping(member, nonce, member.address)
-        if self._table.size > SUSPECT_PROBERS:  # our own round may not come to the member for minutes
+        if self._table.size > SUSPECT_PROBERS:  # our own round may not reach the member for minutes
             self._probe_later(member, now)
 
     def receive_reached(self, reached: Reached, now: float) -> None:
-        """Take a REACHED: a member has answered the ping that another sent for us. Raises ProtocolError (replayed)."""
+        """Handle a REACHED: a member has answered our indirect probe. Raises ProtocolError (replayed)."""
         member = self._table.by_tag(reached.tag)
         if member is None or member.probe is None or member.probe[0] != reached.nonce:
             raise ProtocolError(Drop.REPLAYED, "reached")
         self.saw(member, None, now, reached.incarnation)
 
     def receive_updates(self, items: tuple[MembershipUpdate, ...], now: float) -> None:
-        """Take membership updates from others, and refute those that call this node suspect or dead."""
+        """Apply membership updates from peers, and refute those that declare this node suspect or dead."""
         for update in items:
             member = self._table.by_tag(update.tag)
             if update.tag == self._ours:
                 self._refute(update, now)
             elif member is not None:
-                self._hear(member, update, now)
+                self._apply_update(member, update, now)
 
     def _refute(self, update: MembershipUpdate, now: float) -> None:
         if update.life is not Life.ALIVE and self.incarnation <= update.incarnation < (1 << 32) - 1:
             self.incarnation = update.incarnation + 1
-            self._tell(MembershipUpdate(Life.ALIVE, self.incarnation, self._ours), now)
+            self._broadcast(MembershipUpdate(Life.ALIVE, self.incarnation, self._ours), now)
 
-    def _hear(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
+    def _apply_update(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
         before = member.life
         try:
             if not self._table.believe(member, update, now):
-                self._doubt(member, update, now)
+                self._recheck_outdated(member, update, now)
                 return
         except ProtocolError as error:
             self._drops[error.drop] += 1
             return
         if member.life is update.life:
-            self._tell(update, now)
+            self._broadcast(update, now)
         if (
             member.life is Life.SUSPECT
             and before is Life.ALIVE
             and self._random.random() * self._table.size < SUSPECT_PROBERS
         ):
-            leisure = 0.0 if update.life is Life.DEAD else self._table.suspicion - PROBE_INTERVAL
-            member.next_probe = now + leisure * self._random.random()
+            spread = 0.0 if update.life is Life.DEAD else self._table.suspicion - PROBE_INTERVAL
+            member.next_probe = now + spread * self._random.random()
         if member.life is Life.DEAD and before is not Life.DEAD:
             self._lost(member, now)
         if member.alive and before is Life.DEAD:
             member.next_probe = inf
             self._callbacks.lived(member)
-            self._try_the_dead(now)
+            self._probe_all_dead(now)
         self._schedule(member)
 
-    def _doubt(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
-        """Probe a member that others call suspect or dead in an older incarnation than the one that we know.
+    def _recheck_outdated(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
+        """Probe a member that peers report as suspect or dead with an outdated incarnation.
 
-        The member has refuted them, or died while it did. A node that heard the refutation refuses the older update,
-        and would notice a death in its own round only: after as many seconds as there are members.
+        The member has refuted the report, but may have died since. A node that received the refutation rejects the
+        older update, and would otherwise detect the death only in its own round: after up to one second per member.
         """
         is_outdated = update.life is not Life.ALIVE and update.incarnation < member.incarnation
         is_due = member.probe is None and member.next_probe == inf and now - member.heard > PROBE_INTERVAL
         if is_outdated and is_due and member.life is Life.ALIVE:
-            # Many nodes spread their pings, so that hundreds do not come at once.
-            leisure = self._table.suspicion if self._table.size > SUSPECT_PROBERS else 0.0
-            member.next_probe = now + leisure * self._random.random()
+            # In a large network, spread the pings so that hundreds do not arrive together.
+            spread = self._table.suspicion if self._table.size > SUSPECT_PROBERS else 0.0
+            member.next_probe = now + spread * self._random.random()
             self._schedule(member)
 
     def _compare(self, sender: MemberState, ping: Ping, now: float) -> None:
-        """Probe a member that is alive for us and not for the sender of a ping, or the other way round."""
+        """Probe a member if the census in a ping shows that its sender disagrees about whether that member is alive."""
         member = self._table.odd_one(ping.nonce, ping.census)
         if member is not None and member is not sender and not member.alive:
             member.witness = sender
@@ -243,7 +240,7 @@ class FailureDetector:
             member.next_probe = now + self._table.suspicion * (1.0 + self._random.random())
             self._schedule(member)
 
-    def _try_the_dead(self, now: float, witness: MemberState | None = None) -> None:
+    def _probe_all_dead(self, now: float, witness: MemberState | None = None) -> None:
         """Probe all dead members, since one has returned: the same broken link may have cut off others too."""
         if now < self._tried_dead + DEAD_PROBE_PAUSE:
             return
@@ -255,7 +252,7 @@ class FailureDetector:
     # -- time ---------------------------------------------------------------------------------------------------
 
     def next_timer(self) -> float:
-        """Return when `handle_timer` has something to do (monotonic seconds)."""
+        """Return when `handle_timer` is next due (monotonic seconds)."""
         while self._agenda and self._agenda[0][0] != self._agenda[0][2].due:
             heapq.heappop(self._agenda)  # the member was rescheduled since
         agenda = self._agenda[0][0] if self._agenda else inf
@@ -264,18 +261,18 @@ class FailureDetector:
         return min(agenda, rounds, dead, self._queue.due)
 
     def handle_timer(self, now: float, unix_now: float) -> None:
-        """Send the probes, pings and updates that are due, and declare suspects dead whose time is up."""
+        """Send the probes and updates that are due, and declare suspects dead whose timeout has expired."""
         while self._agenda and self._agenda[0][0] <= now:
             due, _, member = heapq.heappop(self._agenda)
             if due == member.due and self._table.members.get(member.peer) is member:
-                self._look_at(member, now)
+                self._run_due(member, now)
         if now >= self._next_round and self._table.size > 1:
             self._next_round = now + PROBE_INTERVAL
             self._relays = {nonce: relay for nonce, relay in self._relays.items() if relay[3] > now}
             self._late.update(self._table.members.values(), now)
-            living = self._next_living(now, unix_now)
-            if living is not None:
-                self._start(living, now)
+            target = self._next_target(now, unix_now)
+            if target is not None:
+                self._start(target, now)
         if now >= self._next_dead and self._table.dead:
             self._probe_dead(now)
         for items in self._queue.to_push(now):
@@ -284,13 +281,13 @@ class FailureDetector:
                     self._send(Updates(items), member.address)
 
     def some_living(self, wanted: int, without: Collection[PeerId | None] = ()) -> list[MemberState]:
-        """Return up to that many living members, drawn at random."""
+        """Return up to `wanted` random live members."""
         places = range(self._table.size - 1)
         drawn = self._random.sample(places, min(len(places), wanted + len(without)))
         return [member for member in map(self._table.living, drawn) if member.peer not in without][:wanted]
 
-    def _next_living(self, now: float, unix_now: float) -> MemberState | None:
-        """Return the member of this turn, or a later one if that is being probed or has just answered."""
+    def _next_target(self, now: float, unix_now: float) -> MemberState | None:
+        """Return the member to probe in this turn, skipping any that is being probed or has just answered."""
         for distance in distances(int(unix_now / PROBE_INTERVAL), self._table.size - 1):
             member = self._table.ahead(distance)
             if member.probe is None and now - member.heard > PROBE_INTERVAL / 2:
@@ -298,26 +295,26 @@ class FailureDetector:
         return None
 
     def _probe_dead(self, now: float) -> None:
-        """Probe one dead member, rarely: all living nodes together send about two such probes each second."""
+        """Probe one random dead member. All live nodes together send about two such probes per second."""
         self._next_dead = now + PROBE_INTERVAL * min(30.0, max(1.0, self._table.size / 2))
         member = self._random.choice(list(self._table.dead.values()))
         if member.probe is None:
             self._start(member, now)
 
-    def _look_at(self, member: MemberState, now: float) -> None:
-        """Do all that is due for one member, and schedule its next turn."""
+    def _run_due(self, member: MemberState, now: float) -> None:
+        """Run the actions that are due for one member, and schedule its next timer."""
         late = now - member.due
         if late > MAX_TIMER_DELAY and (member.probe or member.life is Life.SUSPECT):
             member.suspected = max(member.suspected, now - self._table.suspicion + PROBE_INTERVAL)
             if member.probe:
-                # Hundreds may not be known to be alive: a node that is short of time spreads their probes.
-                patience = DIRECT_TIMEOUT if member.alive else PROBE_INTERVAL * (1.0 + self._random.random())
-                member.probe = (member.probe[0], now + patience, member.probe[2])
+                # Hundreds of members may be unconfirmed, so an overloaded node spreads their probes over time.
+                timeout = DIRECT_TIMEOUT if member.alive else PROBE_INTERVAL * (1.0 + self._random.random())
+                member.probe = (member.probe[0], now + timeout, member.probe[2])
         if member.probe and member.probe[1] <= now:
             self._unanswered(member, now)
         if member.life is Life.SUSPECT and self._dead_at(member) <= now:
             self._table.become(member, Life.DEAD)
-            self._tell(member.update, now)
+            self._broadcast(member.update, now)
             self._lost(member, now)
         if member.probe is None and member.next_probe <= now:
             if self._has_room(now):
@@ -333,7 +330,7 @@ class FailureDetector:
         return self._burst <= PROBE_BURST
 
     def _start(self, member: MemberState, now: float) -> None:
-        if (address := self._detours.begin(member)) is None:
+        if (address := self._relayed.begin(member)) is None:
             member.next_probe = inf
             return
         nonce = self._random.getrandbits(32)
@@ -342,18 +339,18 @@ class FailureDetector:
         member.next_probe, member.probed_at = inf, now
         self._ping(member, nonce, address)
         if is_last:
-            self._detours.ping(member, nonce)
+            self._relayed.ping(member, nonce)
             ask_for_help(member, nonce, self._send)
         self._schedule(member)
 
     def _unanswered(self, member: MemberState, now: float) -> None:
-        """Go on to the next step of a probe: a second try with help, or the end."""
+        """Handle a probe timeout: retry with indirect probes, or fail the probe."""
         assert member.probe is not None
         nonce, _, is_last = member.probe
-        # Another address may lead to the member: the one that gave no answer goes to the end.
+        # Move the address that did not answer to the end: another one may work.
         member.candidates.append(member.candidates.pop(0))
         if not is_last:
-            self._detours.ping(member, nonce)
+            self._relayed.ping(member, nonce)
             member.probe = (nonce, now + (PROBE_INTERVAL - DIRECT_TIMEOUT) * member.timeout_scale, True)
             if member.alive:
                 self._ping(member, nonce, member.candidates[0])
@@ -368,7 +365,7 @@ class FailureDetector:
         if member.alive:
             if member.life is Life.ALIVE:
                 self._table.suspect(member, now)
-                self._tell(member.update, now)
+                self._broadcast(member.update, now)
             member.next_probe = now
         elif member.life is Life.UNKNOWN:
             member.next_probe = now + (member.misses - 1) * PROBE_INTERVAL
@@ -376,11 +373,11 @@ class FailureDetector:
                 member.next_probe = inf
                 self._table.become(member, Life.DEAD)
         if member.misses == MISSES_BEFORE_STREAM and not member.alive:
-            if self._calls.has(None, 1.0, now):
-                self._calls.spend(None, 1.0, now)
+            if self._stream_limiter.has(None, 1.0, now):
+                self._stream_limiter.spend(None, 1.0, now)
                 self._callbacks.call(member)
             else:
-                member.misses -= 1  # its turn will come
+                member.misses -= 1  # retry after the next miss
 
     def _lost(self, member: MemberState, now: float) -> None:
         member.next_probe, member.probe, member.misses = inf, None, 0
@@ -398,13 +395,13 @@ class FailureDetector:
         member.due = due
 
     def _ping(self, member: MemberState, nonce: int, address: Address) -> None:
-        carried = self._queue.to_carry(_update_of(member))
-        self._send(Ping(nonce, self.incarnation, self._table.census(nonce), carried), address)
+        piggybacked = self._queue.to_carry(_update_of(member))
+        self._send(Ping(nonce, self.incarnation, self._table.census(nonce), piggybacked), address)
 
-    def _tell(self, update: MembershipUpdate, now: float) -> None:
+    def _broadcast(self, update: MembershipUpdate, now: float) -> None:
         self._queue.add(update, self._table.size, now)
 
 
 def _update_of(member: MemberState) -> MembershipUpdate | None:
-    """Return the update that a suspect or dead member must hear first, to refute it in time; None for others."""
+    """Return the update that a suspect or dead member needs first, to refute it in time; None for other members."""
     return member.update if member.life in (Life.SUSPECT, Life.DEAD) else None

@@ -1,14 +1,13 @@
-"""Introduces two nodes to each other by datagrams alone, before any stream is open between them.
+"""Introduces two nodes to each other with datagrams only, before they have a stream.
 
-A node knows a peer by the peer's entry in `peers`. A node that discovers an address hails it: it pushes its own entry
-there. The node at that address takes the entry and pings the newcomer. The newcomer does not know the sender and
-answers WHO: an ACK that asks for the sender's entry in turn. So after three datagrams both know each other. A stream,
-which must shake hands first and loses a second when its first packet is lost, is needed for large ledgers only. A peer
-whose ping comes before its entry is introduced in the same way.
+A node knows a peer by its entry in `peers`. When a node discovers an address, it sends a hello: it pushes its own entry
+there. The receiver stores the entry and pings the new node, which does not know the sender and answers WHO: an ACK that
+requests the sender's entry. So three datagrams introduce both nodes. A stream needs a handshake and loses a second if
+its first packet is lost, so it is used only for large ledgers. A peer whose ping arrives before its entry is introduced
+in the same way.
 
-Nothing is believed that is not believed otherwise: entries are signed, and a peer lives once it has answered a nonce.
-No answer is longer than the datagram that it answers, but for the entry itself: its bytes come out of the budget of the
-peer that asked (`dissemination`).
+This needs no extra trust: entries are signed, and a peer is alive only after it has answered a nonce. No response is
+longer than its request, except the entry itself, which counts against the requester's budget (`dissemination`).
 """
 
 from __future__ import annotations
@@ -34,40 +33,40 @@ class Introducer:
     def __init__(
         self, me: PeerId, ledger: Ledger, prober: FailureDetector, disseminator: Disseminator, send: Send
     ) -> None:
-        self._me, self._ledger, self._prober, self._disseminator, self._send = me, ledger, prober, disseminator, send
+        self._me, self._ledger, self._detector, self._disseminator, self._send = me, ledger, prober, disseminator, send
 
     def hail(self, address: Address) -> None:
-        """Push this node's own `peers` entry to an address, for whatever node listens there."""
+        """Send a hello: push this node's own `peers` entry to an address."""
         own = self._ledger.held(PEERS, str(self._me))
         if own is not None and len(own.raw) <= MAX_PUSH:
             self._send(Push((own.raw,)), address)
 
     def receive_who(self, member: MemberState, asked: Who, source: Address, now: float) -> None:
-        """Take a WHO, and send our `peers` entry to its sender. Raises ProtocolError (replayed, greedy)."""
-        self._prober.receive_ack(member, Ack(asked.nonce, asked.incarnation, asked.digest), source, now)
+        """Handle a WHO by sending our `peers` entry to its sender. Raises ProtocolError (replayed, greedy)."""
+        self._detector.receive_ack(member, Ack(asked.nonce, asked.incarnation, asked.digest), source, now)
         own = self._ledger.held(PEERS, str(self._me))
         if own is not None:
             self._disseminator.give(member, [own], source, now)
 
     def receive_from_stranger(self, tag: bytes, message: Datagram, source: Address) -> Entry | None:
-        """Answer a stranger's ping; return the entry by which it introduces itself. Raises ProtocolError."""
+        """Answer an unknown node's ping, or return the `peers` entry that it pushed. Raises ProtocolError."""
         match message:
             case Ping(nonce):
-                self._send(Who(nonce, self._prober.incarnation, self._ledger.digest), source)
+                self._send(Who(nonce, self._detector.incarnation, self._ledger.digest), source)
                 return None
             case Push((raw,)):
                 entry = decode_entry(raw, self._ledger.network)
-                # A stranger may push its own entry only; entries of others we take from peers that we know.
+                # An unknown node may push only its own entry; other entries are accepted only from known peers.
                 if entry.bucket == PEERS and tag_of(entry.author, self._ledger.network) == tag:
                     return entry
         raise ProtocolError(Drop.UNKNOWN_SENDER)
 
 
 def addresses_of(entry: Entry) -> list[Address]:
-    """Return the addresses in a `peers` entry, without those that are no IP address with a port.
+    """Return the valid `IP:PORT` addresses in a `peers` entry.
 
-    So a member cannot make us resolve names, nor choose an interface of ours: a scope (`%eth0`) means nothing here, and
-    neither does another machine's detour.
+    Host names, scoped addresses (`%eth0`) and relayed addresses are dropped, so a member cannot make us resolve names
+    or choose one of our interfaces.
     """
     content = entry.content
     named = content.get("addresses") if isinstance(content, dict) else None

@@ -1,8 +1,7 @@
-"""Announcements to newcomers: the ids of all entries that reach this node in the first second after a peer joined here.
+"""Announces to a new peer the IDs of all entries that this node receives in the first second after that peer joined.
 
-A newcomer has our ledger, but few nodes know the newcomer yet: until more do, new entries reach it only by chance
-(`dissemination`). Of two peers that join at the same node at the same moment, neither would hear of the other. So this
-node announces to each newcomer, in a few datagrams, all entries that it receives a moment later.
+The new peer has our ledger, but few nodes know it yet, so new entries reach it only by chance (`dissemination`).
+Without these announcements, two peers that join through the same node at the same time would miss each other.
 """
 
 from __future__ import annotations
@@ -17,14 +16,13 @@ WELCOME_TIME = 1.0
 entries arrive."""
 
 TELL_DELAY = 0.1
-"""Seconds that ids are gathered before they go out. Raising it makes fewer datagrams, later."""
+"""Seconds for which IDs are batched before they are sent. A longer delay needs fewer datagrams."""
 
 MAX_WELCOMED = 256
-"""Newcomers that get announcements at a time. Stops a member from inventing peers and making us send to all of them;
-the rest compare digests."""
+"""Maximum new peers that get announcements concurrently; the rest compare digests. Bounds the cost of fake peers."""
 
 MAX_TOLD = 1024
-"""Ids announced to one newcomer at a time. Further entries it finds by comparing digests."""
+"""Maximum IDs in one batch for a new peer. It finds further entries by comparing digests."""
 
 
 class JoinCatchup:
@@ -53,8 +51,8 @@ class JoinCatchup:
         """Yield the address and the ids for each newcomer, if announcements are due."""
         if now < self.due:
             return
-        told, self._ids, self.due = self._ids, {}, float("inf")
-        for peer, ids in told.items():
+        queued, self._ids, self.due = self._ids, {}, float("inf")
+        for peer, ids in queued.items():
             newcomer = self._newcomers.get(peer)
             if ids and newcomer is not None and newcomer[0].address is not None:
                 yield newcomer[0].address, ids

@@ -1,20 +1,18 @@
 """The membership table: the state of each peer, and the rules by which membership updates change it.
 
-Source: Das, Gupta, Motivala 2002, "SWIM", section 4.2; suspicion and the order of updates are from there. A member is
-unknown (the ledger names it), alive, suspect, or dead. Of two updates the one with the greater incarnation holds, and
-within one incarnation the worse state. Only the member itself raises its incarnation, and so refutes an update about
-it. Direct proof (an answer to our fresh nonce, a message on an authenticated stream) comes before the updates of
-others.
+Source: Das, Gupta, Motivala 2002, "SWIM", section 4.2 (suspicion and the order of updates). A member is unknown (only
+in the ledger), alive, suspect or dead. Of two updates the higher incarnation wins, and within one incarnation the worse
+state. Only the member itself raises its incarnation, to refute an update about it. Direct proof (an answer to our fresh
+nonce, a message on an authenticated stream) overrides the updates of other nodes.
 
-An update may be lost on its way to one node of a thousand. So each ping carries a census: the exclusive or of the tags
-of the peers that its sender sees alive. Two nodes that see the same peers alive compute the same census. Where they
-differ in one peer, the two censuses differ by the tag of that peer, and the node that finds it probes the peer. Where
-they differ in many peers, a census of all shows nothing. So the nonce of the ping draws a sample: all peers, or about a
-half, a quarter, … of them. However many differ, up to a hundred or so, a sample in six or better holds just one.
-Source: Eppstein, Goodrich, Uyeda, Varghese 2011, "What's the Difference?", section 3.2 (strata; ours have one cell, and
-are drawn anew each time).
+An update may fail to reach one node in a thousand. So each ping carries a *census*: the XOR of the tags of the peers
+that its sender considers alive. If two nodes disagree about one peer, their censuses differ by that peer's tag, and the
+node that notices probes the peer. If they disagree about many, a full census reveals nothing. So the ping's nonce
+selects a sample: all peers, or about a half, a quarter, … of them. With up to about a hundred differences, at least one
+sample in six contains exactly one. Source: Eppstein, Goodrich, Uyeda, Varghese 2011, "What's the Difference?", section
+3.2 (strata; ours have one cell, and are redrawn for each ping).
 
-Liveness stays beside the ledger and never enters a merge. `probing` asks the questions; this table only remembers.
+Liveness is separate from the ledger and never affects a merge. `failure_detector` sends the probes.
 """
 
 from __future__ import annotations
@@ -30,32 +28,32 @@ from kairos_core.gossip.wire import TAG, Life, MembershipUpdate
 from kairos_core.model import Address, PeerId
 
 SUSPICION = 1.2
-"""Seconds, times log10 of the members, at least 1.5, that a suspect has to refute the suspicion. Raising it forgives
-more loss and longer stalls, and finds dead members later; an update needs time in proportion to log10 of the members to
-reach all (SWIM, section 4.2)."""
+"""Seconds that a suspect has to refute a suspicion, multiplied by log10 of the members: the time for an update to reach
+all nodes grows that way (SWIM, section 4.2). A higher value tolerates more loss and longer stalls, but detects dead
+members later."""
 
 MIN_SUSPICION = 1.5
-"""Seconds, in small networks: time for another probe with help, which takes one."""
+"""The minimum suspicion timeout in seconds: enough for another probe with helpers, which takes one second."""
 
 PROOF = 3.0
-"""Seconds for which an answer from a peer's own address keeps a detour from taking its place. Raising it stays longer
-with a direct path that has just broken."""
+"""Seconds after a direct answer during which a relayed address cannot replace the direct one. A higher value keeps
+using a broken direct path for longer."""
 
 MAX_ROUND_TRIP_GROWTH = 1.25
-"""The most by which one probe raises a member's round trip. Raising it believes single slow answers."""
+"""The maximum factor by which one probe raises a member's round-trip time. Dampens single slow answers."""
 
 MAX_CANDIDATES = 8
-"""Addresses tried for one peer. Stops a member from making us send to addresses of its choosing."""
+"""Maximum addresses tried for one peer. Limits the traffic that a member can direct to arbitrary addresses."""
 
 DEPTHS = 8
-"""Sizes of a census's sample, from all of the living down to one in 128. Raising it finds the differences between two
-that differ in more than a hundred peers, and a single one later: it shows in a quarter of the pings now."""
+"""Number of census sample sizes, from all live peers down to one in 128. More sizes would resolve over a hundred
+differences, but find a single difference later: it now shows in a quarter of the pings."""
 
 _MASK = (1 << 64) - 1
 
 MAX_LEAP = 1 << 20
-"""The most by which an update may raise a known incarnation. An incarnation is the wall time of a start in seconds, so
-this is 12 days. Stops a member from using up another's incarnations by one false message."""
+"""The most by which an update may raise a known incarnation. An incarnation is a start time in seconds, so this is 12
+days. Stops a member from exhausting another's incarnations with one forged message."""
 
 
 @dataclass(slots=True, eq=False)
@@ -71,18 +69,18 @@ class MemberState:
     suspected: float = -1e9  # since when
     misses: int = 0
     next_probe: float = float("inf")
-    due: float = float("inf")  # when `probing` has to look at it next
+    due: float = float("inf")  # when the failure detector must next handle it
     probe: tuple[int, float, bool] | None = None  # nonce, deadline, whether no second try follows
     probed_at: float = -1e9  # when that probe began
     overdue: tuple[tuple[int, float], ...] = ()  # nonce and start of the last probes without a direct answer
     timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
-    search: int | None = None  # nonce of the ping that looks for a direct path, while a detour is in use
-    direct_at: float = -1e9  # when an address that is no detour last worked
+    search: int | None = None  # nonce of the ping that tests a direct path while a relay is in use
+    direct_at: float = -1e9  # when a direct address last worked
     round_trip: float | None = None  # seconds, by probes
     witness: MemberState | None = field(default=None, repr=False)  # a peer that reaches it while we do not
 
     def took(self, seconds: float) -> None:
-        """Take the time of an answered probe. A slow answer counts little: it may have waited for a busy machine."""
+        """Record a probe's round-trip time. A slow answer has little weight: the peer may just have been busy."""
         known = self.round_trip
         self.round_trip = seconds if known is None else min(seconds, known * MAX_ROUND_TRIP_GROWTH)
 
@@ -93,7 +91,7 @@ class MemberState:
 
     @property
     def alive(self) -> bool:
-        """Whether the peer counts as alive: a suspect does until its time to refute is up."""
+        """True if the peer is alive, or a suspect whose timeout has not expired."""
         return self.life in (Life.ALIVE, Life.SUSPECT)
 
     @property
@@ -112,7 +110,7 @@ class MemberState:
         self.candidates = list(known)[:MAX_CANDIDATES]
 
     def prefer(self, address: Address, now: float) -> None:
-        """Put the address that just worked first; a detour only where no direct one has worked lately."""
+        """Put the address that just worked first; a relayed one only if no direct address has worked recently."""
         if address.is_detour and now < self.direct_at + PROOF:
             self.learn([address])
             return
@@ -131,9 +129,9 @@ class Membership:
         self.dead: dict[PeerId, MemberState] = {}
         self._ours = ours
         self._by_tag: dict[bytes, MemberState] = {}
-        self._ring: list[bytes] = []  # the tags of the living, in order
+        self._ring: list[bytes] = []  # the tags of live peers, sorted
         self._census = int.from_bytes(ours)  # of the whole ring and us
-        self._alive_peers: frozenset[PeerId] | None = None  # None: a peer died or came back, compute it anew
+        self._alive_peers: frozenset[PeerId] | None = None  # a cache; None after a peer died or returned
 
     def add(self, peer: PeerId, tag: bytes, addresses: Sequence[Address]) -> tuple[MemberState, bool]:
         """Add a peer, or further addresses of a known one; return it, and whether it is new."""
@@ -167,21 +165,22 @@ class Membership:
 
     @property
     def size(self) -> int:
-        """The number of living nodes, this one included."""
+        """The number of live nodes, including this one."""
         return len(self._ring) + 1
 
     def living(self, place: int) -> MemberState:
-        """Return the living peer at a place from 0 to size - 2 in the order of tags, in constant time."""
+        """Return the live peer at an index from 0 to size - 2 in tag order, in constant time."""
         return self._by_tag[self._ring[place]]
 
     def ahead(self, distance: int) -> MemberState:
-        """Return the living peer that follows this node in the ring after `distance` others. There must be one."""
+        """Return the live peer that follows this node in the ring after `distance` others. There must be one."""
         return self.living((bisect_left(self._ring, self._ours) + distance) % len(self._ring))
 
     def neighbours(self) -> tuple[MemberState | None, MemberState | None]:
-        """Return the predecessor and the successor of this node in the ring of living peers.
+        """Return this node's predecessor and successor in the ring of live peers.
 
-        The ring is ordered by tags, so all nodes agree on it: an entry that each passes to a neighbour reaches all.
+        The ring is ordered by tag, so all nodes agree on it, and an entry forwarded to each neighbour reaches all
+        nodes.
         """
         if not self._ring:
             return None, None
@@ -189,10 +188,10 @@ class Membership:
         return self.living(at - 1), self.living(at % len(self._ring))
 
     def census(self, nonce: int) -> bytes:
-        """Return the exclusive or of the tags of the living, ours too, in the sample that a nonce draws.
+        """Return the XOR of the tags of the live nodes, including this one, in the sample that a nonce selects.
 
-        The nonce's last three bits are the sample's depth; the others, with a one behind, are a factor. The tags whose
-        product with it, modulo 2^64, is below 2^(64 - depth) are in the sample. Costs 0.1 us for each that lives.
+        The nonce's lowest three bits are the sample's depth; the other bits, with a 1 appended, are a factor. A tag is
+        in the sample if tag x factor modulo 2^64 is below 2^(64 - depth). Takes 0.1 us per live node.
         """
         depth = nonce % DEPTHS
         if depth == 0:
@@ -206,10 +205,10 @@ class Membership:
         return counted.to_bytes(TAG)
 
     def odd_one(self, nonce: int, census: bytes) -> MemberState | None:
-        """Return the member that is alive for us and not for the sender of a census, or the other way round.
+        """Return the one member about whose liveness the sender of a census disagrees with us.
 
-        None where no member differs, or several do. The chance that two differences look like the tag of a third member
-        is the number of members in 2^64.
+        Returns None if there is no such member, or several. The chance that two differences look like the tag of a
+        third member is the number of members in 2^64.
         """
         differs = int.from_bytes(self.census(nonce)) ^ int.from_bytes(census)
         return self._by_tag.get(differs.to_bytes(TAG)) if differs else None
@@ -235,7 +234,7 @@ class Membership:
             self.dead.pop(member.peer, None)
 
     def saw(self, member: MemberState, now: float, incarnation: int | None = None) -> bool:
-        """Take proof that a member is alive; return whether it has refuted a suspicion, of which others should hear."""
+        """Record proof that a member is alive. Return True if it refutes a suspicion, which peers must then be told."""
         was, then = member.life, member.incarnation
         member.heard, member.misses = now, 0
         if incarnation is not None:
@@ -244,34 +243,34 @@ class Membership:
         return was in (Life.SUSPECT, Life.DEAD) and member.incarnation > then
 
     def suspect(self, member: MemberState, now: float) -> None:
-        """Begin to suspect a living member."""
+        """Mark a live member as suspect."""
         if member.life is Life.ALIVE:
             self.become(member, Life.SUSPECT)
             member.suspected = now
 
     def believe(self, member: MemberState, update: MembershipUpdate, now: float) -> bool:
         """Apply a membership update; return whether it was new to us. Raises ProtocolError (bad_news)."""
-        # A member that we met on a stream only has told us no incarnation yet.
+        # The incarnation is still unknown (0) for a member that we have seen only on a stream.
         if member.incarnation and update.incarnation > member.incarnation + MAX_LEAP:
             raise ProtocolError(Drop.BAD_NEWS, "incarnation")
         if update.life is Life.ALIVE:
-            return self._believe_alive(member, update)
-        # A member that was never alive for us cannot die for us; a dead one stays dead until a greater incarnation.
+            return self._apply_alive(member, update)
+        # Only a live member can be declared dead; a dead one stays dead until a higher incarnation.
         if not member.alive or update.incarnation < member.incarnation:
             return False
-        is_news = update.incarnation > member.incarnation or member.life < update.life
+        is_newer = update.incarnation > member.incarnation or member.life < update.life
         if update.life is Life.DEAD and now - member.heard > self.suspicion:
             member.incarnation = update.incarnation
             self.become(member, Life.DEAD)
-        elif is_news and member.life is Life.ALIVE:  # others call it dead, but it has just answered us: probe it
+        elif is_newer and member.life is Life.ALIVE:  # reported dead, but it has just answered us: probe it
             member.incarnation = update.incarnation
             self.suspect(member, now)
-        return is_news
+        return is_newer
 
-    def _believe_alive(self, member: MemberState, update: MembershipUpdate) -> bool:
+    def _apply_alive(self, member: MemberState, update: MembershipUpdate) -> bool:
         if update.incarnation <= member.incarnation and member.life is not Life.UNKNOWN:
             return False
         member.incarnation = update.incarnation
-        if member.life is not Life.UNKNOWN:  # the unknown are proven by our own probe
+        if member.life is not Life.UNKNOWN:  # an unknown member must answer our own probe first
             self.become(member, Life.ALIVE)
         return True

@@ -1,4 +1,4 @@
-"""Membership updates on their way out: pushed to a few peers, then piggybacked on probes and answers until all know.
+"""Queues outgoing membership updates: each is pushed to a few peers, then piggybacked on probes and answers.
 
 Source: Das, Gupta, Motivala 2002, "SWIM", section 4.1 (each update is piggybacked a multiple of log n times).
 """
@@ -11,14 +11,14 @@ from math import ceil, log10
 from kairos_core.gossip.wire import MAX_UPDATES, MembershipUpdate
 
 REPEATS = 3
-"""Times, for each power of ten of members, that an update is piggybacked after it was pushed. Raising it makes it surer
-that all members know, at 13 bytes a time."""
+"""How often an update is piggybacked after its push, per power of ten of members. Each repeat costs 13 bytes and makes
+it more likely that all members get it."""
 
 MAX_PIGGYBACKED = 6
-"""Updates in one probe or answer: 78 bytes. Raising it spreads the news of many failures sooner."""
+"""Maximum updates in one probe or answer: 78 bytes. A higher limit spreads many concurrent failures sooner."""
 
 PUSH_DELAY = 0.02
-"""Seconds that updates are gathered before they are pushed; a failed switch makes many at once."""
+"""Seconds for which updates are batched before they are pushed; a failed switch causes many together."""
 
 
 class UpdateQueue:
@@ -37,17 +37,17 @@ class UpdateQueue:
         self.due = min(self.due, now + PUSH_DELAY)
 
     def to_carry(self, first: MembershipUpdate | None = None) -> tuple[MembershipUpdate, ...]:
-        """Return the updates to piggyback on a probe or answer, `first` before all; each goes out a few times.
+        """Return the updates to piggyback on a probe or answer. Each update is sent a few times.
 
-        `first` is the update about the receiver itself, which must know of a suspicion first, to refute it.
+        `first` is an update about the receiver itself. It has priority, so that the receiver can refute a suspicion.
         """
         taken = list(self._waiting.items())[: MAX_PIGGYBACKED - (first is not None)]
         for tag, (update, left) in taken:
             del self._waiting[tag]
             if left > 1:
                 self._waiting[tag] = (update, left - 1)
-        carried = [update for _, (update, _) in taken]
-        return (first, *carried) if first is not None else tuple(carried)
+        piggybacked = [update for _, (update, _) in taken]
+        return (first, *piggybacked) if first is not None else tuple(piggybacked)
 
     def to_push(self, now: float) -> Iterable[tuple[MembershipUpdate, ...]]:
         """Yield the updates that are new since the last push, if a push is due, in as few messages as hold them."""

@@ -1,9 +1,9 @@
-"""The order in which a node probes the living: one that all nodes share, so that each is probed in every turn. Pure.
+"""The order in which live members are probed. All nodes share it, so each member is probed in every turn. Pure.
 
-Where each node shuffles for itself, as in SWIM, a member goes unprobed for a whole turn with a chance of 1/e, and for
-three with 5 %. Here the wall clock numbers the turns, and in each turn every node probes the member that is the same
-number of places ahead of it in the ring. A round has each such distance once, shuffled. Nodes whose clocks or rings
-differ only lose that agreement: each still probes every member once a round.
+If each node shuffles independently, as in SWIM, a member goes unprobed for a whole turn with a chance of 1/e, and for
+three with 5 %. Here the wall clock numbers the turns, and in each turn every node probes the member at the same
+distance ahead of it in the ring. A round has each distance once, shuffled. If clocks or rings differ, only that
+coordination is lost: each node still probes every member once per round.
 """
 
 from __future__ import annotations
@@ -30,31 +30,31 @@ def _round(number: int, peers: int) -> tuple[int, ...]:
 
 
 HELPERS = 3
-"""Peers asked to ping one that does not answer us (SWIM's k). Raising it tells a bad link from a dead peer with
-more loss, and costs 4 datagrams for each."""
+"""Peers asked for an indirect probe (SWIM's k), at 4 datagrams each. More can tell a lossy link from a dead peer
+better."""
 
 MAX_RELAYS = 256
-"""Probes under way for other members. Stops a member from filling our memory with them."""
+"""Maximum indirect probes in progress for other members. Bounds the memory that a member can make us use."""
 
 MISSES_BEFORE_GUESS = 2
-"""Unanswered probes of a new member until a neighbour is tried as its witness: a census may take half a minute to name
-one. Lowering it adds datagrams where many machines start at once and answer late."""
+"""Unanswered probes of a new member until a neighbour is tried as its witness (a peer that can reach it); a census may
+take half a minute to find one. A lower value adds datagrams when many machines start together and answer late."""
 
 WITNESS_MISSES = 4
-"""Unanswered probes of a dead member within which its witness is given up. Raising it bears more loss."""
+"""Unanswered probes of a dead member within which its witness is dropped. A higher value tolerates more loss."""
 
 
 def ask_for_help(
     member: MemberState, nonce: int, send: Callable[[Datagram, Address], None], drawn: Iterable[MemberState] = ()
 ) -> None:
-    """Ask a member's witness, and the peers drawn at random, to ping it; each once."""
+    """Request an indirect probe of a member from its witness and from the random peers in `drawn`, once each."""
     for helper in dict.fromkeys((member.witness, *drawn)):
         if helper is not None and helper.alive and helper.address is not None:
             send(Probe(nonce, member.tag), helper.address)
 
 
 def review_witness(member: MemberState, table: Membership) -> None:
-    """Guess a witness for a new member that has missed a probe, and give up that of a dead one."""
+    """Guess a witness for a new member that has missed probes, or drop the witness of a dead member."""
     if member.life is Life.DEAD and member.misses % WITNESS_MISSES == 0:
         member.witness = None
     elif member.life is Life.UNKNOWN and member.witness is None and member.misses >= MISSES_BEFORE_GUESS:

@@ -1,7 +1,7 @@
-"""Pings by detours: through a relay where a peer's own addresses do not answer, and in search of a direct path.
+"""Pings a peer through a relay if its own addresses do not answer, and keeps testing for a direct path.
 
-A detour is an address of this machine that leads to a peer through a relay. While one is in use, each probe also pings
-one of the peer's own addresses, and so does each datagram that comes from one. An answer from there ends the detour.
+While a relayed address is in use, each probe also pings one of the peer's own addresses, and so does each datagram
+received from one. After a direct answer, the relay is no longer used.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kairos_core.model import Address, PeerId
 
 
 class RelayedProber:
-    """Finds a member's other path: the detour of one that does not answer, the direct one of one with a detour."""
+    """Finds a member's alternative path: a relay if it does not answer, or a direct path if it is relayed."""
 
     def __init__(
         self,
@@ -23,24 +23,24 @@ class RelayedProber:
         find: Callable[[PeerId], Address | None],
         ours: Callable[[], Collection[Address]],
     ) -> None:
-        """`find` returns the detour to a peer, if there is one; `ours` returns the addresses of this node."""
+        """`find` returns a peer's relayed address, if there is one; `ours` returns the addresses of this node."""
         self._random, self._ping, self._find, self._ours = random, ping, find, ours
 
     def begin(self, member: MemberState) -> Address | None:
-        """Begin a probe: return where to ping a member. If that is a detour, look for a direct path too."""
-        if member.address is None and (detour := self._find(member.peer)) is not None:
-            member.learn([detour])
+        """Start a probe and return the address to ping. If it is relayed, also test a direct path."""
+        if member.address is None and (relayed := self._find(member.peer)) is not None:
+            member.learn([relayed])
         self._search(member)
         return member.address
 
     def ping(self, member: MemberState, nonce: int) -> None:
-        """Ping a member by its detour too, where there is one, since its other addresses may lead nowhere."""
-        detour = self._find(member.peer)
-        if detour is not None and detour != member.address:
-            self._ping(member, nonce, detour)
+        """Also ping a member at its relayed address, if it has one, because its other addresses may be unreachable."""
+        relayed = self._find(member.peer)
+        if relayed is not None and relayed != member.address:
+            self._ping(member, nonce, relayed)
 
     def _search(self, member: MemberState) -> None:
-        """Ping a member that is reached by a detour at one of its own addresses, another one each time."""
+        """Ping a relayed member at one of its direct addresses, a different one each time."""
         if member.address is None or not member.address.is_detour:
             return
         ours = self._ours()  # machines behind two routers may have the same address
@@ -51,7 +51,7 @@ class RelayedProber:
             self.test(member, direct)
 
     def test(self, member: MemberState, address: Address) -> None:
-        """Ping a member that is reached by a detour at an address that may lead to it directly."""
+        """Ping a relayed member at an address that may reach it directly."""
         if member.address is not None and member.address.is_detour and not address.is_detour:
             if member.search is None:  # kept until it is answered: a slow answer counts too
                 member.search = self._random.getrandbits(32)

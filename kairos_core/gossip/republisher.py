@@ -1,13 +1,12 @@
-"""Chooses the originals that this node carries: kept entries whose authors are away and do not renew them.
+"""Chooses the persistent entries that this node republishes because their authors are offline and cannot renew them.
 
-All members keep every original on their disks. A node that joins, or was away, must get them from the ledger, where an
-entry lives for a day. So members publish the originals of absent authors, unchanged, in entries of their own (`cargo`).
-One carrier is enough: when it goes, all nodes hold its entries for three quarters of a day more, and then the next
-carriers step in.
+Every member archives all originals on disk. A new or returning node must get them from the ledger, where an entry
+expires after a day. So members publish the originals of offline authors, unchanged, inside entries of their own
+(`ledger.republished`). One republisher is enough: if it disappears, its entries stay valid for at least three quarters
+of a day, and then others take over.
 
-The carriers of an original are the members that follow its place on the ring of tags. A member may come first and not
-carry (a bridge, an older version, a hostile member). So with each round in which nobody carries the original, more of
-the members behind may do it.
+The candidates for an original are the members that follow its position on the ring of tags. A candidate may fail to
+republish (a bridge, an older version, a malicious member), so each round without a republisher adds more candidates.
 """
 
 from __future__ import annotations
@@ -26,119 +25,118 @@ from kairos_core.ledger.republished import MAX_LOAD, batches, halves, is_halved,
 from kairos_core.model import PeerId
 
 FIRST_CARRIERS = 3
-"""Members on the ring that may take on an original at first: the first that looks does, and the others see that. After
-each round in which no member did, four times as many may."""
+"""Members on the ring that may republish an original at first; the first to check does so, and the others see that. The
+number is multiplied by four after each round without a republisher."""
 
 HELD_FOR = 0.75
-"""The part of its lease during which an entry needs no carrier; its author renews it each quarter. Raising it leaves
-carriers less time to step in; lowering it carries entries that a busy author is about to renew."""
+"""The fraction of its lease during which an entry needs no republisher; its author renews it every quarter. A higher
+value leaves less time to take over; a lower one republishes entries that a busy author is about to renew."""
 
 MAX_LOADS = 32
-"""Entries that are published in one round, 16 KiB each at most: the rest waits for the next. With the renewals of one
-round they stay within what readers take from one author at once."""
+"""Maximum batches of up to 16 KiB published per round; the rest waits. Together with one round's renewals they stay
+within the ledger's burst limit per author."""
 
 _SPACE = 1 << 64
 
 Seal = int
-"""The name of an original here: the hash of all its bytes. An id leaves out the signature, and so would fit a
-forgery."""
+"""The hash of all bytes of an original. An entry ID omits the signature, so it would also match a forgery."""
 
 
 class Republisher:
-    """Decides which originals this node carries. Follows the ledger; `plan` is called once a minute."""
+    """Decides which originals this node republishes. Tracks the ledger; call `plan` once a minute."""
 
     def __init__(self, ledger: Ledger, me: PeerId) -> None:
         self._ledger, self._me = ledger, me
         self._tag = int.from_bytes(tag_of(me, ledger.network))
-        self._loads: dict[str, tuple[Entry, tuple[Seal, ...]]] = {}  # by key: each carried entry with its originals
-        self._rounds: dict[Seal, int] = {}  # rounds in which no member has carried an original
+        self._batches: dict[str, tuple[Entry, tuple[Seal, ...]]] = {}  # by key: each batch with its originals
+        self._rounds: dict[Seal, int] = {}  # rounds in which no member has republished an original
         ledger.follow(self._note)
 
     def _note(self, entry: Entry, *, stands: bool) -> None:
         if entry.bucket != CARRIED:
             return
         if stands and not entry.is_deleted:
-            self._loads[entry.key] = (entry, self._seals(entry))
+            self._batches[entry.key] = (entry, self._hashes(entry))
         else:
-            self._loads.pop(entry.key, None)
+            self._batches.pop(entry.key, None)
 
-    def _seals(self, entry: Entry) -> tuple[Seal, ...]:
+    def _hashes(self, entry: Entry) -> tuple[Seal, ...]:
         return tuple(hash(raw) for raw in unload(entry, self._ledger.held))
 
     def plan(self, living: Iterable[bytes], unix_now: float) -> dict[str, Any]:
-        """Return the values that this node is to publish in `carried`, by key; None deletes an entry.
+        """Return the values that this node must publish in `carried`, by key; None deletes an entry.
 
-        `living` are the tags of the living peers. Costs 5 us for each original.
+        `living` are the tags of the live peers. Takes 5 us per original.
         """
-        # One half of an original says nothing without the other, which came later.
-        for key in [key for key in self._loads if is_halved(_name(key))]:
-            entry, _ = self._loads[key]
-            self._loads[key] = (entry, self._seals(entry))
+        # Read split originals again: the second half may have arrived after the first.
+        for key in [key for key in self._batches if is_halved(_name(key))]:
+            entry, _ = self._batches[key]
+            self._batches[key] = (entry, self._hashes(entry))
         wanted = self._wanted(sorted((*map(int.from_bytes, living), self._tag)), unix_now)
-        mine = {_name(key): seals for key, (entry, seals) in self._loads.items() if entry.author == self._me}
-        return {f"{name}/{self._me}": value for name, value in _loaded(mine, wanted).items()}
+        mine = {_name(key): hashes for key, (entry, hashes) in self._batches.items() if entry.author == self._me}
+        return {f"{name}/{self._me}": value for name, value in _repack(mine, wanted).items()}
 
-    # -- which ones ---------------------------------------------------------------------------------------------
+    # -- choosing the originals -----------------------------------------------------------------------------------
 
     def _wanted(self, ring: list[int], unix_now: float) -> dict[Seal, Entry]:
-        """Return the originals that this node is to carry now."""
-        carriers, before = self._carriers(unix_now), self._rounds
+        """Return the originals that this node must republish now."""
+        republishers, before = self._republishers(unix_now), self._rounds
         self._rounds = {}
         wanted = {}
-        room = MAX_LOADS * MAX_LOAD // 2  # some loads are made anew to make room
+        room = MAX_LOADS * MAX_LOAD // 2  # the other half is for batches that must be repacked
         for entry in self._ledger.archive:
-            if self._is_cared_for(entry, unix_now):
+            if self._author_may_renew(entry, unix_now):
                 continue
-            seal = hash(entry.raw)
-            if tags := carriers.get(seal):
+            digest = hash(entry.raw)
+            if tags := republishers.get(digest):
                 if self._tag in tags and self._tag == self._first(tags, entry):
-                    wanted[seal] = entry
-            elif room > 0 and self._distance(ring, entry) < self._reach(entry, ring, before.get(seal, 0)):
-                wanted[seal] = entry
+                    wanted[digest] = entry
+            elif room > 0 and self._distance(ring, entry) < self._candidate_count(entry, ring, before.get(digest, 0)):
+                wanted[digest] = entry
                 room -= weight(entry)
             else:
-                self._rounds[seal] = before.get(seal, 0) + 1
+                self._rounds[digest] = before.get(digest, 0) + 1
         return wanted
 
-    def _is_cared_for(self, entry: Entry, unix_now: float) -> bool:
-        """Say whether the ledger holds an original that needs no carrier yet: its author may still renew it in time."""
+    def _author_may_renew(self, entry: Entry, unix_now: float) -> bool:
+        """Return True if the ledger holds the original and its author still has time to renew it."""
         held = self._ledger.held(entry.bucket, entry.key)
         return held is not None and held.id == entry.id and _is_young(entry, unix_now)
 
-    def _carriers(self, unix_now: float) -> dict[Seal, list[int]]:
-        """Return the tags of the carriers of each original. This node also renews the entries that it carries."""
-        carriers: dict[Seal, list[int]] = {}
+    def _republishers(self, unix_now: float) -> dict[Seal, list[int]]:
+        """Return the tags of the republishers of each original. This node's batches always count: it renews them."""
+        republishers: dict[Seal, list[int]] = {}
         tags: dict[PeerId, int] = {}
-        for entry, seals in self._loads.values():
+        for entry, hashes in self._batches.values():
             if entry.author == self._me or _is_young(entry, unix_now):
                 if entry.author not in tags:
                     tags[entry.author] = self._tag_of(entry.author)
-                for seal in seals:
-                    carriers.setdefault(seal, []).append(tags[entry.author])
-        return carriers
+                for digest in hashes:
+                    republishers.setdefault(digest, []).append(tags[entry.author])
+        return republishers
 
-    def _reach(self, entry: Entry, ring: list[int], rounds: int) -> int:
-        """Return how many members on the ring may take on an original, by the rounds in which nobody carried it."""
+    def _candidate_count(self, entry: Entry, ring: list[int], rounds: int) -> int:
+        """Return the number of candidate republishers of an original after this many rounds without one."""
         if rounds == 0 and not entry.is_deleted:
             author = self._tag_of(entry.author)
             if ring[bisect_left(ring, author) % len(ring)] == author:
                 return 0  # its author is back, and will sign it again
         return FIRST_CARRIERS << 2 * min(rounds, 16)
 
-    def _place(self, entry: Entry) -> int:
-        """Return the place on the ring at which the carriers of an original begin."""
+    def _position(self, entry: Entry) -> int:
+        """Return the ring position at which the candidates for republishing an original start."""
         place = f"{entry.bucket}/{entry.key}".encode()
         return int.from_bytes(hashlib.blake2b(place, digest_size=8, key=self._ledger.network).digest())
 
     def _distance(self, ring: list[int], entry: Entry) -> int:
-        """Return how many living members come before this node as carriers of an original."""
-        return (bisect_left(ring, self._tag) - bisect_left(ring, self._place(entry))) % len(ring)
+        """Return how many live members precede this node as candidates for republishing an original."""
+        return (bisect_left(ring, self._tag) - bisect_left(ring, self._position(entry))) % len(ring)
 
     def _first(self, tags: list[int], entry: Entry) -> int:
-        """Return the one of several carriers of an original that is to go on."""
+        """Return the one of several republishers of an original that must continue."""
         if len(tags) == 1:
             return tags[0]
-        at = self._place(entry)
+        at = self._position(entry)
         return min(tags, key=lambda tag: (tag - at) % _SPACE)
 
     def _tag_of(self, peer: PeerId) -> int:
@@ -153,22 +151,22 @@ def _is_young(entry: Entry, unix_now: float) -> bool:
     return unix_now < entry.signed_at + HELD_FOR * entry.ttl
 
 
-# -- in which entries ---------------------------------------------------------------------------------------------
+# -- packing them into batches --------------------------------------------------------------------------------
 
 
-def _loaded(mine: Mapping[str, tuple[Seal, ...]], wanted: Mapping[Seal, Entry]) -> dict[str, Any]:
-    """Return the loads that change, by name, so that each wanted original is in one load of this node.
+def _repack(mine: Mapping[str, tuple[Seal, ...]], wanted: Mapping[Seal, Entry]) -> dict[str, Any]:
+    """Return the batches that must change, by name, so that each wanted original is in one batch of this node.
 
-    A load is packed anew when half of its originals are no longer wanted, or when it is half empty and more wait.
+    A batch is repacked if half of its originals are no longer wanted, or if it is half empty and more are waiting.
     """
-    there = {seal for seals in mine.values() for seal in seals}
-    new = [entry for seal, entry in wanted.items() if seal not in there]
+    there = {digest for hashes in mine.values() for digest in hashes}
+    new = [entry for digest, entry in wanted.items() if digest not in there]
     loose = [entry for entry in new if weight(entry) <= MAX_LOAD]
     changes: dict[str, Any] = {}
-    for name, seals in mine.items():
-        left = [wanted[seal] for seal in seals if seal in wanted]
+    for name, hashes in mine.items():
+        left = [wanted[digest] for digest in hashes if digest in wanted]
         has_room = bool(loose) and sum(map(weight, left)) < MAX_LOAD // 2
-        if 2 * len(left) <= len(seals) or has_room:
+        if 2 * len(left) <= len(hashes) or has_room:
             changes[name] = None
             loose += left
     names = (name for name in map(str, count()) if name not in mine or name in changes)

@@ -1,7 +1,7 @@
-"""The gossip of one node, as a state machine: datagrams, clock readings and entries in; datagrams and events out.
+"""One node's gossip as a state machine: datagrams, clock readings and entries in; datagrams and events out.
 
-`Gossip` only hands each message to the part that handles it: `dissemination` spreads new entries, `anti_entropy`
-repairs differences, `probing` and `membership` detect failures, `introduction` lets strangers meet.
+`Gossip` only dispatches messages: `dissemination` spreads new entries, `anti_entropy` repairs differences,
+`failure_detector` and `membership` detect failures, and `join` introduces unknown nodes.
 
     receive_datagram(data, source)  ->  handle_timer()  ->  datagrams_to_send(), next_event(), next_timer()
 """
@@ -52,13 +52,13 @@ REPLAY_MEMORY = 4096
 """Nonces remembered in each of two generations. A datagram that is replayed later proves nothing anyway."""
 
 FEW = 4
-"""Entries that one stream may bring and that are still pushed, like those of datagrams. A newcomer brings its own few
-entries, which all nodes must know at once. Raising it spreads larger newcomers sooner, and pushes more unasked."""
+"""If a stream delivers at most this many new entries, they are pushed like those from datagrams. A new node brings a
+few entries that all nodes need immediately. A higher limit pushes more unrequested entries."""
 
 HARM = frozenset(
     (Drop.TRUNCATED, Drop.OVERSIZED, Drop.MALFORMED, Drop.NOT_CANONICAL, Drop.BAD_SIGNATURE, Drop.FORGED_AUTHOR)
 )
-"""The faults of an entry that a failing disk has damaged: it was valid when it was saved."""
+"""The drop reasons that indicate disk corruption in a saved entry, which was valid when it was saved."""
 
 MAX_START = (1 << 32) - (1 << 24)
 """The greatest incarnation to start with: it leaves room to refute suspicions, whatever the clock says."""
@@ -76,7 +76,7 @@ class PeerDead:
 
 @dataclass(frozen=True, slots=True)
 class SyncWanted:
-    """Our ledger differs from this peer's by more than datagrams should carry: reconcile over a stream.
+    """Event: a peer's ledger differs from ours by too much for datagrams, so sync over a stream.
 
     `give` and `want` name entries by their short ids; where both are empty, the whole ledgers are compared.
     """
@@ -110,14 +110,14 @@ class Gossip:
         self._events: deque[Event] = deque()
         self._nonces: tuple[set[bytes], set[bytes]] = (set(), set())
         self.membership = Membership(self._tag)
-        self._prober = FailureDetector(
+        self._detector = FailureDetector(
             self.membership, random, self._tag, self._probe_callbacks(find_detour), self.drops
         )
-        self._disseminator = Disseminator(ledger, self.membership, self._prober, self._send, self._want_stream)
+        self._disseminator = Disseminator(ledger, self.membership, self._detector, self._send, self._want_stream)
         self._anti_entropy = AntiEntropy(ledger, self._disseminator, self._tag, self._send, self._want_stream)
         self._blocklist = Blocklist()
         self._banned: dict[bytes, PeerId] = {}  # by tag
-        self._introducer = Introducer(identity.peer_id, ledger, self._prober, self._disseminator, self._send)
+        self._introducer = Introducer(identity.peer_id, ledger, self._detector, self._disseminator, self._send)
         ledger.changed = self._events.append
 
     def _probe_callbacks(self, find_detour: Callable[[PeerId], Address | None]) -> ProbeCallbacks:
@@ -131,58 +131,58 @@ class Gossip:
             addresses=self._addresses,
         )
 
-    # -- what comes in ------------------------------------------------------------------------------------------
+    # -- inputs -------------------------------------------------------------------------------------------------
 
     def receive_datagram(self, data: bytes, source: Address, now: float, unix_now: float) -> None:
-        """Take a datagram from the transport. Never raises: a faulty one is counted in `drops`."""
+        """Handle a datagram from the transport. Never raises: an invalid one is counted in `drops`."""
         self._use_keys(unix_now)
         try:
             plaintext = self._seal.open(data)
             self._check_replay(nonce_of(data))
             tag, message = decode_datagram(plaintext)
             if tag == self._tag:
-                if isinstance(message, Push):  # a copy of this machine has its identity, and must be noticed
-                    self._take_pushed(message.entries, self.identity.peer_id, source, now, unix_now)
+                if isinstance(message, Push):  # it may come from a clone of this machine, which must be detected
+                    self._merge_pushed(message.entries, self.identity.peer_id, source, now, unix_now)
                 raise ProtocolError(Drop.LOOPED)
             if tag in self._banned:
                 raise ProtocolError(Drop.REVOKED)
             member = self.membership.by_tag(tag)
             if member is None:
-                self._receive_from_stranger(tag, message, source, now, unix_now)
+                self._receive_from_unknown(tag, message, source, now, unix_now)
             elif isinstance(message, Push):
-                self._prober.receive_push(member, source, now)
-                self._take_pushed(message.entries, member.peer, source, now, unix_now)
+                self._detector.receive_push(member, source, now)
+                self._merge_pushed(message.entries, member.peer, source, now, unix_now)
             else:
                 self._receive(member, message, source, now)
         except ProtocolError as error:
             self.drops[error.drop] += 1
 
-    def _receive_from_stranger(
+    def _receive_from_unknown(
         self, tag: bytes, message: Datagram, source: Address, now: float, unix_now: float
     ) -> None:
         entry = self._introducer.receive_from_stranger(tag, message, source)
         if entry is not None:
-            self._take_pushed((entry.raw,), entry.author, source, now, unix_now)
+            self._merge_pushed((entry.raw,), entry.author, source, now, unix_now)
             member = self.membership.by_tag(tag)
             if member is not None:
-                member.prefer(source, now)  # the addresses in its entry may not lead there from here
+                member.prefer(source, now)  # the addresses in its entry may be unreachable from here
                 self._disseminator.newcomers.add(member, now)
 
     def _check_replay(self, nonce: bytes) -> None:
-        young, old = self._nonces
-        if nonce in young or nonce in old:
+        recent, old = self._nonces
+        if nonce in recent or nonce in old:
             raise ProtocolError(Drop.REPLAYED)
-        if len(young) >= REPLAY_MEMORY:
-            young, old = set(), young
-        young.add(nonce)
-        self._nonces = (young, old)
+        if len(recent) >= REPLAY_MEMORY:
+            recent, old = set(), recent
+        recent.add(nonce)
+        self._nonces = (recent, old)
 
     def _receive(self, member: MemberState, message: Datagram, source: Address, now: float) -> None:
         match message:
             case Ping():
-                self._prober.receive_ping(member, message, source, now)
+                self._detector.receive_ping(member, message, source, now)
             case Ack():
-                self._prober.receive_ack(member, message, source, now)
+                self._detector.receive_ack(member, message, source, now)
                 self._anti_entropy.compare(member, message.digest, source, now)
             case Who():
                 self._introducer.receive_who(member, message, source, now)
@@ -198,13 +198,15 @@ class Gossip:
             case Cells():
                 self._anti_entropy.receive_cells(member, message, now)
             case Updates(updates):
-                self._prober.receive_updates(updates, now)
+                self._detector.receive_updates(updates, now)
             case Probe():
-                self._prober.receive_probe(message, source, now)
+                self._detector.receive_probe(message, source, now)
             case Reached():
-                self._prober.receive_reached(message, now)
+                self._detector.receive_reached(message, now)
 
-    def _take_pushed(self, raws: Iterable[bytes], sender: PeerId, source: Address, now: float, unix_now: float) -> None:
+    def _merge_pushed(
+        self, raws: Iterable[bytes], sender: PeerId, source: Address, now: float, unix_now: float
+    ) -> None:
         for raw in raws:
             if self._blocklist.has(source, now):
                 raise ProtocolError(Drop.SHUNNED)
@@ -212,29 +214,29 @@ class Gossip:
             if self.ledger.knows(short_id):  # most of them: not worth decoding
                 continue
             is_asked = self._disseminator.is_asked(short_id, now)
-            change = self._taken(raw, unix_now, lambda: self._blocklist.blame(source, now), is_asked=is_asked)
+            change = self._merge(raw, unix_now, lambda: self._blocklist.blame(source, now), is_asked=is_asked)
             if change is not None:
                 self._changed(change, sender, now)
                 self._disseminator.disseminate(change.entry, sender, now)
 
     def take_entries(self, raws: Iterable[bytes], now: float, unix_now: float, *, sender: PeerId) -> None:
-        """Take entries that came over a stream, and announce the new ones."""
+        """Merge entries that arrived over a stream, and announce the new ones."""
         self._use_keys(unix_now)
         self.heard(sender, now)
-        taken = []
+        merged = []
         for raw in raws:
             if self.is_shunned(sender, now):
                 self.drops[Drop.SHUNNED] += 1
-            elif change := self._taken(raw, unix_now, lambda: self._blocklist.blame(sender, now)):
-                taken.append(change)
-        for change in taken:
+            elif change := self._merge(raw, unix_now, lambda: self._blocklist.blame(sender, now)):
+                merged.append(change)
+        for change in merged:
             self._changed(change, sender, now)
-        if len(taken) <= FEW:
-            for change in taken:
+        if len(merged) <= FEW:
+            for change in merged:
                 self._disseminator.disseminate(change.entry, sender, now)
         else:
             self._anti_entropy.filled(now)
-            self._disseminator.announce([change.entry for change in taken], sender, now)
+            self._disseminator.announce([change.entry for change in merged], sender, now)
 
     def ban(self, peers: Collection[PeerId]) -> None:
         """Forget revoked peers and refuse their datagrams and streams. Their entries stay, so that digests agree."""
@@ -243,13 +245,13 @@ class Gossip:
             self._forget(peer)
 
     def is_shunned(self, peer: PeerId, now: float) -> bool:
-        """Say whether a peer is banned or on the blocklist for forged entries, and so gets no stream now."""
+        """Return True if a peer is revoked or blocklisted for forged entries, so its streams are refused."""
         return self._blocklist.has(peer, now) or peer in self._banned.values()
 
     def restore(self, raws: Collection[bytes], now: float, unix_now: float) -> int:
-        """Take the entries saved on this machine without passing them on; return how many the disk has damaged."""
+        """Load the entries saved on this machine without forwarding them; return how many are corrupted."""
         self._use_keys(unix_now)
-        harmed = 0
+        corrupted = 0
         saved = set(raws)
         self.ledger.changed = lambda change: None if change.entry.raw in saved else self._events.append(change)
         for raw in raws:
@@ -257,16 +259,16 @@ class Gossip:
                 change = self.ledger.take(raw, unix_now, is_ours=True)
             except ProtocolError as error:
                 if error.drop in HARM:
-                    harmed += 1
+                    corrupted += 1
                 else:
                     self.drops[error.drop] += 1
                 continue
             if change is not None:
                 self._learn_member(change.entry, now)
         self.ledger.changed = self._events.append
-        return harmed
+        return corrupted
 
-    def _taken(
+    def _merge(
         self, raw: bytes, unix_now: float, blame: Callable[[], None] = lambda: None, *, is_asked: bool = True
     ) -> Change | None:
         try:
@@ -287,7 +289,7 @@ class Gossip:
         return over
 
     def write(self, entry: Entry, now: float, unix_now: float) -> Change:
-        """Sign, place and spread an entry of our own. Raises ValueError (see Ledger.write)."""
+        """Sign, store and spread an entry of this node. Raises ValueError (see Ledger.write)."""
         self._use_keys(unix_now)
         change = self.ledger.write(self.identity, entry, unix_now)
         self._changed(change, None, now)
@@ -295,50 +297,50 @@ class Gossip:
         return change
 
     def hail(self, address: Address, unix_now: float) -> None:
-        """Introduce this node to the node at an address that a discovery found."""
+        """Send a hello datagram to an address that a discovery found."""
         self._use_keys(unix_now)
         self._introducer.hail(address)
 
     def met(self, peer: PeerId, address: Address | None, now: float) -> None:
-        """Count a peer as alive, since an authenticated stream with it works; `address` is where it listens.
+        """Mark a peer as alive after an authenticated stream was established.
 
-        None where the stream does not tell: it came by a detour.
+        `address` is where it listens, or None if that is unknown because the stream is relayed.
         """
         if peer != self.identity.peer_id and peer not in self._banned.values():
             known = [address] if address is not None else []
             member, _ = self.membership.add(peer, tag_of(peer, self.ledger.network), known)
             if not member.alive:
                 self._disseminator.newcomers.add(member, now)
-            has_detour = member.address is not None and member.address.is_detour  # a stream says nothing about UDP
-            self._prober.saw(member, None if has_detour else address, now)
+            is_relayed = member.address is not None and member.address.is_detour  # a stream says nothing about UDP
+            self._detector.saw(member, None if is_relayed else address, now)
 
     def heard(self, peer: PeerId, now: float) -> None:
-        """Count a peer as alive, since it has just spoken on an authenticated stream."""
+        """Record that a live peer has just sent a message on an authenticated stream."""
         member = self.membership.members.get(peer)
         if member is not None and member.alive:
-            self._prober.saw(member, None, now)
+            self._detector.saw(member, None, now)
 
     def synced(self, peer: PeerId, now: float) -> None:
-        """Let anti-entropy go on, since a reconciliation with a peer has ended."""
+        """Resume anti-entropy after a sync with a peer has finished."""
         self._anti_entropy.synced()
 
     # -- time -------------------------------------------------------------------------------------------------
 
     def handle_timer(self, now: float, unix_now: float) -> None:
-        """Do all that is due: probes, missed answers, late announcements, lost comparisons."""
+        """Run all due timers: probes, probe timeouts, delayed announcements and comparison retries."""
         self._use_keys(unix_now)
-        self._prober.handle_timer(now, unix_now)
+        self._detector.handle_timer(now, unix_now)
         self._disseminator.handle_timer(now)
         self._anti_entropy.handle_timer(now)
 
     def next_timer(self) -> float:
         """Return when `handle_timer` should be called next (monotonic seconds)."""
-        return min(self._prober.next_timer(), self._disseminator.next_timer(), self._anti_entropy.next_timer())
+        return min(self._detector.next_timer(), self._disseminator.next_timer(), self._anti_entropy.next_timer())
 
-    # -- what goes out ----------------------------------------------------------------------------------------
+    # -- outputs ----------------------------------------------------------------------------------------------
 
     def datagrams_to_send(self) -> Iterable[tuple[bytes, Address]]:
-        """Yield each sealed datagram that waits to be sent, once, with its destination."""
+        """Remove and yield each queued encrypted datagram, with its destination."""
         self._disseminator.push_new()
         while self._out:
             yield self._out.popleft()
@@ -348,19 +350,19 @@ class Gossip:
         return self._events.popleft() if self._events else None
 
     def _use_keys(self, unix_now: float) -> None:
-        """Take the keys of the current epoch. Each public call that may send a datagram begins with this."""
+        """Switch to the keys of the current epoch. Every public method that may send a datagram calls this first."""
         epoch = (self._keyring.epoch(unix_now), self._keyring.switches)
         if epoch != self._epoch:
             self._seal.use(self._keyring.accepted(unix_now))
             self._epoch = epoch
-        if not self._prober.incarnation:  # by the clock, so that a restart refutes older updates
-            self._prober.incarnation = max(1, min(int(unix_now), MAX_START))
+        if not self._detector.incarnation:  # by the clock, so that a restart refutes older updates
+            self._detector.incarnation = max(1, min(int(unix_now), MAX_START))
 
     def _send(self, message: Datagram, destination: Address) -> None:
         nonce = self._random.randbytes(12)
         self._out.append((self._seal.seal(encode_datagram(self._tag, message), nonce), destination))
 
-    # -- what follows -------------------------------------------------------------------------------------------
+    # -- ledger changes -----------------------------------------------------------------------------------------
 
     def _changed(self, change: Change, sender: PeerId | None, now: float) -> None:
         self._anti_entropy.changed(sender, now)
@@ -377,7 +379,7 @@ class Gossip:
         addresses = [address for address in addresses_of(entry) if address not in ours]
         member, is_new = self.membership.add(entry.author, tag, addresses)
         if is_new:
-            self._prober.begin(member, now)
+            self._detector.begin(member, now)
 
     def _forget(self, peer: PeerId) -> None:
         self.membership.forget(peer)

@@ -1,8 +1,8 @@
-"""Set reconciliation of two ledgers over a stream: the messages of the caller, and the listener's answers.
+"""Syncs two ledgers over a stream: the caller's messages and the listener's responses.
 
-The caller OFFERs the ids of all entries that it holds. The listener sends the ENTRIES that the caller lacks, and WANTs
-those that it lacks itself. The caller sends those and says DONE. Both ledgers end as the union. A caller that knows the
-difference already (`anti_entropy`) sends and WANTs only that, and the listener says DONE.
+The caller OFFERs the IDs of all its entries. The listener sends the ENTRIES that the caller lacks, and WANTs those that
+it lacks itself. The caller sends those, then DONE. Both ledgers end as the union. A caller that already knows the
+difference (`anti_entropy`) sends and WANTs only that, and the listener sends DONE.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kairos_core.ledger.quota import MAX_ENTRIES
 
 
 def offer(ledger: Ledger) -> Offer:
-    """Return the caller's first message: as many ids as the listener takes."""
+    """Return the caller's first message: its entry IDs, up to the listener's limit."""
     return Offer(b"".join(islice(ledger.short_ids(), MAX_ENTRIES)))
 
 

@@ -10,11 +10,11 @@ A datagram, inside its seal, is `kind u8 | sender tag 8 B | body`:
     6 BULK     (short id 8 B)*                as HAVE, for entries too large for a datagram: fetch by a stream
     7 COMPARE  start u16 | count u16          send me these cells of your sketch
     8 CELLS    digest 8 B | start u16 | (cell 16 B)*   the answer: cells of the ledger that has this digest; none
-                                              while it is being filled by another: ask later
+                                              during a large sync with another peer: retry later
     9 UPDATES  update*                        which peers are suspect, dead, or alive after all
     10 PROBE   nonce u32 | tag 8 B            ping this peer for me: I get no answer
     11 REACHED nonce u32 | incarnation u32 | tag 8 B   the answer to a PROBE: the peer answered me
-    12 WHO     nonce u32 | incarnation u32 | digest 8 B   an ACK to a stranger's PING: PUSH me your entry in `peers`
+    12 WHO     nonce u32 | incarnation u32 | digest 8 B   an ACK to an unknown node's PING: PUSH me your `peers` entry
 
 and an update is `state u8 | incarnation u32 | tag 8 B`. A tag stands for a peer id; it keeps a ping at 58 bytes. Only
 an answer with a fresh nonce proves that a peer is alive, so a replayed datagram proves nothing. A census is the
@@ -27,7 +27,7 @@ A stream message is a msgpack array whose first element is its kind:
     [3, [entry, …]]                          ENTRIES  entries that the receiver lacks; may come several times
     [4, short ids]                           WANT     entries that the sender lacks; ends its turn
     [5]                                      DONE     reconciliation is over
-    [6]                                      DIAL     right after HELLO: the stream carries TCP from now (`forwarding`)
+    [6]                                      DIAL     right after HELLO: the stream carries TCP from now (`forward`)
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ MAX_PUSH = MAX_BODY - 2
 """Bytes of the largest entry that a datagram carries."""
 
 MAX_CELLS = 64
-"""Cells in one datagram. More would fit; a power of two keeps the blocks of a sketch apart."""
+"""Maximum cells in one datagram. More would fit, but a power of two keeps the blocks of a sketch aligned."""
 
 _PING = struct.Struct("!II8s")
 _UPDATE = struct.Struct("!BI8s")
@@ -74,7 +74,7 @@ BATCH_BYTES = 256 * 1024
 class Life(IntEnum):
     """The state of a peer, as far as we know. Only the last three are sent."""
 
-    UNKNOWN = 0  # the ledger names the peer, and we have heard nothing of it yet
+    UNKNOWN = 0  # in the ledger, but has not answered yet
     ALIVE = 1
     SUSPECT = 2  # answered neither us nor our helpers; still counts as alive
     DEAD = 3
@@ -240,10 +240,10 @@ def _decode_updates(body: bytes) -> tuple[MembershipUpdate, ...]:
     if not body:  # as in nearly all probes
         return ()
     if len(body) % _UPDATE.size or len(body) > MAX_UPDATES * _UPDATE.size:
-        raise ProtocolError(Drop.MALFORMED, "news")
+        raise ProtocolError(Drop.MALFORMED, "membership updates")
     items = list(_UPDATE.iter_unpack(body))
     if not all(Life.ALIVE <= life <= Life.DEAD for life, _, _ in items):
-        raise ProtocolError(Drop.MALFORMED, "news")
+        raise ProtocolError(Drop.MALFORMED, "membership updates")
     return tuple(MembershipUpdate(Life(life), incarnation, tag) for life, incarnation, tag in items)
 
 
@@ -295,7 +295,7 @@ _DECODERS: dict[int, Callable[[bytes], Datagram]] = {
 
 
 def split_ids(joined: bytes) -> Iterator[bytes]:
-    """Yield the short ids that were written one after the other."""
+    """Split concatenated short IDs."""
     return (joined[at : at + SHORT_ID] for at in range(0, len(joined), SHORT_ID))
 
 

@@ -1,7 +1,7 @@
-"""The abstract classes that a plugin implements, and those through which it sees the node.
+"""The abstract classes that plugins implement, and the host classes through which they access the node.
 
-A provider (Discovery, Transport, LedgerStore, Network, Engine) is made by the factory that a plugin registers
-and is driven by the node. A host (Beacon, TransportHost, NetworkHost) is what the node hands to a provider.
+A plugin registers a factory for a provider (Discovery, Transport, LedgerStore, Network, Engine), and the node calls the
+provider. The node passes it a host (DiscoveryHost, TransportHost, NetworkHost).
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class RendezvousNames:
-    """Under which rendezvous names to announce now, and which to look for.
+    """The rendezvous names that a discovery plugin must announce now, and those that it must search for.
 
-    Names are 26 lower-case base32 characters; they rotate with the token's epochs and say nothing of it.
+    A name is 26 lower-case base32 characters. Names rotate with the token's epochs and reveal nothing about the token.
     """
 
     announce: tuple[str, ...]
@@ -53,80 +53,83 @@ class RendezvousNames:
 
 
 class DiscoveryHost(DiscoveryResources, ABC):
-    """A discovery's view of the node: gives the names to announce, and takes the addresses found."""
+    """A discovery plugin's access to the node: provides the names to announce, and receives the addresses found."""
 
     port: int
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the node cannot go on without further peers. A discovery should then look every few seconds."""
+        """True if the node needs more peers to make progress. A discovery should then search every few seconds."""
         return False
 
     @abstractmethod
     def names(self) -> RendezvousNames:
-        """Say which names hold at this moment."""
+        """Return the rendezvous names of the current epoch."""
 
     @abstractmethod
     async def changed(self) -> None:
-        """Wait until `names()` differs from what it was at the call."""
+        """Wait until the result of `names()` changes."""
 
     @abstractmethod
     def found(self, address: Address) -> None:
-        """Report an address that may lead to a peer. Cheap, may be called again and again, own addresses included."""
+        """Report a possible peer address. Cheap; duplicates and this node's own addresses are allowed."""
 
     def knock(self, address: Address) -> None:
-        """Report an address that anybody may have invented, or that a NAT hides until both sides have sent.
+        """Report an untrusted peer address, or one behind a NAT that needs hole punching.
 
-        It is sent datagrams for ten seconds, and a stream is opened only to who answers. Otherwise as `found`.
+        The node sends datagrams to it for ten seconds, and opens a stream only if it gets a reply. Otherwise like
+        `found`.
         """
         self.found(address)
 
 
 class Discovery(RelayedAddressSource, ExternalAddressSource, ABC):
-    """Finds peers. A hint only: whether a peer lives is for the gossip network to say."""
+    """Finds peer addresses. They are only hints: the gossip protocol decides whether a peer is alive."""
 
     @abstractmethod
     async def run(self, beacon: DiscoveryHost) -> None:
-        """Announce this node and look for others until cancelled; withdraw the announcement on the way out.
+        """Announce this node and search for peers until cancelled, then withdraw the announcement.
 
-        Raises NetworkError when it cannot start at all; the node reports it and goes on without.
+        `beacon` is the discovery host. Raises NetworkError if it cannot start; the node reports the error and continues
+        without this discovery.
         """
 
     def examine(self) -> Sequence[Finding]:
-        """Say how it does, or whether it could where no agent runs it. Cheap, and sends nothing."""
+        """Return health findings for `kairos doctor`; without a running agent, preflight checks. Must be cheap and send
+        nothing."""
         return ()
 
 
 @dataclass(frozen=True, slots=True)
 class StoreBatch:
-    """Changes to save together: entries by (bucket, key), each as its signed bytes, and keys to forget."""
+    """Changes to save atomically: `put` holds (bucket, key, signed bytes), and `delete` holds (bucket, key)."""
 
     put: tuple[tuple[str, str, bytes], ...] = ()
     delete: tuple[tuple[str, str], ...] = ()
 
 
 class LedgerStore(ABC):
-    """Keeps the ledger on this machine. Calls come from one thread at a time and may block."""
+    """Stores the ledger on this machine. Calls come from one thread at a time and may block."""
 
     @abstractmethod
     def load(self) -> Iterable[bytes]:
         """Return all saved entries.
 
-        Raises StoreError. A damaged store is never silently emptied: it is set aside, the error says where,
-        and the next call returns what could be rescued, often nothing.
+        Raises StoreError. A damaged store must never be emptied silently: move it aside and name its new path in the
+        error. The next call returns the entries that could be recovered, often none.
         """
 
     @abstractmethod
     def save(self, batch: StoreBatch) -> None:
-        """Save a batch, all or nothing; on return it survives kill -9. A key both deleted and put is put.
+        """Save a batch atomically; after the return it survives kill -9. If a key is in both lists, `put` wins.
 
         Raises StoreError (for example: disk full); the same batch may be saved again later.
         """
 
     def rewrite(self, batch: StoreBatch) -> None:
-        """Let what a batch puts be all that is saved: entries that `load` gave back were not as they had been saved.
+        """Replace the whole store with the batch's `put` entries. Called after `load` returned corrupted entries.
 
-        Raises StoreError. Unless a store does better, the harmed ones stay, and are told of again at the next start.
+        Raises StoreError. The default only saves the batch, so corrupted entries are reported again at the next start.
         """
         self.save(batch)
 
@@ -137,7 +140,7 @@ class LedgerStore(ABC):
 
 @dataclass(frozen=True, slots=True)
 class PeerLink:
-    """A peer as a network sees it: who, where it was last reached (underlay), and whether it answers."""
+    """A peer for a network plugin: its ID, its last known underlay address, and whether it is alive."""
 
     peer: PeerId
     address: Address | None
@@ -145,24 +148,24 @@ class PeerLink:
 
 
 class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
-    """A network's view of the node: its identity, its part of the ledger, addresses, and the other peers."""
+    """A network plugin's access to the node: its identity, ledger topics, address leases and peers."""
 
     identity: Identity
     state_directory: Path
 
     @property
     def is_needed(self) -> bool:
-        """Whether Kubernetes goes on over this network when an attachment is left: only the agent ends.
+        """True if only the agent is stopping, and Kubernetes continues to use this network.
 
-        Then the next agent should find the network as it was, interface and all: pods are behind it.
+        The plugin should then leave the network and its interface in place for the next agent, because pods use them.
         """
         return False
 
     @property
     def pods(self) -> PodNetworks | None:
-        """Where Kubernetes' pods have their addresses; None while that is not known.
+        """The address ranges of Kubernetes pods; None while they are unknown.
 
-        A network that was told before goes by that until it is told anew. `changes` yields when this changes.
+        On None, a network keeps using the last ranges that it received. `changes` yields when this value changes.
         """
         return None
 
@@ -171,7 +174,8 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
         """Derive 32 bytes from the token for a purpose; the same on every node, independent of the epoch."""
 
     def current_secret(self, purpose: str) -> bytes:
-        """Derive 32 bytes that revoked machines lack: as `secret` until a rotation, at which `changes` yields."""
+        """Like `secret`, but changes at each secret rotation, so revoked machines cannot derive it. `changes` yields
+        then."""
         return self.secret(purpose)
 
     @abstractmethod
@@ -191,33 +195,33 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
 
     @abstractmethod
     async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None, *, guest: str = "") -> IPv4Address:
-        """Hold an address of the pool that no other node holds; the same as last time where possible.
+        """Lease an address from the pool that no other node holds; the previous address if possible.
 
-        With the name of a guest: hold one more, for somebody who is no node, until `release`. Losing that one later
-        changes nothing here; see `leases`.
+        With `guest`, lease an additional address for that guest (a device that is not a node) until `release`. The loss
+        of a guest's lease is only visible in `leases`.
 
-        Raises NetworkError when the pool is exhausted. Should the address be lost later (two halves of a split
-        network met), the node leaves the attachment and enters it again.
+        Raises NetworkError if the pool is exhausted. If the node later loses its own address (after a network partition
+        heals), it exits the `attach` context and enters it again.
         """
 
     @abstractmethod
     def release(self, pool: IPv4Network, guest: str) -> None:
-        """Give back the address that is held for a guest; nothing happens when there is none."""
+        """Release the address leased for a guest, if there is one."""
 
     @abstractmethod
     def leases(self, pool: IPv4Network) -> Mapping[IPv4Address, PeerId]:
-        """Return who holds which address of the pool."""
+        """Return the holder of each leased address in the pool."""
 
     @abstractmethod
     def changes(self) -> AsyncIterator[None]:
-        """Yield whenever topics, leases or links may have changed; changes in between are merged into one."""
+        """Yield whenever topics, leases or links may have changed. Several changes may cause a single yield."""
 
     @abstractmethod
     def dropped(self, drop: str, count: int = 1) -> None:
-        """Count something refused, by the name of the reason."""
+        """Count dropped input under the reason `drop`."""
 
     def renew(self) -> None:
-        """Have the attachment left and entered again, since it is not what it was: its interface was made anew, say."""
+        """Ask the node to exit and re-enter the `attach` context, for example after the interface was recreated."""
 
 
 class Network(ABC):
@@ -225,72 +229,71 @@ class Network(ABC):
 
     @abstractmethod
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
-        """Bring the network up on entry, keep it working meanwhile, take it down on exit.
+        """Return a context manager that brings the network up on entry, maintains it, and takes it down on exit.
 
-        Where `host.is_needed` on exit, it may stay as it is for the next agent, until `remove`.
-        Raises NetworkError on entry when the network cannot be brought up.
+        If `host.is_needed` is true on exit, the network may stay up for the next agent, until `remove` is called.
+        Raises NetworkError on entry if the network cannot be brought up.
         """
 
     async def remove(self, state_directory: Path) -> None:  # noqa: B027 - most networks leave nothing
-        """Take down what an attachment has left on this machine, for good; nothing happens when there is nothing.
+        """Permanently remove anything that `attach` left on this machine.
 
-        No agent runs. Raises NetworkError.
+        Called while no agent is running. Raises NetworkError.
         """
 
     def preview(self) -> Attachment:
-        """Say what `attach` would give, as far as that can be told without doing anything.
+        """Return the expected result of `attach`, without changing anything.
 
-        What is known only then stands in angle brackets, like `<an address of 10.1.0.0/24>`.
+        Values that are not known yet are placeholders in angle brackets, like `<an address of 10.1.0.0/24>`.
         """
         return Attachment()
 
     def examine(self) -> Sequence[Finding]:
-        """Look whether this machine has what the network needs, without changing anything.
+        """Check that this machine meets the network's requirements, without changing anything.
 
-        Where it is attached, it says how it does instead: the agent's doctor asks for that in the event loop, so it
-        must be cheap then.
+        While attached, report the network's health instead. That call runs in the agent's event loop and must be cheap.
         """
         return ()
 
     def state(self) -> Mapping[str, Any]:
-        """Say how the network does, in JSON types, for whoever asks this node; no secrets.
+        """Return the network's status in JSON types, for API clients. Must contain no secrets.
 
-        The numbers at its top level are also shown by `kairos status` and as metrics. Cheap, since each scrape calls
-        it, and at any time: before, during and after the attachment.
+        Top-level numbers also appear in `kairos status` and as metrics. Must be cheap, because each scrape calls it,
+        and must work before, during and after `attach`.
         """
         return {}
 
     async def order(self, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Do what an operator wants (in JSON types), and answer. Raises NetworkError when it cannot be done.
+        """Handle an administrator's request and return the response, both in JSON types. Raises NetworkError.
 
-        This is how the commands that a plugin brings reach the network of the running node.
+        A plugin's CLI commands use this to reach its network in the running agent. The request is not a signed order.
         """
-        raise NetworkError(f"this network takes no orders, and so not {sorted(order)}. See the plugin's own page")
+        raise NetworkError(f"this network plugin accepts no requests (got {sorted(order)}). See its documentation")
 
 
 class EngineService(ABC):
-    """Kubernetes' service on this machine, as an operator handles it; the agent need not run.
+    """Controls the Kubernetes service on this machine, with or without a running agent.
 
-    What is stopped stays stopped until it is started here, or the agent applies a plan: at its own start, say.
+    A stopped service stays stopped until `start` is called or the agent applies a plan, for example when it starts.
     """
 
     name: str
 
     @abstractmethod
     async def is_running(self) -> bool:
-        """Say whether its process runs at this moment. Raises EngineError."""
+        """Return True if the service's process is running. Raises EngineError."""
 
     @abstractmethod
     async def start(self) -> None:
-        """Start it, and let it start at each boot; nothing happens when it runs. Raises EngineError."""
+        """Start the service unless it is running, and enable it at boot. Raises EngineError."""
 
     @abstractmethod
     async def stop(self) -> None:
-        """Stop it, and let nothing but the agent start it again; containers may go on. Raises EngineError."""
+        """Stop the service and disable its automatic start. Containers may keep running. Raises EngineError."""
 
     @abstractmethod
     def log(self, lines: int, *, follow: bool = False) -> AsyncIterator[str]:
-        """Yield the last lines of its log, without secrets; with `follow` then each new one, until closed.
+        """Yield the last log lines, with secrets removed. With `follow`, also yield new lines until closed.
 
         Raises EngineError.
         """
@@ -301,63 +304,66 @@ class Engine(ABC):
 
     @abstractmethod
     async def installed(self) -> str | None:
-        """Return the version of the installed program, None when there is none."""
+        """Return the version of the installed binary, or None if it is not installed."""
 
     @abstractmethod
     async def apply(self, plan: NodePlan) -> None:
-        """Make the node run this plan: install, configure, start, restart, or nothing if it runs already.
+        """Make the node run this plan: install, configure, start or restart Kubernetes as needed. Idempotent.
 
-        Returns when the engine is on its way, not when it is ready. Raises EngineError.
+        Returns when Kubernetes is starting, without waiting until it is ready. Raises EngineError.
         """
 
     @abstractmethod
     async def status(self) -> EngineStatus:
-        """Say how far it is. Cheap enough for once a second. Never raises EngineError: failure is a state.
+        """Return the state of Kubernetes. Must be cheap enough to call every second. Report failure as a state; never
+        raise.
 
-        It is asked while `apply` works, too: a download, say, is `starting`, with a message that changes a few times.
+        Also called while `apply` runs: during a download, for example, report `starting` and update the message a few
+        times.
 
-        An engine with a service (see there) that has applied nothing in this process says it of what is on the disk,
-        and then need not tell the join token: so `kairos doctor` asks where no agent runs.
+        If the engine has a `service` and this process has applied no plan, report the state of the existing
+        installation; the join token may be omitted. `kairos doctor` uses this when no agent is running.
         """
 
     @abstractmethod
     async def remove(self) -> None:
-        """Undo everything that `apply` made. Raises EngineError."""
+        """Remove everything that `apply` created. Raises EngineError."""
 
     def use_servers(self, servers: Sequence[Address]) -> None:  # noqa: B027 - k3s finds the other masters by itself
-        """Take the API servers of the masters that are alive now, the preferred one first; never an empty list.
+        """Receive the API servers of the live masters, the preferred one first. The list is never empty.
 
         `NodePlan.join` names only one, and does not change when that master is lost. This is called on every node
         whenever the list changes, possibly before `apply`. It must not block, and must not restart Kubernetes.
         """
 
     async def expel(self, node_name: str) -> None:
-        """On a ready master: take a node out of the cluster for good, and return when it is.
+        """Drain a node and remove it from the cluster permanently. Called on a ready master; returns when done.
 
-        Its pods are moved away, for as long as that may take; the node is deleted, and so is its member of the
-        datastore if it has one. Nothing happens for one that is not there. Raises EngineError.
+        Evicts its pods without a time limit, then deletes the Node and its datastore member, if any. Does nothing if
+        the node does not exist. Raises EngineError.
         """
         raise EngineError(
-            f"{type(self).__name__} cannot take a node out of the cluster. Drain and delete {node_name} with kubectl, "
-            "then leave on that machine with: kairos leave --force"
+            f"{type(self).__name__} cannot remove a node from the cluster. Drain and delete {node_name} with kubectl, "
+            "then run on that machine: kairos leave --force"
         )
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
-        """Look whether this machine has what the engine needs, without changing anything; it may not run.
+        """Check that this machine meets the engine's requirements, without changing anything. Kubernetes may be
+        stopped.
 
-        `plans` are those that the network may give this machine, with words in brackets for what only others will say:
-        which ports they need is for the engine to know.
+        `plans` are the plans that this machine may receive, with placeholders in brackets for unknown values. The
+        engine derives the required ports from them.
         """
         return ()
 
     def preview(self, plan: NodePlan) -> Preview:
-        """Say what `apply` would run, and why, without doing anything. Raises EngineError for an impossible plan."""
-        raise EngineError(f"{type(self).__name__} does not tell what it would run. Ask its author, or see its log.")
+        """Return what `apply` would run and why, without changing anything. Raises EngineError for an invalid plan."""
+        raise EngineError(f"{type(self).__name__} does not support a preview. See its log for what it runs.")
 
     async def service(self) -> EngineService | None:
-        """Return the service that `apply` made, also in another process; None when there is none. Raises EngineError.
+        """Return the service that `apply` created, in this or an earlier process, or None. Raises EngineError.
 
-        An engine without one has no logs, and cannot be stopped and started by hand.
+        An engine without a service has no logs, and cannot be stopped or started manually.
         """
         return None
 

@@ -1,6 +1,6 @@
-"""Lends discoveries parts of the node: its UDP socket, a secret of the token, a directory, and its known peers.
+"""The node's resources for discovery plugins: its UDP socket, derived secrets, a directory and the known peers.
 
-In turn they are mirrors: they tell where others see a socket of this machine.
+In return, discovery plugins can give the node external addresses (as in STUN) and relayed addresses.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from kairos_core.errors import NetworkError
 from kairos_core.model import Address, PeerId, Reachability
 
 Receive: TypeAlias = Callable[[bytes, Address], None]
-"""Takes a datagram, and the address that it came from."""
+"""A callback that receives a datagram and its source address."""
 
 Send: TypeAlias = Callable[[bytes, Address], None]
 """Sends a datagram to an IP address, best effort."""
 
 
 class ExternalAddressSource:
-    """Finds a socket's external address: a discovery implements this, and networks ask it through the node."""
+    """Finds a socket's external address. Discovery plugins implement it; network plugins call it through their host."""
 
     async def outside_of(self, udp: socket.socket) -> Address | None:
-        """Ask others, for half a second at most, where they see a bound UDP socket of this machine; None: unknown.
+        """Ask remote hosts for the external address of a bound UDP socket; None if unknown after half a second.
 
-        So peers can be told of a NAT's port before any of them has answered. What arrives meanwhile is lost.
+        Lets the node publish its NAT port before any peer has replied. Other datagrams that arrive meanwhile are lost.
         """
         return None
 
@@ -38,22 +38,22 @@ class ExternalAddressSource:
         return None
 
     def mapped(self, port: int) -> Address | None:
-        """Return the external address from which a router forwards to a UDP port of this machine; None: none does.
+        """Return the external address that the router forwards to a local UDP port, or None.
 
-        The first call has the router asked, and the answer comes later. The port is forwarded for as long as this is
-        called at least every minute. Cheap.
+        The first call requests the port mapping in the background. Call this at least once a minute to keep the
+        mapping. Cheap.
         """
         return None
 
 
 @dataclass(slots=True)
 class RelayHints:
-    """The addresses of relays (`HOST:PORT`) that the discoveries of one node hand to each other."""
+    """Relay addresses (`HOST:PORT`) that the discovery plugins of one node share."""
 
     named: tuple[str, ...] = ()
-    """Relays that operators have named: a discovery may tell them to members that this node has not met."""
+    """Relays that administrators configured. A discovery may advertise them to members that are not connected yet."""
     found: tuple[str, ...] = ()
-    """Relays that such members have told of; unchecked."""
+    """Relays that members advertised before they connected; not verified."""
     changed: Callable[[], None] = lambda: None
     """Called when `found` has changed; set by the discovery that uses relays."""
 
@@ -65,7 +65,7 @@ class RelayHints:
 
 
 class DiscoveryResources:
-    """The part of a beacon that only discoveries beyond the LAN need. One that lends nothing has these methods too."""
+    """The part of `DiscoveryHost` that only discovery outside the LAN needs. The defaults provide no resources."""
 
     @cached_property
     def relay_hints(self) -> RelayHints:
@@ -74,81 +74,82 @@ class DiscoveryResources:
 
     @property
     def is_alone(self) -> bool:
-        """Whether no peer answers this node, though it may be content with that."""
+        """True if this node has no live peer, even if it does not need one."""
         return False
 
     @property
     def me(self) -> PeerId | None:
-        """The peer ID of this node; None where none is lent."""
+        """The peer ID of this node; None if the host does not provide it."""
         return None
 
     @property
     def peers(self) -> Collection[PeerId]:
-        """The other nodes that this node knows, alive or not: they need not be found."""
+        """The other nodes that this node already knows, alive or not. A discovery need not search for them."""
         return ()
 
     @property
     def mapped(self) -> Address | None:
-        """The external address from which a router forwards to this node's port; None where none does."""
+        """The external address that the router forwards to this node's port; None without a port mapping."""
         return None
 
     @property
     def is_needed(self) -> bool:
-        """Whether Kubernetes goes on over this network when the agent ends: another agent is to follow soon."""
+        """True if Kubernetes keeps using this network after the agent exits, so another agent is expected soon."""
         return False
 
     @property
     def state_directory(self) -> Path | None:
-        """Where a discovery may keep a file of its own for the next start; None: nowhere."""
+        """The directory in which a discovery may save a file for the next start, or None."""
         return None
 
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
-        """Write this node's own entry of a topic, as `NetworkHost.publish` does. Nothing happens where none is lent."""
+        """Write this node's own entry of a topic, like `NetworkHost.publish`. The default does nothing."""
 
     def published(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
         """Return what every node (this one too) has published under a topic."""
         return {}
 
     def dropped(self, drop: str) -> None:
-        """Count something refused, by the name of the reason."""
+        """Count dropped input under the reason `drop`."""
 
     def secret(self, purpose: str) -> bytes:
         """Derive 32 bytes from the token for a purpose; the same on every node, independent of the epoch.
 
-        Raises NetworkError where none is lent.
+        Raises NetworkError if the host provides no secrets.
         """
-        raise NetworkError(f"no secret is lent for {purpose!r}: this beacon is not that of a running node")
+        raise NetworkError(f"no secret is available for {purpose!r}: this discovery host has no running node")
 
     def seen(self, address: Address | None) -> None:
-        """Tell the node where others see its UDP socket, so that peers who know it by its entry alone reach it too.
+        """Report the external address of the node's UDP socket, which the node publishes in its ledger entry.
 
-        None takes that back: nobody tells it any more, or each host sees another port.
+        None withdraws the address: it is no longer observed, or each remote host sees a different port.
         """
 
     def lane(self, receive: Receive) -> AbstractContextManager[Send]:
-        """Lend the node's own UDP socket for KRPC (BEP 5), so that others see where peers can reach this node.
+        """Share the node's UDP socket for KRPC (BEP 5), so that DHT nodes see the address at which peers can reach it.
 
-        Inside the context `receive` gets each datagram whose first byte is `d`; it may raise ProtocolError, which is
-        counted. The context gives the function that sends.
+        The context manager yields the send function. Inside it, `receive` gets each datagram whose first byte is `d`;
+        it may raise ProtocolError, which is counted.
 
-        Raises NetworkError on entry when another discovery has the lane, or none is lent.
+        Raises NetworkError on entry if another discovery uses the socket, or the host does not share one.
         """
-        raise NetworkError("no socket is lent: this beacon is not that of a running node")
+        raise NetworkError("no shared socket is available: this discovery host has no running node")
 
 
 class RelayedAddressSource:
-    """Knows detours. Discoveries can give some, and a node passes them on to its networks."""
+    """Provides relayed addresses. Discovery plugins implement it; network plugins call it through their host."""
 
     def detour(self, service: str, port: int, peer: PeerId) -> Address | None:
-        """Return a local address that leads to a service of a peer; None where no relay leads there.
+        """Return a relayed address: a local address that forwards to a peer's service. None if no relay reaches the
+        peer.
 
-        What is sent to that UDP port reaches the service of the same name on the peer's machine. What peers send to
-        the service here comes from their detours to `port` of this machine. The service `gossip` is the transport's,
-        and its detours take TCP too. A detour is in 127.77.0.0/16 and means nothing on other machines: tell it to
-        nobody, and use it only where no address of the peer's own answers. Cheap: it may be called again and again.
+        UDP sent to it reaches the service of the same name on the peer. Traffic from the peer arrives from that address
+        at the local `port`. The service `gossip` is the transport, and its addresses also accept TCP. The address is in
+        127.77.0.0/16 and valid only on this machine: never publish it, and use it only if no direct address of the peer
+        responds. Cheap enough to call repeatedly.
         """
         return None
 
     def relay_to(self, peer: PeerId) -> str | None:
-        """Return the name of the relay behind the detours to a peer, for people; None: unknown. Cheap."""
+        """Return the display name of the relay that is used for a peer, or None if unknown. Cheap."""
         return None

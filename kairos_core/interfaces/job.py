@@ -1,4 +1,4 @@
-"""The contract of a job: work that a plugin does beside the node, for as long as the node runs."""
+"""The interface of a job: a plugin's background task that runs as long as the node does."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from kairos_core.settings import SecretStr
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A holder of the token, in any of its clusters.
+    """A member of the network, in any of its clusters.
 
-    `name`, `cluster` (its `p2p.network_id`) and `role` are what it says of itself: the first two may be any text of up
-    to 253 characters. `address` is a valid IP address: its lease if `is_in_vpn`, else what it reports of its LAN.
+    `name`, `cluster` (its `p2p.network_id`) and `role` are self-reported; the first two may be any text of up to 253
+    characters. `address` is a valid IP address: its VPN lease if `is_in_vpn`, otherwise its self-reported LAN address.
     """
 
     peer: PeerId
@@ -30,7 +30,7 @@ class Member:
 
 
 class JobHost(ABC):
-    """The node as a job sees it: the members, the ledger, and on a master the Kubernetes API."""
+    """A job's access to the node: the members, the ledger and, on a master, the Kubernetes API."""
 
     state_directory: Path
 
@@ -42,16 +42,16 @@ class JobHost(ABC):
     @property
     @abstractmethod
     def kubeconfig(self) -> SecretStr | None:
-        """The administrator's kubeconfig while this node is a ready master, else None. `changes` yields for it."""
+        """The admin kubeconfig while this node is a ready master, otherwise None. `changes` yields when it changes."""
 
     @property
     @abstractmethod
     def is_needed(self) -> bool:
-        """Whether Kubernetes goes on here when the agent ends: a cancelled job may then leave its results in place."""
+        """True if Kubernetes keeps running after the agent exits. A cancelled job may then keep its results."""
 
     @abstractmethod
     def members(self) -> Sequence[Member]:
-        """Return all members, this node too, in the order of their peer ids."""
+        """Return all members, including this node, sorted by peer ID."""
 
     @abstractmethod
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
@@ -63,34 +63,34 @@ class JobHost(ABC):
 
     @abstractmethod
     def values(self, prefix: str) -> Mapping[str, Any]:
-        """Return the entries of the bucket `values` whose keys begin with a prefix, by the rest of their keys."""
+        """Return the entries of the `values` bucket whose keys start with `prefix`, with the prefix removed."""
 
     def signed_values(self, prefix: str) -> Mapping[str, Any]:
-        """Return the values that the operator has signed, keyed as in `values`. No member can change these."""
+        """Like `values`, but return the values signed with the operator key, which no member can change."""
         return {}
 
     @abstractmethod
     def changes(self) -> AsyncIterator[None]:
-        """Yield at once, and then whenever anything above may have changed; changes in between are merged into one."""
+        """Yield immediately, then whenever this host's data may have changed. Several changes may yield once."""
 
 
 class Job(ABC):
-    """Works beside the node, in its event loop. Nothing that the node does waits for a job."""
+    """A background task in the node's event loop. The node never waits for a job."""
 
     @abstractmethod
     async def run(self, host: JobHost) -> None:
-        """Work until cancelled, or return when there is nothing to do on this node. Must not block the event loop.
+        """Run until cancelled, or return if there is nothing to do on this node. Must not block the event loop.
 
-        Raises KairosError when it cannot go on; the node reports that, and calls it again after five seconds.
+        Raises KairosError on failure; the node reports the error and calls `run` again after five seconds.
         """
 
     def examine(self) -> Sequence[Finding]:
-        """Say how the running job does, for `kairos doctor`. Cheap, and sends nothing."""
+        """Return the running job's health findings for `kairos doctor`. Must be cheap and send nothing."""
         return ()
 
     def remove(self) -> Sequence[str]:
-        """Undo what runs have left on this machine; return a phrase for each step done. Raises KairosError.
+        """Remove what the job left on this machine, and return a description of each step. Raises KairosError.
 
-        `kairos uninstall` calls it for every installed job, used or not, after the agent has ended.
+        `kairos uninstall` calls it for every installed job, enabled or not, after the agent has stopped.
         """
         return ()

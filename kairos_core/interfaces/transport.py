@@ -1,4 +1,4 @@
-"""The abstract classes of a transport: the part of `interfaces` that carries bytes between peers."""
+"""The interfaces of a transport, which carries bytes between peers."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from kairos_core.model import Address, PeerId
 
 
 class Stream(ABC):
-    """A reliable, ordered, mutually authenticated lane of whole messages to one peer."""
+    """A reliable, ordered, mutually authenticated connection that carries whole messages to one peer."""
 
     peer: PeerId
     address: Address
-    takes_datagrams: bool = False  # at `address`; else the peer names the port for them
+    takes_datagrams: bool = False  # True if `address` also accepts datagrams; otherwise the peer sends its port
 
     @abstractmethod
     async def send(self, message: bytes) -> None:
@@ -22,7 +22,7 @@ class Stream(ABC):
 
     @abstractmethod
     async def receive(self) -> bytes:
-        """Return the next message. Raises TransportError at the end, ProtocolError for one that is too large."""
+        """Return the next message. Raises TransportError if the stream is closed, ProtocolError if it is too large."""
 
     @abstractmethod
     async def close(self) -> None:
@@ -30,39 +30,39 @@ class Stream(ABC):
 
 
 MAX_MESSAGE = 1 << 20
-"""Bytes in one stream message. Raising it lets a peer make us hold more memory for each open stream."""
+"""Maximum bytes in a stream message. A higher limit lets a peer use more of our memory per open stream."""
 
 MAX_DATAGRAM = 1200
 """Bytes in one datagram: fits the IPv6 minimum MTU of 1280 with its headers, so nothing is fragmented."""
 
 
 class TransportHost(ABC):
-    """A transport's view of the node. All calls are made in the event loop's thread."""
+    """A transport's access to the node. Call its methods only in the event loop's thread."""
 
     identity: Identity
 
     @abstractmethod
     def network_keys(self) -> tuple[NetworkKey, ...]:
-        """Return the keys accepted now, the one to use first: current epoch, next, previous, clock-free join key.
+        """Return the accepted keys in order of preference: current epoch, next, previous, clock-free join key.
 
-        Ask for each handshake: a rotation of the network's secret replaces all keys, and their labels, at once.
+        Call this for each handshake: a secret rotation replaces all keys and their labels immediately.
         """
 
     @abstractmethod
     def datagram_received(self, data: bytes, source: Address) -> None:
-        """Take a datagram. Never raises; what is wrong with it is counted."""
+        """Pass a received datagram to the node. Never raises; invalid datagrams are counted."""
 
     @abstractmethod
     def stream_accepted(self, stream: Stream) -> None:
-        """Take over a stream that a peer opened."""
+        """Pass an incoming stream to the node, which then owns it."""
 
     @abstractmethod
     def dropped(self, drop: str) -> None:
-        """Count something refused, by the name of the reason."""
+        """Count dropped input under the reason `drop`."""
 
 
 class Transport(ABC):
-    """Carries bytes between peers: a datagram lane (best effort) and streams. Opens no socket before `start`."""
+    """Carries best-effort datagrams and reliable streams between peers. Opens no socket before `start`."""
 
     @abstractmethod
     async def start(self, host: TransportHost) -> int:
@@ -70,7 +70,7 @@ class Transport(ABC):
 
     @abstractmethod
     def send(self, datagram: bytes, destination: Address) -> None:
-        """Send a datagram, best effort: it may be lost without a word. Never blocks, never raises."""
+        """Send a datagram, best effort: it may be lost silently. Never blocks, never raises."""
 
     @abstractmethod
     async def connect(self, address: Address) -> Stream:

@@ -1,10 +1,10 @@
-"""The archive: entries that people and programs have set, kept until somebody replaces them, even after their lease.
+"""The archive: keeps persistent entries, such as values and roles set by users, after their lease expires.
 
-The ledger forgets an entry when its lease ends. The archive keeps the greatest original of each kept place (`is_kept`):
-the entry as its author signed it. Originals come from the ledger, from this machine's disk and from members that carry
-them for authors who are away (`cargo`). A member that brings an original cannot change it, since the signature is the
-author's. Nor can it bring back an entry that was replaced or deleted: of two originals the greater stays (`standing`),
-and deletions are kept too.
+The ledger drops an entry when its lease expires. For each persistent key (`is_kept`), the archive keeps the winning
+*original*: the entry as its author signed it. Originals come from the ledger, from this machine's disk, and from
+members that republish them for offline authors (`republished`). A republisher cannot change an original, because the
+author signed it. Nor can it restore a replaced or deleted entry: the later original wins (`standing`), and deletions
+are archived too.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ Place = tuple[str, str]
 """A bucket and a key."""
 
 MAX_KEPT = 32_768
-"""Originals past their lease. Stops a program that makes new keys without end from filling memories and disks for
-good. Raising it remembers more deletions, at 250 bytes of memory and of disk each, on every node."""
+"""Maximum expired originals. Stops a client that keeps creating keys from permanently filling memory and disks. A
+higher limit remembers more deletions, at 250 bytes of memory and of disk each, on every node."""
 
 MAX_KEPT_BYTES = 8 << 20
-"""Bytes of all originals past their lease: a quarter of what a ledger holds, since members carry them in it."""
+"""Maximum bytes of expired originals: a quarter of the ledger's capacity, because members republish them in it."""
 
 
 class Archive:
-    """The originals by place. `tell` is called for each original that replaces another or is removed."""
+    """The archived entries by bucket and key."""
 
     def __init__(self, tell: Callable[[Entry, Entry | None], None]) -> None:
-        """`tell` takes the new entry and the entry that it replaces."""
-        self._tell = tell
+        """`tell(new, previous)` is called whenever an entry is archived."""
+        self._on_archived = tell
         self._entries: dict[Place, Entry] = {}
-        self._count, self._bytes = 0, 0  # of originals past their lease that give way to no value; `trim` counts anew
+        self._count, self._bytes = 0, 0  # expired originals, without deletions; `trim` recounts them
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -47,30 +47,30 @@ class Archive:
         return self._entries.get((bucket, key))
 
     def keeps(self, entry: Entry) -> bool:
-        """Say whether the archive keeps the place of an entry; it keeps deletions of kept entries too."""
+        """Return True if the entry is persistent, or replaces or deletes an archived entry."""
         return (entry.bucket, entry.key) in self._entries or is_kept(entry)
 
     def is_news(self, entry: Entry, unix_now: float) -> bool:
-        """Say whether an entry would replace the original at its place. One from too far ahead yields to any other."""
+        """Return True if the entry would replace the archived one. An entry dated too far ahead loses to any other."""
         if not self.keeps(entry):
             return False
         current = self._entries.get((entry.bucket, entry.key))
         if current is None:
             return True
-        gives_way, is_hidden = (unix_now < each.signed_at - MAX_AHEAD for each in (current, entry))
-        return (gives_way and not is_hidden) or standing(entry) > standing(current)
+        is_current_hidden, is_hidden = (unix_now < each.signed_at - MAX_AHEAD for each in (current, entry))
+        return (is_current_hidden and not is_hidden) or standing(entry) > standing(current)
 
     def has_room(self, entry: Entry) -> bool:
-        """Say whether an original may be added: when the archive is full, no value under a new key.
+        """Return True if the entry may be archived. A full archive rejects only values with new keys.
 
-        All else may, and values give way to it (`trim`); nobody is kept from deleting, or from setting a role. Old
-        deletions give way to values, so a program that makes and deletes keys all the time does not fill it.
+        `trim` evicts values to make room for other entries, so deleting or setting a role always works. Old deletions
+        are evicted before values, so a client that keeps creating and deleting keys does not fill the archive.
         """
         is_new = entry.bucket == VALUES and not entry.is_deleted and (entry.bucket, entry.key) not in self._entries
         return not is_new or (self._count < MAX_KEPT and self._bytes + len(entry.raw) <= MAX_KEPT_BYTES)
 
     def uses(self) -> tuple[Use, ...]:
-        """Return how far the limits of the archive are used."""
+        """Return the usage of each archive limit."""
         size, limit = self._bytes / (1 << 20), MAX_KEPT_BYTES / (1 << 20)
         return (
             Use("values of machines that are away", self._count, MAX_KEPT),
@@ -78,35 +78,35 @@ class Archive:
         )
 
     def place(self, entry: Entry, unix_now: float) -> None:
-        """Keep an entry that replaces the original at its place. The caller has checked its signature."""
+        """Archive an entry, replacing the previous one for its key. The caller has verified its signature."""
         place = (entry.bucket, entry.key)
         if entry.expires_at <= unix_now and not entry.is_deleted:
             self._count, self._bytes = self._count + 1, self._bytes + len(entry.raw)
         previous = self._entries.get(place)
         self._entries[place] = entry
-        self._tell(entry, previous)
+        self._on_archived(entry, previous)
 
     def trim(self, unix_now: float) -> list[Entry]:
-        """Forget originals over the limits, and return them. The ledger limits those within their lease.
+        """Evict and return the expired originals that exceed the limits. The ledger limits the unexpired ones.
 
-        Values go before all else. Of those the deletions go first, beginning with the oldest: only a machine that has
-        been off for longer could bring such a value back. Then the youngest go: nobody pushes out what was there.
+        The `values` bucket is evicted first. Its deletions go first, oldest first: only a machine that was offline for
+        longer could restore such a value. Then the newest values go, so that new data cannot displace existing data.
         """
-        past = [entry for entry in self._entries.values() if entry.expires_at <= unix_now]
-        count, size = len(past), sum(len(entry.raw) for entry in past)
-        gone: list[Entry] = []
+        expired = [entry for entry in self._entries.values() if entry.expires_at <= unix_now]
+        count, size = len(expired), sum(len(entry.raw) for entry in expired)
+        evicted: list[Entry] = []
         if count > MAX_KEPT or size > MAX_KEPT_BYTES:
-            past.sort(key=_order_to_go)
+            expired.sort(key=_eviction_order)
             while count > MAX_KEPT or size > MAX_KEPT_BYTES:
-                entry = past[len(gone)]
+                entry = expired[len(evicted)]
                 del self._entries[entry.bucket, entry.key]
                 count, size = count - 1, size - len(entry.raw)
-                gone.append(entry)
-        staying = [len(entry.raw) for entry in past[len(gone) :] if not entry.is_deleted]
+                evicted.append(entry)
+        staying = [len(entry.raw) for entry in expired[len(evicted) :] if not entry.is_deleted]
         self._count, self._bytes = len(staying), sum(staying)
-        return gone
+        return evicted
 
 
-def _order_to_go(entry: Entry) -> tuple[bool, bool, int, bytes]:
+def _eviction_order(entry: Entry) -> tuple[bool, bool, int, bytes]:
     written = written_at(entry)
     return entry.bucket != VALUES, not entry.is_deleted, written if entry.is_deleted else -written, entry.id

@@ -1,15 +1,15 @@
-"""The policy of each bucket: who may write a key, and which of two entries stays. This is code, never configuration.
+"""The fixed policy of each bucket: which nodes may write a key, and which of two entries wins.
 
-own    only the author whom the key names (its last part, `…/<peer id>`) writes it; the later entry stays
-lww    every member writes; the later entry stays
-claim  every member claims; the claim that was made first (`epoch`: unix seconds) stays, renewals included
-mono   as own, and the value only grows: `[rank bytes, payload]`, the greater rank stays
+    own    only the node named in the key (its last part, `…/<peer id>`) may write; the later entry wins
+    lww    any member may write; the later entry wins
+    claim  any member may claim; the earliest claim (`epoch`: unix seconds) wins, including its renewals
+    mono   like own, but the value only grows: `[rank bytes, payload]`, the greater rank wins
 
-Each policy is a total order on entries, so merging (taking the greater) is commutative, associative and
-idempotent by construction. No clock, no liveness and no order of arrival takes part.
+Each policy is a total order on entries, so merging (taking the greater) is commutative, associative and idempotent. The
+result does not depend on the local clock, on liveness or on the order of arrival.
 
-Entries that people and programs have set are *kept*: their lease ends as any other, and readers see them all the same
-until somebody changes or deletes them (`archive`).
+Entries that users and API clients set are *persistent* (`is_kept`): they stay visible after their lease expires, until
+they are changed or deleted (`archive`).
 """
 
 from __future__ import annotations
@@ -32,27 +32,27 @@ class Policy(StrEnum):
     MONO = "mono"
 
 
-PEERS = "peers"  # who is a member, where it listens, what it wishes to be
-REPORTS = "reports"  # how far each node has come
+PEERS = "peers"  # each member's addresses and requested role
+REPORTS = "reports"  # each node's progress
 REACH = "reach"  # <peer id>: the machines to which this node has no tunnel, or only a relayed one
-LEASES = "leases"  # <address>/<peer id>: who holds which VPN address
-HOLDERS = "holders"  # <peer id>: holders of VPN addresses that this node remembers; see `cluster.addresses`
+LEASES = "leases"  # <address>/<peer id>: the leases of VPN addresses
+HOLDERS = "holders"  # <peer id>: holders of VPN addresses that this node remembers; see `cluster.address_pool`
 PREPARES = "prepares"  # the election: see kairos_core.cluster.paxos
 REGISTERS = "registers"
 PROPOSALS = "proposals"
 GENERATIONS = "generations"  # <network id>/<peer id>: the generation of the cluster that this node takes part in
-DECISIONS = "decisions"  # <network id>/<generation>/<peer id>: the cluster that this node holds to be decided
+DECISIONS = "decisions"  # <network id>/<generation>/<peer id>: the election result that this node has learned
 CLUSTERS = "clusters"  # <cluster id>/<peer id>: a master's API server is up
 ASSIGNMENTS = "assignments"  # <cluster id>/<peer id>: the initialiser's list of HA masters
-DEPARTURES = "departures"  # <cluster id>/<peer id>: this node leaves the cluster; under which name it is there
-FAREWELLS = "farewells"  # <cluster id>/<who leaves>/<peer id>: whether this master has taken it out
+DEPARTURES = "departures"  # <cluster id>/<peer id>: this node is leaving the cluster; its Kubernetes node name
+FAREWELLS = "farewells"  # <cluster id>/<leaving node>/<peer id>: the removal status that this master reports
 SECRETS = "secrets"  # <cluster id>/<name>/<peer id>: sealed to the roles that need it
-ROLES = "roles"  # <peer id>: the role an operator has set
-VALUES = "values"  # whatever operators and programs keep
+ROLES = "roles"  # <peer id>: the role that an administrator has set
+VALUES = "values"  # arbitrary data of users and API clients
 VPN_PEERS = "vpn-peers"  # <peer id>: the stock WireGuard peers that this node has admitted; the topic of a plugin
-CARRIED = "carried"  # <name>/<peer id>: kept entries whose authors are away, as they were signed; see `cargo`
-ORDERS = "orders"  # <hash>/<peer id>: an order of the operator that this node carries; see `orders`
-AWAY = "away"  # <peer id>: members that this node remembers and the ledger has forgotten; see `cluster.roll`
+CARRIED = "carried"  # <name>/<peer id>: persistent entries of offline authors; see `republished`
+ORDERS = "orders"  # <hash>/<peer id>: a signed order that this node publishes; see `trust.order_publisher`
+AWAY = "away"  # <peer id>: known members whose ledger entries have expired; see `trust.known_members`
 
 _KEPT = frozenset((GENERATIONS, ROLES, VALUES, VPN_PEERS))
 
@@ -68,12 +68,12 @@ _POLICIES = {
 
 
 def policy_of(bucket: str) -> Policy:
-    """Return a bucket's policy. Buckets that plugins bring (topics) are `own`: nobody writes for another."""
+    """Return a bucket's policy. Plugins' buckets (topics) are `own`: each node writes only its own key."""
     return _POLICIES.get(bucket, Policy.OWN)
 
 
 def is_writer(bucket: str, key: str, author: PeerId) -> bool:
-    """Say whether the author may write this key."""
+    """Return True if the author may write this key."""
     if policy_of(bucket) in (Policy.LWW, Policy.CLAIM):
         return True
     return key.rpartition("/")[2] == str(author)
@@ -89,11 +89,11 @@ def check_value(entry: Entry) -> None:
 
 
 def rank(entry: Entry) -> tuple[Any, ...]:
-    """Return the key by which two entries of one place are compared; equal only for equal entries."""
+    """Return the sort key that decides between two entries for one key; equal only for equal entries."""
     match policy_of(entry.bucket):
         case Policy.CLAIM:
-            # A holder's renewal, or its release (a tombstone, which keeps the key until it expires), beats
-            # only its own older form.
+            # A holder's renewal or release (a tombstone, which reserves the key until it expires) replaces only that
+            # holder's older entry.
             return (-entry.epoch, entry.author.public_key, entry.hlc, entry.id)
         case Policy.MONO:
             return (b"" if entry.is_deleted else entry.content[0], entry.hlc, entry.id)
@@ -102,10 +102,9 @@ def rank(entry: Entry) -> tuple[Any, ...]:
 
 
 def is_kept(entry: Entry) -> bool:
-    """Say whether readers see an entry past its lease: a person or a program has set it, and may be gone since.
+    """Return True if an entry is persistent: visible after its lease expires, because its author may be offline.
 
-    So it is with the address that a member holds for a guest, since it belongs to the guest's admission; `epoch` marks
-    its release.
+    A guest's address lease is persistent too, because it is part of the guest's admission; `epoch` marks its release.
     """
     if entry.bucket == LEASES and entry.is_deleted:
         return entry.epoch > 0
@@ -116,23 +115,23 @@ def is_kept(entry: Entry) -> bool:
 
 
 def written_at(entry: Entry) -> int:
-    """Return when the value of a `lww` entry was written (unix seconds): signing it again is not writing it.
+    """Return when the value of a `lww` entry was written (unix seconds). Renewing the signature does not change it.
 
-    Entries of versions that kept no `epoch` here count as written when they were signed.
+    For entries from older versions, which have no `epoch`, this is the time of the signature.
     """
     signed = int(entry.signed_at)
     return min(entry.epoch, signed) if entry.epoch else signed
 
 
 def standing(entry: Entry) -> tuple[Any, ...]:
-    """Return the key by which two kept entries of one place are compared: as `rank`, but by when they were written.
+    """Return the sort key for two archived versions of an entry: original write time first, then `rank`.
 
-    Else a node that renews the signature of a value would bring it back where another part of the network deleted it.
+    With `rank` alone, renewing a value's signature would undo a deletion made in another network partition.
     """
     ranked = rank(entry)
     return (written_at(entry), *ranked) if policy_of(entry.bucket) is Policy.LWW else ranked
 
 
 def merge(one: Entry, other: Entry) -> Entry:
-    """Return which of two entries of one key stays."""
+    """Return the winner of two entries for the same key."""
     return one if rank(one) >= rank(other) else other

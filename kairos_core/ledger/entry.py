@@ -29,14 +29,13 @@ MAX_VALUE = 16 * 1024
 
 MAX_ENTRY = MAX_VALUE + MAX_BUCKET + MAX_KEY + 160
 MAX_DEPTH = 32
-"""Levels of lists and maps in a value. Stops a member from crashing each program that walks through a value by
-recursion."""
+"""Maximum nesting of lists and maps in a value, so that a member cannot crash code that reads values recursively."""
 
 SIGNATURE = 64
 SHORT_ID = 8
 LEASE = 24 * 3600
-"""Seconds that an entry is valid after it was signed (T). Its author renews the signature each T/4. Raising it keeps
-the entries of vanished nodes longer; lowering it costs more renewals and forgets nodes that were off for a while."""
+"""Seconds that an entry is valid after it was signed (T). Its author renews it every T/4. A longer lease keeps the
+entries of lost nodes longer; a shorter one costs more renewals and forgets offline nodes sooner."""
 
 TOMBSTONE = 1
 _CONTEXT = b"kairos entry 1"
@@ -44,10 +43,10 @@ _CONTEXT = b"kairos entry 1"
 
 @dataclass(frozen=True)
 class Entry:
-    """One signed entry. `value` holds msgpack; a tombstone (deleted) has an empty one.
+    """One signed entry. `value` holds msgpack, and is empty in a tombstone (a deletion).
 
-    `hlc` is the time of the signature; `ttl` its lease (seconds, at most LEASE); `epoch` counts how often the author
-    began anew under this key, for the buckets that need it.
+    `hlc` is the time of the signature, and `ttl` the lease (seconds, at most LEASE). `epoch` depends on the bucket: the
+    time of the first claim or of the original write, in unix seconds.
     """
 
     bucket: str
@@ -81,9 +80,9 @@ class Entry:
 
     @property
     def body(self) -> bytes:
-        """The signed bytes. Encoded anew at each call; canonical by itself, since a flat list has no maps to sort."""
+        """The signed bytes, encoded on each call. A flat list has no maps to sort, so the encoding is canonical."""
         fields = (self.bucket, self.key, self.value, self.author.public_key, self.hlc)
-        return _written([FORMAT, *fields, self.flags, self.ttl, self.epoch])
+        return _encode([FORMAT, *fields, self.flags, self.ttl, self.epoch])
 
     @cached_property
     def raw(self) -> bytes:
@@ -92,7 +91,7 @@ class Entry:
 
     @cached_property
     def content(self) -> Any:
-        """The decoded value, as `decoded` gives it; it stays in memory beside the entry."""
+        """The result of `decoded`, cached for the lifetime of the entry."""
         return self.decoded()
 
     def decoded(self) -> Any:
@@ -121,10 +120,10 @@ def pack(value: Any) -> bytes:
     """
     if not _is_flat_enough(value):
         raise ValueError(f"the value is nested over {MAX_DEPTH} levels; write it flatter")
-    return _written(_sorted(value))
+    return _encode(_sorted(value))
 
 
-def _written(value: Any) -> bytes:
+def _encode(value: Any) -> bytes:
     try:
         return bytes(msgpack.packb(value, use_bin_type=True))
     except OverflowError:
@@ -150,7 +149,7 @@ def unpack(raw: bytes) -> Any:
 
 
 def sign_entry(entry: Entry, identity: Identity, network: bytes) -> Entry:
-    """Return the entry with its signature and id. Raises ValueError when it is over a limit (our own mistake)."""
+    """Return the entry with its signature and ID. Raises ValueError if it exceeds a limit."""
     body = entry.body
     raw = body + identity.sign(_CONTEXT + network + body)
     try:
@@ -177,7 +176,7 @@ def decode_entry(raw: bytes, network: bytes) -> Entry:
     entry = Entry(*_checked(fields), signature=signature, id=entry_id(body, network))
     if entry.body != body:
         raise ProtocolError(Drop.NOT_CANONICAL, "entry")
-    vars(entry)["raw"] = raw  # as cached_property would: these very bytes, not a copy
+    vars(entry)["raw"] = raw  # fill the cached_property without copying the bytes
     return entry
 
 
@@ -195,14 +194,14 @@ def _checked(fields: list[Any]) -> tuple[str, str, bytes, PeerId, int, int, int,
     bounds = (1 << 64, 1 << 8, LEASE + 1, 1 << 32)
     if not all(0 <= number < bound for number, bound in zip(numbers, bounds, strict=True)):
         raise ProtocolError(Drop.MALFORMED, "entry")
-    return _shared(bucket), key, value, _author(author), hlc, flags, ttl, epoch
+    return _interned(bucket), key, value, _author(author), hlc, flags, ttl, epoch
 
 
-# Many entries have the same bucket and author: one object for all of them spares a ledger 200 bytes an entry.
+# Many entries have the same bucket and author. Sharing those objects saves 200 bytes per entry.
 
 
 @lru_cache(maxsize=64)
-def _shared(bucket: str) -> str:
+def _interned(bucket: str) -> str:
     return bucket
 
 
@@ -212,12 +211,12 @@ def _author(public_key: bytes) -> PeerId:
 
 
 def entry_id(body: bytes, network: bytes) -> bytes:
-    """Return the 16 bytes that name an entry. Keyed with the network id, so ids of two networks never meet."""
+    """Return the 16-byte ID of an entry. The hash is keyed with the network ID, so IDs differ between networks."""
     return hashlib.blake2b(body, digest_size=16, key=network).digest()
 
 
 def is_authentic(entry: Entry, network: bytes) -> bool:
-    """Say whether the entry is signed by its author. Costs about 140 us."""
+    """Return True if the entry is signed by its author. Takes about 140 us."""
     return is_signed_by(entry.author, _CONTEXT + network + entry.raw[:-SIGNATURE], entry.signature)
 
 
@@ -229,5 +228,5 @@ class Verifier:
         return decode_entry(raw, network)
 
     def is_authentic(self, entry: Entry, network: bytes) -> bool:
-        """Say whether the entry is signed by its author."""
+        """Return True if the entry is signed by its author."""
         return is_authentic(entry, network)

@@ -7,36 +7,37 @@ orders what one node wrote after it saw something else, even where the wall cloc
 from __future__ import annotations
 
 MAX_AHEAD = 600.0
-"""Seconds that an entry may lie in the future and still be taken and read. Raising it lets a wrong clock win for
-longer; lowering it refuses the entries of honest machines whose clocks are a little off."""
+"""Seconds that an entry may be dated in the future and still be accepted and visible. A higher limit lets a wrong clock
+win for longer; a lower one rejects the entries of machines with slightly wrong clocks."""
 
 
 class HybridClock:
-    """Gives increasing 64-bit stamps for the entries that this node writes."""
+    """Generates increasing 64-bit timestamps for the entries that this node writes."""
 
     def __init__(self) -> None:
         self._last = 0
 
     def tick(self, unix_now: float) -> int:
-        """Return the stamp of a new entry: later than every stamp given or observed before.
+        """Return a timestamp later than every one generated or observed before.
 
-        Unless the wall clock was set back by more than MAX_AHEAD: peers would refuse a stamp from before that.
+        Exception: if the wall clock was set back by more than MAX_AHEAD, restart from it, because peers would reject
+        later timestamps.
         """
         is_ahead = self._last > stamp(unix_now + MAX_AHEAD)
         self._last = stamp(unix_now) if is_ahead else max(self._last + 1, stamp(unix_now))
         return self._last
 
     def observe(self, hlc: int, unix_now: float) -> None:
-        """Take note of a peer's stamp; one from too far ahead is ignored, so a wrong clock does not spread."""
+        """Advance to a peer's timestamp. One too far in the future is ignored, so a wrong clock does not spread."""
         if hlc <= stamp(unix_now + MAX_AHEAD):
             self._last = max(self._last, hlc)
 
 
 def stamp(unix_time: float) -> int:
-    """Return the first stamp of a wall time (seconds)."""
+    """Return the lowest hybrid timestamp of a wall time (seconds)."""
     return max(0, int(unix_time * 1000)) << 16
 
 
 def unix_time(hlc: int) -> float:
-    """Return the wall time (seconds) of a stamp."""
+    """Return the wall time (seconds) of a hybrid timestamp."""
     return (hlc >> 16) / 1000

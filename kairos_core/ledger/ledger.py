@@ -1,11 +1,11 @@
-"""The ledger: a map from (bucket, key) to a signed entry, merged with what peers hold.
+"""The ledger: a map from (bucket, key) to a signed entry, merged with the ledgers of peers.
 
-Time matters only where an entry comes in: an entry past its lease is refused, and so is one from too far ahead; else a
-member could write entries that nobody can replace for years. When our clock was set back, entries that we hold may lie
-ahead: they are hidden, give way to any other, and their authors sign them again. The digest changes with every entry
-and does not depend on their order, so two nodes compare their whole ledgers by eight bytes.
+Time is checked when an entry arrives: expired entries are rejected, and so are entries dated too far ahead, which could
+otherwise not be replaced for years. After the local clock is set back, stored entries may be in the future: they are
+hidden, lose to any other entry, and are signed again by their authors. The digest covers all entries, independent of
+their order, so two nodes compare their whole ledgers with eight bytes.
 
-Readers also see the `archive`: entries that people and programs have set, even past their lease.
+Reads include the `archive`, which keeps persistent entries after their lease expires.
 """
 
 from __future__ import annotations
@@ -47,27 +47,27 @@ from kairos_core.model import PeerId
 from kairos_core.rate_limit import RateLimiter
 
 AUTHOR_RATE, AUTHOR_BURST = 20.0, 256.0
-"""Entries that one author may replace (or have pushed to us unasked) each second, and at once. Stops a member from
-keeping every node busy with signatures to verify and entries to pass on; raising it allows more of that. New keys that
-we asked for are free: their number is limited (`quota`), and a node that has just joined needs them all."""
+"""Rate per second and burst of entries that one author may replace, or push unrequested. Stops a member from
+overloading every node with signatures to verify and entries to forward. New keys that this node requested are exempt:
+`quota` limits their number, and a joining node needs them all."""
 
 MAX_RENEWALS = 224
-"""Entries signed again at a time. Together with the 32 that `kairos_core.gossip.republisher` publishes they stay within
-the AUTHOR_BURST of other nodes."""
+"""Maximum entries renewed in one batch. Together with the 32 that `kairos_core.gossip.republisher` publishes, they stay
+within the AUTHOR_BURST of other nodes."""
 
 _DIGEST_MASK = (1 << 64) - 1
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change that readers see: the new entry at a place, and the entry that it replaced."""
+    """A visible change: the new entry for a key, and the entry that it replaced."""
 
     entry: Entry
     previous: Entry | None
 
 
 class Follower(Protocol):
-    """A callback that mirrors the ledger elsewhere. It must neither raise nor write to the ledger."""
+    """A callback for each added (`stands=True`) or removed entry. It must neither raise nor write to the ledger."""
 
     def __call__(self, entry: Entry, *, stands: bool) -> None: ...
 
@@ -84,23 +84,23 @@ class Ledger:
         self.quota = Quota()
         self._declined = OverQuota(self._toggle)
         self.sketch = Sketch(network)
-        self._pace = RateLimiter(AUTHOR_RATE, AUTHOR_BURST)
+        self._rate_limiter = RateLimiter(AUTHOR_RATE, AUTHOR_BURST)
         self._digest = 0
         self._followers: list[Follower] = []
         self.drops: Counter[str] = Counter()
-        # These two are no arguments: `Gossip` and `OrderCarrier`, which set them, are themselves made from the ledger.
+        # Not constructor arguments, because `Gossip` and `OrderPublisher`, which set them, need the ledger first.
         self.changed: Callable[[Change], None] = lambda _: None
-        """Called with each change that readers see, whichever node wrote or sent the entry."""
+        """Called for each visible change, local or remote."""
         self.is_exempt: Callable[[Entry, float], bool] = lambda _entry, _unix_now: False
-        """Says whether an entry is taken even where the ledger is full: an order of the operator."""
-        self.archive = Archive(self._recalled)
+        """Returns True for an entry that even a full ledger accepts: a signed order."""
+        self.archive = Archive(self._on_archived)
 
     def __len__(self) -> int:
         return len(self._entries)
 
     @property
     def declined(self) -> int:
-        """The number of entries of other authors that were declined for lack of room."""
+        """The number of other authors' entries that were declined because they exceed a quota."""
         return len(self._declined)
 
     @property
@@ -113,7 +113,7 @@ class Ledger:
         return chain(self._by_short_id, self._declined)
 
     def knows(self, short_id: bytes) -> bool:
-        """Say whether the ledger holds an entry or has declined it: then no peer need be asked for it."""
+        """Return True if the ledger holds the entry or has declined it, so it need not be requested."""
         return short_id in self._by_short_id or short_id in self._declined
 
     def find(self, short_id: bytes) -> Entry | None:
@@ -121,37 +121,37 @@ class Ledger:
         return self._by_short_id.get(short_id)
 
     def take(self, raw: bytes, unix_now: float, *, is_ours: bool = False, is_asked: bool = True) -> Change | None:
-        """Take an entry as a peer sent it; return the change, None when we hold the entry already.
+        """Validate and merge an encoded entry. Return the change, or None if the entry is already known.
 
-        `is_ours`: this machine has saved the entry. Then it is taken from ahead too, since a machine without a clock
-        battery may start with a clock that is behind its own disk. `is_asked`: we asked for the entry. Then the rate
-        limit of its author counts only where it replaces another.
+        `is_ours`: the entry comes from this machine's disk. It may then be dated in the future, because a machine
+        without a clock battery can start with an old time. `is_asked`: this node requested the entry, so its author's
+        rate limit applies only if it replaces another.
 
-        Raises ProtocolError. The cheap checks come first: a signature is verified only for an entry that would
-        change something.
+        Raises ProtocolError. Cheap checks come first: the signature is verified only if the entry would change
+        something.
         """
         entry = self._verifier.decode(raw, self.network)
         if self.knows(entry.short_id):
             return None
         if entry.expires_at <= unix_now:
             if is_ours and self.archive.keeps(entry):
-                self._recall(entry, unix_now, is_ours=True)
+                self._archive_entry(entry, unix_now, is_ours=True)
                 return None
             raise ProtocolError(Drop.EXPIRED)
         self._check(entry, unix_now, is_ours=is_ours)
-        current = self._standing(entry, unix_now)
+        current = self._competitor(entry, unix_now)
         if current is not None and merge(current, entry) is current:
-            # Signed before the entry that we hold, and perhaps written later: ours may only have been renewed since.
-            self._recall(entry, unix_now, is_ours=is_ours)
+            # Signed earlier than the stored entry, but perhaps written later: the stored one may be a mere renewal.
+            self._archive_entry(entry, unix_now, is_ours=is_ours)
             raise ProtocolError(Drop.STALE)
-        obstacle = self._obstacle(entry, current, unix_now, is_ours=is_ours)
-        is_paced = not is_ours and (current is not None or not is_asked)
-        if is_paced and not self._pace.has(entry.author, 1.0, unix_now):
+        obstacle = self._exceeded_limit(entry, current, unix_now, is_ours=is_ours)
+        is_rate_limited = not is_ours and (current is not None or not is_asked)
+        if is_rate_limited and not self._rate_limiter.has(entry.author, 1.0, unix_now):
             raise ProtocolError(Drop.TOO_FAST)
         if not self._verifier.is_authentic(entry, self.network):
             raise ProtocolError(Drop.BAD_SIGNATURE, entry.bucket)
-        if is_paced:  # only now: a forged entry must not cost the author it names
-            self._pace.spend(entry.author, 1.0, unix_now)
+        if is_rate_limited:  # after verification, so that forgeries cannot use up the real author's rate
+            self._rate_limiter.spend(entry.author, 1.0, unix_now)
         self.clock.observe(entry.hlc, unix_now)
         if obstacle:
             self._decline(entry)
@@ -159,16 +159,16 @@ class Ledger:
         return self._place(entry, unix_now)
 
     def _check(self, entry: Entry, unix_now: float, *, is_ours: bool) -> None:
-        """Make all checks of an entry that need no signature. Raises ProtocolError."""
+        """Run all checks except the signature check. Raises ProtocolError."""
         if not is_ours and _is_ahead(entry, unix_now):
             raise ProtocolError(Drop.AHEAD, entry.bucket)
         if not is_writer(entry.bucket, entry.key, entry.author):
             raise ProtocolError(Drop.FORGED_AUTHOR, entry.bucket)
         check_value(entry)
 
-    def _recall(self, entry: Entry, unix_now: float, *, is_ours: bool = False) -> None:
+    def _archive_entry(self, entry: Entry, unix_now: float, *, is_ours: bool = False) -> None:
         """Put an original into the archive only, if it replaces the one there. Raises ProtocolError."""
-        self._check(entry, unix_now, is_ours=is_ours)  # first: what is malformed has no rank
+        self._check(entry, unix_now, is_ours=is_ours)  # first, because a malformed entry has no rank
         if not self.archive.is_news(entry, unix_now):
             return
         if not self.archive.has_room(entry):
@@ -178,18 +178,18 @@ class Ledger:
         self.clock.observe(entry.hlc, unix_now)
         self.archive.place(entry, unix_now)
 
-    def _unload(self, carried: Entry, unix_now: float) -> None:
-        """Take the originals that a member carries for others, up to the first forged one: each costs a signature."""
-        for raw in unload(carried, self.held):
+    def _archive_republished(self, republished: Entry, unix_now: float) -> None:
+        """Archive the entries that a member republishes. Stop at the first forged one, to bound signature checks."""
+        for raw in unload(republished, self.held):
             try:
                 original = self._verifier.decode(raw, self.network)
                 if not self.archive.keeps(original):
                     raise ProtocolError(Drop.MALFORMED, original.bucket)
-                self._recall(original, unix_now)
+                self._archive_entry(original, unix_now)
             except ProtocolError as error:
-                is_false = error.drop not in (Drop.AHEAD, Drop.LEDGER_FULL)
-                self.drops[Drop.BAD_CARGO if is_false else error.drop] += 1
-                if is_false:
+                is_invalid = error.drop not in (Drop.AHEAD, Drop.LEDGER_FULL)
+                self.drops[Drop.BAD_CARGO if is_invalid else error.drop] += 1
+                if is_invalid:
                     return
 
     def write(self, identity: Identity, entry: Entry, unix_now: float) -> Change:
@@ -197,7 +197,7 @@ class Ledger:
 
         Raises ValueError when the bucket's policy or a limit forbids it.
         """
-        current = self._standing(entry, unix_now)
+        current = self._competitor(entry, unix_now)
         if not is_writer(entry.bucket, entry.key, entry.author) or entry.author != identity.peer_id:
             raise ValueError(f"only the node that the key names may write {entry.bucket}/{entry.key}")
         original = self.archive.get(entry.bucket, entry.key)
@@ -210,36 +210,40 @@ class Ledger:
             check_value(signed)
         except ProtocolError as error:
             raise ValueError(f"cannot write {entry.bucket}/{entry.key}: {error}") from error
-        if (full := self._lack_of_room(signed, current, original)) and not self.is_exempt(signed, unix_now):
+        if (full := self._exceeded_local_limit(signed, current, original)) and not self.is_exempt(signed, unix_now):
             raise ValueError(f"cannot write {entry.bucket}/{entry.key}: the ledger is full ({full}). {MAKES_ROOM}")
         is_lesser = original is not None and not self.archive.is_news(signed, unix_now)
         if is_lesser or (current is not None and merge(current, signed) is current):
-            raise ValueError(f"{entry.bucket}/{entry.key} already holds an entry that stays before this one")
+            raise ValueError(f"{entry.bucket}/{entry.key} already has an entry that takes precedence")
         return self._place(signed, unix_now)
 
-    def _lack_of_room(self, entry: Entry, current: Entry | None, original: Entry | None) -> str:
-        """Return the limit that an entry of ours would exceed, "" for none; new values leave some room to others."""
+    def _exceeded_local_limit(self, entry: Entry, current: Entry | None, original: Entry | None) -> str:
+        """Return the limit that a local entry would exceed, or "". New values must leave spare room in the ledger."""
         demand, replaced = Demand.of(entry), Demand.of(current) if current else None
         is_again = original is not None and not original.is_deleted and original.value == entry.value
         if not is_again and (use := self.quota.refusal(demand, replaced)):
             return str(use)
-        return self.quota.obstacle(demand, replaced) if self.archive.has_room(entry) else "values of those who are away"
+        return (
+            self.quota.obstacle(demand, replaced)
+            if self.archive.has_room(entry)
+            else "values of machines that are away"
+        )
 
     def held(self, bucket: str, key: str) -> Entry | None:
-        """Return the entry within its lease under a key, even where readers see another or none."""
+        """Return the ledger's own entry for a key, ignoring the archive and visibility."""
         return self._entries.get((bucket, key))
 
     def get(self, bucket: str, key: str, unix_now: float) -> Entry | None:
-        """Return the entry that readers see under a key: not deleted, not expired, not from too far ahead."""
+        """Return the visible entry for a key: not deleted, not expired, and not dated too far ahead."""
         entry = self.archive.get(bucket, key) or self._entries.get((bucket, key))
         return entry if entry is not None and is_visible(entry, unix_now) else None
 
     def read(self, unix_now: float) -> Iterator[Entry]:
-        """Yield all entries that readers see."""
+        """Yield all visible entries."""
         return (entry for entry in self.standing() if is_visible(entry, unix_now))
 
     def standing(self) -> Iterator[Entry]:
-        """Yield the entry to save for each place, even where readers do not see it now."""
+        """Yield the winning entry of each key, including hidden ones. These are the entries to save."""
         yield from (entry for entry in self._entries.values() if not self._is_archived(entry))
         yield from self.archive
 
@@ -250,26 +254,26 @@ class Ledger:
         self._followers.append(note)
 
     def expire(self, unix_now: float) -> list[Entry]:
-        """Forget the entries past their lease, and return those that readers no longer see."""
+        """Remove expired entries, and return those that are no longer visible."""
         over = [entry for entry in self._entries.values() if entry.expires_at <= unix_now]
         for entry in over:
             self._remove(entry)
         gone = [entry for entry in over if not self._is_archived(entry)]
         for entry in self.archive.trim(unix_now):
-            self._tell(entry, stands=False)
+            self._notify(entry, stands=False)
             gone.append(entry)
         self._declined.trim(self.quota, unix_now)
         return gone
 
     def renewals(self, peer: PeerId, unix_now: float) -> list[Entry]:
-        """Return the entries that this node has to sign again now, MAX_RENEWALS at a time.
+        """Return up to MAX_RENEWALS entries that this node must sign again now.
 
-        These are its own entries, and those that others set for it (its role, say), since their authors may be gone. An
-        entry is due when it is older than a quarter of its lease, or lies ahead since our clock was set back. So is one
-        from the archive where the ledger holds another: a node that did not know of the change signed that one again.
+        These are its own entries, and those that others set for it (such as its role), whose authors may be offline. An
+        entry is due after a quarter of its lease, or if it is in the future because the clock was set back. An archived
+        entry is also due if the ledger holds a different one, which a node renewed without knowing of the change.
         """
         mine = (entry for entry in self.standing() if entry.author == peer or entry.key == str(peer))
-        due = (_again(entry) for entry in mine if self._is_due(entry, unix_now) and self._has_room_again(entry))
+        due = (_renewal_of(entry) for entry in mine if self._is_due(entry, unix_now) and self._has_room_again(entry))
         return list(islice(due, MAX_RENEWALS))
 
     def _is_due(self, entry: Entry, unix_now: float) -> bool:
@@ -279,7 +283,7 @@ class Ledger:
         return not entry.is_deleted and (unix_now > entry.signed_at + entry.ttl / 4 or _is_ahead(entry, unix_now))
 
     def _has_room_again(self, entry: Entry) -> bool:
-        """Say whether the ledger still has room for an archived entry; otherwise other members carry it."""
+        """Return True if the ledger has room to renew an archived entry; otherwise other members republish it."""
         return self.held(entry.bucket, entry.key) is not None or not self.quota.obstacle(Demand.of(entry))
 
     def _epoch(self, entry: Entry, hlc: int) -> int:
@@ -287,16 +291,16 @@ class Ledger:
         is_dated = policy_of(entry.bucket) is Policy.LWW or (entry.is_deleted and self.archive.keeps(entry))
         return int(unix_time(hlc)) if is_dated and not entry.epoch else entry.epoch
 
-    def _standing(self, entry: Entry, unix_now: float) -> Entry | None:
-        """Return the entry that a new entry of the same key has to beat."""
+    def _competitor(self, entry: Entry, unix_now: float) -> Entry | None:
+        """Return the stored entry that a new entry for the same key competes with."""
         current = self._entries.get((entry.bucket, entry.key))
         return None if current is None or _is_ahead(current, unix_now) else current
 
-    def _obstacle(self, entry: Entry, current: Entry | None, unix_now: float, *, is_ours: bool) -> str:
-        """Return the limit that keeps a received entry out, "" if there is room for it.
+    def _exceeded_limit(self, entry: Entry, current: Entry | None, unix_now: float, *, is_ours: bool) -> str:
+        """Return the limit that a received entry exceeds, or "" if there is room for it.
 
-        Entries that this machine has saved were within the limits when they came. Raises ProtocolError for an entry
-        that is not worth a verification.
+        Entries from this machine's disk were within the limits when they arrived. Raises ProtocolError if the entry can
+        be rejected without verifying its signature.
         """
         if self._declined.is_older(entry):
             raise ProtocolError(Drop.STALE)
@@ -325,23 +329,23 @@ class Ledger:
         if self.archive.is_news(entry, unix_now):
             self.archive.place(entry, unix_now)
         elif not self._is_archived(entry):
-            self._tell(entry, stands=True)
+            self._notify(entry, stands=True)
             self.changed(change)
         if entry.bucket == CARRIED:
-            self._unload(entry, unix_now)
+            self._archive_republished(entry, unix_now)
         return change
 
-    def _recalled(self, entry: Entry, previous: Entry | None) -> None:
-        """Report that an original in the archive has replaced another."""
+    def _on_archived(self, entry: Entry, previous: Entry | None) -> None:
+        """Notify the callbacks that an archived entry was added or replaced."""
         if previous is not None:
-            self._tell(previous, stands=False)
-        self._tell(entry, stands=True)
+            self._notify(previous, stands=False)
+        self._notify(entry, stands=True)
         self.changed(Change(entry, previous))
 
     def _is_archived(self, entry: Entry) -> bool:
         return self.archive.get(entry.bucket, entry.key) is not None
 
-    def _tell(self, entry: Entry, *, stands: bool) -> None:
+    def _notify(self, entry: Entry, *, stands: bool) -> None:
         for note in self._followers:
             note(entry, stands=stands)
 
@@ -350,7 +354,7 @@ class Ledger:
         self._by_short_id.pop(entry.short_id, None)
         self._account(entry, -1)
         if not self._is_archived(entry):
-            self._tell(entry, stands=False)
+            self._notify(entry, stands=False)
 
     def _account(self, entry: Entry, sign: int) -> None:
         self._toggle(entry.short_id, sign)
@@ -362,28 +366,25 @@ class Ledger:
 
 
 def is_visible(entry: Entry, unix_now: float) -> bool:
-    """Say whether readers see an entry: it is no deletion, and neither past its lease nor too far ahead.
-
-    Kept entries have no end.
-    """
+    """Return True if an entry is not deleted, not dated too far ahead, and either unexpired or persistent."""
     at = entry.signed_at
     return not entry.is_deleted and at - MAX_AHEAD <= unix_now and (unix_now < at + entry.ttl or is_kept(entry))
 
 
 def shown_from(entry: Entry) -> float:
-    """Return the wall time until which an entry counts as from too far ahead."""
+    """Return the wall time from which an entry is no longer hidden for being dated too far ahead."""
     return entry.signed_at - MAX_AHEAD
 
 
 def shown_until(entry: Entry) -> float:
-    """Return the wall time from which readers no longer see an entry."""
+    """Return the wall time at which an entry stops being visible."""
     return float("inf") if is_kept(entry) else entry.expires_at
 
 
-def _again(entry: Entry) -> Entry:
-    """Return a copy of an entry to sign again. Its value keeps the time of writing.
+def _renewal_of(entry: Entry) -> Entry:
+    """Return a copy of an entry to sign again, preserving the time at which its value was written.
 
-    That holds even for a time ahead: a machine whose clock was set back signs such an entry once more later.
+    Even a future write time is preserved: a machine whose clock was set back renews the entry again later.
     """
     is_undated = policy_of(entry.bucket) is Policy.LWW and not entry.epoch
     return replace(entry, epoch=int(entry.signed_at)) if is_undated else entry

@@ -1,7 +1,7 @@
-"""Entries for which the ledger has no room: known by their ids alone.
+"""Remembers the IDs of entries that the ledger declined because they exceed a quota.
 
-They count in the digest and in the sketch as if they were held. Else two nodes with full ledgers that hold different
-entries would compare them without end, and send each other megabytes that neither can take.
+They count in the digest and the sketch as if they were stored. Otherwise two nodes with different full ledgers would
+sync endlessly, sending each other megabytes that neither can accept.
 """
 
 from __future__ import annotations
@@ -15,8 +15,7 @@ from kairos_core.ledger.entry import Entry
 from kairos_core.ledger.quota import Demand, Quota
 
 MAX_DECLINED = 16_384
-"""Declined entries remembered, at 500 bytes each. Raising it keeps the digests of nodes equal that have declined
-more."""
+"""Maximum declined entries to remember, at 500 bytes each. Above it, the digests of nodes may differ."""
 
 Place = tuple[str, str]
 """A bucket and a key."""
@@ -33,7 +32,7 @@ class Stub:
 
 
 class OverQuota:
-    """The stubs by place. `toggle(id, sign)` is called for each stub that is added (1) or removed (-1)."""
+    """Declined entries by bucket and key. `toggle(id, sign)` is called for each one added (1) or removed (-1)."""
 
     def __init__(self, toggle: Callable[[bytes, int], None]) -> None:
         self._toggle = toggle
@@ -50,7 +49,7 @@ class OverQuota:
         return short_id in self._ids
 
     def is_older(self, entry: Entry) -> bool:
-        """Say whether an entry is older than the declined entry of its place."""
+        """Return True if an entry is older than the declined entry for its key."""
         stub = self._stubs.get((entry.bucket, entry.key))
         return stub is not None and rank(entry) < stub.rank
 
@@ -65,14 +64,14 @@ class OverQuota:
         self._toggle(entry.short_id, 1)
 
     def remove(self, bucket: str, key: str) -> None:
-        """Forget the declined entry of a place, if there is one."""
+        """Forget the declined entry for a key, if there is one."""
         stub = self._stubs.pop((bucket, key), None)
         if stub is not None:
             self._ids.discard(stub.short_id)
             self._toggle(stub.short_id, -1)
 
     def trim(self, quota: Quota, unix_now: float) -> None:
-        """Forget declined entries that are past their lease or fit by now: this node will ask peers for them again."""
+        """Forget declined entries that have expired or now fit, so that this node requests the latter again."""
         over = [place for place, stub in self._stubs.items() if stub.expires_at <= unix_now]
         for place in over:
             self.remove(*place)

@@ -1,9 +1,8 @@
 """The quotas of the ledger: its limits, the share of each author, and a reserve for the nodes' own entries.
 
-People and programs may write values without end. The entries that nodes need to form a cluster, or to let a new machine
-in, are few. So values and carried originals fill the ledger up to its limits, and all other entries have a reserve
-beyond them. This node stops setting values well before the limits, so that nodes of versions without a reserve find
-room too.
+Users and API clients may write any number of values, while nodes need only a few entries to form or join a cluster. So
+values and republished entries may fill the ledger up to its limits, and all other entries have a reserve above them.
+This node stops setting values well below the limits, to leave room for older nodes that have no reserve.
 """
 
 from __future__ import annotations
@@ -22,28 +21,28 @@ MAX_BYTES = 32 << 20
 """Bytes of all entries. Stops a member from filling every node's memory with large entries."""
 
 RESERVED_ENTRIES, RESERVED_BYTES = 8192, 8 << 20
-"""Entries and bytes that the nodes' own entries may take beyond these two limits: at ten entries and 3 kB a machine,
-800 machines can join a full ledger. Raising it costs as much memory on every node."""
+"""The reserve for the nodes' own entries, above MAX_ENTRIES and MAX_BYTES. At ten entries and 3 kB per machine, 800
+machines can join a full ledger. The reserve can use this much memory on every node."""
 
 MAX_PER_AUTHOR = 4096
-"""Values of one author, and as many entries of all other kinds. Stops one member from taking the whole ledger."""
+"""Maximum values per author, and separately its maximum other entries. Stops one member from filling the ledger."""
 
 MAX_TRACES = 16_384
-"""Values of one author, deleted ones included: a deletion takes 250 bytes for a day. Stops a program that makes and
-deletes keys all the time."""
+"""Maximum values per author including tombstones, which use 250 bytes for a day. Limits a client that keeps creating
+and deleting keys."""
 
 AUTHOR_BYTES = 10 << 20
-"""Bytes of one author's values, and of all its other entries, once half of the ledger is taken; until then there is
-room for all. It is more than `archive.MAX_KEPT_BYTES`, since one member may carry all of that. Raising it lets fewer
-members fill the ledger."""
+"""Maximum bytes of one author's values, and separately of its other entries. Applies once the ledger is half full. It
+exceeds `archive.MAX_KEPT_BYTES`, because one member may republish the whole archive. With a higher limit, fewer members
+can fill the ledger."""
 
 LEFT_ENTRIES, LEFT_BYTES, LEFT_PER_AUTHOR = 4096, 12 << 20, 1024
-"""Entries, bytes and values of one author that are still free when this node refuses to set new values: 8 MiB for
-carried originals (the whole archive), the rest for the entries of nodes. Raising it refuses sooner."""
+"""The room (entries, bytes, values per author) that is still free when this node stops setting new values: 8 MiB for
+republishing the whole archive, and the rest for the nodes' own entries."""
 
 ENTRY_OVERHEAD = 130
-"""Bytes that an entry takes beside its names and its value, rounded up. They do not change when an entry is signed
-again, so an entry within the limits stays within them."""
+"""Bytes per entry in addition to its bucket, key and value, rounded up. It is constant, so renewing an entry never
+makes it exceed a limit."""
 
 MAKES_ROOM = "Delete values that nobody needs: kairos ledger get values, kairos ledger delete values KEY"
 """The advice for a full ledger."""
@@ -63,17 +62,17 @@ class Share:
 
 
 class Demand(NamedTuple):
-    """The room that an entry takes, and its author. A tuple costs half, and each entry that comes needs one."""
+    """The quota that an entry uses, and its author. A tuple, for speed: one is created for every received entry."""
 
     author: PeerId
     is_value: bool
     has_reserve: bool
-    is_trace: bool  # a deleted value, of which only the key is left
+    is_trace: bool  # the tombstone of a value
     size: int
 
     @classmethod
     def of(cls, entry: Entry) -> Demand:
-        """Return the demand of an entry. A member that lies may sign a deletion with a value: that is no trace."""
+        """Return the quota that an entry uses. A malicious deletion that contains a value counts as a value."""
         is_value = entry.bucket == VALUES
         is_trace = is_value and entry.is_deleted and not entry.value
         has_reserve = is_trace or not (is_value or entry.bucket == CARRIED)
@@ -83,7 +82,7 @@ class Demand(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """The used part of one limit on setting values."""
+    """The current usage of one limit on setting values."""
 
     what: str
     used: float
@@ -96,12 +95,12 @@ class Use:
 
     @property
     def is_full(self) -> bool:
-        """Whether no further value fits, however large it is."""
+        """True if a value of the maximum size no longer fits."""
         return self.used + (MAX_ENTRY / _MIB if self.unit else 1) > self.limit
 
     def __str__(self) -> str:
-        figures = f"{self.used:.1f} of {self.limit:.1f}" if self.unit else f"{self.used:.0f} of {self.limit:.0f}"
-        return f"{self.what}: {figures}{self.unit}"
+        amount = f"{self.used:.1f} of {self.limit:.1f}" if self.unit else f"{self.used:.0f} of {self.limit:.0f}"
+        return f"{self.what}: {amount}{self.unit}"
 
 
 class Quota:
@@ -134,31 +133,31 @@ class Quota:
             del self._shares[demand.author]
 
     def obstacle(self, demand: Demand, current: Demand | None = None) -> str:
-        """Return the limit that keeps an entry out, "" if there is room; `current` is what it replaces.
+        """Return the limit that an entry exceeds, or "" if there is room. `current` is the entry that it replaces.
 
-        There is always room for an entry that takes no more than it frees.
+        An entry that is no larger than the one it replaces always fits.
         """
         added = demand.size - (current.size if current else 0)
         if current is None and self.entries >= MAX_ENTRIES + RESERVED_ENTRIES * demand.has_reserve:
             return "entries"
         if added > 0 and self.size + added > MAX_BYTES + RESERVED_BYTES * demand.has_reserve:
             return "bytes"
-        if current is None and self._has_many(demand):
+        if current is None and self._exceeds_count(demand):
             return "entries of one author"
-        if added > 0 and self.size + added > MAX_BYTES // 2 and self._has_much(demand, current):
+        if added > 0 and self.size + added > MAX_BYTES // 2 and self._exceeds_bytes(demand, current):
             return "bytes of one author"
         return ""
 
-    def _has_many(self, demand: Demand) -> bool:
-        """Say whether the author has as many entries of this kind as it may."""
+    def _exceeds_count(self, demand: Demand) -> bool:
+        """Return True if the author has reached its limit on the number of such entries."""
         share = self.share(demand.author)
         if not demand.is_value:
             return share.others >= MAX_PER_AUTHOR
         is_over = share.values >= MAX_PER_AUTHOR and not demand.is_trace
         return is_over or share.values + share.deleted >= MAX_TRACES
 
-    def _has_much(self, demand: Demand, current: Demand | None) -> bool:
-        """Say whether the author would have more bytes of this kind than it may."""
+    def _exceeds_bytes(self, demand: Demand, current: Demand | None) -> bool:
+        """Return True if the author would exceed its limit on the bytes of such entries."""
         if demand.is_trace:
             return False
         share = self.share(demand.author)
@@ -167,14 +166,14 @@ class Quota:
         return taken + demand.size - (current.size if current and is_counted else 0) > AUTHOR_BYTES
 
     def refusal(self, demand: Demand, current: Demand | None = None) -> Use | None:
-        """Return the limit that forbids this node to set a value. Deletions, and values that do not grow, are free."""
+        """Return the limit that stops this node from setting a value. Writes that need no more room are exempt."""
         is_new = current is None or current.is_trace
         if not demand.is_value or demand.is_trace or not (is_new or (current and demand.size > current.size)):
             return None
         return next((use for use in self.uses(demand.author) if use.is_full and (is_new or use.unit)), None)
 
     def uses(self, author: PeerId) -> tuple[Use, ...]:
-        """Return the use of each limit up to which this node, as the author, sets new values."""
+        """Return the usage of each limit that applies when this node (`author`) sets new values."""
         share = self.share(author)
         size, own = self.size / _MIB, share.value_bytes / _MIB
         quota = max(AUTHOR_BYTES / _MIB, own + MAX_BYTES / 2 / _MIB - size)

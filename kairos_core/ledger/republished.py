@@ -1,10 +1,10 @@
-"""The format of `carried` entries: originals of other authors, byte for byte as these authors signed them.
+"""The format of the `carried` bucket, in which members republish other authors' signed entries unchanged.
 
     carried/<number>/<peer id>    [original, …]    as many as fit into one value
     carried/<id>.1/<peer id>      the first half of an original that does not fit, named by its id in hexadecimal
     carried/<id>.2/<peer id>      the rest of it
 
-Older versions take the bucket for that of a plugin: they check the author of an entry, pass it on and ignore it.
+Older versions treat it as a plugin's bucket: they verify each entry's author, forward it and otherwise ignore it.
 """
 
 from __future__ import annotations
@@ -29,23 +29,23 @@ Held = Callable[[str, str], Entry | None]
 
 
 def weight(original: Entry) -> int:
-    """Return the bytes that an original takes of the MAX_LOAD of an entry."""
+    """Return the bytes that a republished entry counts towards MAX_LOAD."""
     return len(original.raw) + FRAME
 
 
 def is_halved(name: str) -> bool:
-    """Say whether the name of a load is that of half an original."""
+    """Return True if a batch name denotes one half of a split entry."""
     return name.endswith((".1", ".2"))
 
 
 def halves(original: Entry) -> dict[str, Any]:
-    """Return the two loads of an original that is too large for one, by name."""
+    """Split an entry that is too large for one batch, and return the two halves by name."""
     raw, name = original.raw, original.id.hex()
     return {f"{name}.1": raw[:HALF], f"{name}.2": raw[HALF:]}
 
 
 def batches(originals: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Yield as many originals together as fit into one load."""
+    """Group entries into batches that each fit into one ledger value."""
     batch: list[Entry] = []
     room = MAX_LOAD
     for original in originals:
@@ -59,18 +59,18 @@ def batches(originals: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 
 def unload(entry: Entry, held: Held) -> Iterator[bytes]:
-    """Yield the originals in a carried entry; of a halved one when the other half is `held` too. Never raises."""
-    cargo = _cargo(entry)
-    if isinstance(cargo, list):
-        yield from (original for original in cargo if isinstance(original, bytes))
-    elif isinstance(cargo, bytes):
-        name, _, carrier = entry.key.partition("/")
-        parts = [_cargo(held(CARRIED, f"{name[:-2]}.{half}/{carrier}")) for half in (1, 2)]
+    """Yield the originals in a `carried` entry; a split one only if both halves are `held`. Never raises."""
+    payload = _payload(entry)
+    if isinstance(payload, list):
+        yield from (original for original in payload if isinstance(original, bytes))
+    elif isinstance(payload, bytes):
+        name, _, republisher = entry.key.partition("/")
+        parts = [_payload(held(CARRIED, f"{name[:-2]}.{half}/{republisher}")) for half in (1, 2)]
         if is_halved(name) and all(isinstance(part, bytes) for part in parts):
             yield b"".join(parts)
 
 
-def _cargo(entry: Entry | None) -> Any:
+def _payload(entry: Entry | None) -> Any:
     if entry is None or entry.is_deleted:
         return None
     try:

@@ -1,13 +1,13 @@
-"""A sketch of a set of ids from which the difference to another set is decoded, at a cost of the difference alone.
+"""A sketch of a set of IDs. Two sketches reveal the difference of their sets, at a cost proportional to it.
 
-Source: Yang, Gilad, Alizadeh 2024, "Practical Rateless Set Reconciliation" (SIGCOMM; arXiv:2402.02668). An endless
-row of cells, each the sum of the ids that are mapped to it; cell i takes an id with probability 1 / (1 + i / 2). Of
-any prefix long enough (1.4 to 1.7 cells for each difference) the difference is peeled: where only one id is left
-in a cell, we read the id there and take it out of its other cells, which may leave single ids in those.
+Source: Yang, Gilad, Alizadeh 2024, "Practical Rateless Set Reconciliation" (SIGCOMM; arXiv:2402.02668). A sketch is an
+infinite row of cells, each the sum of the IDs mapped to it; an ID maps to cell i with probability 1 / (1 + i / 2). A
+long enough prefix (1.4 to 1.7 cells per difference) is decoded by peeling: read the ID from a cell that holds only one,
+and remove it from its other cells, which may leave single IDs in those.
 
-A cell here is 16 bytes, `xor of ids 8 | xor of their checks 8`, and a number of 128 bits in memory: adding and
-removing are the same exclusive or. The paper's count of ids is left out: the check finds a cell with one id just as
-surely (wrong once in 2^64), and each side knows from its own set which side holds the id.
+A cell is 16 bytes, `xor of ids 8 | xor of their checks 8`, and a 128-bit integer in memory; adding and removing are the
+same XOR. The paper's count field is omitted: the check identifies a cell with one ID (wrong once in 2^64), and each
+side knows from its own set which side holds the ID.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 
 CELLS = 512
-"""Cells that are kept up to date. They decode differences of up to about 350 ids; larger differences go over a stream.
-Raising it by a factor of e makes each new entry dearer by 2 cells."""
+"""Number of cells kept up to date. They decode differences of up to about 350 IDs; larger ones need a stream.
+Multiplying it by e makes each new entry update 2 more cells."""
 
 CELL = 16
 ID = 8
-_MULTIPLIER = 0xDA942042E4DD58B5  # of a Lehmer generator; the one in the paper's own program
+_MULTIPLIER = 0xDA942042E4DD58B5  # of a Lehmer generator, as in the paper's implementation
 _MASK = (1 << 64) - 1
 
 
 class Sketch:
-    """The first CELLS cells of a changing set of ids. `network` keys the mapping, so no stranger can aim at a cell."""
+    """The first CELLS cells of a changing set of IDs. `network` keys the mapping, so only members can predict it."""
 
     def __init__(self, network: bytes) -> None:
         self._network = network
@@ -48,10 +48,10 @@ class Sketch:
         return b"".join(cell.to_bytes(CELL) for cell in self._cells[start : start + count])
 
     def difference(self, theirs: Sequence[int]) -> set[bytes] | None:
-        """Return the ids in one set and not in the other, None when these cells are too few to tell.
+        """Return the symmetric difference of the two sets, or None if there are too few cells to decode it.
 
-        `theirs` is a prefix of the other's cells. Bounded: at most one id for each cell. Raises ProtocolError
-        (bad_sketch) for cells that are of no set.
+        `theirs` is a prefix of the peer's cells. The result has at most one ID per cell. Raises ProtocolError
+        (bad_sketch) for cells that no set could produce.
         """
         cells = [one ^ other for one, other in zip(self._cells, theirs, strict=False)]
         return _peel(cells, self._network)
@@ -72,7 +72,7 @@ def _peel(cells: list[int], network: bytes) -> set[bytes] | None:
         word, places = _map(short_id, network, len(cells))
         if not cell or word != cell:
             continue
-        # No honest set leads here: an id alone in a cell that is not its own, or left after it was taken out.
+        # Impossible for a real set: an ID in a cell that it does not map to, or still present after its removal.
         if at not in places or short_id in found:
             raise ProtocolError(Drop.BAD_SKETCH)
         found.add(short_id)

@@ -1,4 +1,4 @@
-"""Decides which addresses a node opens streams to, and with which errand."""
+"""Decides to which addresses a node opens streams, and with which sync request."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from kairos_core.model import Address, PeerId
 from kairos_core.rate_limit import RateLimiter
 
 MAX_WAITING = 128
-"""Addresses that are dialled or wait for it. Stops a flood of invented announcements from filling our memory."""
+"""Maximum dials in progress or queued. Bounds memory during a flood of forged announcements."""
 
 DIAL_AGAIN = 5.0
 """Seconds until an address that did not lead to a peer is dialled again."""
 
 MAX_REMEMBERED = 1024
-"""Addresses of which we remember where they led. Stops the same flood."""
+"""Maximum addresses for which the result of the last dial is remembered. Bounds memory during a flood."""
 
 ENOUGH = 10
-"""Living peers from which on members that the ledger names are left to its probes. Without this bound a thousand nodes
-that discover each other would open a million streams; lowering it meets a network in more hops."""
+"""With this many live peers, members already in the ledger are only probed, not dialed. Without this bound a thousand
+nodes that discover each other would open a million streams; a lower bound takes more hops to meet the network."""
 
 DISCOVERY_RATE = 0.1
 """Discovered addresses that are dialed each second once ENOUGH peers are known. The others get only a datagram, which
@@ -31,7 +31,7 @@ more."""
 
 @dataclass(frozen=True, slots=True)
 class SyncRequest:
-    """The task of a session: ids of entries to give and to want, or both empty to compare the whole ledgers."""
+    """What a session must sync: IDs of entries to send (`give`) and to fetch (`want`); both empty for a full sync."""
 
     give: tuple[bytes, ...] = ()
     want: tuple[bytes, ...] = ()
@@ -45,28 +45,28 @@ class Dial:
     """A stream to open."""
 
     address: Address
-    errand: SyncRequest | None  # None where the address was only discovered
-    is_heard: bool  # whether it is for a peer that we hear from just now
+    errand: SyncRequest | None  # the sync request; None if the address was only discovered
+    is_heard: bool  # True if the peer is known to be responding
 
 
 class Dialer:
-    """The dials of one node: those to begin, those under way, and where earlier ones led."""
+    """Tracks one node's outgoing streams: new dials, dials in progress, and the results of earlier ones."""
 
     def __init__(self, gossip: Gossip) -> None:
         self.has_greeted = False
         self.dials: tuple[Dial, ...] = ()  # for the next `Ready`
         self._gossip = gossip
         self._dialling: dict[tuple[Address, bool], None] = {}  # oldest first
-        self._waiting: dict[Address, SyncRequest] = {}  # for when the errand that is run there is done
+        self._waiting: dict[Address, SyncRequest] = {}  # requests queued behind the running one
         self._not_before: dict[Address, float] = {}
         self._leads_to: dict[Address, PeerId] = {}
         self._limit = RateLimiter(DISCOVERY_RATE, 1.0)
         self._within_limit: Address | None = None  # the last address that the limit let through
 
     def found(self, address: Address, now: float) -> bool:
-        """Dial a discovered address, unless it leads to a peer that we know or will know without.
+        """Dial a discovered address, unless its peer is already known or will be found without a dial.
 
-        Returns whether to send it a hello.
+        Returns True if a hello should be sent to the address.
         """
         if not self._is_needed(address) or now < self.not_before(address):
             return False
@@ -82,10 +82,10 @@ class Dialer:
         return self.has_greeted and len(self._gossip.membership.members) > ENOUGH
 
     def reconcile(self, address: Address, errand: SyncRequest = WHOLE) -> None:
-        """Open a session to an address; while an errand is run there, further ones wait for its end.
+        """Open a sync session to an address. Further requests for that address are queued until it ends.
 
-        What was dialled before the network healed may hang for another ten seconds: an errand with a peer that we hear
-        from does not wait for that.
+        A dial from before a partition healed may hang for another ten seconds, so requests for a responding peer do not
+        wait for it.
         """
         self._begin(address, errand, is_heard=errand != WHOLE or self.lives(address))
 
@@ -94,11 +94,11 @@ class Dialer:
         return self._not_before.get(address, 0.0)
 
     def lives(self, address: Address) -> bool:
-        """Say whether a living peer has an address."""
+        """Return True if a live peer has this address."""
         return any(member.alive and member.address == address for member in self._gossip.membership.members.values())
 
     def is_wanted(self, dial: Dial) -> bool:
-        """Say whether a dial that had to wait for a socket is still of use: the ledger may have been faster."""
+        """Return True if a queued dial is still needed; the peer may have appeared in the ledger meanwhile."""
         if dial.errand is not None:
             return True
         if len(self._gossip.membership.members) > ENOUGH and dial.address != self._within_limit:
@@ -113,17 +113,17 @@ class Dialer:
         remember(self._leads_to, dial.address, peer)
 
     def failed(self, dial: Dial, now: float) -> None:
-        """Remember that no peer has answered a dial."""
+        """Record that a dial has failed."""
         remember(self._not_before, dial.address, now + DIAL_AGAIN)
 
     def ended(self, dial: Dial) -> None:
-        """End a dial, whatever its outcome, and begin the errand that has waited for that."""
+        """End a dial, whatever its outcome, and start the sync request queued behind it."""
         self._dialling.pop((dial.address, dial.is_heard), None)
         if dial.is_heard and dial.address in self._waiting:
             self._begin(dial.address, self._waiting.pop(dial.address), is_heard=True)
 
     def _is_needed(self, address: Address) -> bool:
-        if not self.has_greeted:  # datagrams say nothing of clocks
+        if not self.has_greeted:  # only a stream's hello carries the peer's time
             return True
         membership = self._gossip.membership
         known = self._leads_to.get(address)
@@ -134,21 +134,21 @@ class Dialer:
             if member.alive or has_enough
         )
 
-    def _begin(self, address: Address, errand: SyncRequest | None, *, is_heard: bool) -> bool:
+    def _begin(self, address: Address, request: SyncRequest | None, *, is_heard: bool) -> bool:
         if (address, is_heard) in self._dialling:
-            if is_heard and errand is not None:
-                self._waiting[address] = _together(self._waiting.get(address), errand)
+            if is_heard and request is not None:
+                self._waiting[address] = _merge_requests(self._waiting.get(address), request)
             return False
         if len(self._dialling) >= MAX_WAITING:
             self._gossip.drops[Drop.TOO_MANY_SESSIONS] += 1
             return False
         self._dialling[address, is_heard] = None
-        self.dials += (Dial(address, errand, is_heard),)
+        self.dials += (Dial(address, request, is_heard),)
         return True
 
 
-def _together(one: SyncRequest | None, other: SyncRequest) -> SyncRequest:
-    """Return what does both; to compare the whole ledgers does everything."""
+def _merge_requests(one: SyncRequest | None, other: SyncRequest) -> SyncRequest:
+    """Merge two sync requests. A full sync includes any other."""
     if one is None or WHOLE in (one, other):
         return other if one is None else WHOLE
     give, want = dict.fromkeys((*one.give, *other.give)), dict.fromkeys((*one.want, *other.want))

@@ -1,4 +1,4 @@
-"""The join tokens that masters share through the vault, as a node reads them and as a master writes its own."""
+"""Reads and writes the join tokens that masters share through `SealedSecrets`."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from kairos_core.settings import SecretStr
 
 @dataclass(frozen=True, slots=True)
 class JoinTokens:
-    """The join tokens that this node can open: those of masters by the master that shares each, and that of workers."""
+    """The join tokens that this node can decrypt: the masters' token from each master, and the workers' token."""
 
     of_masters: Mapping[PeerId, JoinToken] = field(default_factory=dict)
     of_workers: SecretStr | None = None
 
     @classmethod
     def read(cls, vault: SealedSecrets, view: View, decision: Decision | None) -> JoinTokens:
-        """Open what the masters of the decided cluster share."""
+        """Decrypt the join tokens that the elected cluster's masters share. `vault` holds the sealed secrets."""
         if decision is None:
             return cls()
         masters = roles.masters(view, decision)
@@ -49,7 +49,7 @@ class JoinTokens:
 
 
 def _of_worker(vault: SealedSecrets, cluster_id: str, masters: Sequence[PeerId]) -> str | None:
-    """Return the token of workers from the first master that lets nodes join; None if one token joins all there."""
+    """Return the worker token of the first master that shares a token; None if it uses one token for all roles."""
     for author in masters:
         text = vault.open(cluster_id, WORKER_TOKEN, [author])
         if text or vault.open(cluster_id, JOIN_TOKEN, [author]):
@@ -58,9 +58,9 @@ def _of_worker(vault: SealedSecrets, cluster_id: str, masters: Sequence[PeerId])
 
 
 def _of_master(vault: SealedSecrets, cluster_id: str, author: PeerId) -> JoinToken | None:
-    """Return the token with which masters join, as one of them shares it; the later of two after a rotation.
+    """Return the masters' join token that one master shares; after a rotation, the later of its two.
 
-    It counts together with the token of workers only, since a master starts its server with both.
+    The server token counts only together with the worker token, because a master starts its server with both.
     """
     texts = [vault.open(cluster_id, JOIN_TOKEN, [author])]
     if vault.open(cluster_id, WORKER_TOKEN, [author]) is not None:

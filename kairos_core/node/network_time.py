@@ -1,12 +1,12 @@
-"""Network time: the wall time that a node uses, from its own clock, or from its peers where its own is far off.
+"""Network time: the wall time that a node uses. It comes from its own clock, or from peers if that clock is far off.
 
-Keys and leases need clocks that roughly agree, and machines without a clock battery start with any time. In each
-session both peers send the time of their own clocks (HELLO); the node takes the upper median of all these, its own
-included. So one wrong clock among three is outvoted, and of two the later wins: a clock that was without power is
-behind. Nodes never send corrected times, so an error cannot feed on itself.
+Keys and leases need clocks that roughly agree, and machines without a clock battery start with an arbitrary time. In
+each session both peers send their own clock's time (HELLO), and the node uses the upper median of these and its own. So
+one wrong clock in three is outvoted, and of two clocks the later wins, because a clock that lost power is behind. Nodes
+never send corrected times, so errors cannot reinforce themselves.
 
-A peer's time is outdated once either clock is set. So a node asks again when its own clock jumps, and from time to time
-for as long as it is outvoted.
+A peer's reading is outdated once either clock is set. So a node asks again when its own clock jumps, and periodically
+while it is outvoted.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from math import inf
 from kairos_core.model import PeerId
 
 TOLERANCE = 60.0
-"""Seconds that the own clock may be off and still be used. Raising it brings entries nearer to being refused
-(`kairos_core.ledger.hybrid_clock.MAX_AHEAD`); lowering it corrects the time for trifles."""
+"""Seconds by which the local clock may be off and still be used. A higher value gets closer to the limit at which
+entries are rejected (`kairos_core.ledger.hybrid_clock.MAX_AHEAD`); a lower one corrects harmless differences."""
 
 MORE_CLOCKS = 32
-"""Clocks to ask where two disagree. Raising it outvotes more wrong ones, at a stream each."""
+"""Number of clocks to query when two disagree. More can outvote more wrong clocks, at one stream each."""
 
 MAX_CLOCKS = 256
-"""Clocks remembered. Stops a member that invents peers from filling our memory; more decides no better."""
+"""Maximum peer clocks remembered. Bounds memory if a member creates fake peers; more would not improve the result."""
 
 FIRST_RECHECK, LAST_RECHECK = 30.0, 3600.0
 """Seconds until an outvoted node asks its peers again: the interval doubles from the first value to the last."""
@@ -43,7 +43,7 @@ class NetworkTime:
         self._has_jumped = False
 
     def read(self, own: float, monotonic: float) -> float:
-        """Take readings of this machine's wall clock and monotonic clock, and return `unix_now`."""
+        """Record readings of this machine's wall clock and monotonic clock, and return `unix_now`."""
         is_steady = self._agrees(own - monotonic)
         self._own, self._monotonic = own, monotonic
         if not is_steady and self._heard:
@@ -69,7 +69,7 @@ class NetworkTime:
         return self._high - zero if zero - self._high > TOLERANCE else 0.0
 
     def heard(self, peer: PeerId, unix_ms: int, alive: Container[PeerId] | None = None) -> bool:
-        """Take the time of a peer's clock; return whether that changes the time of this node.
+        """Record the time of a peer's clock; return True if that changes this node's network time.
 
         If all peers that are `alive` agree with our clock, absent ones that were behind no longer count: they cannot
         report that their clocks were set.
@@ -101,9 +101,9 @@ class NetworkTime:
         return is_due
 
     def unheard(self, peers: Iterable[PeerId]) -> Iterator[PeerId]:
-        """Yield the peers to ask for the time: none while all clocks agree, else so many that MORE_CLOCKS are heard.
+        """Yield the peers to ask for the time: those with outdated readings, and more if the clocks disagree.
 
-        Otherwise the few that were heard might be the wrong ones. Outdated peers are asked in any case.
+        After a disagreement, MORE_CLOCKS are collected, because the few known so far might be the wrong ones.
         """
         wanted = 0 if all(map(self._agrees, self._heard.values())) else max(0, MORE_CLOCKS - len(self._heard))
         if not wanted and not self._outdated:
@@ -127,14 +127,14 @@ class NetworkTime:
 
     @property
     def warning(self) -> str | None:
-        """Say in a sentence that our own clock is wrong; None when it is not."""
+        """A warning that the local clock is wrong, or None if it is right."""
         offset = self.offset
         if not offset:
             return None
         side = "behind" if offset > 0 else "ahead of"
         return (
-            f"the clock of this machine is {_span(abs(offset))} {side} the network's, whose time this node goes by "
-            "now. Set the clock, for example with: timedatectl set-ntp true"
+            f"the clock of this machine is {_span(abs(offset))} {side} the network's, so this node uses network time "
+            "instead. Set the clock, for example with: timedatectl set-ntp true"
         )
 
 

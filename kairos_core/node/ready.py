@@ -1,8 +1,8 @@
 """The output of the pure node: what to persist, what to send and what to do.
 
-A driver takes one `Ready` after each input, and begins its parts in that order. Safety does not rest on the driver:
-whatever depends on a save is in a later `Ready`, which the node makes only after the driver has reported the save. So
-a save may be slow or fail, and the gossip goes on meanwhile.
+A driver fetches one `Ready` after each input, and starts its parts in that order. Safety does not depend on the driver:
+anything that requires a save is in a later `Ready`, which the node creates only after the driver has confirmed the
+save. So a save may be slow or fail while gossip continues.
 """
 
 from __future__ import annotations
@@ -38,26 +38,26 @@ class Ready:
 
     # 1. Persist.
     durable: DurableState | None = None
-    """Promises and votes to save with fsync; then call `Steering.saved` or `Steering.save_failed`."""
+    """Promises and votes to save with fsync; then call `Reconciler.saved` or `Reconciler.save_failed`."""
     orders: list[bytes] | None = None
-    """All of the operator's orders; call `Governance.saved` before the next input."""
+    """All signed orders, to save; call `SignedOrders.saved` before the next input."""
     roll: Mapping[str, Any] | None = None
-    """The machines to remember; call `Gate.roll_saved` if the save succeeds."""
+    """The known members, to save; call `Enrollment.roll_saved` if the save succeeds."""
     entries: dict[Place, bytes | None] = field(default_factory=dict)
-    """Changes of the ledger; None deletes. Nothing waits for them: peers give back what a crash loses."""
+    """Ledger changes to save; None deletes. Nothing waits for this save: peers restore what a crash loses."""
 
     # 2. Send.
     datagrams: list[tuple[bytes, Address]] = field(default_factory=list)
     hang_up_but: Collection[PeerId] | None = None
-    """Close the streams with all other peers."""
+    """If set, close all streams except those to these peers."""
     dials: tuple[Dial, ...] = ()
-    """Streams to open; call `Dialler.ended` for each."""
+    """Streams to open; call `Dialer.ended` for each."""
 
     # 3. Do.
     actions: Actions | None = None
-    """Orders for Kubernetes, and the time of the controller's next run. Their durable state is on disk."""
+    """The actions for Kubernetes, and the time of the controller's next run. Their durable state is already on disk."""
     changes: list[Entry] = field(default_factory=list)
-    """New entries, for those who watch the ledger."""
+    """New entries, for watchers of the ledger."""
     is_changed: bool = False
     """Wake the controller and the other readers of the ledger."""
     log: list[tuple[Level, str]] = field(default_factory=list)

@@ -34,13 +34,11 @@ from kairos_core.node.replica import Replica
 from kairos_core.node.sealed_secrets import SealedSecrets
 
 MERGE_CHANGES = 0.01
-"""Seconds that changes are gathered before a run of the controller, so that changes that come together cause one
-run."""
+"""Seconds for which changes are batched before the controller runs, so that a burst causes one run."""
 
 RESTS = 9
-"""The pause after a run of the controller, as a multiple of its duration: so the controller takes a tenth of a
-processor at most. Raising it saves time in large networks, whose ledgers take long to read and change often; lowering
-it lets their nodes act sooner."""
+"""The pause after a controller run, as a multiple of its duration, which limits the controller to a tenth of a CPU. A
+higher value saves CPU in large networks; a lower one lets their nodes react sooner."""
 
 SMALL_NETWORK, REPORT_PAUSE, MAX_REPORT_PAUSE = 10, 0.5, 60.0
 """A report that only describes progress follows the last one after a pause: REPORT_PAUSE seconds for each peer beyond
@@ -62,7 +60,7 @@ class Observation:
 
     attachment: Attachment | None = None
     lan: tuple[str, ...] = ()
-    address: str | None = None  # for people and tables
+    address: str | None = None  # the address to display
     network_error: str | None = None
     engine: EngineStatus | None = None  # None without an engine
     is_dismissed: bool = False
@@ -71,18 +69,18 @@ class Observation:
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """The inputs that the steering asks for when it needs them."""
+    """The inputs that the reconciler fetches on demand."""
 
     random: Random
-    """Seals secrets too: outside simulations it must be a SystemRandom."""
+    """Also used to encrypt secrets, so it must be a SystemRandom outside simulations."""
     marks: Callable[[], Mapping[str, Any]] = dict
     """Returns the fields of the `peers` entry that describe the machine: addresses, system, version."""
     mandate: Callable[[], OrderedState | None] = lambda: None
-    """Reads the operator's orders."""
+    """Returns the state set by signed orders; None without an operator key."""
 
 
 class Reconciler:
-    """The controller's state between its runs. One save is under way at most."""
+    """Runs the controller and holds its state between runs. At most one save is in progress."""
 
     def __init__(self, replica: Replica, spec: Spec, durable: DurableState, sources: Sources) -> None:
         self.spec, self.vault = spec, SealedSecrets(replica, sources.random.randbytes)
@@ -91,14 +89,14 @@ class Reconciler:
         self.report = Report()  # of this process: the ledger may still hold the last one's
         self.refusal: str | None = None  # why an entry for other nodes could not be written
         self._replica, self._sources = replica, sources
-        self._withheld: Callable[[], None] | None = None  # the effects of the state that is being saved
-        self._complaints: set[str] = set()
+        self._deferred: Callable[[], None] | None = None  # the effects of the state that is being saved
+        self._logged_errors: set[str] = set()
         self._reported_at = -inf
         self._views = ViewBuilder(spec.rules.network_id)
         replica.ledger.follow(self._views.note)
 
     def look(self) -> View:
-        """Read the ledger as it is now."""
+        """Return the current view of the cluster."""
         alive = self._replica.gossip.membership.alive_peers
         generation, decision = self.actions.local.durable.generation, self.actions.decision
         masters = frozenset(roles.masters(self.view, decision)) if decision else frozenset()
@@ -109,29 +107,29 @@ class Reconciler:
     # -- save before publish --------------------------------------------------------------------------------------
 
     def _after_save(self, durable: DurableState, effects: Callable[[], None]) -> None:
-        """Ask the driver to save a state, and withhold its effects. Each change of the durable state comes by here."""
-        if self._withheld is not None:
-            raise RuntimeError("a save is under way. Report its end first, by `saved` or `save_failed`")
-        self._replica.output.durable, self._withheld = durable, effects
+        """Ask the driver to save a state, and defer its effects. All durable changes go through here."""
+        if self._deferred is not None:
+            raise RuntimeError("a save is in progress. First call `saved` or `save_failed`")
+        self._replica.output.durable, self._deferred = durable, effects
 
     def saved(self) -> None:
-        """Let `Ready.durable` take effect, since it is on disk."""
-        effects, self._withheld = self._withheld, None
+        """Apply the deferred effects. Call this after `Ready.durable` was saved."""
+        effects, self._deferred = self._deferred, None
         assert effects is not None
         effects()
 
     def save_failed(self) -> None:
         """Discard `Ready.durable` with its effects. The driver steps again after SAVE_AGAIN seconds."""
-        self._withheld = None
+        self._deferred = None
 
     # -- inputs ---------------------------------------------------------------------------------------------------
 
     @property
     def may_step(self) -> bool:
-        """Whether `step` acts: not during a save, nor at the door, where it would found a cluster of its own."""
+        """False during a save, and while pending approval, when `step` would create a separate cluster."""
         durable = self.actions.local.durable
-        is_inside = self._replica.is_admitted or durable.ballots.decided or durable.leaving.value
-        return self._withheld is None and bool(is_inside)
+        is_enrolled = self._replica.is_admitted or durable.ballots.decided or durable.leaving.value
+        return self._deferred is None and bool(is_enrolled)
 
     def step(self, seen: Observation) -> None:
         """Run the controller once."""
@@ -176,21 +174,21 @@ class Reconciler:
         self._after_save(durable, join)
 
     def leave(self, how: Leaving) -> None:
-        """Let this machine leave the network for good."""
+        """Make this machine leave the network permanently."""
         durable = replace(self.actions.local.durable, leaving=how)
         self._after_save(durable, lambda: self._keep(durable))
 
     def ask_for_generation(self, generation: int) -> None:
-        """Ask all nodes to give up this node's cluster and decide anew. Raises ValueError, OverflowError."""
+        """Ask all nodes to abandon this node's cluster and hold a new election. Raises ValueError, OverflowError."""
         decision = self.actions.decision
         value = [generation.to_bytes(GENERATION_BYTES), {"gives_up": decision.cluster_id if decision else ""}]
         self._replica.publish(GENERATIONS, f"{self.spec.rules.network_id}/{self._replica.me}", value)
 
     def bid_farewell(self, who: NodeRemoval, farewell: RemovalStatus) -> None:
-        """Publish the outcome of an expulsion for the node that leaves."""
+        """Publish the removal status (`farewell`) of the leaving node `who`."""
         key = f"{who.cluster_id}/{who.peer}/{self._replica.me}"
         farewell = with_secrets_of(farewell, self.look().farewells.get((who.cluster_id, who.peer, self._replica.me)))
-        self._say(FAREWELLS, key, farewell.content)
+        self._write_entry(FAREWELLS, key, farewell.content)
         self._replica.output.is_changed = True
 
     def introduce(self) -> None:
@@ -229,7 +227,7 @@ class Reconciler:
 
     def _publish(self, actions: Actions, tokens: JoinTokens) -> None:
         for publication in actions.publish:
-            self._say(publication.bucket, publication.key, publication.value)
+            self._write_entry(publication.bucket, publication.key, publication.value)
         decision, engine = actions.decision, actions.local.engine
         masters = roles.masters(self.view, decision) if decision and actions.share else set()
         for name, recipients in actions.share.items():
@@ -238,19 +236,19 @@ class Reconciler:
                 try:
                     self.vault.share(decision.cluster_id, name, plaintext, recipients, self.view)
                 except ValueError as error:
-                    self._complain(error)
+                    self._log_once(error)
 
-    def _say(self, bucket: str, key: str, value: Any) -> None:
+    def _write_entry(self, bucket: str, key: str, value: Any) -> None:
         try:
             self._replica.publish(bucket, key, value)
         except ValueError as error:
-            self._complain(error)
+            self._log_once(error)
 
-    def _complain(self, error: ValueError) -> None:
-        """Log a refusal by the ledger once, since each run would repeat it. The status shows it meanwhile."""
+    def _log_once(self, error: ValueError) -> None:
+        """Log a rejected ledger write only once, because each run repeats it. The status shows it meanwhile."""
         self.refusal = str(error)
-        if str(error) not in self._complaints:
-            self._complaints.add(str(error))
+        if str(error) not in self._logged_errors:
+            self._logged_errors.add(str(error))
             self._replica.log(Level.ERROR, str(error))
 
     def _report(self, actions: Actions, seen: Observation) -> float:
@@ -258,17 +256,17 @@ class Reconciler:
 
         Returns when to run again for a report that has to wait.
         """
-        said, phase = (seen.network_error or actions.message)[:MAX_OWN], actions.phase
+        message, phase = (seen.network_error or actions.message)[:MAX_OWN], actions.phase
         content = {
             "role": actions.role.value if actions.role else "",
             "engine": actions.local.engine.state.value if seen.engine else "",
             "phase": phase,
             "address": seen.address or "",
         }
-        before, self.report = self.report, Report(**content, message=said)
-        if (before.phase, shortened(before.message)) != (phase, shortened(said)):
-            self._replica.log(Level.INFO, said if said.startswith(phase) else f"{phase}: {said}")
-        content["message"] = shortened(said)
+        before, self.report = self.report, Report(**content, message=message)
+        if (before.phase, shortened(before.message)) != (phase, shortened(message)):
+            self._replica.log(Level.INFO, message if message.startswith(phase) else f"{phase}: {message}")
+        content["message"] = shortened(message)
         current = self._replica.get(REPORTS, str(self._replica.me))
         if current is not None and current.content == content:
             return inf
@@ -277,12 +275,12 @@ class Reconciler:
         if self._replica.now < due and current is not None and _essentials(current.content) == _essentials(content):
             return due
         self._reported_at = self._replica.now
-        self._say(REPORTS, str(self._replica.me), content)
+        self._write_entry(REPORTS, str(self._replica.me), content)
         return inf
 
 
 def _essentials(report: Any) -> tuple[object, ...]:
-    """Return the parts of a report that never wait: whether the node is ready or has failed, and a master's role."""
+    """Return the parts of a report that are never delayed: whether the node is ready or failed, and a master's role."""
     if not isinstance(report, dict):
         return ()
     role, engine = report.get("role"), report.get("engine")

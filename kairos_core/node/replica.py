@@ -27,38 +27,38 @@ HOUSEKEEPING = 60.0
 """Seconds between two searches for entries whose leases end or are due for renewal; leases last a day."""
 
 INTRODUCTION = 3.0
-"""Seconds that a lease or a newcomer waits for the first peer. Raising it avoids a conflict with leases not yet known;
-lowering it lets a lone machine start sooner."""
+"""Seconds that a lease request or a newly approved node waits for the first sync. A higher value avoids conflicts with
+unknown leases; a lower one lets a single machine start sooner."""
 
 
 class Replica:
     """The ledger and the gossip of one node. Its driver calls `tick` before each input, and `ready` after it."""
 
     def __init__(self, gossip: Gossip, clock: NetworkTime, *, carries: bool = False) -> None:
-        """A node that will stay `carries` the entries of absent authors."""
+        """`carries`: republish the entries of offline authors. Set it for long-running nodes."""
         self.gossip, self.ledger, self.me = gossip, gossip.ledger, gossip.identity.peer_id
         self.clock, self.now, self.unix_now = clock, 0.0, 0.0
         self.screen, self.dialler = PeerFilter(self.me), Dialer(gossip)
         self._index = BucketIndex(self.ledger)
         self.carrier = Republisher(self.ledger, self.me) if carries else None
-        self.is_introduced = False  # whether the ledger was compared with a peer's
-        self.is_admitted = True  # False while this machine waits at the door
+        self.is_introduced = False  # True once the ledger was synced with a peer's
+        self.is_admitted = True  # False while this machine is pending approval
         self.output = Ready()
         """The next `Ready`, to which all parts of the node add."""
-        self._late: dict[Place, bytes] = {}  # saved entries that are past their lease by our clock
-        self._said: dict[Place, Any] = {}  # own values that this node has published; see `republish`
-        self._written: set[Place] = set()  # the `lww` places that were written here since the start
+        self._late: dict[Place, bytes] = {}  # saved entries that have expired according to our clock
+        self._published: dict[Place, Any] = {}  # own values that this node has published; see `republish`
+        self._written: set[Place] = set()  # the `lww` keys that were written here since the start
 
     def tick(self, now: float, unix_now: float) -> None:
         """Set the time of the next input, for all parts of the node; `unix_now` comes from `NetworkTime.read`."""
         self.now, self.unix_now = now, unix_now
         if self.clock.take_jump():
-            self._ask_the_time()
+            self._query_clocks()
 
     # -- output ---------------------------------------------------------------------------------------------------
 
     def ready(self) -> Ready:
-        """Hand out the work that has come up since the last call."""
+        """Return the work that has accumulated since the last call."""
         while (event := self.gossip.next_event()) is not None:
             self._handle(event)
         ready, self.output = self.output, Ready()
@@ -78,9 +78,9 @@ class Replica:
         if isinstance(event, Change):
             self._note(event.entry)
         else:
-            news = "is here" if isinstance(event, PeerAlive) else "no longer answers"
-            self.log(Level.INFO, f"{event.peer.short} {news}")
-            self._ask_the_time()
+            text = "is here" if isinstance(event, PeerAlive) else "no longer answers"
+            self.log(Level.INFO, f"{event.peer.short} {text}")
+            self._query_clocks()
 
     def _note(self, entry: Entry) -> None:
         self.output.entries[entry.bucket, entry.key] = entry.raw
@@ -91,12 +91,12 @@ class Replica:
     # -- reading and writing ------------------------------------------------------------------------------------
 
     def entries(self, bucket: str | None = None) -> Iterable[Entry]:
-        """Yield the entries that readers see now: all, or those of one bucket."""
+        """Yield the visible entries: all, or those of one bucket."""
         found = self.ledger.read(self.unix_now) if bucket is None else self._index.read(bucket, self.unix_now)
         return self.screen.entries(found)
 
     def get(self, bucket: str, key: str) -> Entry | None:
-        """Return the entry that readers see under a key."""
+        """Return the visible entry for a key."""
         entry = self.ledger.get(bucket, key, self.unix_now)
         return None if entry is None or self.screen.is_revoked_value(entry) else entry
 
@@ -107,7 +107,7 @@ class Replica:
         """
         packed = b"" if value is None else pack(value)
         if policy_of(bucket) is Policy.OWN and bucket != LEASES:  # a lease changes when it is renewed
-            self._said[bucket, key] = value
+            self._published[bucket, key] = value
         current = self.ledger.get(bucket, key, self.unix_now)
         is_hidden = current is not None and self.screen.is_revoked_value(current)
         if (current.value if current else b"") == packed and not is_hidden:
@@ -118,19 +118,19 @@ class Replica:
         return True
 
     def publish_or_log(self, bucket: str, key: str, value: Any) -> None:
-        """Publish an entry for which no caller waits, and log a refusal by the ledger."""
+        """Publish an entry, and log the error instead of raising it if the ledger rejects the entry."""
         try:
             self.publish(bucket, key, value)
         except ValueError as error:
             self.log(Level.ERROR, str(error))
 
     def republish(self) -> None:
-        """Publish this node's own entries again where another machine with its identity has changed them."""
-        for (bucket, key), value in list(self._said.items()):
+        """Publish this node's own entries again if a clone has overwritten them."""
+        for (bucket, key), value in list(self._published.items()):
             self.publish_or_log(bucket, key, value)
 
     def retire(self) -> None:
-        """Delete this node's own entries; those that it has set for all (roles, values, orders) stay."""
+        """Delete this node's own entries. Shared entries that it has set (roles, values, orders) stay."""
         mine: list[Entry] = [
             entry
             for entry in self.entries()
@@ -142,37 +142,37 @@ class Replica:
     # -- bytes from and to peers --------------------------------------------------------------------------------
 
     def receive_datagram(self, data: bytes, source: Address) -> None:
-        """Take a datagram from the transport."""
+        """Handle a datagram from the transport."""
         self.gossip.receive_datagram(data, source, self.now, self.unix_now)
 
     def take_entries(self, raws: Iterable[bytes], sender: PeerId) -> None:
-        """Take entries that came over a stream."""
+        """Merge entries that arrived over a stream."""
         self.gossip.take_entries(raws, self.now, self.unix_now, sender=sender)
 
     def hail(self, address: Address) -> None:
-        """Introduce this node by a datagram to the node at an address."""
+        """Send a hello datagram to an address."""
         self.gossip.hail(address, self.unix_now)
 
     def found(self, address: Address) -> None:
-        """Hail and dial an address that a discovery found, where the dialler needs it."""
+        """Send a hello to a discovered address and dial it, if the dialer needs it."""
         if self.dialler.found(address, self.now):
             self.hail(address)
 
     def greeted(self, peer: PeerId, unix_ms: int, address: Address | None) -> None:
-        """Count a peer that has greeted as alive; if its clock changes network time, renew entries written before."""
+        """Handle a peer's HELLO: mark it alive and, if its clock changes network time, renew earlier entries."""
         before, self.dialler.has_greeted = self.clock.offset, True
-        is_news = self.clock.heard(peer, unix_ms, self.gossip.membership.alive_peers)
+        has_time_changed = self.clock.heard(peer, unix_ms, self.gossip.membership.alive_peers)
         self.unix_now = self.clock.unix_now
-        if is_news:
+        if has_time_changed:
             self.log(Level.WARNING, self.clock.warning or "the clock of this machine agrees with the network's again")
             self.restore(list(self._late.values()))
             self._renew(lag=max(0.0, self.clock.offset - before))
             self.output.is_changed = True
-        self._ask_the_time()
+        self._query_clocks()
         self.gossip.met(peer, address, self.now)
 
-    def _ask_the_time(self) -> None:
-        """Open sessions to living peers until enough clocks are known, where some of them disagree."""
+    def _query_clocks(self) -> None:
+        """Open sessions to live peers whose clock readings are needed; see `NetworkTime.unheard`."""
         members = self.gossip.membership.members
         for peer in self.clock.unheard(member.peer for member in self.gossip.membership.alive()):
             address = members[peer].address
@@ -180,26 +180,26 @@ class Replica:
                 self.dialler.reconcile(address)
 
     def synced(self, peer: PeerId) -> None:
-        """End the reconciliation with a peer: both ledgers hold the same entries now."""
+        """Record a finished sync with a peer: both ledgers now hold the same entries."""
         self.is_introduced = True
-        self.output.is_changed |= not self.is_admitted  # the gate waits for this
+        self.output.is_changed |= not self.is_admitted  # enrollment waits for this
         self.gossip.synced(peer, self.now)
 
     # -- disk and time --------------------------------------------------------------------------------------------
 
     def restore(self, raws: list[bytes]) -> int:
-        """Take saved entries, and return how many are damaged.
+        """Load saved entries, and return how many are corrupted.
 
-        Our clock may be wrong: entries past their lease by it are kept until network time is known.
+        The local clock may be wrong, so entries that appear expired are kept until network time is known.
         """
         before = len(self.ledger)
-        harmed = self.gossip.restore(raws, self.now, self.unix_now)
+        corrupted = self.gossip.restore(raws, self.now, self.unix_now)
         self._late = {}
         if len(self.ledger) - before < len(raws):
-            self._late = dict(self._past_their_lease(raws))
-        return harmed
+            self._late = dict(self._expired(raws))
+        return corrupted
 
-    def _past_their_lease(self, raws: list[bytes]) -> Iterator[tuple[Place, bytes]]:
+    def _expired(self, raws: list[bytes]) -> Iterator[tuple[Place, bytes]]:
         for raw in raws:
             with suppress(ProtocolError):  # counted by the ledger
                 entry = decode_entry(raw, self.ledger.network)
@@ -219,22 +219,22 @@ class Replica:
         self.gossip.handle_timer(self.now, self.unix_now)
 
     def keep_house(self) -> None:
-        """Forget expired entries, carry those of absent authors and renew ours. Due every HOUSEKEEPING seconds."""
+        """Remove expired entries, republish offline authors' and renew ours. Call every HOUSEKEEPING seconds."""
         over = self.gossip.expire(self.unix_now)
         self.output.entries.update(dict.fromkeys([*((entry.bucket, entry.key) for entry in over), *self._late]))
         self.output.is_changed |= bool(over)
         self._late = {}
-        self._carry()
+        self._republish_offline()
         self._renew()
         if self.clock.recheck():
-            self._ask_the_time()
+            self._query_clocks()
 
-    def _carry(self) -> None:
-        """Publish the originals of absent authors that this node is to carry, and delete those without need."""
+    def _republish_offline(self) -> None:
+        """Publish this node's share of offline authors' entries, and delete those that are no longer needed."""
         if self.carrier is None:
             return
-        living = [member.tag for member in self.gossip.membership.alive()]
-        for key, value in self.carrier.plan(living, self.unix_now).items():
+        live = [member.tag for member in self.gossip.membership.alive()]
+        for key, value in self.carrier.plan(live, self.unix_now).items():
             self.publish_or_log(CARRIED, key, value)
 
     def _renew(self, lag: float = 0.0) -> None:
@@ -249,7 +249,7 @@ class Replica:
 
 
 def _left_behind(entry: Entry) -> Mapping[str, Any] | None:
-    """Return the part of a retiring node's entry that must stay: the VPN peers that it has released for good."""
+    """Return the part of a leaving node's entry that must stay: the VPN peers that it has removed permanently."""
     content = entry.content
     gone = content.get("dismissed") if entry.bucket == VPN_PEERS and isinstance(content, dict) else None
     return {"peers": {}, "dismissed": gone} if gone else None

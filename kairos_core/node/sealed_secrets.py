@@ -1,4 +1,4 @@
-"""Secrets in the ledger, sealed to the peers that need them."""
+"""Secrets in the ledger, encrypted for the peers that need them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kairos_core.model import PeerId
 
 
 class Shelf(Protocol):
-    """The part of the replica that the vault uses."""
+    """The part of the replica that `SealedSecrets` uses."""
 
     gossip: Gossip
     ledger: Ledger
@@ -35,7 +35,7 @@ class SealedSecrets:
 
     def __init__(self, shelf: Shelf, random: Callable[[int], bytes]) -> None:
         """`random` gives cryptographically random bytes."""
-        self._shelf, self._random = shelf, random
+        self._replica, self._random = shelf, random
         self._key = shelf.gossip.identity.exchange_key("seal")
         self._public_key = self._key.public_key().public_bytes_raw()
         self._names: dict[PeerId, str] = {}
@@ -48,57 +48,57 @@ class SealedSecrets:
         return self._public_key
 
     def share(self, cluster_id: str, name: str, plaintext: str, recipients: Iterable[PeerId], view: View) -> None:
-        """Publish a secret, sealed to these peers and to this node, unless the ledger has it already.
+        """Publish a secret, encrypted for these peers and this node, unless the ledger already has it.
 
-        An empty secret replaces one that is no longer valid; where there was none, nothing is written.
+        An empty secret withdraws an earlier one; if there was none, nothing is written.
         """
-        place = f"{cluster_id}/{name}/{self._shelf.me}"
+        place = f"{cluster_id}/{name}/{self._replica.me}"
         to = {self._name(peer): view.nodes[peer].seal_key for peer in recipients if peer in view.nodes}
         to[self._me] = self.public_key
-        current = self._shelf.get(SECRETS, place)
+        current = self._replica.get(SECRETS, place)
         if current is None and not plaintext:
             return
-        if current is not None and self._named_in(current) == set(to) and self._open(current) == plaintext:
+        if current is not None and self._recipients_of(current) == set(to) and self._open(current) == plaintext:
             return
         sealed = seal_to(to, plaintext.encode(), self._context(place), self._random(64))
-        self._shelf.publish(SECRETS, place, sealed)
+        self._replica.publish(SECRETS, place, sealed)
 
     def open(self, cluster_id: str, name: str, authors: Iterable[PeerId]) -> str | None:
-        """Return the secret that the first of these authors has sealed to us, else that of the next; None for none."""
+        """Return the secret of the first of these authors that has encrypted one for this node, or None."""
         for author in authors:
-            entry = self._shelf.get(SECRETS, f"{cluster_id}/{name}/{author}")
+            entry = self._replica.get(SECRETS, f"{cluster_id}/{name}/{author}")
             plaintext = self._open(entry) if entry else None
             if plaintext is not None:
                 return plaintext
         return None
 
     def _open(self, entry: Entry) -> str | None:
-        """Open an entry, and cache its text: each run of the controller needs it, and key exchange is slow."""
+        """Decrypt an entry and cache the result: each controller run needs it, and key exchange is slow."""
         opened_id, plaintext = self._opened.get(entry.key, (b"", None))
         if opened_id != entry.id:
-            plaintext = self._open_anew(entry)
+            plaintext = self._decrypt(entry)
             self._opened[entry.key] = (entry.id, plaintext)
         return plaintext
 
-    def _open_anew(self, entry: Entry) -> str | None:
+    def _decrypt(self, entry: Entry) -> str | None:
         if not isinstance(entry.content, Mapping):
             return None
         try:
             plaintext = open_sealed(self._me, self._key, entry.content, self._context(entry.key))
             return plaintext.decode() if plaintext is not None else None
         except (ProtocolError, UnicodeDecodeError):
-            self._shelf.gossip.drops["unseal"] += 1
+            self._replica.gossip.drops["unseal"] += 1
             return None
 
-    def _named_in(self, entry: Entry) -> set[str]:
+    def _recipients_of(self, entry: Entry) -> set[str]:
         to = entry.content.get("to") if isinstance(entry.content, Mapping) else None
         return set(to) if isinstance(to, Mapping) else set()
 
     def _name(self, peer: PeerId) -> str:
         name = self._names.get(peer)
         if name is None:
-            name = self._names[peer] = tag_of(peer, self._shelf.ledger.network).hex()
+            name = self._names[peer] = tag_of(peer, self._replica.ledger.network).hex()
         return name
 
     def _context(self, place: str) -> bytes:
-        return self._shelf.ledger.network + place.encode()
+        return self._replica.ledger.network + place.encode()

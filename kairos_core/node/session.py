@@ -1,4 +1,4 @@
-"""One end of a session: the greeting, and the reconciliation that brings both ledgers to their union."""
+"""One end of a sync session: the hello, then the exchange that makes both ledgers equal to their union."""
 
 from __future__ import annotations
 
@@ -13,71 +13,71 @@ from kairos_core.node.dialer import WHOLE, SyncRequest
 from kairos_core.node.replica import Replica
 
 OFFERED_UNASKED = 512
-"""Entries up to which each new session compares the whole ledgers: 4 kB of ids, less than waiting costs. With more,
-the first session does, and digests tell whether another is needed."""
+"""Up to this many entries, every new session does a full sync: 4 kB of IDs is cheaper than waiting. With more entries
+only the first session does, and digests show whether another is needed."""
 
 TAKEN_AT_ONCE = 32
-"""Entries taken in one turn of the event loop, each with a signature to verify: 5 ms. Raising it lets a large
-reconciliation delay the answers to probes."""
+"""Entries verified per event loop iteration: 5 ms. A higher value lets a large sync delay the answers to probes."""
 
 
 class SyncSession:
-    """Takes the messages of one authenticated peer, and yields ours. A ProtocolError ends the session."""
+    """Handles the messages of one authenticated peer, and yields the responses. A ProtocolError ends the session."""
 
     def __init__(self, replica: Replica, peer: PeerId) -> None:
         self.is_over = False
         self._replica, self._peer = replica, peer
         self._asked: set[type[Message]] = set()
-        self._has_errand = False
+        self._has_request = False
 
     def hello(self, port: int) -> Hello:
-        """Return the first message of either end. Raises ProtocolError for a peer that gets no stream."""
-        self._check_shunned()
+        """Return the first message of either end. Raises ProtocolError for a revoked or blocklisted peer."""
+        self._check_not_blocked()
         return Hello(port, self._replica.clock.own_ms())
 
     def receive_hello(self, message: Message, locate: Callable[[int], Address | None]) -> None:
-        """Take the peer's first message; `locate` turns its port into its address. Raises ProtocolError."""
+        """Handle the peer's first message; `locate` turns its port into its address. Raises ProtocolError."""
         if not isinstance(message, Hello):
             raise ProtocolError(Drop.BAD_HELLO)
         self._replica.greeted(self._peer, message.unix_ms, locate(message.port))
 
     def choose(self, errand: SyncRequest | None) -> SyncRequest | None:
-        """Return the errand of a caller that has dialled with this one; None where the greeting is all."""
+        """Return the sync request to run, given that of the dial (`errand`); None if the hello is enough."""
         if errand is None and (len(self._replica.ledger) <= OFFERED_UNASKED or not self._replica.is_introduced):
             return WHOLE
         return errand
 
     def begin(self, errand: SyncRequest | None) -> Iterator[Message]:
-        """Yield the caller's messages after the greeting, for the chosen errand."""
+        """Yield the caller's messages after the hello, for the sync request that `choose` returned."""
         if errand is None:
             self.is_over = True
             yield Done()
         elif errand == WHOLE:
             yield stream_sync.offer(self._replica.ledger)
         else:
-            self._has_errand = True
+            self._has_request = True
             yield from stream_sync.settle(self._replica.ledger, errand.give, errand.want)
 
     def receive(self, message: Message) -> Iterator[Message | None]:
-        """Yield the answers to a message, and None where other work should have a turn. Raises ProtocolError."""
+        """Yield the responses to a message, and None where the caller should yield to other tasks. Raises
+        ProtocolError."""
         replica = self._replica
         replica.gossip.heard(self._peer, replica.now)
         if isinstance(message, Entries):
             for at in range(0, len(message.entries), TAKEN_AT_ONCE):
                 replica.take_entries(message.entries[at : at + TAKEN_AT_ONCE], self._peer)
-                self._check_shunned()
+                self._check_not_blocked()
                 yield None
         elif type(message) in self._asked:  # each is answered with up to the whole ledger
             raise ProtocolError(Drop.MALFORMED, "a second offer or want")
         else:
             self._asked.add(type(message))
-        said: Message | None = None
-        for said in stream_sync.answer(replica.ledger, message):
-            yield said
-        self.is_over = isinstance(message, Done) or isinstance(said, Done)
-        if self.is_over and (self._has_errand or self._asked - {Done}):  # a session may be for the greeting alone
+        response: Message | None = None
+        for response in stream_sync.answer(replica.ledger, message):
+            yield response
+        self.is_over = isinstance(message, Done) or isinstance(response, Done)
+        if self.is_over and (self._has_request or self._asked - {Done}):  # a session may consist of the hello only
             replica.synced(self._peer)
 
-    def _check_shunned(self) -> None:
+    def _check_not_blocked(self) -> None:
         if self._replica.gossip.is_shunned(self._peer, self._replica.now):
             raise ProtocolError(Drop.SHUNNED, "stream")

@@ -1,4 +1,4 @@
-"""Keeps the operator's orders in the ledger and on the disk, and lets the node obey them after the save."""
+"""Keeps signed orders in the ledger and on disk, and applies them after they are saved."""
 
 from __future__ import annotations
 
@@ -14,74 +14,74 @@ from kairos_core.trust.order_publisher import OrderPublisher
 from kairos_core.trust.signed_orders import REVOKE, OrderBook
 
 REST = 0.2
-"""Seconds between two looks at the orders. Stops a member that changes its copies all the time from keeping us busy;
-raising it delays an order that follows another."""
+"""Minimum seconds between two checks of the orders. Limits the work caused by a member that keeps changing its copies;
+a higher value delays an order that follows another."""
 
 
 class SignedOrders:
-    """The orders that one node knows."""
+    """Stores, publishes and applies the signed orders of one node."""
 
     def __init__(self, replica: Replica, book: OrderBook, obey: Callable[[], None]) -> None:
         """`book` holds the saved orders. `obey` is called once after each change of it."""
-        self.book, self._replica, self._obey = book, replica, obey
-        self._saved = self._obeyed = book.version
-        self._rests_until, self._is_due = -inf, True
-        self._carrier = OrderPublisher(replica.ledger, book, replica.me)
+        self.book, self._replica, self._apply = book, replica, obey
+        self._saved = self._applied = book.version
+        self._paused_until, self._is_due = -inf, True
+        self._publisher = OrderPublisher(replica.ledger, book, replica.me)
         replica.ledger.follow(self._note)
         self._ban()
 
     def take(self, raws: Iterable[bytes]) -> None:
-        """Take orders from any source. The first false one is counted and ends the reading: each costs a signature."""
+        """Verify and store untrusted orders. Stop at the first invalid one, to bound signature checks."""
         try:
             for raw in raws:
                 self.book.take(raw)
         except ProtocolError:
             self._replica.ledger.drops[Drop.BAD_ORDER] += 1
         self._save()
-        self._look_soon()
+        self._schedule_check()
 
     def give(self, raws: Sequence[bytes]) -> None:
-        """Take all of the operator's orders or none; publish and save them. Raises ControlError."""
+        """Accept the administrator's orders, all or none; publish and save them. Raises ControlError."""
         try:
             for raw in raws:
                 self.book.check(raw)
         except ProtocolError:
             raise ControlError(
                 f"an order is damaged, or not signed for this network by its operator's key {self.book.operator}, so "
-                "none was taken. See which key you have: kairos operator show"
+                "none was accepted. See which key you have: kairos operator show"
             ) from None
         for raw in raws:
-            self._carrier.give(raw)
-        self._carry()  # first: an order may change the network's secret, and the others do not have the new one yet
+            self._publisher.give(raw)
+        self._publish()  # first: an order may change the network's secret, and peers do not have the new one yet
         self._save()
-        self._look_soon()
+        self._schedule_check()
 
     def saved(self, *, is_on_disk: bool) -> None:
-        """Obey `Ready.orders` after their save. Orders hold even where the disk is full; the save is tried again."""
+        """Apply `Ready.orders` after the attempt to save them. They apply even if it failed; the save is retried."""
         if is_on_disk:
             self._saved = self.book.version
-        if self._obeyed != self.book.version:
-            self._obeyed = self.book.version
+        if self._applied != self.book.version:
+            self._applied = self.book.version
             self._ban()
-            self._obey()
+            self._apply()
 
     def next_timer(self) -> float:
         """Return when `handle_timer` is due."""
         if self._is_due:
-            return self._rests_until
-        return max(self._rests_until, min(self._rests_until + HOUSEKEEPING, self._carrier.next_plan))
+            return self._paused_until
+        return max(self._paused_until, min(self._paused_until + HOUSEKEEPING, self._publisher.next_plan))
 
     def handle_timer(self) -> None:
-        """Publish the orders that the ledger lacks, and save those that came by the ledger."""
-        self._rests_until, self._is_due = self._replica.now + REST, False
-        self._carry()
+        """Publish the orders that the ledger lacks, and save those received through the ledger."""
+        self._paused_until, self._is_due = self._replica.now + REST, False
+        self._publish()
         self._save()
 
     def _save(self) -> None:
         if self._saved != self.book.version:
             self._replica.output.orders = [order.raw for order in self.book]
 
-    def _look_soon(self) -> None:
+    def _schedule_check(self) -> None:
         self._is_due = self._replica.output.is_changed = True
 
     def _ban(self) -> None:
@@ -91,9 +91,9 @@ class SignedOrders:
 
     def _note(self, entry: Entry, *, stands: bool) -> None:
         if entry.bucket == ORDERS:
-            self._look_soon()
+            self._schedule_check()
 
-    def _carry(self) -> None:
-        living = len(self._replica.gossip.membership.alive_peers)
-        for key, value in self._carrier.plan(living, self._replica.now, self._replica.unix_now).items():
+    def _publish(self) -> None:
+        live = len(self._replica.gossip.membership.alive_peers)
+        for key, value in self._publisher.plan(live, self._replica.now, self._replica.unix_now).items():
             self._replica.publish_or_log(ORDERS, key, value)

@@ -1,4 +1,4 @@
-"""Carries out the orders of an operator: a new generation, joining the other of two clusters, or leaving."""
+"""Handles an administrator's unsigned requests: start a new generation, join another cluster, or leave."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ NEEDS_ORDER = "needs a signed order in this network. Run this where the operator
 
 
 async def order_generation(driver: GossipDriver, reconciler: ReconcilerDriver, *, force: bool) -> int:
-    """Ask all nodes to give up the cluster and decide anew; return the generation. Raises ControlError, StoreError."""
+    """Ask all nodes to abandon the cluster and elect a new one; return the generation.
+
+    Raises ControlError, StoreError.
+    """
     view, decision = reconciler.look(), reconciler.actions.decision
     if view.mandate is not None:
         raise ControlError(f"a new generation {NEEDS_ORDER} kairos cluster new-generation")
@@ -24,7 +27,7 @@ async def order_generation(driver: GossipDriver, reconciler: ReconcilerDriver, *
         check_is_lost(view, decision)
     elif decision is not None and ready_masters(view, decision) and driver.me not in roles.masters(view, decision):
         raise ControlError(
-            f"the cluster {decision.cluster_id} lives, and only its masters may give it up. Run the command on a master"
+            f"the cluster {decision.cluster_id} is running, and only its masters may give it up. Run this on a master"
         )
     generation = view.generation + 1
     try:
@@ -33,15 +36,17 @@ async def order_generation(driver: GossipDriver, reconciler: ReconcilerDriver, *
         driver.flush()
         await driver.saved()
     except (ValueError, OverflowError) as error:
-        raise ControlError(f"generation {generation} cannot be asked for: {error}") from error
+        raise ControlError(f"generation {generation} cannot be requested: {error}") from error
     except StoreError as error:
-        raise StoreError(f"generation {generation} is asked for, but not saved on this machine yet: {error}") from error
+        raise StoreError(
+            f"generation {generation} was requested, but is not saved on this machine yet: {error}"
+        ) from error
     driver.wake()
     return generation
 
 
 def check_is_lost(view: View, decision: Decision | None) -> None:
-    """Refuse to give up a cluster that lives. Raises ControlError."""
+    """Raise ControlError unless a cluster was elected and has no ready master."""
     if decision is None:
         raise ControlError(
             f"generation {view.generation} has decided nothing yet, so there is no cluster to give up. See what it "
@@ -51,7 +56,7 @@ def check_is_lost(view: View, decision: Decision | None) -> None:
     if ready:
         names = ", ".join(view.nodes[peer].name or peer.short for peer in ready if peer in view.nodes)
         raise ControlError(
-            f"the cluster {decision.cluster_id} lives: {names} serves it. A new generation would give up all that runs "
+            f"the cluster {decision.cluster_id} is running on {names}. A new generation would abandon everything "
             "in it. If that is what you want, use --force" + ("" if view.mandate else " on a master")
         )
 
@@ -63,16 +68,16 @@ def ready_masters(view: View, decision: Decision) -> list[PeerId]:
 
 
 async def order_leave(reconciler: ReconcilerDriver, *, at_once: bool) -> None:
-    """Let this machine leave the cluster and the network for good. Raises ControlError."""
+    """Make this machine leave the cluster and the network permanently. Raises ControlError."""
     if reconciler.spec.kind != "node":
-        raise ControlError("an operator's bridge leaves by ending. Run the command on the node that should leave")
+        raise ControlError("a bridge leaves when you stop it. Run the command on the node that should leave")
     if not at_once:
         _check_can_leave(reconciler)
     await reconciler.leave(Leaving.AT_ONCE if at_once else Leaving.ORDERLY)
 
 
 def _check_can_leave(reconciler: ReconcilerDriver) -> None:
-    """Refuse to end the cluster by taking its only master away. Raises ControlError."""
+    """Raise ControlError if this node is the cluster's only ready master."""
     view, decision, durable = reconciler.look(), reconciler.actions.decision, reconciler.actions.local.durable
     if decision is None or durable.served != decision.cluster_id or set(ready_masters(view, decision)) - {view.me}:
         return
@@ -85,23 +90,23 @@ def _check_can_leave(reconciler: ReconcilerDriver) -> None:
 
 
 async def order_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> None:
-    """Let this node give up the cluster it has, and join this one. Raises ControlError."""
+    """Make this node abandon its current cluster and join `cluster_id`. Raises ControlError."""
     view, ours = reconciler.look(), reconciler.actions.decision
     known = {each.cluster_id: each for each in (*view.claims.values(), ours, view.confirmed) if each}
     if cluster_id not in known:
         names = ", ".join(sorted(known)) or "none"
         raise ControlError(f"no cluster of this network is called {cluster_id!r}; known: {names}. See: kairos doctor")
     if reconciler.spec.kind != "node":
-        raise ControlError("an operator's bridge belongs to no cluster. Run the command on the node that should join")
+        raise ControlError("a bridge belongs to no cluster. Run the command on the node that should join")
     if cluster_id == (ours.cluster_id if ours else "") and reconciler.actions.phase != "waiting":
-        raise ControlError(f"this node is of cluster {cluster_id} already. See: kairos status")
+        raise ControlError(f"this node is already in cluster {cluster_id}. See: kairos status")
     rival = stronger(view, known[cluster_id], has_begun=False)
     if rival is not None and view.confirmed:
         raise ControlError(f"the operator has confirmed {rival.cluster_id}. To choose another: {CONFIRM}")
     if rival is not None:
         node = view.nodes.get(rival.init)
         raise ControlError(
-            f"cluster {cluster_id} is fenced off by {rival.cluster_id}. To keep it all the same, run this command "
-            f"first on the first master of that one, {node.name if node else rival.init.short}"
+            f"cluster {cluster_id} is fenced off by {rival.cluster_id}. To keep it anyway, run this command "
+            f"first on the other cluster's first master, {node.name if node else rival.init.short}"
         )
     await reconciler.adopt(known[cluster_id])

@@ -43,7 +43,7 @@ class LocalPort:
     """The listener of one cluster's load balancer. `error` says why kubeconfigs cannot use it; "" if they can.
 
     An agent and a bridge of the same cluster may run on one machine, and then either may serve the port. An abstract
-    socket with the cluster's name tells that case from a port that an unrelated program has taken.
+    socket named after the cluster distinguishes that case from an unrelated process that uses the port.
     """
 
     def __init__(self, cluster_id: str) -> None:
@@ -65,7 +65,7 @@ class LocalPort:
         except OSError as failure:
             error = (
                 f"the API load balancer cannot listen on {self.address} ({str(failure.strerror).partition(' (')[0]}), "
-                "so kubeconfigs from this machine name a single master. Stop the program that uses the port; to find "
+                "so kubeconfigs from this machine name a single master. Stop the process that uses the port; to find "
                 f"it: ss -tlnp sport = :{self.address.port}"
             )
         if self.listener is None:
@@ -80,7 +80,7 @@ class LocalPort:
         self._sockets.close()
 
     def _claim(self) -> bool:
-        """Take the cluster's name; return False if another process has it. Raises OSError."""
+        """Bind the cluster's abstract socket; return False if another process has it. Raises OSError."""
         name = f"\0kairos-api/{hashlib.sha256(self.cluster_id.encode()).hexdigest()}"
         try:
             self._sockets.enter_context(socket.socket(socket.AF_UNIX)).bind(name)
@@ -94,7 +94,7 @@ class LocalPort:
 class Failover:
     """Follows the masters of the cluster, which `look` returns.
 
-    With `closes_all` it closes every program's connections to a dead master, else only the load balancer's.
+    With `closes_all` it closes every process's connections to a dead master, else only the load balancer's.
     `find_forward` returns a function that serves the listener if this machine has no route to a server, else None.
     """
 
@@ -105,7 +105,7 @@ class Failover:
         closes_all: bool,
         find_forward: Callable[[ApiServer], Forward | None] = lambda _: None,
     ) -> None:
-        self._look, self._closes_all, self._find_forward = look, closes_all, find_forward
+        self._read_view, self._closes_all, self._find_forward = look, closes_all, find_forward
         self._balancer = Balancer(lambda: [Address(server.endpoint, server.port) for server in self._servers()])
         self._port: LocalPort | None = None
 
@@ -134,7 +134,7 @@ class Failover:
                 self._release()
 
     def _servers(self) -> list[ApiServer]:
-        view, decision = self._look()
+        view, decision = self._read_view()
         return ranked_servers(view, decision) if decision else []
 
     def _release(self) -> None:
@@ -144,7 +144,7 @@ class Failover:
 
     async def _serve(self) -> None:
         """Serve the local port until the cluster changes or, for a forward, another master is better."""
-        view, decision = self._look()
+        view, decision = self._read_view()
         if self._port is not None and (decision is None or decision.cluster_id != self._port.cluster_id):
             self._release()
         if decision is not None:
@@ -161,7 +161,7 @@ class Failover:
             serving.cancel()
 
     def _is_current(self, port: LocalPort, server: ApiServer, *, is_forward: bool) -> bool:
-        view, decision = self._look()
+        view, decision = self._read_view()
         if decision is None or decision.cluster_id != port.cluster_id:
             return False
         servers = ranked_servers(view, decision)
@@ -175,7 +175,7 @@ class Failover:
         relaxed_at = 0.0
         while True:
             await asyncio.sleep(INTERVAL)
-            view, decision = self._look()
+            view, decision = self._read_view()
             if decision is None or not decision.masters:
                 continue
             addresses, now = api_addresses(view, decision), time.monotonic()

@@ -9,7 +9,7 @@ from kairos_core.node.network_time import NetworkTime
 
 
 class SystemClock(NetworkTime):
-    """Network time that takes its own readings."""
+    """Network time that reads the system clocks itself."""
 
     def __init__(self, wall: Callable[[], float] = time.time) -> None:
         super().__init__()

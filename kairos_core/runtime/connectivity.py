@@ -1,4 +1,4 @@
-"""Publishes the exceptions among this node's tunnels, and reads those of other nodes."""
+"""Publishes which of this node's tunnels are down or relayed, and reads the same from other nodes."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from kairos_core.runtime.gossip_driver import GossipDriver
 logger = logging.getLogger(__name__)
 
 LOOK_AT_TUNNELS = 15.0
-"""Seconds between two looks at the tunnels; an exception is published when both show it. Lowering it reports handshakes
-that are merely slow."""
+"""Seconds between checks of the tunnels. A problem is published when two checks in a row show it, so a lower value
+would report handshakes that are merely slow."""
 
 
 async def publish_reach(driver: GossipDriver, networks: Sequence[Network], look: Callable[[], View]) -> None:
@@ -28,19 +28,19 @@ async def publish_reach(driver: GossipDriver, networks: Sequence[Network], look:
         await asyncio.sleep(LOOK_AT_TUNNELS)
         try:
             members = (member for network in networks for member in members_of(network.state()))
-            now = Connectivity.of_members(members).among(_living(look()))
+            now = Connectivity.of_members(members).among(_live_nodes(look()))
             driver.publish(REACH, str(driver.me), (before & now).encode())
             before = now
-        except Exception:  # a plugin's mistake or a full ledger, which the status shows, must not end the node
+        except Exception:  # a plugin bug or a full ledger, which the status shows, must not stop the node
             logger.debug("the tunnels cannot be reported", exc_info=True)
 
 
 def read_reaches(driver: GossipDriver, view: View) -> dict[PeerId, Connectivity]:
-    """Return the exceptions that living machines have published about each other."""
-    living = _living(view)
-    entries = (driver.get(REACH, str(peer)) for peer in living)
-    return {entry.author: Connectivity.decode(entry.content).among(living) for entry in entries if entry}
+    """Return the down and relayed tunnels that live nodes have published about each other."""
+    live = _live_nodes(view)
+    entries = (driver.get(REACH, str(peer)) for peer in live)
+    return {entry.author: Connectivity.decode(entry.content).among(live) for entry in entries if entry}
 
 
-def _living(view: View) -> frozenset[PeerId]:
+def _live_nodes(view: View) -> frozenset[PeerId]:
     return Situation(view).nodes & view.alive

@@ -14,13 +14,13 @@ from kairos_core.model import Address, EngineState, EngineStatus, NodePlan, PodN
 logger = logging.getLogger(__name__)
 
 LOOK_STARTING = 0.25
-"""Seconds between looks while Kubernetes starts: other nodes hear of its readiness that much later at most."""
+"""Seconds between status polls while Kubernetes starts: the maximum delay in reporting that it is ready."""
 
 LOOK_RUNNING = 3.0
-"""Seconds between looks at a Kubernetes that runs. Lowering it notices failures sooner and costs CPU at rest."""
+"""Seconds between status polls while Kubernetes runs. A lower value detects failures sooner, but uses idle CPU."""
 
 LOOK_APPLYING = 1.0
-"""Seconds between looks at an engine that applies a plan, which lasts where it downloads. Lowering it costs CPU."""
+"""Seconds between status polls while a plan is applied, which can take long during a download."""
 
 APPLY_AGAIN = 10.0
 """Seconds until a plan that could not be applied is tried again."""
@@ -36,25 +36,25 @@ class EngineRunner:
         """The networks of pods, as the engine last reported them; None while it has not."""
         self._changed = changed
         self.is_dismissed = False
-        """Whether Kubernetes was removed from this machine, and nothing else has been planned since."""
+        """True if Kubernetes was removed from this machine, and there has been no new plan since."""
         self.is_stopped = False
-        """Whether Kubernetes was stopped on this machine, with all that it has, and nothing planned since."""
+        """True if Kubernetes was stopped with its data intact, and there has been no new plan since."""
         self._engine = engine
         self._plan: NodePlan | None = None
         self._servers: tuple[Address, ...] = ()
-        self._is_dismissing = self._is_stopping = self._was_there = False
+        self._is_dismissing = self._is_stopping = self._was_installed = False
         self._new_plan = asyncio.Event()
 
     @property
     def outlives_agent(self) -> bool:
-        """Whether there is a Kubernetes on this machine, which goes on when the agent ends."""
-        return self._plan is not None or (self._was_there and not self._is_dismissing)
+        """True if Kubernetes is on this machine, and so keeps running after the agent exits."""
+        return self._plan is not None or (self._was_installed and not self._is_dismissing)
 
     def follow(self, plan: NodePlan) -> None:
-        """Take the plan that the node should run from now on."""
+        """Set the plan that the node must run from now on."""
         if plan != self._plan:
             if self._plan is not None and (plan.role, plan.join) != (self._plan.role, self._plan.join):
-                self.status = EngineStatus(EngineState.STARTING)  # the one that is ready runs the old plan
+                self.status = EngineStatus(EngineState.STARTING)  # a ready Kubernetes still runs the old plan
             self._plan, self._is_dismissing, self.is_dismissed = plan, False, False
             self._is_stopping = self.is_stopped = False
             self._new_plan.set()
@@ -69,38 +69,38 @@ class EngineRunner:
                 logger.exception("the engine failed")
 
     def dismiss(self) -> None:
-        """Remove Kubernetes from this machine, with all that it has made here."""
+        """Remove Kubernetes and its data from this machine."""
         if not self._is_dismissing:
             self._plan, self._is_dismissing, self._is_stopping = None, True, False
             self._new_plan.set()
 
     def stop(self) -> None:
-        """Stop Kubernetes on this machine, and keep all that it has."""
+        """Stop Kubernetes on this machine, but keep its data."""
         if not self._is_stopping:
             self._plan, self._is_stopping = None, True
             self._new_plan.set()
 
     async def run(self) -> None:
-        """Run until cancelled. Kubernetes goes on when the agent ends."""
-        with contextlib.suppress(Exception):  # what is wrong with the engine is told when a plan is applied
-            self._was_there = await self._engine.service() is not None
+        """Run until cancelled. Kubernetes keeps running after the agent exits."""
+        with contextlib.suppress(Exception):  # engine errors are reported when a plan is applied
+            self._was_installed = await self._engine.service() is not None
         await self._new_plan.wait()
         while True:
             if self._new_plan.is_set():
                 self._new_plan.clear()
-                if not await self._obey():
+                if not await self._execute():
                     await self._pause(APPLY_AGAIN)
                     self._new_plan.set()
                     continue
             if self._plan is None:
                 await self._new_plan.wait()
                 continue
-            self._set(await self._look())
+            self._set(await self._poll_status())
             is_steady = self.status.state in (EngineState.READY, EngineState.STOPPED)
             await self._pause(LOOK_RUNNING if is_steady else LOOK_STARTING)
 
-    async def _obey(self) -> bool:
-        """Carry out the last order; return whether it succeeded."""
+    async def _execute(self) -> bool:
+        """Carry out the latest request (apply, stop or remove); return True on success."""
         if self._plan is not None:
             return await self._apply(self._plan)
         return await (self._halt() if self._is_stopping else self._remove())
@@ -136,13 +136,13 @@ class EngineRunner:
             await work
         except EngineError as error:
             return self._failed(str(error))
-        except Exception as error:  # a plugin's mistake must not end the node
+        except Exception as error:  # a plugin bug must not stop the node
             logger.exception("the engine failed")
             return self._failed(f"the engine failed with {error!r}; see the agent's log")
         return True
 
     async def _applied(self, plan: NodePlan) -> None:
-        """Apply a plan, and report meanwhile what the engine waits for, a download say. Raises the engine's errors."""
+        """Apply a plan, and meanwhile report the engine's progress, such as a download. Raises the engine's errors."""
         watching = asyncio.create_task(self._watch())
         try:
             await self._engine.apply(plan)
@@ -151,10 +151,10 @@ class EngineRunner:
             await asyncio.gather(watching, return_exceptions=True)
 
     async def _watch(self) -> None:
-        """Take over the engine's status while it is `starting`; other states may still be those of the old plan."""
+        """Copy the engine's status while it is `starting`; other states may still describe the old plan."""
         while True:
             await asyncio.sleep(LOOK_APPLYING)
-            with contextlib.suppress(Exception):  # what is wrong with the engine is told when the plan is applied
+            with contextlib.suppress(Exception):  # engine errors are reported when the plan is applied
                 status = await self._engine.status()
                 if status.state is EngineState.STARTING:
                     self._set(status)
@@ -166,11 +166,11 @@ class EngineRunner:
         self._set(failure)
         return False
 
-    async def _look(self) -> EngineStatus:
+    async def _poll_status(self) -> EngineStatus:
         try:
             return await self._engine.status()
         except Exception as error:
-            failure = EngineStatus(EngineState.FAILED, f"the engine cannot say how it is: {error!r}")
+            failure = EngineStatus(EngineState.FAILED, f"cannot read the engine's status: {error!r}")
             if failure != self.status:
                 logger.exception("the engine failed")
             return failure

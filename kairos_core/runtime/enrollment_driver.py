@@ -1,4 +1,4 @@
-"""Drives the pure node's gate, keeps its roll in a file, and describes both to the API."""
+"""Drives the pure node's `Enrollment`, saves the known members in a file, and describes both for the API."""
 
 from __future__ import annotations
 
@@ -24,70 +24,72 @@ logger = logging.getLogger(__name__)
 
 
 class EnrollmentDriver:
-    """Connects the gate of one node to its disk and its event loop."""
+    """Connects one node's `Enrollment` to its disk and its event loop."""
 
     def __init__(self, gate: Enrollment, driver: GossipDriver, state: Path) -> None:
-        self._gate, self._holder, self._driver = gate, gate.holder, driver
-        self._file = _roll_file(gate.holder, state)
+        self._enrollment, self._rotation, self._driver = gate, gate.holder, driver
+        self._file = _members_file(gate.holder, state)
 
     async def run(self) -> None:
-        """Run the timers of the gate until cancelled."""
+        """Run the enrollment timers until cancelled."""
         while True:
-            await self._driver.until(self._gate.next_timer)
+            await self._driver.until(self._enrollment.next_timer)
             self._driver.tick()
-            self._gate.handle_timer()
-            if (roll := self._driver.flush().roll) is not None:
-                await self._save(roll)
+            self._enrollment.handle_timer()
+            if (members := self._driver.flush().roll) is not None:
+                await self._save(members)
 
     @property
     def waiting(self) -> Finding | None:
-        """The reason why this machine is kept out; None for a member."""
-        return self._gate.waiting
+        """The reason why this machine is pending approval or locked out; None for a member."""
+        return self._enrollment.waiting
 
     def examine(self) -> tuple[Finding, ...]:
-        """Return the findings on the secret and on machines at the door."""
-        return () if self._holder.is_waiting else tuple(examine_eras(self._holder, self._visitors()))
+        """Return the findings about the network's secret and about machines pending approval."""
+        return () if self._rotation.is_waiting else tuple(examine_eras(self._rotation, self._pending_machines()))
 
     def describe(self) -> Mapping[str, Any]:
         """Return the answer to `GET /api/v1/members`."""
-        members = self._gate.roll.members(self._driver.gossip.membership.alive_peers)
+        members = self._enrollment.roll.members(self._driver.gossip.membership.alive_peers)
         return {
             "me": str(self._driver.me),
-            "eras": list(self._holder.eras),
-            "is_waiting": self._holder.is_waiting,
+            "eras": list(self._rotation.eras),
+            "is_waiting": self._rotation.is_waiting,
             "is_introduced": self._driver.introduced.is_set(),
-            "needs_approval": self._holder.needs_approval,
+            "needs_approval": self._rotation.needs_approval,
             "members": [asdict(each) | {"peer": str(each.peer)} for each in members],
-            "visitors": [{"peer": str(v.peer), "name": v.name, "address": str(v.address)} for v in self._visitors()],
+            "visitors": [
+                {"peer": str(v.peer), "name": v.name, "address": str(v.address)} for v in self._pending_machines()
+            ],
         }
 
-    def _visitors(self) -> list[PendingMachine]:
-        settled = self._holder.lineage.recipients | self._holder.book.revoked
+    def _pending_machines(self) -> list[PendingMachine]:
+        settled = self._rotation.lineage.recipients | self._rotation.book.revoked
         settled |= self._driver.gossip.membership.alive_peers | {self._driver.me}
-        return [each for each in self._gate.door.visitors(time.monotonic()) if each.peer not in settled]
+        return [each for each in self._enrollment.door.visitors(time.monotonic()) if each.peer not in settled]
 
-    async def _save(self, roll: Mapping[str, Any]) -> None:
+    async def _save(self, members: Mapping[str, Any]) -> None:
         try:
-            await asyncio.to_thread(write_whole, self._file, pack(roll))
+            await asyncio.to_thread(write_whole, self._file, pack(members))
         except (OSError, ValueError) as error:
-            logger.error("cannot keep the list of machines that are off: %s", error)
+            logger.error("cannot save the list of known members: %s", error)
         else:
             self._driver.tick()
-            self._gate.roll_saved()
+            self._enrollment.roll_saved()
             self._driver.flush()
 
 
 def load_charter(holder: SecretRotation, state: Path) -> TrustState:
-    """Read the saved roll of the node with this key holder."""
-    file = _roll_file(holder, state)
+    """Return the trust state: `holder` with the known members from the state directory."""
+    file = _members_file(holder, state)
     try:
         return TrustState(holder, unpack(file.read_bytes()))
     except FileNotFoundError:
         return TrustState(holder)
     except (OSError, ProtocolError):
-        logger.error("%s cannot be read and is begun anew; other nodes have the same list", file)
+        logger.error("%s cannot be read and will be recreated; other nodes have the same list", file)
         return TrustState(holder)
 
 
-def _roll_file(holder: SecretRotation, state: Path) -> Path:
+def _members_file(holder: SecretRotation, state: Path) -> Path:
     return state / f"roll-{holder.book.network.hex()[:8]}"

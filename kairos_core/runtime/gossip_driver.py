@@ -1,6 +1,6 @@
 """Drives the pure node's replica: feeds it datagrams and timers, sends its datagrams and saves its ledger.
 
-Everything runs in the thread of the event loop, but the ledger store: that has a thread of its own.
+Everything runs in the event loop's thread, except the ledger store, which has its own.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ SAVE_AGAIN = 5.0
 """Seconds until a failed save (a full disk) is tried again; unsaved entries stay in memory."""
 
 REST, MAX_REST = 20, 3.0
-"""After handling a change, a reader rests for REST times the CPU time that it took plus the event loop's lag, MAX_REST
-seconds at most. So an overloaded node spends its time on gossip and the election, and readers catch up in one run."""
+"""After handling a change, a reader pauses for REST times the sum of its CPU time and the event loop's lag, MAX_REST
+seconds at most. So an overloaded node prioritises gossip and the election, and readers catch up in one run."""
 
 
 class Streams(Protocol):
@@ -54,14 +54,14 @@ class GossipDriver:
         *,
         carries: bool = False,
     ) -> None:
-        """A node that will stay `carries` the entries of absent authors."""
+        """`carries`: republish the entries of offline authors. Set it for long-running nodes."""
         self.gossip, self.ledger, self.clock = gossip, gossip.ledger, clock
         self.replica = Replica(gossip, clock, carries=carries)
         self.me, self.screen = self.replica.me, self.replica.screen
         self.store_error: str | None = None
-        self.store_damage: str | None = None  # the entries of the saved ledger that were lost at the start
+        self.store_damage: str | None = None  # describes saved entries that were lost at startup
         self.introduced, self.admitted = asyncio.Event(), asyncio.Event()
-        self.admitted.set()  # cleared while this machine waits at the door
+        self.admitted.set()  # cleared while this machine is pending approval
         self._streams: Streams | None = None
         self._early: list[Dial] = []  # asked for before `run`
         self._transport, self._store = transport, store
@@ -76,18 +76,18 @@ class GossipDriver:
         self.tick()
 
     def tick(self) -> None:
-        """Tell the node the time. Each input to any of its parts begins with this, and ends with `flush`."""
+        """Update the node's time. Call this before each input to the node, and `flush` after it."""
         self.replica.tick(time.monotonic(), self.clock.now())
 
     # -- reading and writing ------------------------------------------------------------------------------------
 
     def entries(self, bucket: str | None = None) -> Iterable[Entry]:
-        """Yield the entries that readers see now: all, or those of one bucket."""
+        """Yield the visible entries: all, or those of one bucket."""
         self.tick()
         return self.replica.entries(bucket)
 
     def get(self, bucket: str, key: str) -> Entry | None:
-        """Return the entry that readers see under a key."""
+        """Return the visible entry for a key."""
         self.tick()
         return self.replica.get(bucket, key)
 
@@ -103,13 +103,13 @@ class GossipDriver:
         return is_new
 
     def republish(self) -> None:
-        """Publish this node's own entries again where another machine with its identity has changed them."""
+        """Publish this node's own entries again if a clone has overwritten them."""
         self.tick()
         self.replica.republish()
         self.flush()
 
     def retire(self) -> None:
-        """Delete this node's own entries, since it leaves."""
+        """Delete this node's own entries when it leaves."""
         self.tick()
         self.replica.retire()
         self.flush()
@@ -117,29 +117,29 @@ class GossipDriver:
     # -- bytes from and to peers --------------------------------------------------------------------------------
 
     def receive(self, data: bytes, source: Address) -> None:
-        """Take a datagram from the transport."""
+        """Handle a datagram from the transport."""
         self.tick()
         self.replica.receive_datagram(data, source)
         self.flush()
 
     def hail(self, address: Address) -> None:
-        """Introduce this node by a datagram to the node at an address."""
+        """Send a hello datagram to an address."""
         self.tick()
         self.replica.hail(address)
         self.flush()
 
     def is_shunned(self, peer: PeerId) -> bool:
-        """Say whether a peer gets no stream now, since it is revoked or has sent forged entries."""
+        """Return True if a peer is revoked or has sent forged entries, so its streams are refused."""
         return self.gossip.is_shunned(peer, time.monotonic())
 
     def flush(self) -> Ready:
-        """Carry out the node's `Ready`, and return it: saves and actions that an input causes are its caller's."""
+        """Carry out the node's `Ready` and return it. The caller handles its actions, and its non-ledger saves."""
         ready = self.replica.ready()
         if ready.entries:
             self._unsaved.update(ready.entries)
             self._dirty.set()
         self._send(ready)
-        self._tell(ready)
+        self._notify(ready)
         if self.replica.next_timer() < self._timer_due:
             self._timer.set()
         return ready
@@ -155,7 +155,7 @@ class GossipDriver:
         for dial in ready.dials:
             self._streams.dial(dial)
 
-    def _tell(self, ready: Ready) -> None:
+    def _notify(self, ready: Ready) -> None:
         for entry in ready.changes:
             for queue in self._queues:
                 if not queue.full():  # a watcher that does not read loses changes, and does not fill our memory
@@ -176,9 +176,9 @@ class GossipDriver:
             listener.set()
 
     async def changes(self, *, urgent: bool = False) -> AsyncIterator[None]:
-        """Yield immediately, and then whenever something may have changed; changes in between are merged into one.
+        """Yield immediately, and then whenever something may have changed. Several changes may cause a single yield.
 
-        A reader that is not `urgent` rests between two changes (see REST).
+        A reader that is not `urgent` pauses between two changes (see REST).
         """
         with self._listening() as listener:
             while True:
@@ -191,7 +191,7 @@ class GossipDriver:
                     await asyncio.sleep(rest)
 
     async def until(self, next_timer: Callable[[], float]) -> None:
-        """Wait for a timer of the node, which each change may move; for one turn of the event loop at least."""
+        """Wait until `next_timer()`, which is read again after each change. Always yields to the event loop."""
         await asyncio.sleep(0)
         with self._listening() as listener:
             while (delay := next_timer() - time.monotonic()) > 0.0:
@@ -222,10 +222,10 @@ class GossipDriver:
     # -- tasks ----------------------------------------------------------------------------------------------------
 
     async def restore(self) -> None:
-        """Load the saved ledger of this machine.
+        """Load this machine's saved ledger.
 
-        A damaged store is set aside by its first load, and then begins anew: peers refill it. Raises StoreError
-        when the store cannot be used at all.
+        The first `load` moves a damaged store aside, and peers refill the new one. Raises StoreError if the store
+        cannot be used at all.
         """
         if self._store is None:
             return
@@ -237,10 +237,10 @@ class GossipDriver:
             self.store_damage = str(error)
             logger.error("%s", error)
         self.tick()
-        if harmed := self.replica.restore(raws):
+        if corrupted := self.replica.restore(raws):
             self.store_damage = (
-                f"{harmed} of {len(raws)} entries of the saved ledger are damaged, and were left out. Peers give back "
-                "what they hold; check the disk"
+                f"{corrupted} of {len(raws)} entries of the saved ledger are damaged, and were skipped. Peers "
+                "restore those that they have; check the disk"
             )
             logger.error("%s", self.store_damage)
             await self._rewrite()
@@ -252,7 +252,7 @@ class GossipDriver:
         try:
             await asyncio.get_running_loop().run_in_executor(self._thread, self._store.rewrite, _as_batch({**whole}))
         except StoreError as error:
-            self._complain(error)
+            self._report_store_error(error)
 
     async def run(self, streams: Streams) -> None:
         """Run timers, housekeeping and saving until cancelled; then save the unsaved entries."""
@@ -263,7 +263,7 @@ class GossipDriver:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._run_timers())
                 tasks.create_task(self._run_saving())
-                tasks.create_task(self._keep_house())
+                tasks.create_task(self._run_housekeeping())
         finally:
             if self._store is not None:
                 self._save_quietly()
@@ -276,9 +276,8 @@ class GossipDriver:
             due = self._timer_due = max(self.replica.next_timer(), time.monotonic())
             delay = due - time.monotonic()
             try:
-                # At least one turn of the event loop, whatever the timers say: nothing else may starve.
-                # Not wait_for: in Python 3.11 it loses a cancellation that comes together with a change, and then
-                # the agent never ends.
+                # Always yield to the event loop, so that other tasks cannot starve. Avoid wait_for: in Python 3.11 it
+                # loses a cancellation that coincides with a change, and the agent then never exits.
                 async with asyncio.timeout(min(max(delay, 0.001), 3600.0)):
                     await self._timer.wait()
                 continue
@@ -294,7 +293,7 @@ class GossipDriver:
             await self._dirty.wait()
             try:
                 await self.saved()
-            except StoreError:  # told by `saved`
+            except StoreError:  # logged by `saved`
                 await asyncio.sleep(SAVE_AGAIN)
 
     async def saved(self) -> None:
@@ -308,14 +307,14 @@ class GossipDriver:
             try:
                 await asyncio.get_running_loop().run_in_executor(self._thread, self._save, _as_batch(batch))
                 self.store_error = None
-            except BaseException as error:  # cancelled too: the last save, on the way out, has all of it again
+            except BaseException as error:  # including cancellation: the final save at shutdown retries the batch
                 self._unsaved = {**batch, **self._unsaved}
                 self._dirty.set()
                 if isinstance(error, StoreError):
-                    self._complain(error)
+                    self._report_store_error(error)
                 raise
 
-    def _complain(self, error: StoreError) -> None:
+    def _report_store_error(self, error: StoreError) -> None:
         if self.store_error is None:
             logger.error("%s", error)
         self.store_error = str(error)
@@ -326,7 +325,7 @@ class GossipDriver:
             self._store.save(batch)
         except StoreError:
             raise
-        except Exception as error:  # a plugin's mistake must not end the node
+        except Exception as error:  # a plugin bug must not stop the node
             logger.exception("the ledger store failed")
             raise StoreError(f"the ledger cannot be saved: the store failed with {error!r}. Report it") from error
 
@@ -336,7 +335,7 @@ class GossipDriver:
         except StoreError as error:
             logger.error("%s", error)
 
-    async def _keep_house(self) -> None:
+    async def _run_housekeeping(self) -> None:
         while True:
             await asyncio.sleep(HOUSEKEEPING)
             self.tick()

@@ -1,4 +1,4 @@
-"""Runs the jobs of plugins beside the node, and shows them the node."""
+"""Runs plugins' jobs in the background, and provides their `JobHost`."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ from kairos_core.trust.signed_orders import OrderBook
 logger = logging.getLogger(__name__)
 
 RUN_AGAIN = 5.0
-"""Seconds until a job that failed is started again, and that it must then run until its error is forgotten."""
+"""Seconds until a failed job is restarted, and that it must then run before its error is cleared."""
 
 SHORTEST_REST, LONGEST_REST = 0.1, 2.0
-"""The bounds, in seconds, of the pause after a job has handled a change. Raising them saves processor time while the
-ledger changes much; jobs then act later."""
+"""The bounds, in seconds, of the pause after a job has handled a change. Longer pauses save CPU while the ledger
+changes often, but jobs react later."""
 
 _ROLES = {role.value: role for role in Role}
 
 
 class NodeJobHost(JobHost):
-    """The jobs' window on a running node."""
+    """The `JobHost` of a running node."""
 
     def __init__(  # noqa: PLR0913 - the last two are optional
         self,
@@ -50,7 +50,7 @@ class NodeJobHost(JobHost):
     ) -> None:
         self._leases = leases or Leases(driver)
         self.state_directory, self._book = state, book
-        self._driver, self._reconciler, self._goes_on = driver, reconciler, goes_on
+        self._driver, self._reconciler, self._kubernetes_keeps_running = driver, reconciler, goes_on
 
     @property
     def me(self) -> Member:
@@ -66,7 +66,7 @@ class NodeJobHost(JobHost):
 
     @property
     def is_needed(self) -> bool:
-        return self._goes_on()
+        return self._kubernetes_keeps_running()
 
     def members(self) -> Sequence[Member]:
         held = self._leases.node_addresses()
@@ -105,7 +105,7 @@ class NodeJobHost(JobHost):
         )
 
     def _text(self, bucket: str, peer: PeerId, field: str) -> str:
-        """Return a text field of a peer's own entry; empty where it is missing or no text."""
+        """Return a text field of a peer's own entry; empty if it is missing or not a string."""
         entry = self._driver.get(bucket, str(peer))
         found = entry.content.get(field) if entry and isinstance(entry.content, dict) else None
         return found[:MAX_NAME] if isinstance(found, str) else ""
@@ -119,14 +119,14 @@ def _valid_address(text: str) -> str | None:
 
 
 class JobRunner:
-    """Keeps jobs running. `errors` has the last failure of each job that does not work, by its name."""
+    """Keeps jobs running. `errors` holds the last error of each failing job, by name."""
 
     def __init__(self, jobs: Mapping[str, Job], host: JobHost) -> None:
         self.errors: dict[str, str] = {}
         self._jobs, self._host = jobs, host
 
     async def run(self) -> None:
-        """Run all jobs side by side, until they have returned or this is cancelled."""
+        """Run all jobs concurrently, until they have returned or this is cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for name in self._jobs:
                 tasks.create_task(self._keep_running(name))
@@ -140,11 +140,11 @@ class JobRunner:
             await asyncio.sleep(RUN_AGAIN)
 
     async def _attempt(self, name: str) -> bool:
-        """Run a job once; return whether it has ended without an error."""
-        forgetting = asyncio.get_running_loop().call_later(RUN_AGAIN, self.errors.pop, name, None)
+        """Run a job once; return True if it finished without an error."""
+        clear_error = asyncio.get_running_loop().call_later(RUN_AGAIN, self.errors.pop, name, None)
         try:
             await self._jobs[name].run(self._host)
-        except Exception as error:  # a plugin's mistake must not end the node
+        except Exception as error:  # a plugin bug must not stop the node
             is_known = isinstance(error, KairosError)
             reason = str(error) if is_known else f"the job {name} failed with {error!r}; see the agent's log"
             if self.errors.get(name) != reason:
@@ -152,6 +152,6 @@ class JobRunner:
             self.errors[name] = reason
             return False
         finally:
-            forgetting.cancel()
+            clear_error.cancel()
         self.errors.pop(name, None)
         return True

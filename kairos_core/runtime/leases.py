@@ -1,4 +1,4 @@
-"""Tracks who holds which VPN address, and remembers the holders on disk. The rules are in `cluster.addresses`."""
+"""Tracks the holder of each VPN address, and remembers the holders on disk. The rules are in `cluster.leases`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ UPDATE_PAUSE = 1.0
 """The minimum number of seconds between two updates of the remembered holders."""
 
 MAX_REMEMBERED = 8192
-"""Holders that a node remembers; the earliest stay. Stops invented identities from filling the disk."""
+"""Maximum holders that a node remembers; the earliest are kept. Stops fake identities from filling the disk."""
 
 COPIES = 2
 """Nodes that publish each reservation. The others only remember it, so the ledger grows slowly with the network."""
@@ -108,7 +108,7 @@ class Leases:
         return examine_pool(self.pool, in_use, len(self.reserved(self.pool)))
 
     def would_regain(self, address: IPv4Address) -> bool:
-        """Return whether a former address of this node is unclaimed, or ours by standing although others claim it."""
+        """Return True if this node's former address is unclaimed, or if this node would win it against other claims."""
         mine = Claim(address, self._driver.me, 0, 0)
         rivals = [claim for claim in self.claims() if claim.address == address]
         if not rivals:
@@ -209,7 +209,8 @@ class Leases:
         return next((each for each in self._remembered if each in holdings), None)
 
     def _defend(self, disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Outweigh each rival of an address that is ours. Only once, so that two nodes never outbid each other."""
+        """Outbid each rival for an address that is ours, but only once, so that two nodes never outbid each other
+        endlessly."""
         ours = {address: rivals for address, rivals in disputes.items() if self._driver.me in (c.peer for c in rivals)}
         standings = self._standings(ours)
         self._outweighed &= standings.keys()
@@ -233,7 +234,7 @@ class Leases:
             self._publish(claims, disputes)
         was_in_grace, self._in_grace = self._in_grace, self._grace_periods(disputes)
         if was_in_grace - self._in_grace:
-            self._driver.wake()  # the holder may be another now, although the ledger is the same
+            self._driver.wake()  # the holder may have changed although the ledger has not
         return bool(self._new_since or self._in_grace)
 
     def _forget(self, claims: Sequence[Claim]) -> None:
@@ -266,14 +267,15 @@ class Leases:
         return leases.free_address(self.pool, self._driver.me, self.holders() | self.reserved(self.pool)) is None
 
     def _release_check(self, claims: Sequence[Claim]) -> Callable[[Holding], bool]:
-        """Return a check for a holding without a claim: its machine gave it up, has another, left or is revoked."""
+        """Return a predicate for an unclaimed holding: true if its machine released it, has another, left or is
+        revoked."""
         gone = {claim.peer for claim in claims if not claim.guest}.union(self._revoked())
         return lambda each: (
             each.peer in gone or self._is_deleted(LEASES, each.key) or self._is_deleted(PEERS, str(each.peer))
         )
 
     def _publish(self, claims: Sequence[Claim], disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Publish whom we saw first at each disputed address, and the reservations that too few others publish."""
+        """Publish the first holder seen for each disputed address, and the reservations that too few others publish."""
         me, claimed = self._driver.me, {claim.holding for claim in claims}
         listed = [known for rivals in disputes.values() if (known := self._earliest(rivals)) and known.peer != me]
         if absent := [each for each in self._remembered if each not in claimed and each.peer != me]:

@@ -11,7 +11,7 @@ from typing import TypeAlias
 from kairos_core.model import Address
 
 MAX_CONNECTIONS = 128
-"""Connections at a time; more are closed at once. Each takes two of the agent's file descriptors."""
+"""Maximum concurrent connections; more are closed immediately. Each uses two of the agent's file descriptors."""
 
 STAGGER = 0.25
 """Seconds until the next server is tried while the previous one has not answered. Source: RFC 8305, section 5."""
@@ -34,8 +34,8 @@ async def connect_first(servers: Sequence[Address], timeout: float) -> tuple[Add
                 if waiting:
                     server = waiting.pop(0)
                     attempts[asyncio.create_task(asyncio.open_connection(server.host, server.port))] = server
-                patience = STAGGER if waiting else None
-                done, _ = await asyncio.wait(attempts, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+                delay = STAGGER if waiting else None
+                done, _ = await asyncio.wait(attempts, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
                 for attempt in done:
                     server = attempts.pop(attempt)
                     if attempt.exception() is None:

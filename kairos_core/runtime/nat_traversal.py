@@ -1,4 +1,4 @@
-"""Asks the discoveries for addresses: detours to peers through a relay, and ports that a router forwards."""
+"""Queries the discovery plugins for relayed addresses of peers and for the router's port mappings."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ class NatTraversal:
         self._discoveries, self._failed = discoveries, set[str]()
 
     def find(self, service: str, port: int, peer: PeerId) -> Address | None:
-        """Return a detour to a service of a peer (see `Discovery.detour`); None where there is none."""
+        """Return the relayed address of a peer's service (see `Discovery.detour`), or None."""
         answers = self._ask(lambda discovery: discovery.detour(service, port, peer))
-        return next((detour for detour in answers if detour.is_detour), None)
+        return next((address for address in answers if address.is_detour), None)
 
     def mapped(self, port: int) -> Address | None:
         """Return the external address from which a router forwards to a port (see `Discovery.mapped`)."""
         return next(self._ask(lambda discovery: discovery.mapped(port)), None)
 
     def relay_to(self, peer: PeerId) -> str | None:
-        """Return the name of the relay behind the detours to a peer."""
+        """Return the name of the relay that is used for a peer."""
         return next(self._ask(lambda discovery: discovery.relay_to(peer)), None)
 
     def reachability(self, port: int) -> Reachability | None:
@@ -45,9 +45,9 @@ class NatTraversal:
         for name, discovery in self._discoveries.items():
             try:
                 answer = question(discovery)
-            except Exception:  # a plugin's mistake must not end the gossip, which asks
+            except Exception:  # a plugin bug must not stop the gossip, which calls this
                 if name not in self._failed:
-                    logger.exception("the discovery %s cannot say which addresses it knows", name)
+                    logger.exception("the discovery %s failed to report its addresses", name)
                 self._failed.add(name)
                 continue
             if answer is not None:

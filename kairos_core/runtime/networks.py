@@ -29,11 +29,11 @@ class Attachments:
 
     used: Attachment | None = None
     lan: tuple[str, ...] = ()  # this machine's address in its LAN, once it is known
-    address: str | None = None  # for people and tables: in the VPN if there is one
+    address: str | None = None  # the address to display: in the VPN if there is one
     error: str | None = None
     changed: Callable[[], None] = field(default=lambda: None)
     settle: Callable[[], None] = field(default=lambda: None)
-    """Lets the LAN address follow the peers that were found. Call it before Kubernetes gets the address."""
+    """Chooses the LAN address again, based on the peers found. Call it before Kubernetes gets the address."""
 
 
 class NetworkRunner:
@@ -49,14 +49,14 @@ class NetworkRunner:
     ) -> None:
         """`networks` are in order, each with whether Kubernetes uses it."""
         self.attachments = Attachments(changed=driver.wake, settle=self._settle)
-        self._around = around
+        self._callbacks = around
         self._driver, self._keyring, self._networks, self._state = driver, keyring, networks, state
         self.node_address = NodeAddress(driver, state, around.goes_on, around.wanted_addresses)
-        self._given: tuple[Attachment, str | None] | None = None  # the attachment, and the address for people
+        self._given: tuple[Attachment, str | None] | None = None  # the attachment, and the address to display
 
     async def run(self) -> None:
         while True:
-            host = NodeNetworkHost(self._driver, self._keyring, self._state, self._around)
+            host = NodeNetworkHost(self._driver, self._keyring, self._state, self._callbacks)
             try:
                 async with AsyncExitStack() as stack:
                     await self._enter(stack, host)
@@ -66,13 +66,13 @@ class NetworkRunner:
                 logger.warning("another node holds our VPN address now")
                 self._set(None, None, None)
             except KairosError as error:
-                if isinstance(error, AddressTakenError) and self._around.leases and self._around.leases.is_bridge:
+                if isinstance(error, AddressTakenError) and self._callbacks.leases and self._callbacks.leases.is_bridge:
                     raise
                 if str(error) != self.attachments.error:
                     logger.error("%s", error)
                 self._set(None, None, str(error))
                 await asyncio.sleep(ATTACH_AGAIN)
-            except Exception as error:  # a plugin's mistake must not end the node
+            except Exception as error:  # a plugin bug must not stop the node
                 logger.exception("a network failed")
                 self._set(None, None, f"a network failed with {error!r}; see the agent's log")
                 await asyncio.sleep(ATTACH_AGAIN)
@@ -85,9 +85,9 @@ class NetworkRunner:
             used = used.merged(attachment) if is_used else used
         lan = await self._lan()
         self._given = used, address
-        self._stand(lan)
+        self._complete(lan)
 
-    def _stand(self, lan: Attachment) -> None:
+    def _complete(self, lan: Attachment) -> None:
         """Set the attachment of the node, completed by its LAN address."""
         assert self._given is not None
         used, address = self._given
@@ -102,7 +102,7 @@ class NetworkRunner:
         if self.node_address.is_outdated():
             lan = self.node_address.choose()
             if lan.node_ip and (lan.node_ip,) != self.attachments.lan:
-                self._stand(lan)
+                self._complete(lan)
         elif self.attachments.lan:
             self.node_address.keep(Attachment(node_ip=self.attachments.lan[0]))
 

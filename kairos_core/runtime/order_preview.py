@@ -1,4 +1,4 @@
-"""Tells the operator's commands what they need to know before they sign an order. Changes nothing."""
+"""Provides the data that the administrator's commands need before they sign an order. Read-only."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
 
 class OrderPreview:
-    """Answers with JSON types, as `api.orders` describes them."""
+    """Answers the queries that precede a signed order, in JSON types for the HTTP API."""
 
     def __init__(self, driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
         self._driver, self._reconciler = driver, reconciler
         self._network_id = reconciler.spec.rules.network_id
 
     def subject(self, peer: PeerId) -> dict[str, Any]:
-        """Describe a node: its names, the cluster that it follows, and how far its expulsion is."""
+        """Describe a node: its names, the cluster that it follows, and its removal status (`expulsion`)."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
         node, masters = view.nodes.get(peer), roles.masters(view, decision) if decision else set()
-        said = (row for (_, leaver, author), row in view.farewells.items() if leaver == peer and author in masters)
-        farewell = max(said, key=lambda each: (len(each.secrets or ()), each.is_done), default=None)
+        statuses = (row for (_, leaver, author), row in view.farewells.items() if leaver == peer and author in masters)
+        status = max(statuses, key=lambda each: (len(each.secrets or ()), each.is_done), default=None)
         claim = self._latest_claim(peer)
         return {
             "peer": str(peer),
@@ -42,13 +42,13 @@ class OrderPreview:
             "is_master": peer in masters,
             "alive": peer in view.alive,
             "cluster": self._described(view, claim) if claim else None,
-            "expulsion": dict(farewell.content) if farewell else None,
+            "expulsion": dict(status.content) if status else None,
             "values": sorted(entry.key for entry in self._driver.entries(VALUES) if entry.author == peer),
             "time": int(self._driver.clock.now()),
         }
 
     def undisputed(self) -> dict[str, Any] | None:
-        """Describe the cluster if all nodes follow it and the operator has not confirmed one yet."""
+        """Describe the cluster if all nodes follow it and no signed order has confirmed one yet."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
         if decision is None or view.confirmed is not None or set(view.claims.values()) != {decision}:
             return None
@@ -60,15 +60,15 @@ class OrderPreview:
         if not force:
             check_is_lost(view, decision)
         ha_masters = self._reconciler.spec.rules.ha_masters
-        if ha_masters is None and decision is not None:  # a bridge may have the token alone
+        if ha_masters is None and decision is not None:  # a bridge may have only the token, without the HA settings
             ha_masters = decision.masters
         draft = draft_generation(view, f"{self._network_id}-{secrets.token_hex(6)}", ha_masters)
         if draft is None:
-            raise ControlError("no living node may be the first master. Name one: kairos role set NODE master")
+            raise ControlError("no live node may be the first master. Name one: kairos role set NODE master")
         return self._described(view, draft)
 
     def _latest_claim(self, peer: PeerId) -> Decision | None:
-        """Return a node's cluster of any generation: one that began before the network had a key is in no view."""
+        """Return a node's latest cluster of any generation. The view omits those older than the operator key."""
         claims = []
         for entry in self._driver.entries(DECISIONS):
             if (entry.author, entry.key.partition("/")[0]) == (peer, self._network_id):

@@ -1,4 +1,4 @@
-"""The plugins' views of the node: a beacon for discoveries, a host for the transport, a host for networks."""
+"""The node's implementations of the plugin hosts: `DiscoveryHost`, `TransportHost` and `NetworkHost`."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ LONGEST_LEASE_PAUSE = 2.0
 
 @dataclass(frozen=True, slots=True)
 class SharedResources:
-    """The parts of the node that it lends to its discoveries."""
+    """The node's resources that are shared with discovery plugins."""
 
     host: NodeTransportHost
     send: Send
@@ -64,34 +64,34 @@ class SharedResources:
 
     @contextlib.contextmanager
     def lane(self, receive: Receive) -> Iterator[Send]:
-        """Lend the socket. Raises NetworkError when another discovery has it."""
+        """Share the node's UDP socket. Raises NetworkError if another discovery uses it."""
         with self.host.lane(receive):
             yield self.send
 
 
 @dataclass(frozen=True, slots=True)
 class NodeCallbacks:
-    """The answers that other parts of the node give to its discoveries and networks."""
+    """Callbacks through which the discovery and network hosts query other parts of the node."""
 
     waits: Callable[[], bool] = lambda: False
-    """Says whether this node votes, and no cluster is decided yet."""
+    """Returns True if this node votes and no cluster is elected yet."""
     goes_on: Callable[[], bool] = lambda: False
-    """Says whether there is a Kubernetes on this machine that goes on when the agent ends."""
+    """Returns True if Kubernetes is on this machine and keeps running after the agent exits."""
     pods: Callable[[], PodNetworks | None] = PodNetworks
-    """Says where the pods of this machine have their addresses."""
+    """Returns the address ranges of this machine's pods."""
     detour: Callable[[str, int, PeerId], Address | None] = lambda _service, _port, _peer: None
     mapped: Callable[[int], Address | None] = lambda _port: None
     discoveries: Collection[Discovery] = ()
-    """The discoveries, which may know where others see a socket of this machine."""
+    """The discovery plugins, which may know the external address of a local socket."""
     approvals: Approvals | None = None
     wanted_addresses: tuple[str, ...] = ()
-    """The node addresses in the operator's arguments."""
+    """The node IPs in the administrator's Kubernetes arguments."""
     leases: Leases | None = field(default=None, kw_only=True)
     """The node's knowledge of VPN addresses. None: only the ledger is read."""
 
 
 BARE = NodeCallbacks()
-"""The surroundings in a node without Kubernetes, discoveries and orders."""
+"""The callbacks of a node without Kubernetes, discovery plugins or signed orders."""
 
 
 class NodeDiscoveryHost(DiscoveryHost):
@@ -108,21 +108,21 @@ class NodeDiscoveryHost(DiscoveryHost):
         around: NodeCallbacks = BARE,
     ) -> None:
         self.port = port
-        self._keyring, self._driver, self._found, self._loan = keyring, driver, found, loan
+        self._keyring, self._driver, self._found, self._shared = keyring, driver, found, loan
         self._started = time.monotonic()
-        self._around = around
+        self._callbacks = around
 
     @property
     def is_waiting(self) -> bool:
-        return self._around.waits()
+        return self._callbacks.waits()
 
     @property
     def is_needed(self) -> bool:
-        return self._around.goes_on()
+        return self._callbacks.goes_on()
 
     @property
     def mapped(self) -> Address | None:
-        return self._around.mapped(self.port)
+        return self._callbacks.mapped(self.port)
 
     @property
     def is_alone(self) -> bool:
@@ -138,7 +138,7 @@ class NodeDiscoveryHost(DiscoveryHost):
 
     @property
     def state_directory(self) -> Path | None:
-        return self._loan.state_directory if self._loan is not None else None
+        return self._shared.state_directory if self._shared is not None else None
 
     def names(self) -> RendezvousNames:
         is_alone = not self._driver.gossip.membership.alive() and time.monotonic() - self._started > ALONE
@@ -147,7 +147,7 @@ class NodeDiscoveryHost(DiscoveryHost):
 
     async def changed(self) -> None:
         before = self.names()
-        while self.names() == before:  # what changes is the wall clock, which tells nobody
+        while self.names() == before:  # the names depend on the wall clock, so poll
             now = self._driver.clock.now()
             await asyncio.sleep(min(10.0, max(0.1, self._keyring.epoch_ends(now) - now)))
 
@@ -155,11 +155,11 @@ class NodeDiscoveryHost(DiscoveryHost):
         self._found(address)
 
     def knock(self, address: Address) -> None:
-        (self._loan.knock if self._loan is not None else self._found)(address)
+        (self._shared.knock if self._shared is not None else self._found)(address)
 
     def seen(self, address: Address | None) -> None:
-        if self._loan is not None:
-            self._loan.seen(address)
+        if self._shared is not None:
+            self._shared.seen(address)
 
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
         publish_topic(self._driver, topic, value)
@@ -174,7 +174,7 @@ class NodeDiscoveryHost(DiscoveryHost):
         return self._keyring.secret("discovery " + purpose)
 
     def lane(self, receive: Receive) -> contextlib.AbstractContextManager[Send]:
-        return self._loan.lane(receive) if self._loan is not None else super().lane(receive)
+        return self._shared.lane(receive) if self._shared is not None else super().lane(receive)
 
 
 def publish_topic(driver: GossipDriver, topic: str, value: Mapping[str, Any] | None) -> None:
@@ -191,7 +191,7 @@ def read_topic(driver: GossipDriver, topic: str) -> Mapping[PeerId, Mapping[str,
 
 
 class NodeTransportHost(TransportHost):
-    """Passes what arrives to the driver and the sessions."""
+    """Passes incoming datagrams to the driver, and incoming streams to the sessions."""
 
     def __init__(
         self, driver: GossipDriver, keyring: Keyring, receive: Receive, accept: Callable[[Stream], None]
@@ -199,33 +199,33 @@ class NodeTransportHost(TransportHost):
         self.identity, self._clock = driver.gossip.identity, driver.clock
         self._keyring, self._drops = keyring, driver.gossip.drops
         self.receive, self.accept = receive, accept
-        self._lane: Receive | None = None
+        self._krpc_receiver: Receive | None = None
 
     def network_keys(self) -> tuple[NetworkKey, ...]:
         return self._keyring.accepted(self._clock.now())
 
     @contextlib.contextmanager
     def lane(self, receive: Receive) -> Iterator[None]:
-        """Hand the datagrams that are KRPC to a discovery. Raises NetworkError when another one gets them."""
-        if self._lane is not None:
+        """Route KRPC datagrams to a discovery. Raises NetworkError if another one already receives them."""
+        if self._krpc_receiver is not None:
             raise NetworkError(
-                "another discovery has the node's lane for KRPC. Name one of the two in p2p.plugins.disabled"
+                "another discovery already uses the node's socket for KRPC. Add one of the two to p2p.plugins.disabled"
             )
-        self._lane = receive
+        self._krpc_receiver = receive
         try:
             yield
         finally:
-            self._lane = None
+            self._krpc_receiver = None
 
     def datagram_received(self, data: bytes, source: Address) -> None:
-        if self._lane is None or not data.startswith(KRPC):
+        if self._krpc_receiver is None or not data.startswith(KRPC):
             self.receive(data, source)
             return
         try:
-            self._lane(data, source)
+            self._krpc_receiver(data, source)
         except ProtocolError as error:
             self._drops[error.drop] += 1
-        except Exception:  # a plugin's mistake must not end the lane, nor let a stranger fill the log
+        except Exception:  # a plugin bug must not stop the transport, nor let a non-member fill the log
             if not self._drops[Drop.UNHANDLED]:
                 logger.exception("a discovery failed with a datagram")
             self._drops[Drop.UNHANDLED] += 1
@@ -238,7 +238,7 @@ class NodeTransportHost(TransportHost):
 
 
 class NodeNetworkHost(NetworkHost):
-    """A network's window on the ledger. One for each attachment; `guard` returns when a lease is lost."""
+    """The `NetworkHost` of a running node, one for each attachment. `guard` returns when a lease is lost."""
 
     def __init__(
         self, driver: GossipDriver, keyring: Keyring, state_directory: Path, around: NodeCallbacks = BARE
@@ -249,26 +249,26 @@ class NodeNetworkHost(NetworkHost):
         self._last_lease = LastLease(state_directory, driver.me)
         self._leases = around.leases or Leases(driver)
         self._leased: list[tuple[IPv4Network, IPv4Address]] = []
-        self._around, self._is_lost = around, False
+        self._callbacks, self._is_lost = around, False
         self.is_outdated = False
-        """Whether the attachment is to be renewed, with the address that it has."""
+        """True if the attachment must be renewed, keeping its address."""
 
     @property
     def is_needed(self) -> bool:
-        return self._around.goes_on() and not self._is_lost
+        return self._callbacks.goes_on() and not self._is_lost
 
     @property
     def pods(self) -> PodNetworks | None:
-        return self._around.pods()
+        return self._callbacks.pods()
 
     async def outside_of(self, udp: socket.socket) -> Address | None:
-        for discovery in self._around.discoveries:
+        for discovery in self._callbacks.discoveries:
             if (address := await discovery.outside_of(udp)) is not None:
                 return address
         return None
 
     def mapped(self, port: int) -> Address | None:
-        return self._around.mapped(port)
+        return self._callbacks.mapped(port)
 
     def secret(self, purpose: str) -> bytes:
         return self._keyring.secret("network " + purpose)
@@ -281,7 +281,7 @@ class NodeNetworkHost(NetworkHost):
 
     def published(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
         entries = read_topic(self._driver, topic)
-        return self._around.approvals.filter(topic, entries) if self._around.approvals else entries
+        return self._callbacks.approvals.filter(topic, entries) if self._callbacks.approvals else entries
 
     def links(self) -> tuple[PeerLink, ...]:
         members = self._driver.gossip.membership.members.values()
@@ -292,8 +292,8 @@ class NodeNetworkHost(NetworkHost):
 
     async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None, *, guest: str = "") -> IPv4Address:
         self._leases.pool = pool
-        await self._introduction()
-        if not guest and not self._claimed(pool, guest):  # at the door we cannot see which addresses are free
+        await self._wait_for_first_sync()
+        if not guest and not self._claimed(pool, guest):  # leases are not visible while pending approval
             await self._driver.admitted.wait()
         pause = LEASE_PAUSE
         while True:
@@ -318,14 +318,14 @@ class NodeNetworkHost(NetworkHost):
         self._driver.gossip.drops[drop] += count
 
     def detour(self, service: str, port: int, peer: PeerId) -> Address | None:
-        return self._around.detour(service, port, peer)
+        return self._callbacks.detour(service, port, peer)
 
     def renew(self) -> None:
         self.is_outdated = True
         self._driver.wake()
 
     async def guard(self) -> None:
-        """Watch over the attachment; return when a lease is lost to another node, or it is to be renewed."""
+        """Return when a lease is lost to another node, or the attachment must be renewed."""
         async for _ in self._driver.changes():
             if self.is_outdated:
                 return
@@ -333,7 +333,7 @@ class NodeNetworkHost(NetworkHost):
                 self._is_lost = True
                 return
 
-    async def _introduction(self) -> None:
+    async def _wait_for_first_sync(self) -> None:
         """Wait for the first peer's ledger, so that we see the leases that exist."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(INTRODUCTION):
@@ -347,7 +347,9 @@ class NodeNetworkHost(NetworkHost):
                 self._driver.publish(LEASES, f"{address}/{me}", None)
         mine = self._claimed(pool, guest)
         if wanted is not None and wanted not in pool:
-            raise NetworkError(f"the address {wanted} is not one of {pool}. Choose one of the pool, or another pool")
+            raise NetworkError(
+                f"the address {wanted} is not in {pool}. Choose an address in that pool, or another pool"
+            )
         if mine and wanted in (None, *mine):
             return wanted or min(mine)
         last = None if guest else self._last_lease.load()
@@ -373,7 +375,7 @@ class NodeNetworkHost(NetworkHost):
         return True
 
     def _claimed(self, pool: IPv4Network, guest: str) -> list[IPv4Address]:
-        """Return what this node claims for a guest; for the empty name, what it claims for itself."""
+        """Return the addresses that this node claims for a guest, or for itself if `guest` is empty."""
         mine = (claim for claim in self._leases.claims() if claim.peer == self._driver.me and claim.guest == guest)
         return [claim.address for claim in mine if claim.address in pool]
 

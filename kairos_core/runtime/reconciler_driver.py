@@ -1,4 +1,4 @@
-"""Drives the pure node's steering: gives it observations, saves its promises, and hands its plans to the engine."""
+"""Drives the pure node's `Reconciler`: gives it observations, saves its state, and passes its plans to the engine."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ class ReconcilerDriver:
     ) -> None:
         self.steering, self.vault, self.attachments = steering, steering.vault, attachments
         self.engine = EngineRunner(engine, driver.wake) if engine is not None else None
-        self.expeller = NodeRemovalDriver(engine, self._bid_farewell) if engine is not None else None
-        self.left = asyncio.Event()  # the cluster has no trace of this machine, which may leave now
+        self.expeller = NodeRemovalDriver(engine, self._publish_removal_status) if engine is not None else None
+        self.left = asyncio.Event()  # set once this machine is removed from the cluster and may leave
         self.milestones: dict[str, float] = {"started": time.time()}
         self.history = History()
         self.save_error: str | None = None
         self._driver, self._save = driver, save
         self._wake: asyncio.TimerHandle | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     @property
     def spec(self) -> Spec:
@@ -85,12 +85,12 @@ class ReconcilerDriver:
                 await self._once()
                 self.save_error = None
             except StoreError as error:
-                # Nothing is published that is not saved: the node stands still until the disk works again.
+                # Nothing is published before it is saved, so the node makes no progress until the disk works again.
                 if self.save_error is None:
                     logger.error("%s", error)
                 self.save_error = str(error)
                 self._wake_in(SAVE_AGAIN)
-            except Exception:  # a mistake of ours must not end the node: the next look may go well
+            except Exception:  # a bug must not stop the node: the next run may succeed
                 logger.exception("the controller failed")
                 self._wake_in(SAVE_AGAIN)
             took = time.thread_time() - began
@@ -101,33 +101,33 @@ class ReconcilerDriver:
         return self.spec.rules.votes and self.actions.decision is None
 
     def look(self) -> View:
-        """Read the ledger as it is now."""
+        """Return the current view of the cluster."""
         self._driver.tick()
         return self.steering.look()
 
     async def recall(self) -> None:
         """Check this node's old entries for signs of a lost disk, before new ones replace them. Raises StoreError."""
-        async with self._turn:
+        async with self._lock:
             self._driver.tick()
             self.steering.recall()
             await self._flush()
 
     async def adopt(self, decision: Decision) -> None:
         """Give up the cluster that this node has, and join this one. On return that is saved. Raises StoreError."""
-        async with self._turn:
+        async with self._lock:
             self._driver.tick()
             self.steering.adopt(decision)
             await self._flush()
 
     async def leave(self, how: Leaving) -> None:
-        """Let this machine leave the network for good. On return that is saved. Raises StoreError."""
-        async with self._turn:
+        """Make this machine leave the network permanently. The decision is saved on return. Raises StoreError."""
+        async with self._lock:
             self._driver.tick()
             self.steering.leave(how)
             await self._flush()
 
     async def _once(self) -> None:
-        async with self._turn:
+        async with self._lock:
             if self.steering.may_step:
                 self._driver.tick()
                 self.steering.step(self._observe())
@@ -149,7 +149,7 @@ class ReconcilerDriver:
             if ready.durable is None:
                 return ready
             await asyncio.get_running_loop().run_in_executor(None, self._save, ready.durable)
-        except BaseException:  # cancelled too: the steering must not wait for ever
+        except BaseException:  # including cancellation: the reconciler must not wait forever
             self.steering.save_failed()
             raise
         self._driver.tick()
@@ -165,7 +165,7 @@ class ReconcilerDriver:
         self._wake_in(actions.wake_at - time.monotonic())
 
     def _command(self, actions: Actions) -> None:
-        """Give the engine and the expeller their orders."""
+        """Pass the actions to the engine runner and the node removal driver."""
         if self.engine is not None and actions.decision is not None:
             self.engine.use_servers(live_servers(self.view, actions.decision))
         if self.engine is not None and actions.dismiss:
@@ -178,9 +178,9 @@ class ReconcilerDriver:
             self.expeller.kubeconfig = actions.local.engine.kubeconfig
             self.expeller.want(actions.expel)
 
-    def _bid_farewell(self, who: NodeRemoval, farewell: RemovalStatus) -> None:
+    def _publish_removal_status(self, removal: NodeRemoval, status: RemovalStatus) -> None:
         self._driver.tick()
-        self.steering.bid_farewell(who, farewell)
+        self.steering.bid_farewell(removal, status)
         self._driver.flush()
 
     def _note_milestones(self, actions: Actions) -> None:

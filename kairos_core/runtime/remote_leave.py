@@ -1,6 +1,6 @@
-"""Lets a master or a bridge ask another machine to leave for good, and lets that machine obey.
+"""Lets a master or a bridge ask another machine to leave permanently, and handles the request on that machine.
 
-The request is the role `none` with a mark. So a machine of a release without this module still leaves Kubernetes.
+The request is the role `none` with a `leave` flag, so a machine with an older release still leaves Kubernetes.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> 
     situation = Situation(view, decision)
     name = situation.name_of(peer)
     if peer not in situation.nodes:
-        raise ControlError(f"{name} is no machine of this cluster. See: kairos status")
+        raise ControlError(f"{name} is not a machine of this cluster. See: kairos status")
     if peer not in view.alive:
         raise ControlError(f"{name} does not answer, so it cannot leave by itself. See: docs/how-to/leave.md")
     if not _may_ask(view, decision, view.me):
-        raise ControlError(f"only a master or a bridge asks another machine to leave. On {name}: kairos leave")
+        raise ControlError(f"only a master or a bridge can ask another machine to leave. On {name}: kairos leave")
     is_master = decision is not None and peer in roles.masters(view, decision)
     if decision is None or (is_master and not set(ready_masters(view, decision)) - {peer}):
-        raise ControlError(f"no other master is ready to take {name} out of the cluster. On {name}: kairos leave")
+        raise ControlError(f"no other master is ready to remove {name} from the cluster. On {name}: kairos leave")
 
 
 async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:

@@ -1,4 +1,4 @@
-"""Drives the pure node's governance, and keeps the operator's orders in a file."""
+"""Drives the pure node's `SignedOrders`, and saves the orders in a file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 
 class OrderFile:
-    """The saved orders of a machine: one in each line, so a damaged line costs no other."""
+    """A machine's saved orders, one per line, so that a damaged line does not affect the others."""
 
     def __init__(self, state: Path, network: bytes, operator: PeerId, former: Iterable[PeerId] = ()) -> None:
         """Load the orders into `book`. Raises StoreError when their file is there and cannot be read."""
@@ -31,7 +31,7 @@ class OrderFile:
         self._load()
 
     def save(self, raws: Iterable[bytes]) -> bool:
-        """Replace the saved orders, and say whether that has worked."""
+        """Replace the saved orders; return True on success."""
         try:
             write_whole(self._file, "".join(f"{raw.hex()}\n" for raw in raws).encode())
         except OSError as error:
@@ -56,9 +56,9 @@ class OrderFile:
 
 
 def record_operator(state: Path, network: bytes, operator: PeerId, of_token: PeerId | None) -> list[PeerId]:
-    """Return all operator's keys that this machine has trusted, and save `operator` among them. Raises StoreError.
+    """Return all operator keys that this machine has trusted, and save `operator` among them. Raises StoreError.
 
-    The token's key needs no record.
+    The key in the token need not be saved.
     """
     file, keys = state / f"operators-{network.hex()[:8]}", [of_token] if of_token else []
     try:
@@ -77,11 +77,11 @@ def record_operator(state: Path, network: bytes, operator: PeerId, of_token: Pee
 
 
 class SignedOrdersDriver:
-    """Connects the governance of one node to its disk and its event loop."""
+    """Connects one node's `SignedOrders` to its disk and its event loop."""
 
     def __init__(self, governance: SignedOrders, file: OrderFile, driver: GossipDriver, *, guards_routes: bool) -> None:
         self.book, self.approvals = governance.book, Approvals(governance.book, guards_routes)
-        self._governance, self._file, self._driver = governance, file, driver
+        self._orders, self._file, self._driver = governance, file, driver
 
     @property
     def save_error(self) -> str | None:
@@ -89,35 +89,35 @@ class SignedOrdersDriver:
         return self._file.error
 
     def drafts(self, reconciler: ReconcilerDriver) -> OrderPreview:
-        """Return the answers that the operator's commands need before they sign."""
+        """Return the `OrderPreview` that the administrator's commands query before they sign."""
         return OrderPreview(self._driver, reconciler)
 
     def give(self, raws: Sequence[bytes]) -> None:
-        """Take all of the operator's orders or none; publish and save them. Raises ControlError, StoreError."""
+        """Accept the administrator's orders, all or none; publish and save them. Raises ControlError, StoreError."""
         self._driver.tick()
-        self._governance.give(raws)
+        self._orders.give(raws)
         self.flush()
         if self.save_error:
-            raise StoreError(f"the order is given, but {self.save_error}")
+            raise StoreError(f"the order was accepted, but {self.save_error}")
 
     def flush(self) -> None:
         """Carry out the node's `Ready` after an input that may have brought orders."""
         if (raws := self._driver.flush().orders) is not None:
             is_on_disk = self._file.save(raws)
             self._driver.tick()
-            self._governance.saved(is_on_disk=is_on_disk)
+            self._orders.saved(is_on_disk=is_on_disk)
             self._driver.flush()
 
     async def run(self) -> None:
-        """Run the timer of the governance until cancelled."""
+        """Run the timer of `SignedOrders` until cancelled."""
         while True:
             self._driver.tick()
-            self._governance.handle_timer()
+            self._orders.handle_timer()
             self.flush()
-            await self._driver.until(self._governance.next_timer)
+            await self._driver.until(self._orders.next_timer)
 
     async def sweep(self, reconciler: ReconcilerDriver) -> None:
-        """Wait for a revocation, then keep strangers out of Kubernetes until cancelled."""
+        """Wait for the first revocation, then delete unknown nodes from Kubernetes until cancelled."""
         async for _ in self._driver.changes():
             if self.book.revoked:
                 break

@@ -1,4 +1,4 @@
-"""Lets a ready master delete the nodes of strangers, from the first revocation on."""
+"""After the first revocation, makes a ready master delete Kubernetes nodes that belong to no member."""
 
 from __future__ import annotations
 
@@ -18,25 +18,25 @@ from kairos_core.trust.signed_orders import REVOKE, OrderBook, revoked_at
 logger = logging.getLogger(__name__)
 
 SWEEP_INTERVAL = 5.0
-"""Seconds between two lists of the nodes. A stranger stays up to twice as long; lowering it loads the API server."""
+"""Seconds between listings of the nodes. An unknown node survives up to twice as long; each loads the API server."""
 
 MAX_AGE = LEASE / 2
-"""Seconds after its creation from which a node is left alone: it may be that of a member which the ledger forgot."""
+"""Nodes older than this many seconds are never deleted: they may belong to a member whose entries have expired."""
 
 
 def sweep_start(book: OrderBook, known_for: float, unix_now: float, offset: float = 0.0) -> float:
-    """Return the creation time from which unknown nodes are deleted: that of the first revocation.
+    """Return the creation time from which unknown nodes are deleted: the time of the first revocation.
 
-    The result and `unix_now` are by this machine's clock, like Kubernetes' timestamps; `offset` leads from there to
-    network time. Whatever a revocation says, it is at least as old as the `known_for` seconds since this node saw it.
+    The result and `unix_now` use this machine's clock, like Kubernetes' timestamps; adding `offset` gives network time.
+    Whatever time a revocation states, it is at least as old as the `known_for` seconds since this node saw it.
     """
     stated = min(map(revoked_at, book.of(REVOKE).values())) - offset
     return max(min(stated, unix_now - known_for), unix_now - MAX_AGE)
 
 
 async def sweep_strangers(reconciler: ReconcilerDriver, book: OrderBook, clock: NetworkTime | None = None) -> None:
-    """Run from the moment at which the book holds a revocation until cancelled."""
-    strangers, started = UnknownNodes(), time.monotonic()
+    """Delete unknown nodes periodically until cancelled. Start this once the book holds a revocation."""
+    unknown_nodes, started = UnknownNodes(), time.monotonic()
     while True:
         await asyncio.sleep(SWEEP_INTERVAL)
         engine, view = reconciler.actions.local.engine, reconciler.view
@@ -45,7 +45,7 @@ async def sweep_strangers(reconciler: ReconcilerDriver, book: OrderBook, clock: 
         members = {n.node.lower(): view.reports.get(peer, Report()).address for peer, n in view.nodes.items() if n.node}
         since = sweep_start(book, time.monotonic() - started, time.time(), clock.offset if clock else 0.0)
         try:
-            for name in await strangers.sweep(engine.kubeconfig.get_secret_value(), members, since):
-                logger.warning("deleted the node %s, which is no member's. Close port 6443 to strangers", name)
+            for name in await unknown_nodes.sweep(engine.kubeconfig.get_secret_value(), members, since):
+                logger.warning("deleted the node %s, which belongs to no member. Close port 6443 to non-members", name)
         except EngineError as error:
             logger.error("%s", error)

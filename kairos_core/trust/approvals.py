@@ -1,6 +1,6 @@
-"""Leaves the guests and routes that the operator has not approved out of what networks read. Pure.
+"""Hides unapproved guests and routes from network plugins. Pure.
 
-The node filters, and not each VPN plugin, so that plugins which know nothing of orders obey them too.
+The node applies the filter, so that signed orders also take effect in plugins that do not support them.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from kairos_core.model import PeerId
 from kairos_core.trust.signed_orders import GUEST, ROUTES, Order, OrderBook
 
 VPN = "vpn"
-"""The topic in which a node offers the networks behind it."""
+"""The ledger topic in which a node advertises its subnet routes."""
 
 Topic = Mapping[PeerId, Mapping[str, Any]]
 
 
 @dataclass(frozen=True, slots=True)
 class Approvals:
-    """The orders on the VPN. `guards_routes`: this node has `p2p.vpn.accept_routes: approved`."""
+    """Applies the signed orders for the VPN. `guards_routes` is true for `p2p.vpn.accept_routes: approved`."""
 
     book: OrderBook
     guards_routes: bool = False

@@ -1,7 +1,8 @@
-"""The roll: all members to which the next secret must be sealed, also those that have been off for months. Pure.
+"""Tracks all members that must receive the next secret, including those that have been offline for months. Pure.
 
-The ledger forgets a machine after a day. So each node remembers the machines that it has known, and publishes those
-that the ledger no longer names (`away/<peer id>`), for bridges and newcomers. The last era's recipients count too.
+A machine's ledger entries expire after a day. So each node remembers the machines that it has seen, and publishes those
+missing from the ledger (`away/<peer id>`) for bridges and new nodes. The recipients of the latest secret version count
+too.
 """
 
 from __future__ import annotations
@@ -22,19 +23,19 @@ MAX_LISTED = 150
 """Absent machines in one node's entry, which has room for 16 kB. Other nodes list the rest."""
 
 MAX_REMEMBERED = 4096
-"""Machines that a node remembers; the first stay. Stops invented identities from filling the disk."""
+"""Maximum machines that a node remembers; the earliest are kept. Stops fake identities from filling the disk."""
 
 
 @dataclass(frozen=True, slots=True)
 class KnownMember:
-    """One member, as the operator sees it before and after a rotation."""
+    """One member, as listed to the administrator before and after a secret rotation."""
 
     peer: PeerId
     name: str
     is_bridge: bool = False
     is_alive: bool = False
     is_new: bool = False  # no rotation or admission has named it yet
-    can_follow: bool = True  # as far as is known, its version rotates and it heeds this operator's key
+    can_follow: bool = True  # as far as is known, its version supports rotation and it trusts this operator key
     has_secret: bool = False
 
 
@@ -42,34 +43,34 @@ class KnownMembers:
     """The machines that one node remembers. `saved` is the `memory` of its last run."""
 
     def __init__(self, holder: SecretRotation, ledger: Ledger, me: PeerId, saved: Any = None) -> None:
-        self._holder, self._ledger, self._me = holder, ledger, me
-        self._eras, self._names = _decode(saved)
+        self._rotation, self._ledger, self._me = holder, ledger, me
+        self._versions, self._names = _decode(saved)
 
     @property
     def memory(self) -> Mapping[str, Any]:
-        """The value to save."""
-        return _encode(self._eras, self._names.items())
+        """The state to save on disk."""
+        return _encode(self._versions, self._names.items())
 
     def update(self) -> Mapping[str, Any] | None:
         """Remember the machines in the ledger, and return the value of this node's `away` entry."""
         present = self._present()
         machines = {peer: _name(entry) for peer, entry in present.items() if not _is_bridge(entry)}
         self._names = dict(islice((self._remembered() | machines).items(), MAX_REMEMBERED))
-        self._eras = self._holder.eras
+        self._versions = self._rotation.eras
         lists = dict(self._lists())
         own = lists.pop(self._me, {})
         named = set(present).union(*lists.values()) - (own.keys() - present.keys())
         away = [(peer, name) for peer, name in self._names.items() if peer not in named]
-        return _encode(self._eras, away[:MAX_LISTED]) if away else None
+        return _encode(self._versions, away[:MAX_LISTED]) if away else None
 
     def members(self, alive: Collection[PeerId]) -> list[KnownMember]:
         """Return all members of the network, of all its clusters, sorted by name."""
-        lineage = self._holder.lineage
-        names = dict.fromkeys(lineage.recipients.difference(*(era.bridges for era in lineage.heads)), "")
+        history = self._rotation.lineage
+        names = dict.fromkeys(history.recipients.difference(*(version.bridges for version in history.heads)), "")
         for _, listed in self._lists():
             names |= listed
         found = {
-            peer: KnownMember(peer, name, is_new=peer not in lineage.recipients)
+            peer: KnownMember(peer, name, is_new=peer not in history.recipients)
             for peer, name in (names | self._remembered()).items()
             if not self._is_gone(peer)
         }
@@ -79,19 +80,19 @@ class KnownMembers:
         return sorted(kept, key=lambda each: (each.name, each.peer))
 
     def _read(self, entry: Entry, *, is_alive: bool) -> KnownMember:
-        has_secret, is_new = self._holder.is_proven(entry), entry.author not in self._holder.lineage.recipients
-        has_former_key = any(self._holder.is_proven(entry, key) for key in self._holder.book.former)
+        has_secret, is_new = self._rotation.is_proven(entry), entry.author not in self._rotation.lineage.recipients
+        has_former_key = any(self._rotation.is_proven(entry, key) for key in self._rotation.book.former)
         can_follow = has_secret or (not is_new and PROOF in entry.content and not has_former_key)
         return KnownMember(entry.author, _name(entry), _is_bridge(entry), is_alive, is_new, can_follow, has_secret)
 
     def _remembered(self) -> dict[PeerId, str]:
         """Return the remembered machines, without those that a rotation has left out since."""
-        is_current, recipients = self._eras == self._holder.eras, self._holder.lineage.recipients
+        is_current, recipients = self._versions == self._rotation.eras, self._rotation.lineage.recipients
         return {p: name for p, name in self._names.items() if (is_current or p in recipients) and not self._is_gone(p)}
 
     def _is_gone(self, peer: PeerId) -> bool:
         entry = self._ledger.held(PEERS, str(peer))
-        return peer in self._holder.book.revoked or (entry is not None and entry.is_deleted)
+        return peer in self._rotation.book.revoked or (entry is not None and entry.is_deleted)
 
     def _present(self) -> dict[PeerId, Entry]:
         return {entry.author: entry for entry in self._of_members(PEERS)}
@@ -99,13 +100,13 @@ class KnownMembers:
     def _lists(self) -> Iterator[tuple[PeerId, dict[PeerId, str]]]:
         for entry in self._of_members(AWAY):
             eras, names = _decode(entry.content)
-            if eras == self._holder.eras:
+            if eras == self._rotation.eras:
                 yield entry.author, names
 
     def _of_members(self, bucket: str) -> Iterator[Entry]:
         for entry in self._ledger.standing():
             if entry.bucket == bucket and entry.key == str(entry.author) and isinstance(entry.content, dict):
-                counts = self._holder.counts(entry.author, self._ledger.held(PEERS, entry.key))
+                counts = self._rotation.counts(entry.author, self._ledger.held(PEERS, entry.key))
                 if counts and not self._is_gone(entry.author):
                     yield entry
 

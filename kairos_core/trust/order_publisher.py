@@ -1,12 +1,12 @@
-"""Reads the operator's orders from the ledger, and chooses those that this node publishes there. Pure.
+"""Reads signed orders from the ledger, and chooses those that this node publishes there. Pure.
 
-Entries live for a day, and the operator is offline. So every node keeps all orders, and sees to it that its ledger
-holds a copy of each: `orders/<hash of the order>/<carrier>`. Where there is none, it waits for a moment that differs
-from node to node, and publishes one. No node relies on a chosen carrier, since a hostile member can invent identities
-until it is chosen. Such a member
+Entries expire after a day, and the operator key is offline. So every node stores all orders and ensures that its ledger
+has a copy of each: `orders/<hash of the order>/<publisher>`. If a copy is missing, the node publishes one after a delay
+that differs between nodes. There is no elected publisher, because a malicious member could create identities until it
+is elected. Such a member
 
-- cannot delete or shadow a copy: only its author writes a key, and a copy counts only if it has the order's very bytes;
-- cannot crowd an order out: a full ledger still takes an order that is news, and this node's own copies.
+- cannot delete or shadow a copy: only its author writes a key, and a copy counts only if its bytes match exactly;
+- cannot crowd an order out: a full ledger still accepts a new order, and this node's own copies.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from kairos_core.model import PeerId
 from kairos_core.trust.signed_orders import Order, OrderBook
 
 COPIES = 3
-"""Copies of an order beyond which carriers withdraw theirs. Raising it costs every node memory."""
+"""Copies of an order to keep; publishers withdraw any beyond this number. Each copy uses memory on every node."""
 
 LEASE_LEFT = LEASE / 4
-"""Seconds that another's copy must still be valid to count: living authors renew theirs long before."""
+"""Seconds of lease that another node's copy needs to count. Live authors renew their copies much earlier."""
 
 LEAST_WAIT, WAIT_PER_NODE, LONGEST_WAIT = 2.0, 0.5, 60.0
-"""Seconds before a missing copy is published: at least, for each living node, and at most. Lowering them lets more
-nodes publish the same order; raising them lets newcomers wait longer."""
+"""The delay in seconds before a missing copy is published: minimum, per live node, and maximum. With shorter delays
+more nodes publish the same order; with longer ones new nodes wait longer."""
 
 MAX_COPIES_AT_ONCE = 32
-"""Entries that one plan publishes: well within what readers take from one author at once."""
+"""Maximum entries that one `plan` call publishes: well below the ledger's burst limit per author."""
 
 
 class OrderPublisher:
-    """Keeps a book of orders and the ledger in step."""
+    """Keeps an `OrderBook` and the ledger in sync."""
 
     def __init__(self, ledger: Ledger, book: OrderBook, me: PeerId) -> None:
         self.book, self._me, self._drops = book, me, ledger.drops
@@ -52,25 +52,25 @@ class OrderPublisher:
         return min(self._due.values(), default=float("inf"))
 
     def give(self, raw: bytes) -> Order | None:
-        """Take an order from the operator, which the next plan publishes without waiting. Raises ProtocolError."""
+        """Accept an order from the administrator; the next `plan` publishes it without delay. Raises ProtocolError."""
         order = self.book.take(raw)
         self._due[raw] = float("-inf")
         return order
 
     def plan(self, living: int, now: float, unix_now: float) -> dict[str, bytes | None]:
-        """Return the values to publish in `orders` by key; None deletes. `living` is the number of living peers."""
+        """Return the values to publish in `orders` by key; None deletes. `living` is the number of live peers."""
         self.book.expire(unix_now)
         valid = dict.fromkeys(order.raw for order in self.book if not self.book.is_inherited(order))
-        missing = (raw for raw in valid if not self._carriers(raw, unix_now))
+        missing = (raw for raw in valid if not self._publishers(raw, unix_now))
         self._due = {raw: self._due[raw] if raw in self._due else now + self._wait(raw, living) for raw in missing}
         changes: dict[str, bytes | None] = {self._key(raw): raw for raw, due in self._due.items() if due <= now}
         for raw, copies in self._copies.items():
             for key in (key for key, entry in copies.items() if entry.author == self._me):
-                if raw not in valid or self._me not in self._carriers(raw, unix_now)[:COPIES]:
+                if raw not in valid or self._me not in self._publishers(raw, unix_now)[:COPIES]:
                     changes[key] = None
         return dict(islice(changes.items(), MAX_COPIES_AT_ONCE))
 
-    def _carriers(self, raw: bytes, unix_now: float) -> list[PeerId]:
+    def _publishers(self, raw: bytes, unix_now: float) -> list[PeerId]:
         copies = self._copies.get(raw, {}).values()
         return sorted({e.author for e in copies if e.author == self._me or e.expires_at > unix_now + LEASE_LEFT})
 
@@ -100,7 +100,7 @@ class OrderPublisher:
                 self._due.pop(raw, None)
 
     def _is_exempt(self, entry: Entry, unix_now: float) -> bool:
-        """Say whether a full ledger takes an entry all the same: that happens twice for an order at most."""
+        """Return True if even a full ledger must accept this entry. That happens at most twice per order."""
         raw = _order_in(entry)
         if raw is None or entry.author == self._me:
             return raw is not None

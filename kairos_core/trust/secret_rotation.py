@@ -1,7 +1,7 @@
-"""Keeps one node's keyring at the secret that the operator's orders name, and tells members from outsiders. Pure.
+"""Switches a node's keyring to the secret in the signed orders, and checks which peers have that secret. Pure.
 
-The node saves no secret: its identity opens the saved orders again at each start. A node that cannot open all heads
-*waits at the door*. It then uses a key that nobody shares, since the old one is what a thief has.
+The node never saves the secret: it decrypts the saved orders at each start. A node that cannot decrypt all current
+secret versions is *pending approval*. It then uses a key of its own, because an attacker may have the old one.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ class SecretRotation:
         """`identities` open secrets: the node's own, and on a bridge the operator's key."""
         self.book, self.lineage, self.is_waiting = book, SecretHistory(), False
         self.eras: tuple[str, ...] = ()
-        """The names of the eras whose secrets make the current one; none while the first token holds."""
+        """The IDs of the secret versions that form the current secret; empty until the first rotation or approval."""
         self.is_inherited = False
-        """Whether a former operator's key made the current secret."""
+        """True if the current secret was created with a former operator key."""
         self.needs_approval = terms.approve
         self.keyring, self._identities = keyring, identities
         self._of_token = {era_id(secret): secret for secret in terms.secrets}
@@ -55,8 +55,8 @@ class SecretRotation:
         self.lineage = lineage
         self.book.retire(lineage.past)
         return {
-            era.id: self._of_token.get(era.id) or next(filter(None, map(era.open, self._identities)), None)
-            for era in lineage.heads
+            version.id: self._of_token.get(version.id) or next(filter(None, map(version.open, self._identities)), None)
+            for version in lineage.heads
         }
 
     def proof(self, peer: PeerId, operator: PeerId | None = None) -> bytes:
@@ -65,36 +65,36 @@ class SecretRotation:
         return hmac.digest(self.keyring.current_secret("membership"), subject, "sha256")[:16]
 
     def is_proven(self, introduction: Entry | None, operator: PeerId | None = None) -> bool:
-        """Say whether a `peers` entry shows that its author has the current secret."""
+        """Return True if a `peers` entry proves that its author has the current secret."""
         if introduction is None or not isinstance(introduction.content, dict):
             return False
         proof = introduction.content.get(PROOF)
         return isinstance(proof, bytes) and hmac.compare_digest(proof, self.proof(introduction.author, operator))
 
     def counts(self, peer: PeerId, introduction: Entry | None) -> bool:
-        """Say whether a peer is a member: it shows the current secret, or gets it when it returns.
+        """Return True if a peer is a member: it proves that it has the current secret, or is a recipient of it.
 
-        A machine that was cut off during a rotation may bring entries of identities that a thief made with the old
-        token. Those have neither. A member may still trust a former operator's key.
+        A machine that was partitioned during a rotation may bring entries of identities that an attacker created with
+        the old token; those meet neither condition. A member may still trust a former operator key.
         """
         keys = (self.book.operator, *self.book.former)
         return not self.eras or peer in self.lineage.recipients or any(self.is_proven(introduction, k) for k in keys)
 
     def bundle(self) -> bytes:
-        """Encode the orders that the door hands out: those of the heads, and the revocations.
+        """Encode the orders that the enrollment protocol serves: the current secret versions and the revocations.
 
-        A reader stops at the first order of another key, so inherited orders and others are never mixed.
+        A reader stops at the first order signed by another key, so inherited orders and others are never mixed.
         """
         heads = self.lineage.heads
-        orders = [order for era in heads for order in (self.book.of(ERA)[era.id], *era.seals)]
+        orders = [order for version in heads for order in (self.book.of(ERA)[version.id], *version.seals)]
         orders += self.book.of(REVOKE).values()
         raws = sorted(order.raw for order in orders if self.book.is_inherited(order) == self.is_inherited)
         return pack(raws) if heads else b""
 
 
 def decode_bundle(bundle: bytes) -> list[bytes]:
-    """Return the orders in a door's bundle, not yet verified. Raises ProtocolError (malformed)."""
+    """Return the unverified orders in an enrollment bundle. Raises ProtocolError (malformed)."""
     raws = unpack(bundle)
     if not isinstance(raws, list) or not all(isinstance(raw, bytes) for raw in raws):
-        raise ProtocolError(Drop.MALFORMED, "orders at the door")
+        raise ProtocolError(Drop.MALFORMED, "enrollment orders")
     return raws

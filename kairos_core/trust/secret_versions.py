@@ -1,14 +1,14 @@
-"""Eras of the network's secret: the orders that begin one, and which of them hold now. Pure.
+"""Versions of the network's secret: the signed orders that create them, and which versions are current. Pure.
 
-    era    ERA          {hash, nonce, follows, parts}   a new secret; `follows` names all earlier eras
-    seal   ERA.N        {to, by, text, bridges}         part N of its recipients, as `seal.seal_to` makes it
-    admit  ERA.PEER     {to, by, text}                  one more recipient
+    era    VERSION        {hash, nonce, follows, parts}   a new secret; `follows` lists all earlier versions
+    seal   VERSION.N      {to, by, text, bridges}         part N of its recipients, in the format of `seal.seal_to`
+    admit  VERSION.PEER   {to, by, text}                  one more recipient
 
-An era counts once all its parts are known, so no node switches on half a list. The *heads* are the eras that none
-follows: one, or several after rotations in two parts of a split network. Members make their keys from the secrets of
-all heads, so a machine that either rotation left out stays out.
+A version takes effect once all its parts are known, so no node switches with an incomplete recipient list. The *heads*
+are the versions without a successor: one, or several after rotations in two network partitions. Members derive their
+keys from the secrets of all heads, so a machine that either rotation excluded stays excluded.
 
-A secret is derived from the operator's key and the era's nonce: the operator keeps nothing but the key.
+A secret is derived from the operator key and the version's nonce, so the administrator stores only the key.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from kairos_core.model import PeerId
 from kairos_core.trust.signed_orders import ADMIT, ERA, OF_ERAS, SEAL, Order, OrderBook, era_of, sign_order
 
 ERA_ID = 8
-"""Bytes of the secret's hash that name an era. An order has room for the names of 1,900 earlier ones."""
+"""Bytes of the secret's hash that form a version's ID. An order has room for the IDs of 1,900 earlier versions."""
 
 RECIPIENTS_PER_PART = 100
 """Recipients in one `seal` order, at 104 bytes each; it must fit a ledger entry."""
@@ -36,23 +36,23 @@ NONCE = 16
 
 
 def hash_of(secret: bytes) -> bytes:
-    """Return the public hash of an era's secret."""
+    """Return the public hash of a network secret."""
     return hashlib.sha256(b"kairos era 1" + secret).digest()
 
 
 def era_id(secret: bytes) -> str:
-    """Return the name of the era with this secret."""
+    """Return the ID of the secret version with this secret."""
     return hash_of(secret)[:ERA_ID].hex()
 
 
 def can_seal_to(peer: PeerId) -> bool:
-    """Say whether a peer id is a key to which a secret can be sealed; an invented one may not be."""
+    """Return True if a secret can be encrypted for this peer ID. A forged ID may not be a valid key."""
     return is_exchange_key(recipient_key_of(peer))
 
 
 @dataclass(frozen=True)
 class SecretVersion:
-    """One secret of the network, as the operator's orders describe it."""
+    """One version of the network's secret, as described by signed orders."""
 
     id: str
     hash: bytes
@@ -68,13 +68,13 @@ class SecretVersion:
 
     @cached_property
     def bridges(self) -> frozenset[PeerId]:
-        """The recipients that were bridges. They do not come back, so the next era need not wait for them."""
+        """The recipients that were bridges. Bridges do not return, so the next version need not include them."""
         return frozenset(
             peer for seal in self.seals if seal.body.get("bridges") for peer in _peers(seal.body.get("to"))
         )
 
     def open(self, identity: Identity) -> bytes | None:
-        """Return the secret as a recipient or as the operator; None for anybody else."""
+        """Return the secret if `identity` is a recipient or the operator key, otherwise None."""
         return next((secret for secret in self._candidates(identity) if hash_of(secret) == self.hash), None)
 
     def _candidates(self, identity: Identity) -> Iterator[bytes]:
@@ -87,32 +87,34 @@ class SecretVersion:
 
 @dataclass(frozen=True)
 class SecretHistory:
-    """The eras of a network: the heads, sorted by name, and the names of all that they follow."""
+    """A network's secret versions: the current ones (`heads`), sorted by ID, and the IDs of all earlier ones."""
 
     heads: tuple[SecretVersion, ...] = ()
     past: frozenset[str] = frozenset()
 
     @property
     def ids(self) -> frozenset[str]:
-        """The names of all eras."""
-        return self.past | {era.id for era in self.heads}
+        """The IDs of all secret versions."""
+        return self.past | {version.id for version in self.heads}
 
     @cached_property
     def recipients(self) -> frozenset[PeerId]:
-        """The peers to which all heads are sealed."""
-        return frozenset.intersection(*(era.recipients for era in self.heads)) if self.heads else frozenset()
+        """The peers that are recipients of every current secret version."""
+        return frozenset.intersection(*(version.recipients for version in self.heads)) if self.heads else frozenset()
 
 
 def read_lineage(book: OrderBook) -> SecretHistory:
-    """Read the eras whose orders are complete."""
-    eras = [era for _, order in sorted(book.of(ERA).items()) if (era := _read_era(order, book))]
-    past = frozenset(name for era in eras for name in era.follows)
-    return SecretHistory(tuple(era for era in eras if era.id not in past), past)
+    """Return the history of the secret versions whose orders are complete."""
+    versions = [version for _, order in sorted(book.of(ERA).items()) if (version := _read_version(order, book))]
+    past = frozenset(name for version in versions for name in version.follows)
+    return SecretHistory(tuple(version for version in versions if version.id not in past), past)
 
 
 def has_inherited_secret(book: OrderBook) -> bool:
     """Return True if a former operator's key made the current secret, so that the present key cannot derive it."""
-    return bool(book.former) and any(book.is_inherited(book.of(ERA)[era.id]) for era in read_lineage(book).heads)
+    return bool(book.former) and any(
+        book.is_inherited(book.of(ERA)[version.id]) for version in read_lineage(book).heads
+    )
 
 
 def orders_to_adopt(book: OrderBook) -> list[Order]:
@@ -120,7 +122,7 @@ def orders_to_adopt(book: OrderBook) -> list[Order]:
     return [order for order in book if book.is_inherited(order) and order.kind not in OF_ERAS]
 
 
-def _read_era(order: Order, book: OrderBook) -> SecretVersion | None:
+def _read_version(order: Order, book: OrderBook) -> SecretVersion | None:
     match order.body:
         case {"hash": bytes(digest), "nonce": bytes(nonce), "follows": bytes(names), "parts": int(count)}:
             parts, admitted = ([o for o in book.of(kind).values() if era_of(o) == order.subject] for kind in _SEALS)
@@ -134,7 +136,7 @@ _SEALS = (SEAL, ADMIT)
 
 
 class SecretVersionSigner:
-    """Makes the operator's orders that begin an era or admit a machine. `random` gives cryptographic random bytes."""
+    """Signs the orders that create a secret version or approve a machine. `random` returns secure random bytes."""
 
     def __init__(self, key: Identity, book: OrderBook, random: Callable[[int], bytes]) -> None:
         self._key, self._network, self._random = key, book.network, random
@@ -143,48 +145,52 @@ class SecretVersionSigner:
     def rotate(
         self, machines: Collection[PeerId], bridges: Collection[PeerId] = (), after: Iterable[str] = ()
     ) -> list[Order]:
-        """Begin an era that follows all known ones, sealed to these peers. Raises ValueError over a limit.
+        """Create a secret version for these peers that follows all known versions. Raises ValueError over a limit.
 
-        `after` names eras without orders: those in the token of a fleet that was installed anew.
+        `after` lists versions that have no orders: those in the token of a fleet that was reinstalled.
         """
-        era = replace(self._new_era(self._random(NONCE)), follows=self.lineage.ids.union(after))
+        version = replace(self._new_version(self._random(NONCE)), follows=self.lineage.ids.union(after))
         bodies = [
-            {**self._sealed(era, peers[at : at + RECIPIENTS_PER_PART]), "bridges": are_bridges}
+            {**self._sealed(version, peers[at : at + RECIPIENTS_PER_PART]), "bridges": are_bridges}
             for peers, are_bridges in ((sorted(machines), False), (sorted(bridges), True))
             for at in range(0, len(peers), RECIPIENTS_PER_PART)
         ]
-        parts = [self._sign(SEAL, f"{era.id}.{number}", body) for number, body in enumerate(bodies)]
-        return [*parts, self._begin(era, len(parts))]
+        parts = [self._sign(SEAL, f"{version.id}.{number}", body) for number, body in enumerate(bodies)]
+        return [*parts, self._begin(version, len(parts))]
 
     def admit(self, peers: Iterable[PeerId]) -> list[Order]:
-        """Seal the secrets of all heads to more peers.
+        """Encrypt the current secret versions for additional peers.
 
-        A network that asks for approval has no era until its first admission. That era has a fixed nonce, so that
-        first admissions in two places begin the same one.
+        A network that requires approval has no secret version until its first approval. That version has a fixed nonce,
+        so that concurrent first approvals create the same one.
         """
-        heads = self.lineage.heads or (self._new_era(bytes(NONCE)),)
+        heads = self.lineage.heads or (self._new_version(bytes(NONCE)),)
         orders = [
-            self._sign(ADMIT, f"{era.id}.{peer.public_key[:10].hex()}", self._sealed(era, [peer]))
+            self._sign(ADMIT, f"{version.id}.{peer.public_key[:10].hex()}", self._sealed(version, [peer]))
             for peer in peers
-            for era in heads
+            for version in heads
         ]
         return orders if self.lineage.heads else [*orders, self._begin(heads[0], 0)]
 
     def secrets(self) -> tuple[bytes, ...]:
-        """Return the secrets of all heads, for the token of new machines."""
-        return tuple(_secret(self._key, self._network, era.nonce) for era in self.lineage.heads)
+        """Return the secrets of all current versions, for the token of new machines."""
+        return tuple(_secret(self._key, self._network, version.nonce) for version in self.lineage.heads)
 
-    def _new_era(self, nonce: bytes) -> SecretVersion:
+    def _new_version(self, nonce: bytes) -> SecretVersion:
         secret = _secret(self._key, self._network, nonce)
         return SecretVersion(era_id(secret), hash_of(secret), nonce, self.lineage.ids, self._network)
 
-    def _begin(self, era: SecretVersion, parts: int) -> Order:
-        follows = bytes.fromhex("".join(sorted(era.follows)))
-        return self._sign(ERA, era.id, {"hash": era.hash, "nonce": era.nonce, "follows": follows, "parts": parts})
+    def _begin(self, version: SecretVersion, parts: int) -> Order:
+        follows = bytes.fromhex("".join(sorted(version.follows)))
+        return self._sign(
+            ERA, version.id, {"hash": version.hash, "nonce": version.nonce, "follows": follows, "parts": parts}
+        )
 
-    def _sealed(self, era: SecretVersion, peers: Iterable[PeerId]) -> Mapping[str, Any]:
+    def _sealed(self, version: SecretVersion, peers: Iterable[PeerId]) -> Mapping[str, Any]:
         keys = {str(peer): recipient_key_of(peer) for peer in peers}
-        return seal_to(keys, _secret(self._key, self._network, era.nonce), self._network + era.hash, self._random(64))
+        return seal_to(
+            keys, _secret(self._key, self._network, version.nonce), self._network + version.hash, self._random(64)
+        )
 
     def _sign(self, kind: str, subject: str, body: Mapping[str, Any]) -> Order:
         return sign_order(Order(kind, subject, 1, body), self._key, self._network)

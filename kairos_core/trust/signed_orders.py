@@ -1,14 +1,14 @@
-"""Orders: statements that the operator has signed, and the book in which a node keeps the valid ones. Pure.
+"""Signed orders: statements signed with the operator key, and the `OrderBook` that stores the valid ones. Pure.
 
     order  = msgpack [1, kind, subject, serial u64, body]
     signed = order | Ed25519("kairos order 1" | network id | order)
 
-An order proves itself, so any member may pass it on, and none can change it. Of two orders with one kind and subject
-the higher serial holds. No order undoes a revocation. Kinds that this version does not know are kept and passed on.
+Any member may forward an order, and none can change it. Of two orders with the same kind and subject, the higher serial
+wins. No order undoes a revocation. Orders of unknown kinds are stored and forwarded.
 
-After the operator's key is replaced, the orders that a node has saved stay in force there as *inherited* ones.
-Otherwise it would forget its revocations and fall back to the first secret. A former key may be stolen, so its orders
-are never accepted from the network, and any order of the current key replaces an inherited one.
+After the operator key is replaced, the orders that a node has saved stay in force there as *inherited* ones. Otherwise
+it would forget its revocations and fall back to the first secret. A former key may be stolen, so its orders are never
+accepted from the network, and any order of the current key replaces an inherited one.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from kairos_core.errors import ProtocolError
 from kairos_core.ledger.entry import SIGNATURE, pack, unpack
 from kairos_core.model import PeerId
 
-REVOKE = "revoke"  # <peer id> {name, node, at}: this machine is no member any more
-ERA = "era"  # the network has a new secret
+REVOKE = "revoke"  # <peer id> {name, node, at}: this machine is no longer a member
+ERA = "era"  # a new version of the network's secret
 SEAL = "seal"  # that secret, sealed to machines
-ADMIT = "admit"  # a machine at the door may come in
+ADMIT = "admit"  # a pending machine is approved
 ROLE = "role"  # <peer id> {role}: the role of a node; "" lets the network decide
-LEAD = "lead"  # <peer id> {may}: this node may take the place of a lost master
+LEAD = "lead"  # <peer id> {may}: this node may replace a lost master
 GENERATION = "generation"  # <network id>/<generation> {a decision}: this is the cluster of that generation
 OPERATOR = "operator"  # <peer id> {until}: this bridge gets the kubeconfig
 GUEST = "guest"  # <public key> {name, routes, allow}: this stock WireGuard peer may use the VPN
-ROUTES = "routes"  # <peer id> {routes}: this node may offer these subnets
+ROUTES = "routes"  # <peer id> {routes}: this node may advertise these subnets
 VALUE = "value"  # <key> {value}: the operator's own entry of `values`; an empty body withdraws it
 
 FORMAT = 1
@@ -41,14 +41,14 @@ MAX_ORDER = 16_000
 """Bytes of a signed order: it must fit the value of one ledger entry."""
 
 OF_ERAS = (ERA, SEAL, ADMIT)
-"""The kinds that describe a secret. It is derived from the key that signed them."""
+"""The order kinds that describe a secret version. The secret is derived from the key that signed them."""
 
 _CONTEXT = b"kairos order 1"
 
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """One order of the operator. `raw` holds its signed bytes, and is empty before it is signed."""
+    """One signed order. `raw` holds its signed bytes, and is empty before it is signed."""
 
     kind: str
     subject: str
@@ -57,7 +57,7 @@ class Order:
     raw: bytes = field(default=b"", repr=False)
 
     def is_over(self, unix_now: float) -> bool:
-        """Say whether the time in the body's `until` has passed. A revocation never ends."""
+        """Return True if the time in the body's `until` has passed. A revocation never expires."""
         until = self.body.get("until")
         return self.kind != REVOKE and isinstance(until, int) and until <= unix_now
 
@@ -82,7 +82,7 @@ def decode_order(raw: bytes) -> Order:
 
 
 def era_of(order: Order) -> str:
-    """Return the name of the era that an order of the kind ERA, SEAL or ADMIT belongs to."""
+    """Return the ID of the secret version that an ERA, SEAL or ADMIT order belongs to."""
     return order.subject.partition(".")[0]
 
 
@@ -93,7 +93,7 @@ def revoked_at(order: Order) -> float:
 
 
 class OrderBook:
-    """The verified orders of one network. Its content does not depend on the sequence in which they came."""
+    """The verified orders of one network. The content does not depend on the sequence in which they arrived."""
 
     def __init__(self, operator: PeerId, network: bytes, former: Iterable[PeerId] = ()) -> None:
         """`former` are the keys that this node trusted before `operator`."""
@@ -102,8 +102,8 @@ class OrderBook:
         self._inherited: set[bytes] = set()
         self.revoked: frozenset[PeerId] = frozenset()
         self.version = 0
-        """Grows with each change, so that readers know when to look again."""
-        self._past_eras: frozenset[str] = frozenset()
+        """Increases with each change, so that callers can detect changes."""
+        self._past_versions: frozenset[str] = frozenset()
         self._orders: dict[str, dict[str, Order]] = {}
 
     def __iter__(self) -> Iterator[Order]:
@@ -114,11 +114,11 @@ class OrderBook:
         return self._orders.get(kind, {})
 
     def get(self, kind: str, subject: str) -> Order | None:
-        """Return the order that holds for a subject."""
+        """Return the current order of this kind for a subject."""
         return self.of(kind).get(subject)
 
     def signed_values(self, prefix: str = "") -> dict[str, Any]:
-        """Return the operator's values whose keys begin with a prefix, by the rest of their keys."""
+        """Return the signed values whose keys start with `prefix`, with the prefix removed."""
         found = (order for key, order in self.of(VALUE).items() if key.startswith(prefix) and "value" in order.body)
         return {order.subject.removeprefix(prefix): order.body["value"] for order in found}
 
@@ -127,7 +127,7 @@ class OrderBook:
         return order.raw in self._inherited
 
     def restore(self, raw: bytes) -> None:
-        """Take a saved order, which a former key may have signed. Never for a peer's bytes. Raises ProtocolError."""
+        """Load a saved order, which a former key may have signed. Never for a peer's data. Raises ProtocolError."""
         if not any(self._is_signed(key, raw) for key in self.former):
             self.take(raw)
             return
@@ -137,7 +137,7 @@ class OrderBook:
             self._keep(order)
 
     def check(self, raw: bytes) -> Order | None:
-        """Verify an order and return it; None, at no cost, if the book has it or a later one. Raises ProtocolError."""
+        """Verify and return an order; return None unverified if it or a later one is stored. Raises ProtocolError."""
         order = decode_order(raw)
         held = self.get(order.kind, order.subject)
         if held is not None and held.raw == raw:
@@ -149,18 +149,18 @@ class OrderBook:
         return None if self._is_obsolete(order) else order
 
     def take(self, raw: bytes) -> Order | None:
-        """Verify an order and keep it; return it if it is news. Raises ProtocolError."""
+        """Verify and store an order; return it if it is new. Raises ProtocolError."""
         order = self.check(raw)
         if order is not None:
             self._keep(order)
         return order
 
     def retire(self, past_eras: frozenset[str]) -> None:
-        """Name all eras that a later one follows. No node needs their orders: they are neither taken nor kept."""
-        self._past_eras = past_eras
+        """Set the IDs of the superseded secret versions, whose orders are no longer accepted or kept."""
+        self._past_versions = past_eras
 
     def expire(self, unix_now: float) -> None:
-        """Forget the orders whose time has passed, and the obsolete ones."""
+        """Remove expired and obsolete orders."""
         for order in [order for order in self if order.is_over(unix_now) or self._is_obsolete(order)]:
             del self._orders[order.kind][order.subject]
             self.version += 1
@@ -176,4 +176,4 @@ class OrderBook:
         self.version += 1
 
     def _is_obsolete(self, order: Order) -> bool:
-        return order.kind in OF_ERAS and era_of(order) in self._past_eras
+        return order.kind in OF_ERAS and era_of(order) in self._past_versions
