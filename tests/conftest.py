@@ -34,13 +34,13 @@ Share = Callable[[int], range]
 
 @pytest.fixture
 def share(pytestconfig: pytest.Config) -> Share:
-    """Give a function that returns so many seeds in a thorough run, and the first quarter of them in a quick one."""
+    """Return a function that gives all of `count` seeds in a thorough run, and the first quarter in a quick one."""
     return lambda count: range(count if pytestconfig.getoption("thorough") else count // 4)
 
 
 @pytest.fixture
 def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install]:
-    """Give a function that installs a one-module plugin and returns all entry points installed so far.
+    """Return a function that installs a one-module plugin and returns all entry points installed so far.
 
     The distribution is real metadata on disk, found as pip's would be; only the download is missing.
     """
@@ -70,12 +70,12 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
 
 
 STEP = 5.0
-"""Seconds until something that should happen is given up; what happens takes milliseconds."""
+"""The timeout in seconds for an expected event, which normally takes milliseconds."""
 
 
 @dataclass
 class Peer:
-    """One node as far as gossip goes."""
+    """A node that runs only gossip."""
 
     identity: Identity
     driver: GossipDriver
@@ -96,7 +96,7 @@ class Peer:
         return dict(self.driver.gossip.drops)
 
     def write(self, bucket: str, value: object) -> str:
-        """Write under our own key, and return it."""
+        """Write a value under this peer's own key, and return the key."""
         self.driver.publish(bucket, str(self.id), value)
         return str(self.id)
 
@@ -105,19 +105,19 @@ class Peer:
         return entry.content if entry else None
 
     async def until(self, holds: Callable[[], bool]) -> None:
-        """Wait until a condition holds that changes of the ledger or of a peer's liveness bring about."""
+        """Wait for a condition that depends on the ledger or on a peer's liveness."""
         async with asyncio.timeout(STEP):
             async for _ in self.driver.changes():
                 if holds():
                     return
 
     async def connect(self, other: Peer) -> Stream:
-        """Open a stream by hand, to say over it what no honest node says."""
+        """Open a raw stream, to send messages that an honest node would not."""
         return await self.transport.connect(other.address)
 
 
 class World:
-    """Makes peers on one network, and ends them."""
+    """Starts and stops peers on one in-memory network."""
 
     def __init__(self, stack: AsyncExitStack) -> None:
         self.network = MemoryNetwork(random.Random(1))
@@ -132,7 +132,7 @@ class World:
     async def running(
         self, name: str, store: LedgerStore | None = None, token: str = "ours", clock: SystemClock | None = None
     ) -> AsyncIterator[Peer]:
-        """Run a peer; one that is made again under the same name has the same identity."""
+        """Run a peer. Peers with the same name have the same identity."""
         identity, keyring = Identity(name.encode().ljust(32)), Keyring(token_for_test(token))
         clock = clock or SystemClock()
         gossip = Gossip(identity, keyring, Ledger(keyring.network), random.Random(name))
@@ -153,7 +153,7 @@ class World:
             assert task.done(), "the gossip driver did not stop"
 
     async def until(self, holds: Callable[[], object]) -> None:
-        """Wait until a condition holds that nothing wakes us for. Other tasks run meanwhile."""
+        """Poll until a condition holds. Other tasks run meanwhile."""
         async with asyncio.timeout(STEP):
             while not holds():  # noqa: ASYNC110
                 await asyncio.sleep(0.001)

@@ -37,7 +37,7 @@ def role(config: Config) -> Role | None:
         ("p2p: {network_token: '', disable_dht: true}\nk3s: {enabled: true}", Role.MASTER),
     ],
 )
-def test_a_block_of_kubernetes_without_a_network_runs_it_on_this_machine_alone(blocks: str, expected: Role) -> None:
+def test_a_kubernetes_block_without_p2p_runs_a_standalone_node(blocks: str, expected: Role) -> None:
     config = with_network(read(blocks), PLUGINS, b"secret")
     p2p = network_block(config)
     assert role(config) is expected
@@ -45,19 +45,19 @@ def test_a_block_of_kubernetes_without_a_network_runs_it_on_this_machine_alone(b
     assert (p2p.vpn.create, p2p.plugins.discovery, p2p.nodes_to_start) == (False, (), 1)
 
 
-def test_a_machine_alone_has_a_token_that_lasts_and_that_no_other_has() -> None:
+def test_a_standalone_node_has_a_stable_and_unique_token() -> None:
     config = read("k3s: {enabled: true}")
     tokens = [network_block(with_network(config, PLUGINS, secret)).network_token for secret in (b"a", b"a", b"b", None)]
     assert tokens[0] == tokens[1]
     assert len(set(tokens)) == 3
 
 
-def test_a_machine_alone_is_not_told_that_it_misses_peers(tmp_path: Path) -> None:
+def test_a_standalone_node_gets_no_warning_about_missing_peers(tmp_path: Path) -> None:
     config = with_network(read("k3s: {enabled: true}"), PLUGINS)
     assert make_parts(config, PLUGINS, tmp_path, "node").warnings == []
 
 
-def test_with_a_network_or_without_kubernetes_nothing_changes() -> None:
+def test_a_config_with_p2p_or_without_kubernetes_is_not_made_standalone() -> None:
     for text in (f"p2p: {{network_token: {TOKEN}}}\nk3s: {{enabled: true}}", "hostname: a", "k3s: {args: [--debug]}"):
         config = read(text)
         assert with_network(config, PLUGINS) is config
@@ -74,10 +74,10 @@ def test_with_a_network_or_without_kubernetes_nothing_changes() -> None:
         ("k0s: {enabled: false}\nk0s-worker: {enabled: false}", None),
     ],
 )
-def test_a_machine_whose_blocks_of_kubernetes_are_all_disabled_runs_none(blocks: str, expected: Role | None) -> None:
+def test_disabling_all_kubernetes_blocks_gives_the_role_none(blocks: str, expected: Role | None) -> None:
     assert role(read(f"p2p: {{network_token: {TOKEN}}}\n{blocks}")) is expected
 
 
-def test_a_role_that_is_forced_holds_whatever_the_blocks_say() -> None:
+def test_a_forced_role_overrides_disabled_kubernetes_blocks() -> None:
     text = f"p2p: {{network_token: {TOKEN}, role: worker}}\nk3s: {{enabled: false}}\nk3s-agent: {{enabled: false}}"
     assert role(read(text)) is Role.WORKER

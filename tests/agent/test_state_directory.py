@@ -22,7 +22,7 @@ def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
 
-def test_a_machine_keeps_its_identity_and_shows_it_to_nobody_else(tmp_path: Path) -> None:
+def test_the_identity_is_stable_and_readable_only_by_its_owner(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "state")
     first = state.identity()
     assert state.identity().peer_id == first.peer_id
@@ -30,7 +30,7 @@ def test_a_machine_keeps_its_identity_and_shows_it_to_nobody_else(tmp_path: Path
     assert mode(tmp_path / "state/identity") == 0o600
 
 
-def test_what_was_promised_is_there_after_a_restart(tmp_path: Path) -> None:
+def test_election_promises_survive_a_restart(tmp_path: Path) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     ballot, value = Ballot(3, PEER), Decision("kairos-1", PEER, "i", (PEER,), 2)
     ballots = Ballots(VoterRegister(ballot, ballot, value), 7, value)
@@ -47,7 +47,7 @@ def test_a_fresh_disk_has_a_new_incarnation_and_keeps_it(tmp_path: Path) -> None
     assert one.load().incarnation == one.load().incarnation != other.load().incarnation
 
 
-def test_another_token_or_network_id_is_another_election_and_the_first_is_not_forgotten(tmp_path: Path) -> None:
+def test_each_token_and_network_id_has_its_own_election_file(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path)
     first = state.election(NETWORK, "kairos")
     first.save(replace(first.load(), intent="kairos-1"))
@@ -70,17 +70,17 @@ DAMAGED = (
 
 
 @pytest.mark.parametrize("content", DAMAGED)
-def test_a_damaged_election_stops_the_machine_instead_of_voting_twice(tmp_path: Path, content: str) -> None:
+def test_a_damaged_election_file_is_an_error_so_that_the_node_cannot_vote_twice(tmp_path: Path, content: str) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     election.load()
     file = next(tmp_path.glob("election-*"))
     file.write_bytes(content.encode("latin-1"))
     with pytest.raises(StoreError, match="could vote twice"):
         election.load()
-    assert file.read_bytes() == content.encode("latin-1"), "what may be rescued is not replaced"
+    assert file.read_bytes() == content.encode("latin-1"), "the damaged file is kept for recovery"
 
 
-def test_all_that_a_node_must_not_forget_survives(tmp_path: Path) -> None:
+def test_the_recovery_and_generation_state_survives_a_restart(tmp_path: Path) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     recovery = Recovery(Ballot(1 << 33, PEER), 2)
     saved = DurableState(
@@ -90,7 +90,7 @@ def test_all_that_a_node_must_not_forget_survives(tmp_path: Path) -> None:
     assert election.load() == saved
 
 
-def test_a_machine_whose_election_file_is_lost_comes_back_as_a_voter_without_memory(tmp_path: Path) -> None:
+def test_a_lost_election_file_starts_voter_recovery(tmp_path: Path) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     before = election.load()
     assert before.ballots.recovery is None, "a new machine is a plain new voter"
@@ -101,14 +101,14 @@ def test_a_machine_whose_election_file_is_lost_comes_back_as_a_voter_without_mem
     assert election.load() == after
 
 
-def test_an_older_self_in_the_ledger_is_a_lost_memory_only_for_a_fresh_file() -> None:
+def test_an_older_incarnation_in_the_ledger_starts_recovery_only_with_a_fresh_election_file() -> None:
     fresh, used = DurableState("new"), DurableState("new", Ballots(max_round=1))
     assert forgotten(fresh, "old").ballots.recovery == Recovery()
     assert forgotten(fresh, "new") == forgotten(fresh, "") == fresh
     assert forgotten(used, "old") == used
 
 
-def test_an_older_disk_gets_a_new_incarnation_unless_it_knows_its_cluster() -> None:
+def test_voter_recovery_creates_a_new_incarnation_unless_the_node_has_initialised_a_cluster() -> None:
     before = DurableState("old")
     lost = replace(before, ballots=Ballots(recovery=Recovery()))
     assert fenced_off(before, lost, lambda: 0.5).incarnation != "old"
@@ -117,7 +117,7 @@ def test_an_older_disk_gets_a_new_incarnation_unless_it_knows_its_cluster() -> N
     assert fenced_off(before, knows, lambda: 0.5) == knows
 
 
-def test_a_damaged_identity_says_what_to_do(tmp_path: Path) -> None:
+def test_a_damaged_identity_file_is_reported_with_its_size(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path)
     (tmp_path / "identity").write_bytes(b"short")
     with pytest.raises(StoreError, match="5 bytes instead of 32"):
@@ -129,17 +129,17 @@ def test_two_agents_never_share_a_state_directory(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match="in use by another agent"):
         StateDirectory(tmp_path)
     assert first.identity()
-    os.close(first._lock)  # as its end would
+    os.close(first._lock)  # as the process's exit would
     StateDirectory(tmp_path)
 
 
-def test_a_directory_that_cannot_be_made_is_explained(tmp_path: Path) -> None:
+def test_a_state_directory_that_cannot_be_created_raises_a_store_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(StoreError, match="cannot make or write the state directory"):
+    with pytest.raises(StoreError, match="cannot create or write the state directory"):
         StateDirectory(tmp_path / "file" / "state")
 
 
-def test_nothing_half_written_is_left_when_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_leaves_the_election_file_unchanged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     before = election.load()
 
@@ -154,7 +154,7 @@ def test_nothing_half_written_is_left_when_the_disk_is_full(tmp_path: Path, monk
     assert not list(tmp_path.glob(".election*"))
 
 
-def test_everything_in_it_is_for_the_agent_alone_whatever_the_umask(tmp_path: Path) -> None:
+def test_state_files_are_private_whatever_the_umask(tmp_path: Path) -> None:
     before = os.umask(0)
     try:
         state = StateDirectory(tmp_path / "deep" / "state")
@@ -167,9 +167,7 @@ def test_everything_in_it_is_for_the_agent_alone_whatever_the_umask(tmp_path: Pa
     assert {mode(file) for file in state.path.iterdir() if file.is_file()} == {0o600}
 
 
-def test_the_file_and_its_directory_reach_the_disk_before_a_save_returns(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_save_fsyncs_the_file_and_its_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     election, synced = StateDirectory(tmp_path).election(NETWORK, "kairos"), []
     fsync = os.fsync
 
@@ -185,7 +183,7 @@ def test_the_file_and_its_directory_reach_the_disk_before_a_save_returns(
 
 
 @pytest.mark.parametrize(("number", "advice"), [(errno.ENOSPC, "Free some space"), (errno.EROFS, "set --state")])
-def test_a_disk_on_which_nothing_can_be_made_is_one_clear_sentence(
+def test_a_full_or_read_only_disk_raises_an_error_with_advice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, advice: str
 ) -> None:
     state = StateDirectory(tmp_path / "state")
@@ -203,7 +201,7 @@ def test_a_disk_on_which_nothing_can_be_made_is_one_clear_sentence(
             StateDirectory(tmp_path)
 
 
-def test_who_leaves_forgets_everything_and_comes_back_as_another(tmp_path: Path) -> None:
+def test_leaving_deletes_the_state_and_the_machine_returns_with_a_new_identity(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "state")
     before = state.identity().peer_id
     election = state.election(NETWORK, "kairos")
@@ -222,7 +220,7 @@ def test_who_leaves_forgets_everything_and_comes_back_as_another(tmp_path: Path)
     assert again.election(NETWORK, "kairos").load().leaving is Leaving.NO
 
 
-def test_a_copied_disk_becomes_that_of_a_new_machine(tmp_path: Path) -> None:
+def test_renewing_a_copied_state_directory_creates_a_new_identity(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "state")
     before = state.identity().peer_id
     state.election(NETWORK, "kairos").load()
@@ -233,7 +231,7 @@ def test_a_copied_disk_becomes_that_of_a_new_machine(tmp_path: Path) -> None:
     assert state.identity().peer_id != before
 
 
-def test_that_it_leaves_survives_a_restart(tmp_path: Path) -> None:
+def test_the_leaving_state_survives_a_restart(tmp_path: Path) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     for how in Leaving:
         election.save(replace(election.load(), leaving=how))

@@ -1,4 +1,4 @@
-"""What the transport carries is counted, by peer and by lane."""
+"""The transport's bytes are counted by peer and by traffic class."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ THERE = Address("192.0.2.2", 2)
 PEER = PeerId(bytes(32))
 
 
-def test_bytes_are_counted_for_the_lane_and_the_peer() -> None:
+def test_bytes_are_counted_by_traffic_class_and_by_peer() -> None:
     meter = Meter(lambda: 0.0)
     meter.count("datagrams", THERE, sent=10)
     meter.count("streams", PEER, received=5)
@@ -25,7 +25,7 @@ def test_bytes_are_counted_for_the_lane_and_the_peer() -> None:
     assert (carried.received, carried.sent) == (5, 10)
 
 
-def test_a_rate_is_that_of_late() -> None:
+def test_traffic_rates_cover_only_the_recent_window() -> None:
     now = 0.0
     meter = Meter(lambda: now)
     for _ in range(100):
@@ -38,7 +38,7 @@ def test_a_rate_is_that_of_late() -> None:
     assert meter.whole() == Traffic(0, 5000, 0.0, 0.0)
 
 
-def test_a_flood_from_invented_addresses_takes_no_memory() -> None:
+def test_a_flood_from_spoofed_addresses_creates_a_bounded_number_of_counters() -> None:
     meter = Meter(lambda: 0.0)
     for port in range(MAX_ACCOUNTS + 10):
         meter.count("datagrams", Address("192.0.2.1", port), received=1)
@@ -46,7 +46,7 @@ def test_a_flood_from_invented_addresses_takes_no_memory() -> None:
     assert meter.whole().received == MAX_ACCOUNTS + 10
 
 
-async def test_a_transport_that_is_counted_is_one_like_others() -> None:
+async def test_a_metered_transport_passes_the_transport_conformance_checks() -> None:
     meter, plugins = Meter(lambda: 0.0), load_plugins()
 
     def make() -> Transport:
@@ -56,7 +56,7 @@ async def test_a_transport_that_is_counted_is_one_like_others() -> None:
     assert all(carried.received and carried.sent for carried in meter.by_lane().values())
 
 
-def test_the_bytes_of_tunnels_never_fall_and_have_rates():
+def test_tunnel_byte_totals_never_decrease_and_have_rates():
     meter = TunnelMeter(iter((0.0, 10.0, 20.0, 30.0)).__next__)
 
     def read(*counters):
@@ -64,5 +64,5 @@ def test_the_bytes_of_tunnels_never_fall_and_have_rates():
         return meter.read({"vpn": {"members": members}, "kubevip": {}})
 
     assert read(1000) == {"vpn": {"p": Traffic(1000, 2000, 100.0, 200.0)}}
-    assert read(50)["vpn"]["p"] == Traffic(1050, 2100, 5.0, 10.0), "the data plane has started anew"
+    assert read(50)["vpn"]["p"] == Traffic(1050, 2100, 5.0, 10.0), "the data plane has restarted"
     assert read()["vpn"]["p"] == Traffic(1050, 2100, 0.0, 0.0), "the peer has left"

@@ -67,7 +67,7 @@ def test_a_damaged_token_file_is_named(tmp_path: Path) -> None:
     file.write_text("otp:\n  dht:\n    interval: 9000\n")
     result = CliRunner().invoke(module.bridge, ["--config", str(file)])
     assert isinstance(result.exception, ConfigError)
-    assert "token, line 1: p2p.network_token: the network token is not whole" in str(result.exception)
+    assert "token, line 1: p2p.network_token: the network token is incomplete" in str(result.exception)
 
 
 def test_a_file_of_a_machine_without_a_network_is_no_network_to_join(tmp_path: Path) -> None:

@@ -35,7 +35,7 @@ def at(peer: PeerId) -> Address:
     return Address(HOSTS[peer], 6443)
 
 
-def test_the_port_of_a_cluster_never_changes() -> None:
+def test_the_load_balancer_port_of_a_cluster_never_changes() -> None:
     assert [balancer_port(name) for name in ("kairos-1", "kairos-2")] == [61162, 61573]
 
 

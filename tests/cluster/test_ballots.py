@@ -1,4 +1,4 @@
-"""What voters write, and what of it is refused."""
+"""The encoding and validation of ballots, decisions and voter registers."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,7 +10,7 @@ from kairos_core.model import PeerId
 PEERS = [PeerId(bytes([n]) * 32) for n in range(1, 8)]
 
 
-def test_an_older_disk_is_noticed_by_our_own_signed_register() -> None:
+def test_an_outdated_disk_is_detected_by_the_voters_own_register_in_the_ledger() -> None:
     ballot, value = Ballot(3, PEERS[1]), Decision("kairos-1", PEERS[1], "i")
     old, new = Ballots(VoterRegister(Ballot(2, PEERS[1]))), VoterRegister(ballot, ballot, value)
     assert voter_recovery.is_outranked(old, new)
@@ -21,7 +21,9 @@ def test_an_older_disk_is_noticed_by_our_own_signed_register() -> None:
 
 
 @given(st.binary(max_size=90), st.one_of(st.none(), st.dictionaries(st.text(max_size=12), st.integers())))
-def test_a_register_of_random_content_is_refused_cleanly(rank: bytes, value: dict[str, int] | None) -> None:
+def test_decoding_a_random_voter_register_raises_only_the_documented_errors(
+    rank: bytes, value: dict[str, int] | None
+) -> None:
     try:
         VoterRegister.decode(rank, value)
     except (ValueError, KeyError, TypeError):
@@ -29,7 +31,7 @@ def test_a_register_of_random_content_is_refused_cleanly(rank: bytes, value: dic
     assert len(rank) >= 40
 
 
-def test_messages_survive_their_encoding() -> None:
+def test_ballots_decisions_and_registers_round_trip_through_their_encoding() -> None:
     ballot = Ballot(7, PEERS[0])
     value = Decision("kairos-1", PEERS[1], "abc", (PEERS[2],), 2)
     assert Ballot.decode(ballot.encode()) == ballot

@@ -56,7 +56,7 @@ def test_the_initialiser_saves_its_intent_with_the_plan_that_initialises() -> No
     assert actions.plan.cluster_token.get_secret_value() == "token of kairos-1"
 
 
-def test_a_second_look_at_the_same_state_changes_nothing() -> None:
+def test_reconciling_the_same_state_twice_changes_nothing() -> None:
     numbers = count()
     drawing = spec(make_token=lambda: SecretStr(f"random {next(numbers)}"))
     for each in (spec(), drawing):
@@ -64,7 +64,7 @@ def test_a_second_look_at_the_same_state_changes_nothing() -> None:
         assert reconcile(view(A), each, first.local, MOMENT) == first
 
 
-def test_a_new_cluster_has_random_tokens_which_are_saved_with_the_intent_and_an_old_one_keeps_its_own() -> None:
+def test_a_new_cluster_gets_random_join_tokens_and_an_existing_one_keeps_its_own() -> None:
     drawing = spec(make_token=iter([SecretStr("random"), SecretStr("for workers")]).__next__)
     actions = reconcile(view(A), drawing, local(DECISION), MOMENT)
     assert actions.local.durable.tokens == ClusterTokens("kairos-1", SecretStr("random"), SecretStr("for workers"))
@@ -73,7 +73,7 @@ def test_a_new_cluster_has_random_tokens_which_are_saved_with_the_intent_and_an_
     assert (begun.plan.cluster_token, begun.plan.worker_token) == (SecretStr("token of kairos-1"), None)
 
 
-def test_a_further_master_starts_with_the_token_of_workers_that_the_first_one_shares() -> None:
+def test_an_additional_master_starts_with_the_shared_worker_token() -> None:
     tokens = {"join_token": JoinToken(SecretStr("masters")), "worker_token": SecretStr("workers")}
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"),)
     decision = Decision("kairos-1", A, "1", (B,), 1)
@@ -81,13 +81,13 @@ def test_a_further_master_starts_with_the_token_of_workers_that_the_first_one_sh
     assert reconcile(view(C, servers=servers), spec(), local(decision, **tokens), MOMENT).plan.worker_token is None
 
 
-def test_a_worker_needs_no_token_of_masters() -> None:
+def test_a_worker_joins_without_the_masters_token() -> None:
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"),)
     plan = reconcile(view(B, servers=servers), spec(), local(DECISION, worker_token=SecretStr("workers")), MOMENT).plan
     assert plan.join.token.get_secret_value() == "workers"
 
 
-def test_a_worker_waits_for_the_master_and_then_for_the_token_and_says_so() -> None:
+def test_a_worker_reports_that_it_waits_for_the_master_and_then_for_the_join_token() -> None:
     alone = reconcile(view(B), spec(), local(DECISION), MOMENT)
     assert (alone.phase, alone.plan) == ("waiting", None)
     assert "first master, n0, is up" in alone.message
@@ -100,7 +100,7 @@ def test_a_worker_waits_for_the_master_and_then_for_the_token_and_says_so() -> N
     assert actions.plan.role is Role.WORKER
 
 
-def test_workers_join_with_a_token_of_their_own_where_there_is_one_and_masters_do_not() -> None:
+def test_workers_join_with_the_worker_token_and_masters_with_the_masters_token() -> None:
     tokens = {"join_token": JoinToken(SecretStr("masters")), "worker_token": SecretStr("workers")}
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"),)
     for decision, expected in ((DECISION, "workers"), (Decision("kairos-1", A, "1", (B,), 1), "masters")):
@@ -110,7 +110,7 @@ def test_workers_join_with_a_token_of_their_own_where_there_is_one_and_masters_d
         assert plan.join.token.get_secret_value() == expected
 
 
-def test_a_token_of_workers_is_shared_while_there_is_one_and_once_more_to_take_it_back() -> None:
+def test_the_worker_token_is_shared_while_it_exists_and_once_more_to_withdraw_it() -> None:
     token = SecretStr("workers")
     apart = replace(serving(DECISION), engine=EngineStatus(EngineState.READY, worker_token=token))
     for state, is_shared in (
@@ -136,7 +136,7 @@ def test_a_worker_stays_with_the_server_it_joined_through() -> None:
 
 
 def joined_through(server: str, *servers: ApiServer) -> str:
-    """Return through which server a worker joins that joined through the first of them earlier."""
+    """Return the server that a worker uses now, after it first joined through `server`."""
     decision = Decision("kairos-1", A, "1", (C,), 1)
     state = local(decision, join_token=JoinToken(SecretStr("K10")))
     first = reconcile(view(B, servers=(ApiServer(A, "kairos-1", server),)), spec(), state, MOMENT)
@@ -147,7 +147,7 @@ def test_a_worker_follows_its_only_server_to_another_address() -> None:
     assert joined_through("10.1.0.5", ApiServer(A, "kairos-1", "10.1.0.9")) == "https://10.1.0.9:6443"
 
 
-def test_a_worker_stays_while_a_server_is_where_it_was_since_kubernetes_learns_the_rest_there() -> None:
+def test_a_worker_keeps_its_join_server_while_any_known_server_keeps_its_address() -> None:
     decision = Decision("kairos-1", A, "1", (C,), 1)
     a, c = ApiServer(A, "kairos-1", "10.1.0.5"), ApiServer(C, "kairos-1", "10.1.0.6")
     state = local(decision, join_token=JoinToken(SecretStr("K10")))
@@ -160,14 +160,14 @@ def test_a_worker_stays_while_a_server_is_where_it_was_since_kubernetes_learns_t
     assert plans == ["https://10.1.0.5:6443"] * 3 + ["https://10.1.0.7:6443"]
 
 
-def test_the_initialiser_starts_with_the_token_that_took_the_place_of_the_derived_one() -> None:
+def test_the_first_master_starts_with_the_rotated_join_token() -> None:
     for number, token in ((0, "token of kairos-1"), (1, "K10")):
         state = local(DECISION, join_token=JoinToken(SecretStr("K10"), number))
         plan = reconcile(view(A), spec(), state, MOMENT).plan
         assert (plan.join, plan.cluster_token.get_secret_value()) == (None, token)
 
 
-def test_the_initialiser_of_several_masters_knows_a_living_one_that_it_would_join() -> None:
+def test_the_first_ha_master_plans_a_live_master_to_rejoin() -> None:
     decision = Decision("kairos-1", A, "1", (B, C), 1)
     b, c = ApiServer(B, "kairos-1", "10.1.0.5"), ApiServer(C, "kairos-1", "10.1.0.6")
     alone = reconcile(view(A), spec(), local(decision), MOMENT)
@@ -178,18 +178,18 @@ def test_the_initialiser_of_several_masters_knows_a_living_one_that_it_would_joi
         state = actions.local
         plans.append(actions.plan)
     servers = ["https://10.1.0.6:6443"] * 2 + ["https://10.1.0.5:6443"]
-    assert [plan.rejoin for plan in plans] == servers, "it stays with the first one while that lives"
+    assert [plan.rejoin for plan in plans] == servers, "it keeps the first choice while that is alive"
     assert {replace(plan, rejoin=None) for plan in plans} == {alone.plan}, "and it joins nobody while it runs"
     cut_off = reconcile(view(A, servers=(b, c), alive=frozenset((A,))), spec(), state, MOMENT)
     assert cut_off.plan.rejoin == servers[-1], "the others may give it up meanwhile"
 
 
-def test_a_lone_master_has_nobody_to_join() -> None:
+def test_a_single_master_has_no_server_to_rejoin() -> None:
     servers = (ApiServer(C, "kairos-1", "10.6.6.6"),)
     assert reconcile(view(A, servers=servers), spec(), local(DECISION), MOMENT).plan.rejoin is None
 
 
-def test_nobody_believes_an_api_server_that_is_no_master() -> None:
+def test_an_api_server_published_by_a_non_master_is_ignored() -> None:
     servers = (ApiServer(C, "kairos-1", "10.6.6.6"),)
     state = local(DECISION, join_token=JoinToken(SecretStr("K10")))
     assert reconcile(view(B, servers=servers), spec(), state, MOMENT).plan is None
@@ -202,14 +202,14 @@ def test_a_wiped_initialiser_does_not_initialise_again() -> None:
     assert "will not initialise a second one" in actions.message
 
 
-def test_a_second_forced_master_without_ha_is_no_second_cluster() -> None:
+def test_a_second_forced_master_without_ha_does_not_create_a_second_cluster() -> None:
     forced = view(B, nodes={**view(B).nodes, B: NodeEntry(B, "n1", wish=Role.MASTER)})
     actions = reconcile(forced, spec(wish=Role.MASTER), local(DECISION), MOMENT)
     assert actions.plan is None
     assert "needs p2p.auto.ha" in actions.message
 
 
-def test_ha_masters_join_as_servers_and_a_newcomer_fills_a_free_place() -> None:
+def test_ha_masters_join_as_servers_and_a_new_node_fills_a_vacancy() -> None:
     decision = Decision("kairos-1", A, "1", (B,), 2)
     reports = {C: Report(role="worker")}
     nodes = {**view(A).nodes, D: NodeEntry(D, "n3")}
@@ -224,7 +224,7 @@ def test_ha_masters_join_as_servers_and_a_newcomer_fills_a_free_place() -> None:
     assert reconcile(told, spec(), local(decision), MOMENT).role is Role.HA
 
 
-def test_further_masters_join_one_at_a_time_and_none_waits_for_ever() -> None:
+def test_additional_masters_join_one_at_a_time_with_a_timeout() -> None:
     decision = Decision("kairos-1", A, "1", (B, C), 2)
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"),)
     state = local(decision, join_token=JoinToken(SecretStr("K10")))
@@ -242,11 +242,11 @@ def test_further_masters_join_one_at_a_time_and_none_waits_for_ever() -> None:
         assert look(C, b=engine).plan is not None
     later = look(C, waits.local, now=waits.wake_at, b="starting")
     assert later.plan is not None
-    # Who serves already is no newcomer, whatever the others do.
+    # A master that already runs does not wait for the others.
     assert look(C, replace(serving(decision, intent=None), join_token=state.join_token), b="starting").plan is not None
 
 
-def test_a_ready_master_shares_the_token_with_nodes_and_the_kubeconfig_with_masters_and_operators() -> None:
+def test_a_ready_master_shares_the_token_with_nodes_and_the_kubeconfig_with_masters_and_bridges() -> None:
     nodes = {**view(A).nodes, D: NodeEntry(D, "laptop", kind="operator")}
     ready = serving(DECISION)
     actions = reconcile(view(A, nodes=nodes), spec(), ready, MOMENT)
@@ -271,7 +271,7 @@ def test_workers_may_join_the_first_master_before_it_is_ready_and_masters_wait_f
     assert reconcile(state, spec(), further, MOMENT).share == {}, "its token may be that of another cluster"
 
 
-def test_another_port_of_the_api_server_is_told_and_joined() -> None:
+def test_a_custom_api_server_port_is_published_and_used_to_join() -> None:
     ready = replace(serving(DECISION), engine=EngineStatus(EngineState.READY, port=7443))
     [offer] = [p for p in reconcile(view(A), spec(), ready, MOMENT).publish if p.bucket == "clusters"]
     assert offer.value == {"endpoint": "192.168.1.7", "generation": 1, "port": 7443}
@@ -283,7 +283,7 @@ def test_another_port_of_the_api_server_is_told_and_joined() -> None:
     assert plan.join.server == "https://[fd00::7]:7443"
 
 
-def test_what_ran_ready_as_a_worker_is_no_api_server_yet() -> None:
+def test_a_promoted_worker_does_not_publish_an_api_server_before_it_restarts() -> None:
     decision = Decision("kairos-1", A, "1", (B,), 1)
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"),)
     state = serving(decision, serves=False, intent=None)
@@ -307,7 +307,7 @@ def test_a_master_of_an_earlier_generation_keeps_its_data_and_waits() -> None:
     assert "kairos cluster adopt kairos-2" in held.message
 
 
-def test_of_two_clusters_the_larger_stays_then_the_earlier_round_then_the_lower_id() -> None:
+def test_of_two_clusters_the_larger_wins_then_the_earlier_round_then_the_lower_id() -> None:
     stays = Decision("kairos-9", A, "1", seen=3, round=7)
     for other in (
         Decision("kairos-1", B, "1", seen=2, round=1),
@@ -318,17 +318,17 @@ def test_of_two_clusters_the_larger_stays_then_the_earlier_round_then_the_lower_
         assert stronger(both, stays, has_begun=False) is None
         assert stronger(both, other, has_begun=False) == stays
         only_decided = view(C, claims={C: stays, B: other})
-        assert stronger(only_decided, other, has_begun=True) is None, "a cluster that nobody has begun fences nobody"
+        assert stronger(only_decided, other, has_begun=True) is None, "a cluster that has not started fences no other"
 
 
-def test_an_initialiser_that_sees_another_cluster_before_it_begins_joins_that_one() -> None:
+def test_an_initialiser_joins_another_cluster_that_it_sees_before_it_starts() -> None:
     other = Decision("kairos-2", B, "1")
     actions = reconcile(view(A, claims={B: other}), spec(), local(DECISION), MOMENT)
     assert actions.decision == other
     assert (actions.role, actions.local.durable.intent) == (Role.WORKER, None)
 
 
-def test_the_assignment_counts_its_epochs_and_only_changes() -> None:
+def test_the_assignment_epoch_increases_only_when_the_masters_change() -> None:
     decision = Decision("kairos-1", A, "1", (B,), 2)
     nodes = {**view(A).nodes, D: NodeEntry(D, "n3")}
     here = frozenset((A, B, C, D))
@@ -342,7 +342,7 @@ def test_the_assignment_counts_its_epochs_and_only_changes() -> None:
     assert [p.value["epoch"] for p in again.publish if p.bucket == "assignments"] == [1]
 
 
-def test_an_operator_and_a_node_of_no_role_run_nothing() -> None:
+def test_a_bridge_and_a_node_with_role_none_run_no_kubernetes() -> None:
     for changes in ({"kind": "operator", "rules": Rules("kairos", votes=False)}, {"wish": Role.NONE}):
         nodes = {**view(B).nodes, B: NodeEntry(B, "n1", wish=Role.NONE)}
         actions = reconcile(view(B, nodes=nodes), spec(**changes), local(DECISION), MOMENT)
@@ -350,15 +350,15 @@ def test_an_operator_and_a_node_of_no_role_run_nothing() -> None:
         assert actions.phase == "ready"
 
 
-def test_without_automatic_roles_the_file_decides() -> None:
+def test_without_automatic_roles_the_configured_role_is_used() -> None:
     actions = reconcile(view(B), spec(automatic=False, wish=Role.MASTER), local(), MOMENT)
     assert (actions.role, actions.plan.join, actions.plan.cluster_token) == (Role.MASTER, None, None)
 
 
 def test_two_machines_of_one_host_name_get_two_node_names() -> None:
-    twins = {peer: NodeEntry(peer, "edge", incarnation="1") for peer in (A, B)}
+    same_name = {peer: NodeEntry(peer, "edge", incarnation="1") for peer in (A, B)}
     names = {
-        reconcile(view(me, nodes=twins), spec(name="edge", automatic=False, wish=Role.MASTER), local(), MOMENT)
+        reconcile(view(me, nodes=same_name), spec(name="edge", automatic=False, wish=Role.MASTER), local(), MOMENT)
         .plan.node_name
         for me in (A, B)
     }  # fmt: skip
@@ -387,7 +387,7 @@ JSON = st.recursive(
 
 
 @given(st.lists(st.tuples(BUCKETS, st.text(min_size=1, max_size=20), JSON), max_size=10))
-def test_a_member_that_writes_nonsense_harms_nobody(rows: list[tuple[str, str, object]]) -> None:
+def test_malformed_ledger_entries_do_not_crash_the_controller(rows: list[tuple[str, str, object]]) -> None:
     entries = [Entry(bucket, key, pack(value), A, 1) for bucket, key, value in rows]
     seen = read_view(entries, B, frozenset((A,)), "kairos")
     reconcile(seen, spec(), local(), MOMENT)

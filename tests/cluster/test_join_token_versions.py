@@ -1,4 +1,4 @@
-"""Which join token is the newest, as values."""
+"""The numbering of join tokens, and the choice of the newest."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def token(text: str, rotation: int = 0) -> JoinToken:
 
 
 @given(st.text(min_size=1), st.integers(0, 999_999_999))
-def test_what_is_sealed_is_read_again(text: str, rotation: int) -> None:
+def test_a_join_token_round_trips_through_its_encoding(text: str, rotation: int) -> None:
     sealed = token(text, rotation).encode()
     read = JoinToken.decode(sealed)
     assert read.encode() == sealed
@@ -26,13 +26,13 @@ def test_what_is_sealed_is_read_again(text: str, rotation: int) -> None:
         assert read == token(text, rotation)
 
 
-def test_a_token_that_was_never_rotated_is_sealed_as_it_is() -> None:
+def test_a_token_that_was_never_rotated_is_encoded_without_a_number() -> None:
     assert token("K10ab::server:pw").encode() == "K10ab::server:pw"
     assert JoinToken.decode('{"controller": "a"}') == token('{"controller": "a"}')
 
 
 @pytest.mark.parametrize("sealed", ["0\nK10", "-1\nK10", "1234567890\nK10", "K10\n1", "\n", "1"])
-def test_what_has_no_number_that_counts_is_a_token_as_a_whole(sealed: str) -> None:
+def test_text_without_a_valid_rotation_number_is_decoded_as_a_plain_token(sealed: str) -> None:
     assert JoinToken.decode(sealed) == token(sealed)
 
 
@@ -55,13 +55,13 @@ def test_a_master_numbers_its_own_token(before: JoinToken | None, others: list[J
     assert own_token(SecretStr("T1"), before, others) == token("T1", number)
 
 
-def test_the_last_rotation_wins_whoever_tells_of_it() -> None:
+def test_the_latest_rotation_wins_whichever_master_shares_it() -> None:
     assert newest({}, A, A) is None
     assert newest({A: token("a"), B: token("b", 1), C: token("c")}, A, A) == token("b", 1)
     assert newest({A: token("a", 1), B: token("b")}, A, A) == token("a", 1)
 
 
-def test_among_equals_another_comes_before_us_and_the_initialiser_first() -> None:
+def test_among_equal_rotations_a_peers_token_is_preferred_and_the_initialisers_first() -> None:
     assert newest({A: token("a"), B: token("b"), C: token("c")}, A, C) == token("c")
     assert newest({A: token("a"), B: token("b"), C: token("c")}, B, B) == token("a")
 

@@ -34,12 +34,12 @@ def test_the_holder_does_not_depend_on_the_order_of_the_claims(claims: list[Clai
     assert holders(claims, POOL) == before
 
 
-def test_who_has_held_an_address_for_longer_keeps_it() -> None:
+def test_the_claim_with_more_renewals_wins_an_address() -> None:
     address = IPv4Address("10.1.0.3")
     assert holders([Claim(address, PEERS[0], 0, 5), Claim(address, PEERS[1], 0, 4)], POOL) == {address: PEERS[0]}
 
 
-def test_a_pool_is_filled_to_its_last_address_without_a_double() -> None:
+def test_a_pool_is_filled_to_its_last_address_without_duplicates() -> None:
     held: dict[IPv4Address, PeerId] = {}
     for peer in PEERS[:6]:
         address = free_address(POOL, peer, held)
@@ -50,7 +50,7 @@ def test_a_pool_is_filled_to_its_last_address_without_a_double() -> None:
     assert free_address(POOL, PEERS[7], held) is None
 
 
-def test_a_gap_is_used_again() -> None:
+def test_a_released_address_is_reused() -> None:
     held = dict.fromkeys(POOL.hosts(), PEERS[0])
     del held[IPv4Address("10.1.0.4")]
     assert free_address(POOL, PEERS[1], held) == IPv4Address("10.1.0.4")
@@ -62,7 +62,7 @@ def test_the_address_of_a_node_is_the_lowest_it_holds() -> None:
     assert held_by(PEERS[2], held) is None
 
 
-def test_claims_of_no_form_are_left_out() -> None:
+def test_malformed_claims_are_ignored() -> None:
     good = Entry("leases", f"10.1.0.1/{PEERS[0]}", pack({"renewals": 1}), PEERS[0], 1)
     bad = [
         Entry("leases", f"not-an-address/{PEERS[0]}", pack({"renewals": 1}), PEERS[0], 1),
@@ -73,7 +73,7 @@ def test_claims_of_no_form_are_left_out() -> None:
     assert read_claims([*bad, good]) == [Claim(IPv4Address("10.1.0.1"), PEERS[0], 0, 1)]
 
 
-def test_a_renewed_claim_outweighs_its_older_form_and_other_entries_stay_as_they_are() -> None:
+def test_renewing_increments_the_count_of_a_claim_and_leaves_other_entries_unchanged() -> None:
     claim = Entry("leases", f"10.1.0.1/{PEERS[0]}", pack({"renewals": 3}), PEERS[0], 1)
     assert renewed(claim).content == {"renewals": 4}
     other = Entry("peers", str(PEERS[0]), pack({"name": "x"}), PEERS[0], 1)
@@ -87,7 +87,7 @@ def test_a_renewed_claim_remembers_its_guest() -> None:
     assert claim.guest == "phone"
 
 
-def test_what_is_held_for_a_guest_is_not_the_nodes_own() -> None:
+def test_an_address_leased_for_a_guest_is_not_the_nodes_own_address() -> None:
     guest, own = IPv4Address("10.1.0.1"), IPv4Address("10.1.0.2")
     claims = [Claim(guest, PEERS[0], 0, 0, "phone"), Claim(own, PEERS[0], 0, 0), Claim(guest, PEERS[1], 0, 9)]
     assert without_guests({guest: PEERS[0], own: PEERS[0]}, claims) == {own: PEERS[0]}

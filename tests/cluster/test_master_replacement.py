@@ -1,4 +1,4 @@
-"""How a master that is lost for good is replaced: taken out of the cluster first, and never without a majority."""
+"""A permanently lost master is removed before it is replaced, and only while a majority is ready."""
 
 from dataclasses import replace
 
@@ -41,15 +41,15 @@ def local(me: PeerId, **changes: object) -> LocalState:
     return replace(made, join_token=token, **changes)
 
 
-def look(state: View, local: LocalState, now: float = 0.0, **spec: object) -> Actions:
+def actions_for(state: View, local: LocalState, now: float = 0.0, **spec: object) -> Actions:
     return reconcile(state, Spec("n", Rules("kairos", "1"), **spec), local, Moment(now, lambda: 0.5))
 
 
-def after_patience(state: View, **spec: object) -> Actions:
-    """Return what a master does that has seen this state for as long as it waits."""
-    first = look(state, local(state.me), **spec)
+def after_timeout(state: View, **spec: object) -> Actions:
+    """Return a master's actions after it has seen this state for the whole replacement timeout."""
+    first = actions_for(state, local(state.me), **spec)
     assert first.expel == ()
-    return look(state, first.local, REPLACE_AFTER, **spec)
+    return actions_for(state, first.local, REPLACE_AFTER, **spec)
 
 
 def assigned(actions: Actions) -> dict[str, object]:
@@ -57,13 +57,13 @@ def assigned(actions: Actions) -> dict[str, object]:
 
 
 @pytest.mark.parametrize(("lost", "name"), [(A, "a"), (C, "c")])
-def test_a_lost_master_is_taken_out_first_and_then_a_worker_takes_its_place(lost: PeerId, name: str) -> None:
+def test_a_lost_master_is_removed_before_a_worker_replaces_it(lost: PeerId, name: str) -> None:
     state = view(B if lost == A else A, lost)
-    expels = after_patience(state)
+    expels = after_timeout(state)
     assert expels.expel == (NodeRemoval(ID, lost, name),)
-    assert assigned(expels) == {}, "nobody is made a master who could not join"
+    assert assigned(expels) == {}, "no node is promoted before it could join"
     out = replace(state, farewells={(ID, lost, state.me): RemovalStatus(is_done=True, stopped=True)})
-    value = assigned(look(out, expels.local, REPLACE_AFTER + 1))
+    value = assigned(actions_for(out, expels.local, REPLACE_AFTER + 1))
     assert value["expelled"] == [lost.public_key]
     masters = {state.me.public_key, *value["ha"]}
     assert len(masters) == 3
@@ -71,39 +71,39 @@ def test_a_lost_master_is_taken_out_first_and_then_a_worker_takes_its_place(lost
     assert masters & {D.public_key, E.public_key}
 
 
-def test_only_one_master_takes_out_and_assigns() -> None:
-    assert after_patience(view(C, A)).expel == (), "B comes before C"
+def test_only_the_assigner_removes_a_lost_master() -> None:
+    assert after_timeout(view(C, A)).expel == (), "B comes before C"
 
 
-def test_without_a_majority_that_is_ready_nobody_is_replaced() -> None:
-    assert after_patience(view(A, B, C)).expel == ()
+def test_no_master_is_replaced_without_a_ready_majority() -> None:
+    assert after_timeout(view(A, B, C)).expel == ()
     starting = view(A, C)
     starting = replace(starting, reports={**starting.reports, B: Report(role="master/ha", engine="starting")})
-    assert after_patience(starting).expel == ()
-    assert after_patience(view(A, B, C), datastore=SecretStr("postgres://")).expel, "no master holds the data"
+    assert after_timeout(starting).expel == ()
+    assert after_timeout(view(A, B, C), datastore=SecretStr("postgres://")).expel, "no master holds the data"
 
 
-def test_a_master_that_is_not_ready_itself_takes_out_nobody() -> None:
+def test_a_master_that_is_not_ready_removes_no_lost_master() -> None:
     state = view(A, C)
-    first = look(state, local(A))
+    first = actions_for(state, local(A))
     later = replace(first.local, engine=EngineStatus(EngineState.STARTING))
-    assert look(state, later, REPLACE_AFTER).expel == ()
+    assert actions_for(state, later, REPLACE_AFTER).expel == ()
 
 
-def test_nobody_is_taken_out_where_no_other_node_is_free() -> None:
-    assert after_patience(view(A, C, D, E)).expel == ()
+def test_a_lost_master_is_not_removed_without_a_replacement() -> None:
+    assert after_timeout(view(A, C, D, E)).expel == ()
 
 
-def test_a_name_that_two_machines_have_is_taken_out_by_hand() -> None:
+def test_a_lost_master_is_not_removed_if_another_machine_has_its_node_name() -> None:
     state = view(A, C)
-    twins = {**state.nodes, E: replace(state.nodes[E], node="c")}
-    assert after_patience(replace(state, nodes=twins)).expel == ()
+    same_name = {**state.nodes, E: replace(state.nodes[E], node="c")}
+    assert after_timeout(replace(state, nodes=same_name)).expel == ()
 
 
 def test_a_first_master_without_its_disk_is_replaced_without_waiting() -> None:
     state = view(B)
     wiped = replace(state, nodes={**state.nodes, A: NodeEntry(A, "a", incarnation="2")})
-    assert look(wiped, local(B)).expel == (NodeRemoval(ID, A, "a"),)
+    assert actions_for(wiped, local(B)).expel == (NodeRemoval(ID, A, "a"),)
 
 
 def replaced(me: PeerId, lost: PeerId, **changes: object) -> View:
@@ -114,70 +114,70 @@ def replaced(me: PeerId, lost: PeerId, **changes: object) -> View:
 
 
 @pytest.mark.parametrize("lost", [A, C])
-def test_a_replaced_master_that_returns_stops_its_server_asks_to_be_taken_out_and_is_a_worker(lost: PeerId) -> None:
+def test_a_replaced_master_that_returns_stops_its_server_requests_removal_and_becomes_a_worker(lost: PeerId) -> None:
     state = replaced(lost, lost)
-    back = look(state, local(lost))
+    back = actions_for(state, local(lost))
     assert (back.stop, back.phase, back.plan) == (True, "waiting", None)
     stopped = replace(back.local, is_stopped=True)
-    asks = look(state, stopped)
+    asks = actions_for(state, stopped)
     [(key, value)] = [(p.key, p.value) for p in asks.publish if p.bucket == "departures"]
     name = "abcde"[PEERS.index(lost)]
     assert (key, value) == (f"{ID}/{lost}", {"node": name, "stopped": True, "stays": True})
 
     asked = {(ID, lost): Departure(name, stopped=True, stays=True)}
-    master = look(replaced(B, lost, departures=asked), local(B))
+    master = actions_for(replaced(B, lost, departures=asked), local(B))
     assert master.expel == ((NodeRemoval(ID, lost, name, stopped=True),) if lost == A else ()), (
         "the first that is ready"
     )
-    assert len(assigned(master)["ha"]) == (3 if lost == A else 2), "nobody is taken down again"
+    assert len(assigned(master)["ha"]) == (3 if lost == A else 2), "no master is demoted"
 
     once = {(ID, lost, B): RemovalStatus(is_done=True)}
-    assert look(replace(state, departures=asked, farewells=once), stopped).phase == "waiting"
+    assert actions_for(replace(state, departures=asked, farewells=once), stopped).phase == "waiting"
     again = {(ID, lost, B): RemovalStatus(is_done=True, stopped=True)}
-    worker = look(replace(state, departures=asked, farewells=again), stopped)
+    worker = actions_for(replace(state, departures=asked, farewells=again), stopped)
     assert (worker.role, worker.local.durable.serves) == (Role.WORKER, False)
     assert worker.plan is not None
     assert worker.plan.join is not None
     assert [p.value for p in worker.publish if p.bucket == "departures"] == [None]
 
 
-def test_a_master_that_returns_before_it_was_taken_out_is_what_it_was() -> None:
-    expels = after_patience(view(A, C))
-    again = look(view(A), expels.local, REPLACE_AFTER + 1)
+def test_a_master_that_returns_before_its_removal_keeps_its_role() -> None:
+    expels = after_timeout(view(A, C))
+    again = actions_for(view(A), expels.local, REPLACE_AFTER + 1)
     assert (again.expel, assigned(again)) == ((), {})
-    assert look(view(C), local(C)).role is Role.HA
+    assert actions_for(view(C), local(C)).role is Role.HA
 
 
-def test_a_replaced_master_may_be_one_again_once_its_old_data_is_out_of_the_way() -> None:
+def test_a_replaced_master_can_be_promoted_again_once_its_old_data_is_gone() -> None:
     state = replaced(A, C)
     out = {(ID, D, A): RemovalStatus(is_done=True, stopped=True)}
     nodes = {**state.nodes, C: replace(state.nodes[C], serves="")}
     reports = {**state.reports, C: Report(role="worker", engine="ready")}
     lost = replace(state, alive=frozenset((A, B, C)), farewells=out, nodes=nodes, reports=reports)
-    value = assigned(look(lost, local(A)))
+    value = assigned(actions_for(lost, local(A)))
     assert value["ha"] == [B.public_key, C.public_key]
     held = replace(lost, nodes=state.nodes)
-    assert assigned(look(held, local(A)))["ha"] == [B.public_key]
+    assert assigned(actions_for(held, local(A)))["ha"] == [B.public_key]
 
 
-def test_masters_of_older_versions_repeat_an_assignment_without_saying_who_was_replaced() -> None:
+def test_removed_masters_are_remembered_when_older_versions_repeat_the_assignment_without_them() -> None:
     state = replaced(C, A)
     places = {(ID, B): (B, C, D), (ID, D): (B, C, D)}
     for by in places:
         both = replace(state, assignments=places, epochs=dict.fromkeys(places, 1), expelled={by: (A,)})
-        assert assigned(look(both, local(C)))["expelled"] == [A.public_key]
+        assert assigned(actions_for(both, local(C)))["expelled"] == [A.public_key]
 
 
-def test_who_leaves_in_order_is_expelled_too_and_its_farewell_then_forgotten() -> None:
+def test_a_master_that_leaves_is_listed_as_removed_and_its_removal_status_is_then_deleted() -> None:
     done = {(ID, C, A): RemovalStatus(is_done=True, stopped=True)}
     leaving = view(A, farewells=done, departures={(ID, C): Departure("c", stopped=True)})
-    assert assigned(look(leaving, local(A)))["expelled"] == [C.public_key]
+    assert assigned(actions_for(leaving, local(A)))["expelled"] == [C.public_key]
     gone = replaced(A, C, farewells=done)
-    assert [p.key for p in look(gone, local(A)).publish if p.bucket == "farewells"] == [f"{ID}/{C}/{A}"]
+    assert [p.key for p in actions_for(gone, local(A)).publish if p.bucket == "farewells"] == [f"{ID}/{C}/{A}"]
 
 
 @pytest.mark.parametrize("again", [A, C])
-def test_who_was_replaced_becomes_a_master_again_where_there_is_no_other(again: PeerId) -> None:
+def test_a_replaced_master_is_promoted_again_if_there_is_no_other_candidate(again: PeerId) -> None:
     ha = (B, C, D) if again == A else (B, D)
     places = {(ID, peer): ha for peer in {A, *ha} - {again}}
     said = {"assignments": places, "epochs": dict.fromkeys(places, 1), "expelled": dict.fromkeys(places, (again,))}
@@ -185,11 +185,11 @@ def test_who_was_replaced_becomes_a_master_again_where_there_is_no_other(again: 
     state = view(B if again == A else A, D, E, reports=reports, **said)
     worker = replace(state.nodes[again], serves="")
     state = replace(state, nodes={**state.nodes, again: worker})
-    expels = after_patience(state)
+    expels = after_timeout(state)
     assert expels.expel == (NodeRemoval(ID, D, "d"),)
 
     out = replace(state, farewells={(ID, D, state.me): RemovalStatus(is_done=True, stopped=True)})
-    value = assigned(look(out, expels.local, REPLACE_AFTER + 1))
+    value = assigned(actions_for(out, expels.local, REPLACE_AFTER + 1))
     assert again.public_key in value["ha"]
     ha, expelled = (tuple(map(PeerId, value[name])) for name in ("ha", "expelled"))
     place = (ID, state.me)
@@ -197,27 +197,27 @@ def test_who_was_replaced_becomes_a_master_again_where_there_is_no_other(again: 
     after = replace(
         out, me=again, nodes=serving, assignments={place: ha}, epochs={place: 2}, expelled={place: expelled}
     )
-    back = look(after, local(again))
+    back = actions_for(after, local(again))
     assert (back.role, back.stop) == (Role.HA, False), "it does not step down for what it was before"
     assert assigned(back)["ha"] == value["ha"]
 
 
-def test_a_master_that_was_assigned_by_one_who_forgot_it_is_assigned_again() -> None:
-    """The first master crashed before its last assignment was saved, and began anew with a shorter list."""
+def test_a_master_missing_from_the_assignment_after_a_crash_is_assigned_again() -> None:
+    """The first master crashed before its last assignment was saved, and restarted with a shorter list."""
     state = view(A, assignments={(ID, A): (B,)}, epochs={(ID, A): 1})
     state = replace(state, reports=state.reports | {C: Report(engine="ready")})
-    assert assigned(look(state, local(A)))["ha"] == [B.public_key, C.public_key]
+    assert assigned(actions_for(state, local(A)))["ha"] == [B.public_key, C.public_key]
 
 
 @pytest.mark.parametrize(
     ("engine", "author", "is_expelled"),
     [("starting", B, True), ("failed", B, True), ("ready", B, False), ("stopped", B, False), ("starting", D, False)],
 )
-def test_a_master_that_returns_during_a_failed_expulsion_is_replaced_unless_it_gets_ready(
+def test_a_master_that_returns_during_a_failed_removal_is_replaced_unless_it_becomes_ready(
     engine: str, author: PeerId, is_expelled: bool
 ) -> None:
     state = view(
         B, farewells={(ID, A, author): RemovalStatus(is_done=False, message="the node a is deleted and stays")}
     )
     state = replace(state, reports={**state.reports, A: Report(role="master/clusterinit", engine=engine)})
-    assert after_patience(state).expel == ((NodeRemoval(ID, A, "a"),) if is_expelled else ())
+    assert after_timeout(state).expel == ((NodeRemoval(ID, A, "a"),) if is_expelled else ())

@@ -1,4 +1,4 @@
-"""Names that a machine may have, and Kubernetes may not."""
+"""Host names are converted to valid Kubernetes node names."""
 
 import pytest
 
@@ -24,12 +24,12 @@ ME, OTHER = PeerId(bytes([1]) * 32), PeerId(bytes([2]) * 32)
         (".".join(["x" * 63] * 5), ".".join(["x" * 63] * 3 + ["x" * 61])),
     ],
 )
-def test_a_host_name_becomes_one_that_kubernetes_takes(host_name: str, name: str) -> None:
+def test_a_host_name_is_converted_to_a_valid_node_name(host_name: str, name: str) -> None:
     assert kubernetes_name(host_name) == name
     assert kubernetes_name(name) == name
 
 
-def test_two_machines_whose_names_become_the_same_have_different_ones() -> None:
+def test_host_names_that_convert_to_the_same_node_name_get_a_suffix() -> None:
     nodes = {ME: NodeEntry(ME, "rpi_1"), OTHER: NodeEntry(OTHER, "rpi-1")}
     assert own_name("rpi_1", View(ME, nodes=nodes)) == f"rpi-1-{ME.short.lower()}"
     assert own_name("rpi_1", View(ME, nodes={ME: nodes[ME]})) == "rpi-1"

@@ -1,4 +1,4 @@
-"""How a node leaves the cluster: what it says, what a master does, and when its Kubernetes ends."""
+"""How a node leaves the cluster: its request, the master's removal, and when Kubernetes stops."""
 
 from dataclasses import replace
 
@@ -20,7 +20,7 @@ ID = "kairos-1"
 HA = Decision(ID, A, "1", (B, C), 2)
 ONE = Decision(ID, A, "1")
 OUT = {(ID, B, A): RemovalStatus(is_done=True, stopped=True)}
-"""The last farewell, of a master to another one."""
+"""The final removal status, from one master about another."""
 
 
 def view(me: PeerId, **changes: object) -> View:
@@ -33,7 +33,7 @@ def view(me: PeerId, **changes: object) -> View:
 
 
 def running(me: PeerId, decision: Decision = HA, leaving: Leaving = Leaving.NO, **changes: object) -> LocalState:
-    """What a node knows whose Kubernetes is ready."""
+    """The local state of a node whose Kubernetes is ready."""
     serves = me in (decision.init, *decision.ha)
     intent = ID if me == decision.init else None
     durable = DurableState("1", Ballots(decided=decision), intent, NAMES[me], runs=ID, serves=serves, leaving=leaving)
@@ -41,202 +41,204 @@ def running(me: PeerId, decision: Decision = HA, leaving: Leaving = Leaving.NO, 
     return replace(LocalState(durable, attachment=Attachment("eth0", "10.0.0.1"), engine=ready), **changes)
 
 
-def look(view: View, local: LocalState, now: float = 100.0, **spec: object) -> Actions:
+def actions_for(view: View, local: LocalState, now: float = 100.0, **spec: object) -> Actions:
     made = Spec(NAMES[view.me], Rules("kairos", "1"), **spec)
     return reconcile(view, made, local, Moment(now, lambda: 0.5))
 
 
-def said(actions: Actions, bucket: str) -> dict[str, object]:
+def published(actions: Actions, bucket: str) -> dict[str, object]:
     return {p.key: p.value for p in actions.publish if p.bucket == bucket}
 
 
-def test_who_leaves_says_so_serves_nobody_any_more_and_waits_for_a_master() -> None:
-    actions = look(view(C), running(C, leaving=Leaving.ORDERLY))
+def test_a_leaving_master_publishes_its_departure_withdraws_its_api_server_and_waits() -> None:
+    actions = actions_for(view(C), running(C, leaving=Leaving.ORDERLY))
     assert (actions.role, actions.phase, actions.plan, actions.dismiss) == (Role.NONE, "leaving", None, False)
-    assert said(actions, "departures") == {f"{ID}/{C}": {"node": "c"}}
-    assert said(actions, "clusters") == {f"{ID}/{C}": None}
-    assert "a master is taking this node out" in actions.message
+    assert published(actions, "departures") == {f"{ID}/{C}": {"node": "c"}}
+    assert published(actions, "clusters") == {f"{ID}/{C}": None}
+    assert "a master is removing this node" in actions.message
 
 
-def test_one_ready_master_takes_out_who_leaves() -> None:
+def test_exactly_one_ready_master_removes_the_leaving_nodes() -> None:
     departures = {(ID, A): Departure("a"), (ID, D): Departure("d")}
     wanted = (NodeRemoval(ID, A, "a"), NodeRemoval(ID, D, "d"))
-    assert look(view(B, departures=departures), running(B)).expel == wanted
-    assert look(view(C, departures=departures), running(C)).expel == ()
+    assert actions_for(view(B, departures=departures), running(B)).expel == wanted
+    assert actions_for(view(C, departures=departures), running(C)).expel == ()
     starting = running(B, engine=EngineStatus(EngineState.STARTING))
-    assert look(view(B, departures=departures), starting).expel == ()
+    assert actions_for(view(B, departures=departures), starting).expel == ()
     reports = {**view(B).reports, B: Report(role="master/ha", engine="starting")}
-    assert look(view(C, departures=departures, reports=reports), running(C)).expel == wanted
-    assert look(view(D, departures={(ID, E): Departure("e")}), running(D)).expel == (), "a worker takes nobody out"
+    assert actions_for(view(C, departures=departures, reports=reports), running(C)).expel == wanted
+    assert actions_for(view(D, departures={(ID, E): Departure("e")}), running(D)).expel == (), (
+        "a worker removes no node"
+    )
 
 
-def test_a_master_that_leaves_takes_nobody_out() -> None:
+def test_a_leaving_master_removes_no_nodes() -> None:
     departures = {(ID, A): Departure("a"), (ID, B): Departure("b")}
-    assert look(view(B, departures=departures), running(B, leaving=Leaving.ORDERLY)).expel == ()
-    assert [each.peer for each in look(view(C, departures=departures), running(C)).expel] == [A, B]
+    assert actions_for(view(B, departures=departures), running(B, leaving=Leaving.ORDERLY)).expel == ()
+    assert [each.peer for each in actions_for(view(C, departures=departures), running(C)).expel] == [A, B]
 
 
-def test_nobody_has_another_one_taken_out() -> None:
+def test_a_node_cannot_get_another_node_removed_by_giving_its_name() -> None:
     state = view(B, departures={(ID, E): Departure("d")})
-    assert look(state, running(B)).expel == ()
-    twins = {**state.nodes, E: replace(state.nodes[E], node="d")}
-    assert look(replace(state, nodes=twins), running(B)).expel == (), "two of one name"
-    assert look(view(B, departures={(ID, E): Departure("x")}), running(B)).expel == ()
-    assert look(view(B, departures={(ID, E): Departure("")}), running(B)).expel == ()
+    assert actions_for(state, running(B)).expel == ()
+    same_name = {**state.nodes, E: replace(state.nodes[E], node="d")}
+    assert actions_for(replace(state, nodes=same_name), running(B)).expel == (), "two of one name"
+    assert actions_for(view(B, departures={(ID, E): Departure("x")}), running(B)).expel == ()
+    assert actions_for(view(B, departures={(ID, E): Departure("")}), running(B)).expel == ()
 
 
-def test_kubernetes_ends_only_after_a_master_has_said_farewell() -> None:
+def test_kubernetes_is_uninstalled_only_after_a_master_reports_the_removal_as_done() -> None:
     leaving = running(D, leaving=Leaving.ORDERLY)
     done, failed = RemovalStatus(is_done=True), RemovalStatus(is_done=False, message="the drain is blocked")
     for farewells, dismissed in (
         ({}, False),
         ({(ID, D, B): failed}, False),
-        ({(ID, D, E): done}, False),  # no master
+        ({(ID, D, E): done}, False),  # not from a master
         ({("kairos-2", D, B): done}, False),
         ({(ID, E, B): done}, False),
         ({(ID, D, B): done}, True),
     ):
-        actions = look(view(D, departures={(ID, D): Departure("d")}, farewells=farewells), leaving)
+        actions = actions_for(view(D, departures={(ID, D): Departure("d")}, farewells=farewells), leaving)
         assert actions.dismiss is dismissed, farewells
         assert ("drain is blocked" in actions.message) == (failed in farewells.values())
 
 
-def test_when_kubernetes_has_ended_a_master_makes_sure_that_it_has_not_come_back_meanwhile() -> None:
-    said_once = {(ID, B, A): RemovalStatus(is_done=True)}
+def test_a_master_removes_a_node_again_after_its_kubernetes_has_stopped() -> None:
+    removed_once = {(ID, B, A): RemovalStatus(is_done=True)}
     ended = running(B, leaving=Leaving.ORDERLY, is_dismissed=True)
-    asking = look(view(B, departures={(ID, B): Departure("b")}, farewells=said_once), ended)
+    asking = actions_for(view(B, departures={(ID, B): Departure("b")}, farewells=removed_once), ended)
     assert (asking.phase, asking.dismiss, asking.local.durable.runs) == ("leaving", False, ID)
-    assert said(asking, "departures") == {f"{ID}/{B}": {"node": "b", "stopped": True}}
-    state = view(A, departures={(ID, B): Departure("b", stopped=True)}, farewells=said_once)
-    assert look(state, running(A)).expel == (NodeRemoval(ID, B, "b", stopped=True),)
-    told = replace(state, farewells=said_once | OUT)
-    assert look(told, running(A)).expel == ()
-    assert look(replace(told, me=B), ended).phase == "left"
+    assert published(asking, "departures") == {f"{ID}/{B}": {"node": "b", "stopped": True}}
+    state = view(A, departures={(ID, B): Departure("b", stopped=True)}, farewells=removed_once)
+    assert actions_for(state, running(A)).expel == (NodeRemoval(ID, B, "b", stopped=True),)
+    told = replace(state, farewells=removed_once | OUT)
+    assert actions_for(told, running(A)).expel == ()
+    assert actions_for(replace(told, me=B), ended).phase == "left"
 
 
-def test_who_leaves_for_good_is_made_no_master_on_its_way_out() -> None:
+def test_a_leaving_node_is_not_promoted_to_master() -> None:
     state = view(B, departures={(ID, B): Departure("b", stopped=True)}, farewells=OUT)
-    last = look(state, running(B, leaving=Leaving.ORDERLY, is_dismissed=True))
+    last = actions_for(state, running(B, leaving=Leaving.ORDERLY, is_dismissed=True))
     assert last.phase == "left"
-    assert said(last, "departures") == {}, "its request stands until its other entries are gone"
+    assert published(last, "departures") == {}, "its request stands until its other entries are gone"
     older = {**state.reports, B: Report(role="none", phase="leaving")}  # versions that withdraw it before
     small = {peer: state.nodes[peer] for peer in (A, B, C)}
     assigned_before = {"assignments": {(ID, A): (C,)}, "epochs": {(ID, A): 1}, "expelled": {(ID, A): (B,)}}
     without = replace(state, me=A, nodes=small, departures={}, farewells={}, reports=older, **assigned_before)
-    assert said(look(without, running(A)), "assignments")[f"{ID}/{A}"]["ha"] == [C.public_key]
+    assert published(actions_for(without, running(A)), "assignments")[f"{ID}/{A}"]["ha"] == [C.public_key]
 
 
-def test_who_is_out_and_without_kubernetes_has_left_and_forgets_the_cluster() -> None:
+def test_a_removed_node_without_kubernetes_has_left_and_forgets_the_cluster() -> None:
     out = view(B, departures={(ID, B): Departure("b", stopped=True)}, farewells=OUT)
-    removed = look(out, running(B, leaving=Leaving.ORDERLY, is_dismissed=True))
+    removed = actions_for(out, running(B, leaving=Leaving.ORDERLY, is_dismissed=True))
     assert removed.phase == "left"
     durable = removed.local.durable
     assert (durable.runs, durable.serves, durable.intent) == (None, False, None)
-    assert look(out, removed.local).phase == "left"
+    assert actions_for(out, removed.local).phase == "left"
 
 
-def test_at_once_waits_for_nobody() -> None:
-    actions = look(view(A, alive=frozenset((A,))), running(A, ONE, Leaving.AT_ONCE))
+def test_a_forced_leave_does_not_wait_for_a_master() -> None:
+    actions = actions_for(view(A, alive=frozenset((A,))), running(A, ONE, Leaving.AT_ONCE))
     assert (actions.dismiss, actions.phase) == (True, "leaving")
 
 
-def test_the_only_master_waits_since_nobody_could_take_it_out() -> None:
-    actions = look(view(A, departures={(ID, A): Departure("a")}), running(A, ONE, Leaving.ORDERLY))
+def test_the_only_master_waits_because_no_other_can_remove_it() -> None:
+    actions = actions_for(view(A, departures={(ID, A): Departure("a")}), running(A, ONE, Leaving.ORDERLY))
     assert not actions.dismiss
     assert "no other master is ready" in actions.message
 
 
-def test_a_node_that_never_ran_anything_has_left_at_once() -> None:
+def test_a_node_that_never_ran_kubernetes_leaves_immediately() -> None:
     durable = DurableState("1", Ballots(decided=HA), leaving=Leaving.ORDERLY)
-    assert look(view(D), LocalState(durable)).phase == "left"
-    assert look(view(D), LocalState(DurableState("1", leaving=Leaving.ORDERLY))).phase == "left"
+    assert actions_for(view(D), LocalState(durable)).phase == "left"
+    assert actions_for(view(D), LocalState(DurableState("1", leaving=Leaving.ORDERLY))).phase == "left"
 
 
 @pytest.mark.parametrize("has_engine", [True, False])
 def test_without_automatic_roles_kubernetes_is_removed_and_the_node_has_left(has_engine: bool) -> None:
     local = LocalState(DurableState("1", leaving=Leaving.ORDERLY), attachment=Attachment("eth0", "10.0.0.1"))
-    first = look(view(D), local, automatic=False, wish=Role.WORKER, has_engine=has_engine)
+    first = actions_for(view(D), local, automatic=False, wish=Role.WORKER, has_engine=has_engine)
     assert (first.dismiss, first.phase) == ((True, "leaving") if has_engine else (False, "left"))
-    after = look(view(D), replace(local, is_dismissed=True), automatic=False, wish=Role.WORKER)
+    after = actions_for(view(D), replace(local, is_dismissed=True), automatic=False, wish=Role.WORKER)
     assert (after.dismiss, after.phase) == (False, "left")
 
 
-def test_a_node_whose_role_is_set_to_none_is_taken_out_too_and_stays() -> None:
+def test_a_node_with_role_none_is_removed_from_the_cluster_and_stays_in_the_network() -> None:
     none = {"overrides": {D: Role.NONE}}
-    asking = look(view(D, **none), running(D))
+    asking = actions_for(view(D, **none), running(D))
     assert (asking.phase, asking.dismiss) == ("leaving", False)
-    assert said(asking, "departures") == {f"{ID}/{D}": {"node": "d"}}
+    assert published(asking, "departures") == {f"{ID}/{D}": {"node": "d"}}
     out = view(D, departures={(ID, D): Departure("d")}, farewells={(ID, D, B): RemovalStatus(is_done=True)}, **none)
-    assert look(out, running(D)).dismiss
+    assert actions_for(out, running(D)).dismiss
     out = replace(out, farewells={(ID, D, B): RemovalStatus(is_done=True, stopped=True)})
-    after = look(out, running(D, is_dismissed=True))
+    after = actions_for(out, running(D, is_dismissed=True))
     assert (after.phase, after.role, after.local.durable.runs) == ("ready", Role.NONE, None)
 
 
-def test_a_first_master_that_was_taken_out_never_initialises_its_cluster_again() -> None:
+def test_a_removed_first_master_never_initialises_its_cluster_again() -> None:
     farewells = {(ID, A, B): RemovalStatus(is_done=True, stopped=True)}
     out = view(A, departures={(ID, A): Departure("a", stopped=True)}, farewells=farewells, overrides={A: Role.NONE})
-    gone = look(out, running(A, is_dismissed=True))
+    gone = actions_for(out, running(A, is_dismissed=True))
     incarnation = gone.local.durable.incarnation
     assert incarnation != "1"
     back = view(A, nodes={**view(A).nodes, A: NodeEntry(A, "a", incarnation=incarnation)})
-    again = look(back, replace(gone.local, is_dismissed=False))
+    again = actions_for(back, replace(gone.local, is_dismissed=False))
     assert (again.role, again.plan, again.phase) == (None, None, "waiting")
     assert "kairos leave, then kairos join" in again.message
 
 
-def test_what_is_left_of_a_cluster_that_was_given_up_is_removed_only_when_its_machine_leaves() -> None:
+def test_the_data_of_an_abandoned_cluster_is_removed_only_when_its_machine_leaves() -> None:
     later = Decision("kairos-2", B, "1", generation=2)
     view_of_later = view(A, generation=2, overrides={A: Role.NONE})
     old = running(A)
     old = replace(old, durable=replace(old.durable, generation=2, ballots=Ballots(decided=later), intent=None))
-    held = look(view_of_later, old)
+    held = actions_for(view_of_later, old)
     assert not held.dismiss
     assert "kairos leave" in held.message
     leaving = replace(old, durable=replace(old.durable, leaving=Leaving.ORDERLY))
-    assert look(view_of_later, leaving).dismiss
+    assert actions_for(view_of_later, leaving).dismiss
 
 
-def test_farewells_of_who_is_gone_are_taken_back() -> None:
+def test_the_removal_status_of_a_node_that_has_left_is_deleted() -> None:
     done = RemovalStatus(is_done=True)
     farewells = {(ID, D, A): done, (ID, E, A): done, (ID, E, B): done}
-    actions = look(view(A, departures={(ID, D): Departure("d")}, farewells=farewells), running(A))
-    assert said(actions, "farewells") == {f"{ID}/{E}/{A}": None}
+    actions = actions_for(view(A, departures={(ID, D): Departure("d")}, farewells=farewells), running(A))
+    assert published(actions, "farewells") == {f"{ID}/{E}/{A}": None}
     assert actions.expel == ()
 
 
-def test_a_leaving_node_counts_for_nothing_in_the_eyes_of_others() -> None:
+def test_a_leaving_master_is_not_a_candidate_and_is_replaced() -> None:
     state = view(A, departures={(ID, C): Departure("c")})
     assert C not in state.candidates()
-    actions = look(state, running(A))
-    [(key, value)] = said(actions, "assignments").items()
+    actions = actions_for(state, running(A))
+    [(key, value)] = published(actions, "assignments").items()
     assert key == f"{ID}/{A}"
     assert value == {"ha": [B.public_key, _worker(value)], "generation": 1, "epoch": 1}
 
 
 def _worker(value: object) -> bytes:
-    """Return the second of the assigned, which must be a worker that was promoted."""
+    """Return the second assigned master, which must be a promoted worker."""
     assert isinstance(value, dict)
     [second] = {D.public_key, E.public_key} & set(value["ha"])
     return second
 
 
-# -- who assigns the masters when the first one is gone
+# -- assigning masters when the first one is gone
 
 
-def test_a_first_master_that_leaves_is_replaced_at_once() -> None:
+def test_a_first_master_that_leaves_is_replaced_immediately() -> None:
     left = view(B, departures={(ID, A): Departure("a")})
-    [value] = said(look(left, running(B)), "assignments").values()
+    [value] = published(actions_for(left, running(B)), "assignments").values()
     assert len(value["ha"]) == 3
 
 
 def test_masters_repeat_the_assignment_so_that_it_outlives_its_author() -> None:
     state = view(C, assignments={(ID, A): (B, C, D)}, epochs={(ID, A): 4})
-    [value] = said(look(state, running(C)), "assignments").values()
+    [value] = published(actions_for(state, running(C)), "assignments").values()
     assert value == {"ha": [B.public_key, C.public_key, D.public_key], "generation": 1, "epoch": 4}
 
 
-def test_the_later_assignment_of_a_master_counts_and_that_of_others_never() -> None:
+def test_the_latest_assignment_by_a_master_wins_and_those_by_other_nodes_are_ignored() -> None:
     def of(assignments: dict[PeerId, tuple[tuple[PeerId, ...], int]]) -> tuple[PeerId, ...]:
         state = view(
             E,
@@ -255,8 +257,8 @@ def test_the_later_assignment_of_a_master_counts_and_that_of_others_never() -> N
     assert of({B: ((B, D), 1), C: ((C, E), 1)}) == of({C: ((C, E), 1), B: ((B, D), 1)})
 
 
-def test_a_first_master_that_comes_back_takes_over_from_what_was_assigned_meanwhile() -> None:
+def test_a_returning_first_master_continues_from_the_latest_assignment() -> None:
     state = view(A, assignments={(ID, B): (B, C, D)}, epochs={(ID, B): 1})
     assert assigned(state, HA) == Assignment((B, C, D), 1)
-    [value] = said(look(state, running(A)), "assignments").values()
-    assert (len(value["ha"]), value["epoch"]) == (3, 1), "nobody is taken down again"
+    [value] = published(actions_for(state, running(A)), "assignments").values()
+    assert (len(value["ha"]), value["epoch"]) == (3, 1), "no master is demoted"

@@ -24,17 +24,17 @@ def book_of(*orders):
     return book
 
 
-def view_of(ha=(), epoch=0, **mandate):
+def view_of(ha=(), epoch=0, **ordered):
     nodes = {peer: NodeEntry(peer, node=name) for peer, name in zip(PEERS, "abcd", strict=True)}
     view = View(
-        A, nodes=nodes, alive=frozenset(PEERS), reports={A: Report(engine="ready")}, mandate=OrderedState(**mandate)
+        A, nodes=nodes, alive=frozenset(PEERS), reports={A: Report(engine="ready")}, mandate=OrderedState(**ordered)
     )
     screen = PeerFilter(A)
     screen.hide("revoked", view.revoked)
     return screen.view(replace(view, assignments={("kairos-1", A): ha}, epochs={("kairos-1", A): epoch}))
 
 
-def test_a_mandate_has_the_latest_cluster_of_its_own_network_id_and_nothing_that_was_taken_back():
+def test_the_ordered_state_has_the_latest_cluster_of_its_network_id_and_omits_withdrawn_orders():
     second = replace(DECISION, generation=2)
     book = book_of(
         (GENERATION, "kairos/2", second.encode()),
@@ -47,32 +47,32 @@ def test_a_mandate_has_the_latest_cluster_of_its_own_network_id_and_nothing_that
     assert OrderedStateReader(book, "kairos").read() == OrderedState(roles={B: Role.WORKER}, cluster=second)
 
 
-def test_the_planned_masters_are_first_come():
+def test_any_node_may_fill_the_initially_planned_master_positions():
     first = roles.assignment(view_of(), DECISION)
     assert (len(first), len(roles.assignment(view_of(first, 1), DECISION))) == (1, 2)
 
 
-def test_a_place_that_was_taken_once_goes_to_a_spare_only():
+def test_a_vacated_master_position_goes_only_to_a_designated_spare():
     assert roles.assignment(view_of((B, C), 2, revoked={C: "c"}), DECISION) == (B,)
     assert roles.assignment(view_of((B,), 3), DECISION) == (B,)
     assert roles.role_of(view_of((B,), 3), DECISION, D) is Role.WORKER
     assert roles.assignment(view_of((B,), 3, spares={D}), DECISION) == (B, D)
 
 
-def test_a_new_generation_begins_on_a_spare_and_no_wish_changes_its_master():
+def test_a_new_generation_starts_on_a_spare_and_ignores_requested_master_roles():
     view = view_of()
     for peer in PEERS:
-        wishing = replace(view, nodes={**view.nodes, peer: NodeEntry(peer, wish=Role.MASTER)})
-        assert draft_generation(wishing, "new", None) == draft_generation(view, "new", None)
+        requesting = replace(view, nodes={**view.nodes, peer: NodeEntry(peer, wish=Role.MASTER)})
+        assert draft_generation(requesting, "new", None) == draft_generation(view, "new", None)
         assert draft_generation(view_of(spares={peer}), "new", None).init == peer
 
 
-def test_a_revoked_machine_is_expelled_unless_it_gave_the_name_of_another():
+def test_a_revoked_node_is_removed_unless_it_claimed_the_name_of_another_node():
     expelled = node_removal.expulsions(view_of(revoked={C: "c", D: "A"}), DECISION)
     assert [(each.node_name, each.is_revoked) for each in expelled] == [("c", True)]
 
 
-def test_listed_secrets_outlast_their_pods_and_fit_an_entry():
+def test_a_removal_status_keeps_the_listed_secrets_and_fits_into_one_entry():
     earlier = RemovalStatus(False, secrets=tuple(f"default/secret-{number:04}" for number in range(2000)))
     kept = node_removal.with_secrets_of(RemovalStatus(True, secrets=()), earlier)
     assert (kept.is_done, kept.secrets[0], kept.secrets[-1]) == (True, "default/secret-0000", node_removal.MORE)

@@ -71,7 +71,7 @@ class Voter:
                 self.proposals[self.peer] = (self.round.ballot, value)
 
     def lie(self, random: Random) -> None:
-        """Claim rounds that nobody could follow: the last ones, or some beyond reach."""
+        """Claim unreachable rounds: the last ones, or some beyond MAX_ROUND_LEAP."""
         round = random.choice([paxos.LAST_ROUND, paxos.LAST_ROUND - 1, self.state.max_round + 8 * paxos.MAX_ROUND_LEAP])
         ballot, value = Ballot(round, self.peer), Decision(f"lie-{round}", self.peer, "0")
         self.prepares[self.peer] = ballot
@@ -79,17 +79,17 @@ class Voter:
         self.proposals[self.peer] = (ballot, value)
 
     def crash(self) -> None:
-        """Keep what is durable; forget what reached us, and our round."""
+        """Keep the durable state; forget the received messages and the current round."""
         self.prepares, self.registers, self.proposals, self.round = {}, {}, {}, None
 
     def wipe(self) -> None:
-        """Lose the disk too, all but the identity."""
+        """Also lose the disk, except for the identity."""
         self.crash()
         self.state, self.intent = Ballots(recovery=Recovery()), None
         self.incarnation += 1
 
     def initialise(self, value: Decision) -> bool:
-        """Begin the cluster if the decision is for this disk. Says whether that is news."""
+        """Start the cluster if the decision names this disk. Return True if it was not started before."""
         if self.intent is not None or not is_chosen(self, value):
             return False
         self.intent = value.cluster_id
@@ -114,7 +114,7 @@ def rank(message: object) -> bytes:
 
 @dataclass
 class Outcome:
-    """What a schedule led to."""
+    """The result of a schedule."""
 
     learnt: set[Decision] = field(default_factory=set)
     initialised: list[PeerId] = field(default_factory=list)
@@ -127,9 +127,9 @@ class Outcome:
 
 
 def play(seed: int, voters: int, quorum: int, wipe_weight: float = 0.0, *, is_ignorant: bool = False) -> Outcome:
-    """Run a random schedule of all that may happen.
+    """Run a random schedule of all possible events.
 
-    The ignorant live in two halves that never hear of each other, and count as voters only those they have heard.
+    With `is_ignorant`, the nodes are in two partitions, and count as voters only the nodes that they have seen.
     """
     random = Random(seed)
     nodes = [Voter(peer) for peer in PEERS[:voters]]
@@ -148,7 +148,7 @@ def play(seed: int, voters: int, quorum: int, wipe_weight: float = 0.0, *, is_ig
         if is_ignorant:
             acts[3] = partial(node.propose, paxos.read_quorum(quorum, len(node.registers)))
         was_lost = node.state.recovery is not None
-        # As the proof asks, no second disk is lost while one is.
+        # The proof assumes that only one voter is in recovery at a time.
         wipe = wipe_weight if not any(each.state.recovery for each in nodes) else 0.0
         [act] = random.choices(acts, weights=[16, 8, 0.25 if node.round else 1, 6, 0.1, wipe])
         act()
@@ -195,7 +195,7 @@ def test_at_most_one_value_is_ever_decided(voters: int, quorum: int, share: Shar
 
 @pytest.mark.simulation
 @pytest.mark.parametrize(("voters", "quorum"), [(3, 2), (5, 3), (7, 4)])
-def test_a_voter_that_claims_the_last_rounds_ends_no_election(voters: int, quorum: int, share: Share) -> None:
+def test_a_voter_that_claims_the_last_rounds_cannot_block_the_election(voters: int, quorum: int, share: Share) -> None:
     outcomes = [play_with_a_liar(seed, voters, quorum) for seed in share(200)]
     assert all(len(learnt) <= 1 for learnt in outcomes)
     assert not any(value.cluster_id.startswith("lie") for learnt in outcomes for value in learnt)
@@ -203,13 +203,13 @@ def test_a_voter_that_claims_the_last_rounds_ends_no_election(voters: int, quoru
 
 
 @pytest.mark.simulation
-def test_without_a_reach_it_would(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_the_round_leap_limit_a_malicious_voter_exhausts_the_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paxos, "MAX_ROUND_LEAP", 1 << 70)
     with pytest.raises(OverflowError):  # a round above the last one cannot be written
         [play_with_a_liar(seed, 3, 2) for seed in range(20)]
 
 
-def test_a_ballot_out_of_reach_is_as_one_that_has_not_come() -> None:
+def test_a_ballot_beyond_the_round_leap_limit_is_ignored() -> None:
     near, far = Ballot(paxos.MAX_ROUND_LEAP, PEERS[0]), Ballot(paxos.MAX_ROUND_LEAP + 1, PEERS[1])
     value = Decision("kairos-1", PEERS[0], "1")
     assert paxos.vote(Ballots(), [far], [(far, value)]) == Ballots()
@@ -230,7 +230,7 @@ def test_votes_for_another_value_under_the_same_ballot_do_not_count_together() -
     assert paxos.decided(registers, 2) == one
 
 
-def test_a_voter_without_memory_is_silent_where_the_last_rounds_are_claimed() -> None:
+def test_a_recovering_voter_does_not_vote_when_the_last_rounds_are_claimed() -> None:
     claimed = {PEERS[1]: VoterRegister(Ballot(paxos.LAST_ROUND, PEERS[1]))}
     state = Ballots(recovery=Recovery())
     assert voter_recovery.recover(PEERS[0], state, claimed, [], 1) == state
@@ -267,14 +267,14 @@ MUTANTS = {
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("mutant", sorted(MUTANTS))
-def test_the_schedules_above_catch(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_schedules_catch_each_paxos_mutant(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
     name, broken = MUTANTS[mutant]
     monkeypatch.setattr(paxos, name, broken)
     assert any(len(decisions(seed, 5, 3)) > 1 for seed in range(400))
 
 
 WIPE = 0.15
-"""How often a schedule loses a disk, beside 16 for gossip: often before and after the decision."""
+"""The weight of a disk loss in a schedule (gossip has 16): frequent both before and after the decision."""
 
 
 @pytest.mark.simulation
@@ -292,16 +292,16 @@ def test_lost_disks_never_lead_to_a_second_decision_or_a_second_initialiser(vote
 
 @pytest.mark.simulation
 @pytest.mark.parametrize(("voters", "quorum"), [(3, 2), (5, 3)])
-def test_up_to_2q_minus_1_voters_the_ignorant_do_no_harm(voters: int, quorum: int, share: Share) -> None:
+def test_a_partition_cannot_cause_two_decisions_with_up_to_2q_minus_1_voters(
+    voters: int, quorum: int, share: Share
+) -> None:
     outcomes = [play(seed, voters, quorum, is_ignorant=True) for seed in share(200)]
     assert not any(outcome.is_violated for outcome in outcomes)
     assert sum(len(outcome.learnt) for outcome in outcomes) > len(outcomes) * 0.15
 
 
 @pytest.mark.parametrize(("voters", "quorum"), [(4, 2), (7, 3)])
-def test_beyond_2q_minus_1_voters_an_ignorant_proposer_breaks_the_promise_as_documented(
-    voters: int, quorum: int
-) -> None:
+def test_a_partition_can_cause_two_decisions_with_more_than_2q_minus_1_voters(voters: int, quorum: int) -> None:
     assert any(play(seed, voters, quorum, is_ignorant=True).is_violated for seed in range(100))
 
 
@@ -310,7 +310,7 @@ def _naive(me: PeerId, state: Ballots, registers: object, seen: object, enough: 
 
 
 def _copied(me: PeerId, state: Ballots, registers: dict[PeerId, VoterRegister], seen: object, enough: int) -> Ballots:
-    """Believe what others happen to show, without asking them to promise anything."""
+    """A mutant: copy the other voters' registers without a barrier."""
     others = [register for peer, register in registers.items() if peer != me]
     if len(others) < enough:
         return state
@@ -329,14 +329,16 @@ WIPED_MUTANTS = {
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("mutant", sorted(WIPED_MUTANTS))
-def test_the_schedules_with_lost_disks_catch(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_schedules_with_lost_disks_catch_each_recovery_mutant(
+    mutant: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     module, name, broken = WIPED_MUTANTS[mutant]
     monkeypatch.setattr(module, name, broken)
     assert any(play(seed, 3, 2, WIPE).is_violated for seed in range(3000))
 
 
 def ask(leader: Voter, voters: Iterable[Voter]) -> None:
-    """Carry what a leader asks to these voters, and their registers back to it."""
+    """Deliver a leader's messages to these voters, and their registers back to it."""
     for voter in voters:
         voter.prepares |= leader.prepares
         voter.proposals |= leader.proposals
@@ -345,9 +347,9 @@ def ask(leader: Voter, voters: Iterable[Voter]) -> None:
 
 
 def hidden_promise() -> set[Decision]:
-    """Lose the disk of a voter whose promise only its proposer has seen, and return all that is decided then.
+    """Wipe a voter whose promise only its proposer has seen, and return all resulting decisions.
 
-    The proposer still holds that promise, signed. The wiped voter must not vote below it, though nobody tells it.
+    The proposer still holds that signed promise. The wiped voter must not vote below it, although it cannot see it.
     """
     leader, friend, wiped, *others = [Voter(peer) for peer in PEERS[:5]]
     for _ in range(5):
@@ -371,10 +373,10 @@ def hidden_promise() -> set[Decision]:
     return {value for value in (first, paxos.decided(leader.registers, 3)) if value}
 
 
-def test_a_lost_promise_that_only_its_proposer_has_seen_is_kept_all_the_same() -> None:
+def test_recovery_keeps_a_lost_promise_that_only_its_proposer_has_seen() -> None:
     assert len(hidden_promise()) == 1
 
 
-def test_a_barrier_just_above_all_that_is_seen_breaks_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_the_recovery_gap_a_lost_promise_allows_two_decisions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_recovery, "RECOVERY_GAP", 1)
     assert len(hidden_promise()) == 2

@@ -1,4 +1,4 @@
-"""Whose wishes count in a decided cluster: workers make no masters, and do not give the cluster up."""
+"""Role authorization after the election: a worker can neither promote a node nor abandon the cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ VIEW = View(FIRST, nodes=NODES, alive=frozenset(NODES))
 
 
 @pytest.mark.parametrize("setter", [FIRST, SECOND, BRIDGE, GONE])
-def test_masters_and_bridges_set_any_role_also_when_they_are_gone(setter: PeerId) -> None:
+def test_masters_bridges_and_departed_nodes_may_set_any_role(setter: PeerId) -> None:
     assert may_set(VIEW, MASTERS, setter, WORKER, Role.HA)
     assert may_set(VIEW, MASTERS, setter, SECOND, Role.NONE)
 
@@ -32,15 +32,15 @@ def test_a_worker_sets_the_roles_of_workers_only() -> None:
     assert not may_set(VIEW, MASTERS, WORKER, SECOND, Role.WORKER)
 
 
-def test_a_role_that_does_not_count_leaves_the_one_before_it() -> None:
+def test_an_unauthorized_role_change_leaves_the_configured_role_in_effect() -> None:
     nodes = {**NODES, OTHER: NodeEntry(OTHER, wish=Role.WORKER)}
     view = replace(VIEW, nodes=nodes, overrides={OTHER: Role.HA}, setters={OTHER: WORKER})
     assert view.wish_of(OTHER) is Role.HA
-    assert settled(view, None) is view, "before the decision every wish counts"
+    assert settled(view, None) is view, "before the decision every requested role counts"
     assert settled(view, DECISION).wish_of(OTHER) is Role.WORKER
 
 
-def test_a_machines_own_file_makes_it_a_master_only_if_it_was_one_when_the_cluster_was_decided() -> None:
+def test_a_configured_master_role_counts_only_for_an_elected_master() -> None:
     nodes = {**NODES, SECOND: NodeEntry(SECOND, wish=Role.HA), WORKER: NodeEntry(WORKER, wish=Role.HA)}
     view = settled(replace(VIEW, nodes=nodes), DECISION)
     assert (view.wish_of(SECOND), view.wish_of(WORKER)) == (Role.HA, None)
@@ -48,11 +48,11 @@ def test_a_machines_own_file_makes_it_a_master_only_if_it_was_one_when_the_clust
     assert settled(replace(VIEW, nodes=nodes), alone).wish_of(WORKER) is Role.HA, "it waits, and says why"
 
 
-def test_a_view_in_which_every_wish_counts_is_not_made_anew() -> None:
+def test_a_view_without_unauthorized_requests_is_returned_unchanged() -> None:
     assert settled(VIEW, DECISION) is VIEW
 
 
-def test_a_cluster_is_served_while_one_of_its_masters_is_here_and_ready() -> None:
+def test_a_cluster_is_served_while_one_of_its_masters_is_alive_and_ready() -> None:
     ready = replace(VIEW, reports={SECOND: Report("master/ha", "ready"), WORKER: Report("worker", "ready")})
     assert is_served(ready, DECISION)
     assert is_served(ready, None)
@@ -64,11 +64,11 @@ def test_a_cluster_is_served_while_one_of_its_masters_is_here_and_ready() -> Non
     ("decision", "unserved", "number"),
     [(DECISION, None, 1), (DECISION, 299.0, 1), (DECISION, 300.0, 2), (None, SETTLE - 1, 1), (None, SETTLE, 2)],
 )
-def test_a_node_supports_a_generation_once_no_master_was_ready_for_long(
+def test_a_node_supports_a_new_generation_after_a_long_time_without_a_ready_master(
     decision: Decision | None, unserved: float | None, number: int
 ) -> None:
     assert generation_to_support(replace(VIEW, asked=2), decision, unserved, 300.0) == number
 
 
-def test_what_a_node_has_supported_once_it_supports_for_ever() -> None:
+def test_a_node_never_withdraws_its_support_for_a_generation() -> None:
     assert generation_to_support(replace(VIEW, asked=2, supported=2), DECISION, None, 300.0) == 2

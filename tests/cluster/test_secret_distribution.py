@@ -41,7 +41,7 @@ def shares(engine: EngineStatus, *older: PeerId) -> tuple[Share, dict[str, str |
     return found, {name: text_to_share(name, found, engine, MASTERS, "of masters") for name in found}
 
 
-def test_the_token_of_masters_is_for_masters_alone() -> None:
+def test_the_masters_token_is_shared_only_with_masters() -> None:
     to, text = shares(APART)
     assert to == {SERVER_TOKEN: (SECOND,), WORKER_TOKEN: (SECOND, WORKER), JOIN_TOKEN: ()}
     assert text == {SERVER_TOKEN: "of masters", WORKER_TOKEN: "of workers", JOIN_TOKEN: ""}
@@ -55,7 +55,7 @@ def test_the_token_of_masters_is_for_masters_alone() -> None:
         ((SECOND, WORKER), (SECOND,), "of masters"),
     ],
 )
-def test_older_versions_find_what_they_join_with_under_the_name_that_they_know(
+def test_older_versions_get_their_token_under_the_old_secret_name(
     older: tuple[PeerId, ...], to: tuple[PeerId, ...], token: str
 ) -> None:
     recipients, text = shares(APART, *older)
@@ -66,19 +66,19 @@ def test_an_engine_with_one_token_shares_it_with_every_node() -> None:
     assert shares(ONE_FOR_ALL) == ({JOIN_TOKEN: (SECOND, WORKER)}, {JOIN_TOKEN: "of masters"})
 
 
-def test_a_master_that_lets_no_worker_join_gives_none_the_token_of_masters() -> None:
+def test_the_masters_token_is_never_shared_in_place_of_a_missing_worker_token() -> None:
     share = {SERVER_TOKEN: (SECOND,), WORKER_TOKEN: (WORKER,), JOIN_TOKEN: (WORKER,)}
     texts = [text_to_share(name, share, ONE_FOR_ALL, MASTERS, "of masters") for name in share]
     assert texts == ["of masters", "", ""]
 
 
-def test_nothing_is_shared_before_it_is_there() -> None:
+def test_no_secret_is_shared_before_the_engine_reports_it() -> None:
     share: Share = {JOIN_TOKEN: (WORKER,), KUBECONFIG: (SECOND,)}
     starting = EngineStatus(EngineState.STARTING)
     assert [text_to_share(name, share, starting, MASTERS, "") for name in share] == [None, None]
 
 
-def test_a_kubeconfig_is_never_shared_as_the_token_of_workers():
+def test_a_kubeconfig_is_never_shared_as_the_worker_token():
     for token, kubeconfig in (("same", "same"), ("users: [{user: {client-key-data: a2V5}}]", "another")):
         status = EngineStatus(EngineState.READY, worker_token=SecretStr(token), kubeconfig=SecretStr(kubeconfig))
         assert text_to_share(WORKER_TOKEN, {}, status, (), "join token") == ""

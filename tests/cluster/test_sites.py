@@ -1,4 +1,4 @@
-"""Masters are taken from one site where machines say where they stand, and a far master is told of."""
+"""Masters are chosen from one site if machines have sites, and distant masters are reported."""
 
 from dataclasses import replace
 
@@ -28,21 +28,21 @@ def test_all_masters_come_from_the_site_with_most_machines() -> None:
         assert {first, *roles.first_ha(view(), first, 2, generation)} <= SHOP
 
 
-def test_without_sites_the_order_is_that_of_the_hash_alone() -> None:
+def test_without_sites_masters_are_chosen_by_hash_only() -> None:
     for generation in range(1, 20):
         first, *others = roles.initialisers(without_sites(), generation)
         assert [first, *others] == roles.order(PEERS, generation)
         assert roles.first_ha(without_sites(), first, 2, generation) == tuple(others[:2])
 
 
-def test_a_forced_master_elsewhere_draws_the_others_to_its_site() -> None:
+def test_the_other_masters_are_chosen_from_the_site_of_a_forced_master() -> None:
     ship = next(peer for peer in PEERS if peer not in SHOP)
     forced = view(overrides={ship: Role.MASTER})
     assert roles.initialisers(forced, 1) == [ship]
     assert SHOP.isdisjoint(roles.first_ha(forced, ship, 2, 1))
 
 
-def test_a_lost_master_is_replaced_from_its_own_site_and_else_from_another() -> None:
+def test_a_lost_master_is_replaced_from_its_own_site_if_possible() -> None:
     init, one, other, *rest = sorted(SHOP)
     decision = Decision("kairos-1", init, "", (one, other), 2)
     workers = {peer: Report(role="worker") for peer in PEERS if peer not in (init, one, other)}
@@ -53,7 +53,7 @@ def test_a_lost_master_is_replaced_from_its_own_site_and_else_from_another() -> 
     assert len(roles.assignment(alone, decision, {other})) == 2
 
 
-def test_a_master_tells_of_others_that_are_far_away_and_a_worker_of_none() -> None:
+def test_only_a_master_warns_about_high_latency_to_other_masters() -> None:
     me, near, far, worker = PEERS[:4]
     decision = Decision("kairos-1", me, "", (near, far), 2)
     trips = {near: 0.004, far: 0.12, worker: 0.3}

@@ -1,4 +1,4 @@
-"""The view that is kept up to date is the one that is read afresh, whatever comes, goes and expires."""
+"""The incrementally built view equals one read from scratch, as entries are added, removed and expire."""
 
 from dataclasses import replace
 
@@ -92,7 +92,9 @@ STEPS = st.lists(
 
 
 @given(STEPS, st.lists(st.sampled_from([0, 1, 3]), min_size=25, max_size=25))
-def test_a_kept_view_equals_a_fresh_one_after_any_changes(steps: list[Entry | int | float], least: list[int]) -> None:
+def test_the_incremental_view_equals_a_fresh_one_after_any_changes(
+    steps: list[Entry | int | float], least: list[int]
+) -> None:
     assert is_exchange_key(KEY)
     held: dict[tuple[str, str], Entry] = {}
     reading, now, alive = ViewBuilder("net"), NOW, frozenset(PEERS[:2])
@@ -114,7 +116,7 @@ def test_a_kept_view_equals_a_fresh_one_after_any_changes(steps: list[Entry | in
         assert read_view(reversed(visible), PEERS[0], alive, "net", generation) == fresh, "no order of arrival counts"
 
 
-def test_nothing_new_is_the_same_view_and_what_an_older_one_saw_stays() -> None:
+def test_an_unchanged_view_is_reused_and_older_views_are_not_modified() -> None:
     identity = Identity(bytes(32))
     ledger, reading = Ledger(bytes(16)), ViewBuilder("net")
     ledger.write(identity, draft(identity.peer_id, buckets.REPORTS, str(identity.peer_id), {"phase": "waiting"}), NOW)
@@ -141,14 +143,14 @@ def test_a_second_key_of_the_same_author_is_not_read() -> None:
         assert read_view(entries, author, frozenset(), "net").nodes[author].incarnation == "1"
 
 
-def test_a_role_that_is_set_counts_before_the_one_configured() -> None:
+def test_a_role_from_role_set_overrides_the_configured_role() -> None:
     node = Entry(buckets.PEERS, str(PEERS[0]), pack({**NODE, "wish": "worker"}), PEERS[0], stamp(NOW))
     role = Entry(buckets.ROLES, str(PEERS[0]), pack({"role": "none"}), PEERS[1], stamp(NOW))
     view = read_view([node, role], PEERS[0], frozenset(), "net")
     assert (view.wish_of(PEERS[0]), view.candidates(), view.voters()) == (Role.NONE, (), frozenset())
 
 
-def test_a_generation_begins_by_the_word_of_a_master_or_of_as_many_as_decide() -> None:
+def test_a_master_or_a_quorum_can_start_a_new_generation() -> None:
     def asks(author: PeerId, number: int) -> Entry:
         return Entry(buckets.GENERATIONS, f"net/{author}", pack([number.to_bytes(4), None]), author, stamp(NOW))
 
@@ -163,11 +165,11 @@ def test_a_generation_begins_by_the_word_of_a_master_or_of_as_many_as_decide() -
     assert latest(2, asks(PEERS[1], 5)) == (1, 5), "one member alone asks"
     assert latest(2, asks(PEERS[1], 2), master=PEERS[1]) == (2, 0)
     assert latest(2, asks(PEERS[1], 5), master=PEERS[1]) == (2, 5), "a master ends only its own generation"
-    assert latest(2, asks(PEERS[1], 5), asks(PEERS[0], 2)) == (2, 5), "both speak for the second"
+    assert latest(2, asks(PEERS[1], 5), asks(PEERS[0], 2)) == (2, 5), "both support the second"
     assert latest(3, asks(PEERS[1], 5), asks(PEERS[0], 2)) == (1, 2)
 
 
-def test_a_generation_out_of_reach_is_not_heard_of() -> None:
+def test_a_request_for_a_generation_too_far_ahead_is_ignored() -> None:
     def asks(author: PeerId, number: int) -> Entry:
         return Entry(buckets.GENERATIONS, f"net/{author}", pack([number.to_bytes(4), None]), author, stamp(NOW))
 

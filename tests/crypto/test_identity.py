@@ -58,7 +58,7 @@ def test_the_peer_id_of_the_specification_is_read_and_written_back() -> None:
 @given(st.binary(min_size=32, max_size=32))
 @example(bytes(32))
 @example(b"\xff" * 32)
-def test_any_public_key_survives_its_text(key: bytes) -> None:
+def test_any_peer_id_round_trips_through_its_text_form(key: bytes) -> None:
     peer = PeerId(key)
     assert str(peer).startswith("12D3KooW")
     assert PeerId.parse(str(peer)) == peer
@@ -74,7 +74,7 @@ def test_any_public_key_survives_its_text(key: bytes) -> None:
 @example(" " + LIBP2P_ID)
 @example("1" + LIBP2P_ID)
 @example(LIBP2P_ID + "1")
-def test_any_other_text_is_no_peer_id(text: str) -> None:
+def test_only_the_canonical_text_of_a_peer_id_is_accepted(text: str) -> None:
     try:
         peer = PeerId.parse(text)
     except ValueError:
@@ -89,7 +89,7 @@ def test_a_key_of_another_size_is_refused(size: int) -> None:
 
 
 @given(st.binary(max_size=100), st.integers(0, 511))
-def test_an_altered_signature_or_message_is_not_taken(message: bytes, bit: int) -> None:
+def test_an_altered_signature_or_message_fails_verification(message: bytes, bit: int) -> None:
     identity = Identity(b"\x01" * 32)
     signature = bytearray(identity.sign(message))
     signature[bit // 8] ^= 1 << bit % 8

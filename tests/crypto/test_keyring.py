@@ -1,4 +1,4 @@
-"""One-time passwords and the keys made from them: vectors of the RFCs, epochs, the join key."""
+"""One-time passwords and the keys derived from them: RFC test vectors, epochs and the join key."""
 
 from __future__ import annotations
 
@@ -80,14 +80,14 @@ def test_the_current_key_is_first_and_neighbours_and_join_follow() -> None:
 
 
 @pytest.mark.parametrize("skew", [-3600, -1800, 0, 1800, 3600])
-def test_clocks_an_interval_apart_understand_each_other(skew: int) -> None:
+def test_nodes_with_clocks_one_interval_apart_accept_each_others_keys(skew: int) -> None:
     mine, theirs = keyring().accepted(NOON), keyring().accepted(NOON + skew)
     assert mine[0] in theirs
     assert theirs[0] in mine
 
 
 @pytest.mark.parametrize("skew", [-7200, 7200, -NOON, 10**9])
-def test_clocks_further_apart_share_only_the_join_key_and_perhaps_a_neighbour(skew: int) -> None:
+def test_nodes_with_clocks_further_apart_still_share_the_join_key(skew: int) -> None:
     mine, theirs = keyring().accepted(NOON), keyring().accepted(NOON + skew)
     assert mine[0] not in theirs
     assert mine[-1] == theirs[-1]
@@ -105,7 +105,7 @@ def test_rendezvous_names_follow_the_epochs_and_join() -> None:
     assert len(ring.rendezvous(NOON, join=True).announce) == 2
 
 
-def test_rendezvous_names_have_the_form_that_every_discovery_can_carry() -> None:
+def test_rendezvous_names_are_26_lower_case_base32_characters() -> None:
     for name in keyring().rendezvous(NOON, join=True).accept:
         assert len(name) == 26
         assert set(name) <= set("abcdefghijklmnopqrstuvwxyz234567")
@@ -119,20 +119,20 @@ def test_a_token_that_never_rotates_works() -> None:
 
 
 @pytest.mark.parametrize("unix_now", [0.0, 5.5, -1.0, -1e6])
-def test_a_clock_that_never_ran_still_gives_keys(unix_now: float) -> None:
+def test_a_clock_at_or_before_1970_still_gives_keys(unix_now: float) -> None:
     keys = keyring().accepted(unix_now)
     assert keys[0].label == "e0"
     assert keys[-1].label == JOIN
     assert len(keyring().rendezvous(unix_now).announce) == 1
 
 
-def test_two_rotations_of_one_token_end_at_the_earlier() -> None:
+def test_an_epoch_ends_at_the_earlier_of_the_two_rotation_intervals() -> None:
     token = new_token(random.Random(1).choice)
     uneven = replace(token, otp=replace(token.otp, dht=replace(token.otp.dht, interval=600)))
     assert Keyring(uneven).epoch_ends(NOON) == NOON + 600
 
 
-def test_every_part_of_the_token_matters_to_the_keys() -> None:
+def test_each_secret_of_the_token_affects_the_network_id() -> None:
     token = new_token(random.Random(1).choice)
     others = [
         replace(token, room="x"),

@@ -1,4 +1,4 @@
-"""Seals: what is sealed is opened by whom it is for, and everything else is a ProtocolError with its name."""
+"""Only the intended recipients decrypt datagrams and secrets; anything else is a ProtocolError with a drop reason."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def drop_of(seal: DatagramSeal, datagram: bytes) -> str:
 
 
 @given(st.binary(min_size=1, max_size=1200), st.binary(min_size=12, max_size=12))
-def test_what_is_sealed_is_opened(plaintext: bytes, nonce: bytes) -> None:
+def test_an_encrypted_datagram_round_trips(plaintext: bytes, nonce: bytes) -> None:
     datagram = seal_at(NOON).seal(plaintext, nonce)
     assert len(datagram) == len(plaintext) + SEAL_OVERHEAD
     assert nonce_of(datagram) == nonce
@@ -40,27 +40,27 @@ def test_what_is_sealed_is_opened(plaintext: bytes, nonce: bytes) -> None:
 
 
 @pytest.mark.parametrize("skew", [-3600, 3600])
-def test_neighbouring_epochs_open_it(skew: float) -> None:
+def test_a_datagram_from_a_neighbouring_epoch_is_decrypted(skew: float) -> None:
     assert seal_at(NOON + skew).open(seal_at(NOON).seal(b"hello", NONCE)) == b"hello"
 
 
 @pytest.mark.parametrize("skew", [-7200, 7200, -NOON])
-def test_distant_epochs_do_not(skew: float) -> None:
+def test_a_datagram_from_a_distant_epoch_is_dropped_as_unknown_key(skew: float) -> None:
     assert drop_of(seal_at(NOON + skew), seal_at(NOON).seal(b"hello", NONCE)) == Drop.UNKNOWN_KEY
 
 
-def test_a_dead_clock_is_heard_under_the_join_key() -> None:
+def test_a_node_with_a_wrong_clock_can_send_with_the_join_key() -> None:
     ring = Keyring(new_token(random.Random(1).choice))
     joining = DatagramSeal()
     joining.use((ring.key(None),))
     assert seal_at(NOON).open(joining.seal(b"let me in", NONCE)) == b"let me in"
 
 
-def test_a_stranger_with_another_token_is_an_unknown_key() -> None:
+def test_a_datagram_with_another_token_is_dropped_as_unknown_key() -> None:
     assert drop_of(seal_at(NOON), seal_at(NOON, seed=2).seal(b"hello", NONCE)) == Drop.UNKNOWN_KEY
 
 
-def test_a_seal_follows_the_rotation() -> None:
+def test_datagram_encryption_follows_the_key_epochs() -> None:
     ring = Keyring(new_token(random.Random(1).choice))
     seal = DatagramSeal()
     seal.use(ring.accepted(NOON))
@@ -73,12 +73,12 @@ def test_a_seal_follows_the_rotation() -> None:
 
 
 @given(st.integers(0, SEAL_OVERHEAD))
-def test_a_datagram_without_room_for_contents_is_truncated(length: int) -> None:
+def test_a_datagram_without_a_payload_is_dropped_as_truncated(length: int) -> None:
     assert drop_of(seal_at(NOON), seal_at(NOON).seal(b"hello", NONCE)[:length]) == Drop.TRUNCATED
 
 
 @given(cut=st.integers(1, 1000))
-def test_a_cut_datagram_is_refused_by_name(cut: int) -> None:
+def test_a_truncated_datagram_is_dropped_with_a_reason(cut: int) -> None:
     datagram = seal_at(NOON).seal(bytes(500), NONCE)
     shorter = datagram[: -(cut % len(datagram)) or len(datagram)]
     if shorter != datagram:
@@ -86,7 +86,7 @@ def test_a_cut_datagram_is_refused_by_name(cut: int) -> None:
 
 
 @given(st.integers(0, 10_000))
-def test_one_flipped_bit_is_refused_by_name(bit: int) -> None:
+def test_a_datagram_with_a_flipped_bit_is_dropped_with_the_matching_reason(bit: int) -> None:
     datagram = bytearray(seal_at(NOON).seal(b"the contents", NONCE))
     bit %= len(datagram) * 8
     datagram[bit // 8] ^= 1 << bit % 8
@@ -119,7 +119,7 @@ def test_each_recipient_opens_a_sealed_secret(plaintext: bytes) -> None:
         assert open_sealed(name, key, sealed(plaintext), b"secret/join") == plaintext
 
 
-def test_who_is_no_recipient_gets_nothing() -> None:
+def test_a_non_recipient_cannot_decrypt_a_secret() -> None:
     assert open_sealed("eve", EVE.exchange_key("seal"), sealed(), b"secret/join") is None
 
 
@@ -132,18 +132,18 @@ def test_a_sealed_secret_shows_nothing_of_its_contents() -> None:
 @pytest.mark.parametrize(
     ("name", "identity", "context"),
     [
-        ("alice", EVE, b"secret/join"),  # somebody else's key under a recipient's name
+        ("alice", EVE, b"secret/join"),  # another node's key under a recipient's name
         ("alice", BOB, b"secret/join"),
-        ("alice", ALICE, b"secret/kubeconfig"),  # moved to another place
+        ("alice", ALICE, b"secret/kubeconfig"),  # moved to another ledger key
     ],
 )
-def test_a_wrong_key_or_place_does_not_open_it(name: str, identity: Identity, context: bytes) -> None:
+def test_a_secret_is_not_decrypted_with_a_wrong_key_or_context(name: str, identity: Identity, context: bytes) -> None:
     with pytest.raises(ProtocolError) as caught:
         open_sealed(name, identity.exchange_key("seal"), sealed(), context)
     assert caught.value.drop == Drop.UNSEAL
 
 
-def test_a_key_of_low_order_does_not_open_anything() -> None:
+def test_a_secret_with_a_low_order_public_key_is_rejected() -> None:
     """The all-zero X25519 public key would make every shared secret zero (RFC 7748, section 6.1)."""
     with pytest.raises(ProtocolError) as caught:
         open_sealed("alice", ALICE.exchange_key("seal"), {**sealed(), "by": bytes(32)}, b"secret/join")

@@ -1,4 +1,4 @@
-"""Tokens are written as EdgeVPN writes them, and read from wherever they come."""
+"""Tokens are written in EdgeVPN's format, and parsed with clear errors for damage from copying."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kairos_core import ConfigError
 from kairos_core.crypto.token import KEY_ALPHABET, MAX_TOKEN, Token, format_token, new_token, parse_token
 
 NEVER = 9223372036854775807
-"""The interval of tokens that the reference's `kairos generate-token` makes: they do not rotate."""
+"""The interval in tokens from upstream Kairos' `kairos generate-token`, which never rotate."""
 
 
 def edgevpn_token(interval: int = 9000, length: int = 43, key_length: int = 43, **further: object) -> str:
@@ -73,18 +73,18 @@ def test_unknown_keys_of_a_newer_release_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("word", ["yes", "0123", "12345678901234567890", "1e5", "null", "2026-11-20", "~"])
-def test_a_string_is_what_is_written_and_never_a_guess_of_yaml(word: str) -> None:
+def test_token_strings_are_not_converted_to_other_yaml_types(word: str) -> None:
     raw = base64.b64decode(edgevpn_token()).replace(b"Q1k3YyIYJjVEqyoYoSKTYmZbUXMVIRu1kBMVWCTPWxD", word.encode())
     assert parse_token(base64.b64encode(raw).decode()).room == word
 
 
-def test_white_space_from_copying_does_no_harm() -> None:
+def test_white_space_in_a_token_is_ignored() -> None:
     text = edgevpn_token()
     broken = "  " + "\n".join(text[n : n + 60] for n in range(0, len(text), 60)) + "\r\n"
     assert parse_token(broken) == parse_token(text)
 
 
-def test_a_token_is_written_in_the_order_of_edgevpn_with_ours_first() -> None:
+def test_a_token_has_the_kairos_section_first_and_then_edgevpns_key_order() -> None:
     text = format_token(predictable(interval=360, quorum=3))
     assert "\n" not in text
     document = yaml.safe_load(base64.b64decode(text))
@@ -111,7 +111,7 @@ def test_a_new_token_has_five_different_secrets_of_256_bits() -> None:
     quorum=st.none() | st.integers(1, 1000),
 )
 @example(seed=0, interval=NEVER, quorum=None)
-def test_what_is_written_is_read_back(seed: int, interval: int, quorum: int | None) -> None:
+def test_a_token_round_trips_through_its_text_form(seed: int, interval: int, quorum: int | None) -> None:
     token = new_token(random.Random(seed).choice, interval, quorum)
     assert parse_token(format_token(token)) == token
 
@@ -132,11 +132,11 @@ def damaged(change: dict[str, object]) -> str:
     [
         ("", "the network token is empty"),
         (" \n\t", "the network token is empty"),
-        ("not base64!", r"is not base64: '!' stands at character 10 of 10"),
-        ("b3RwOg", r"is not whole: of its 6 characters, some are missing"),
+        ("not base64!", r"is not base64: '!' is at character 10 of 10"),
+        ("b3RwOg", r"is incomplete: it has 6 characters, and some are missing"),
         ("öööö", "is not base64"),
         ("A" * (MAX_TOKEN + 1), f"has {MAX_TOKEN + 1} characters, more than {MAX_TOKEN}"),
-        (base64.b64encode(b"otp: [").decode(), "is not whole: it begins as one, then some of it is missing"),
+        (base64.b64encode(b"otp: [").decode(), "is incomplete: it starts correctly, but a part is missing"),
         (base64.b64encode(b"\xff\xfe\xfd").decode(), "base64 of something that is not YAML"),
         (base64.b64encode(b"[" * 12_000).decode(), "base64 of something that is not YAML"),
         (base64.b64encode(b"just text").decode(), "holds no settings"),
@@ -154,7 +154,7 @@ def damaged(change: dict[str, object]) -> str:
         (damaged({"otp.crypto.key": "k" * 257}), r"otp\.crypto\.key"),
         (damaged({"kairos": {"version": 3}}), r"kairos\.version"),
         (damaged({"kairos": {"version": 2}}), r"kairos\.operator"),
-        (damaged({"kairos": {"version": 1, "quorum": 3}}), "the network token is not whole"),
+        (damaged({"kairos": {"version": 1, "quorum": 3}}), "the network token is incomplete"),
         (damaged({"kairos": {"quorum": 0}}), r"kairos\.quorum"),
     ],
 )
@@ -165,22 +165,23 @@ def test_a_damaged_token_says_what_is_wrong_and_what_to_do(text: str, sentence: 
 
 
 @pytest.mark.parametrize("missing", [1, 2, 3, 4, 40])
-def test_a_token_that_lost_something_in_its_middle_is_refused_or_has_the_same_secrets(missing: int) -> None:
+def test_a_token_with_characters_missing_in_the_middle_is_rejected_or_unchanged(missing: int) -> None:
     text = format_token(new_token(random.Random(1).choice, quorum=2))
     for start in range(0, len(text) - missing, 3):
         cut = text[:start] + text[start + missing :]
         try:
             token = parse_token(cut)
         except ConfigError as error:
-            assert re.search("not whole|damaged|not base64|not YAML", str(error))
+            assert re.search("incomplete|damaged|not base64|not YAML", str(error))
         else:
             assert token == parse_token(text)
 
 
 @pytest.mark.parametrize(
-    ("dots", "sentence"), [("…", "was shortened at character 41"), ("...", "was shortened"), ("==", "more follows")]
+    ("dots", "sentence"),
+    [("…", "was shortened at character 41"), ("...", "was shortened"), ("==", "more text follows")],
 )
-def test_a_token_copied_from_a_screen_says_so(dots: str, sentence: str) -> None:
+def test_a_shortened_or_concatenated_token_gets_a_specific_error(dots: str, sentence: str) -> None:
     text = format_token(new_token(random.Random(1).choice))
     with pytest.raises(ConfigError, match=sentence):
         parse_token(text[:40] + dots + text[60:])
@@ -204,7 +205,7 @@ def test_no_error_shows_any_of_the_token() -> None:
 
 
 @given(st.text())
-def test_any_text_is_a_token_or_a_configuration_error(text: str) -> None:
+def test_random_text_is_rejected_with_a_config_error(text: str) -> None:
     with pytest.raises(ConfigError):
         parse_token(text)
 
@@ -214,13 +215,13 @@ def test_any_text_is_a_token_or_a_configuration_error(text: str) -> None:
 @example(b"otp: &a {dht: *a, crypto: *a}")
 @example(b"? [a]\n: b")
 @example(b"otp: {dht: {interval: .inf, key: k}, crypto: {interval: 1, key: k}}")
-def test_any_bytes_in_base64_are_a_token_or_a_configuration_error(raw: bytes) -> None:
+def test_random_base64_is_rejected_with_a_config_error(raw: bytes) -> None:
     with pytest.raises(ConfigError):
         parse_token(base64.b64encode(raw).decode())
 
 
 @given(position=st.integers(0, 10_000), byte=st.integers(0, 255))
-def test_one_wrong_byte_in_edgevpns_is_another_token_or_a_configuration_error(position: int, byte: int) -> None:
+def test_an_edgevpn_token_with_one_wrong_byte_parses_or_raises_a_config_error(position: int, byte: int) -> None:
     raw = bytearray(base64.b64decode(edgevpn_token()))
     raw[position % len(raw)] = byte
     try:
@@ -230,14 +231,14 @@ def test_one_wrong_byte_in_edgevpns_is_another_token_or_a_configuration_error(po
     assert isinstance(token, Token)
 
 
-def test_a_token_that_lost_its_end_is_refused_wherever_it_was_cut() -> None:
+def test_a_truncated_token_is_rejected_wherever_it_was_cut() -> None:
     text = format_token(predictable(quorum=15))
     for length in range(len(text)):
-        with pytest.raises(ConfigError, match="Copy it again"):
+        with pytest.raises(ConfigError, match=r"Copy (it|the whole token) again"):
             parse_token(text[:length])
 
 
-def test_a_token_of_edgevpn_that_lost_its_end_keeps_all_its_keys_or_is_refused() -> None:
+def test_a_truncated_edgevpn_token_keeps_all_its_keys_or_is_rejected() -> None:
     text = edgevpn_token()
     for length in range(len(text)):
         try:
@@ -248,7 +249,7 @@ def test_a_token_of_edgevpn_that_lost_its_end_keeps_all_its_keys_or_is_refused()
 
 
 @given(position=st.integers(0, 10_000), byte=st.integers(0, 255))
-def test_one_wrong_byte_in_our_token_is_found_or_changes_nothing(position: int, byte: int) -> None:
+def test_one_wrong_byte_in_our_token_is_detected_or_harmless(position: int, byte: int) -> None:
     token = predictable(quorum=15)
     raw = bytearray(base64.b64decode(format_token(token)))
     head = len("kairos:")  # without it, it would be a token of EdgeVPN
@@ -260,7 +261,7 @@ def test_one_wrong_byte_in_our_token_is_found_or_changes_nothing(position: int, 
 
 
 @pytest.mark.parametrize(("terms", "expected"), [((2, 2), 2), ((3, 4), 4), ((3, 5), 5), ((3, None), 5), ((3, 9), 5)])
-def test_as_many_nodes_are_waited_for_as_the_token_was_made_for(terms: tuple[int, int | None], expected: int) -> None:
+def test_the_expected_node_count_comes_from_the_token(terms: tuple[int, int | None], expected: int) -> None:
     quorum, nodes = terms
     token = parse_token(format_token(new_token(random.Random(1).choice, quorum=quorum, nodes=nodes)))
     assert token.kairos is not None

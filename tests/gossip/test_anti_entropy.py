@@ -1,4 +1,4 @@
-"""One synchronisation in flight: a node that is being filled is not filled by others too."""
+"""One sync at a time: a node that receives a large ledger from one peer does not get it from others too."""
 
 from random import Random
 
@@ -40,7 +40,7 @@ def entries(author: Identity, count: int) -> list[bytes]:
 
 @pytest.fixture
 def filled(alice: Identity, bob: Identity) -> tuple[Gossip, Gossip]:
-    """A newcomer to which a stream brings entries, and a further peer of it."""
+    """A new node that is receiving entries over a stream, and another peer of it."""
     newcomer, other = machine(alice), machine(bob)
     newcomer.met(bob.peer_id, ELSEWHERE, 0.0)
     other.met(alice.peer_id, HERE, 0.0)
@@ -50,7 +50,7 @@ def filled(alice: Identity, bob: Identity) -> tuple[Gossip, Gossip]:
 
 
 def meet(one: Gossip, other: Gossip, now: float) -> list[Datagram]:
-    """Let one ping the other; return what the two say then."""
+    """Let one node ping the other, and return the messages that they exchange."""
     heard: list[Datagram] = []
     one.handle_timer(now, UNIX)
     addresses = {one: HERE, other: ELSEWHERE}
@@ -63,13 +63,13 @@ def meet(one: Gossip, other: Gossip, now: float) -> list[Datagram]:
     return heard
 
 
-def test_whoever_is_being_filled_compares_with_nobody(filled: tuple[Gossip, Gossip]) -> None:
+def test_a_node_starts_no_comparison_during_a_large_sync(filled: tuple[Gossip, Gossip]) -> None:
     newcomer, other = filled
     assert not [each for each in meet(newcomer, other, 10.0 + FILL_TIMEOUT - 0.5) if isinstance(each, Compare)]
     assert [each for each in meet(newcomer, other, 10.0 + FILL_TIMEOUT + 1.0) if isinstance(each, Compare)]
 
 
-def test_who_compares_with_one_that_is_being_filled_is_told_to_come_later(filled: tuple[Gossip, Gossip]) -> None:
+def test_a_node_in_a_large_sync_tells_comparing_peers_to_retry_later(filled: tuple[Gossip, Gossip]) -> None:
     newcomer, other = filled
     heard = meet(other, newcomer, 10.5)
     assert [each for each in heard if isinstance(each, Cells)] == [Cells(newcomer.ledger.digest, 0, b"")]
@@ -82,7 +82,7 @@ def test_who_compares_with_one_that_is_being_filled_is_told_to_come_later(filled
     assert other.ledger.digest == newcomer.ledger.digest
 
 
-def test_what_a_stream_brings_is_announced_up_to_a_bound(alice: Identity, bob: Identity) -> None:
+def test_announcements_of_entries_from_a_stream_are_rate_limited(alice: Identity, bob: Identity) -> None:
     newcomer = machine(alice)
     newcomer.met(bob.peer_id, ELSEWHERE, 0.0)
     for author in range(3):
@@ -93,9 +93,7 @@ def test_what_a_stream_brings_is_announced_up_to_a_bound(alice: Identity, bob: I
     assert ANNOUNCED_BURST - 32 <= len(announced) <= ANNOUNCED_BURST
 
 
-def test_what_is_too_large_for_datagrams_is_fetched_as_soon_as_the_comparison_finds_it(
-    alice: Identity, bob: Identity
-) -> None:
+def test_a_large_entry_found_by_a_comparison_is_fetched_over_a_stream(alice: Identity, bob: Identity) -> None:
     one, other = machine(alice), machine(bob)
     one.met(bob.peer_id, ELSEWHERE, 0.0)
     other.met(alice.peer_id, HERE, 0.0)
@@ -103,5 +101,5 @@ def test_what_is_too_large_for_datagrams_is_fetched_as_soon_as_the_comparison_fi
     meet(one, other, 1.0)
     asked = [event for event in iter(one.next_event, None) if isinstance(event, SyncWanted)]
     assert asked == [SyncWanted(bob.peer_id, ELSEWHERE, (), (large.short_id,))]
-    meet(one, other, 2.5)  # the stream may have to wait for others: it is not asked for again at once
+    meet(one, other, 2.5)  # the stream may be queued, so it is not requested again yet
     assert not [event for event in iter(one.next_event, None) if isinstance(event, SyncWanted)]

@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 from kairos_core.gossip.blocklist import BLOCK_DURATION, FORGERIES, FORGERY_RATE, MAX_BLOCKED, Blocklist
 
 
-def test_a_few_forgeries_are_forgiven_and_one_more_is_not() -> None:
+def test_a_sender_is_blocked_temporarily_after_too_many_forged_entries() -> None:
     blocklist = Blocklist()
     for _ in range(int(FORGERIES) - 1):
         blocklist.blame("forger", 100.0)
@@ -16,7 +16,7 @@ def test_a_few_forgeries_are_forgiven_and_one_more_is_not() -> None:
 
 
 @given(st.lists(st.floats(0.0, 3600.0), max_size=200))
-def test_no_forger_is_looked_at_more_often_than_its_pace(pauses: list[float]) -> None:
+def test_signature_checks_for_a_forger_stay_within_the_rate_limit(pauses: list[float]) -> None:
     blocklist, now, looked = Blocklist(), 0.0, 0
     for pause in pauses:
         now += pause
@@ -26,7 +26,7 @@ def test_no_forger_is_looked_at_more_often_than_its_pace(pauses: list[float]) ->
     assert looked <= FORGERIES + FORGERY_RATE * now + 1
 
 
-def test_invented_culprits_fill_no_memory() -> None:
+def test_the_blocklist_has_a_bounded_size() -> None:
     blocklist = Blocklist()
     for number in range(2 * MAX_BLOCKED):
         for _ in range(int(FORGERIES)):

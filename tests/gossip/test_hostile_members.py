@@ -1,4 +1,4 @@
-"""What a member with the right token may write, and what it must not bring about."""
+"""A malicious member with a valid token cannot crash or overload a node."""
 
 from random import Random
 
@@ -41,7 +41,7 @@ def entry(value: object, bucket: str = "peers", key: str = "") -> Entry:
 
 
 @given(anything | descriptions, st.sampled_from(["peers", "reports", "clusters", "assignments", "registers", "leases"]))
-def test_whatever_a_member_writes_no_reader_fails(value: object, bucket: str) -> None:
+def test_arbitrary_entry_values_crash_no_reader(value: object, bucket: str) -> None:
     gossip = machine()
     gossip.take_entries([entry(value, bucket).raw], 0.0, NOW, sender=MEMBER.peer_id)
     gossip.handle_timer(0.0, NOW)
@@ -55,11 +55,11 @@ def test_whatever_a_member_writes_no_reader_fails(value: object, bucket: str) ->
         *(["example.org:1"], ["10.0.0.1"], ["10.0.0.1:0"], ["[fe80::1%eth0]:1"], ["[fe80::1%a\0b]:1"], ["a" * 9999]),
     ],
 )
-def test_what_is_no_address_of_a_peer_is_left_out(addresses: object) -> None:
+def test_invalid_peer_addresses_are_ignored(addresses: object) -> None:
     assert addresses_of(entry({"addresses": addresses})) == []
 
 
-def test_addresses_are_taken_as_they_are_and_only_so_many() -> None:
+def test_peer_addresses_keep_their_order_and_are_limited_in_number() -> None:
     told = ["10.0.0.1:7373", "[2001:db8::1]:7373", *(f"10.0.1.{n}:1" for n in range(20))]
     found = addresses_of(entry({"addresses": told}))
     assert found[:2] == [Address("10.0.0.1", 7373), Address("2001:db8::1", 7373)]
@@ -87,7 +87,7 @@ def test_a_peer_that_is_silent_and_no_longer_in_the_ledger_is_forgotten() -> Non
     assert MEMBER.peer_id not in gossip.membership.members
 
 
-def test_a_peer_that_answers_stays_though_its_entry_ran_out() -> None:
+def test_a_live_peer_is_kept_after_its_entry_expires() -> None:
     gossip = machine()
     gossip.take_entries([entry({"addresses": ["10.0.0.1:1"]}).raw], 0.0, NOW, sender=MEMBER.peer_id)
     gossip.met(MEMBER.peer_id, Address("10.0.0.1", 1), 0.0)
@@ -96,8 +96,8 @@ def test_a_peer_that_answers_stays_though_its_entry_ran_out() -> None:
 
 
 @given(st.binary(max_size=1300))
-def test_no_datagram_fails_whatever_is_in_it(plaintext: bytes) -> None:
-    """The seal is a member's own: it is what lies inside that is hostile."""
+def test_arbitrary_datagram_contents_raise_no_error(plaintext: bytes) -> None:
+    """The datagram is encrypted with a valid key; only its contents are malicious."""
     gossip = machine()
     gossip.take_entries([entry({"addresses": ["10.0.0.1:1"]}).raw], 0.0, NOW, sender=MEMBER.peer_id)
     gossip._seal.use(KEYRING.accepted(NOW))
@@ -105,7 +105,7 @@ def test_no_datagram_fails_whatever_is_in_it(plaintext: bytes) -> None:
         gossip.receive_datagram(gossip._seal.seal(inside, bytes(12)), Address("10.0.0.1", 1), 0.0, NOW)
 
 
-def test_a_datagram_that_comes_again_is_dropped_whatever_it_says() -> None:
+def test_a_replayed_datagram_is_dropped() -> None:
     gossip, source = machine(), Address("10.0.0.1", 1)
     gossip.take_entries([entry({"addresses": [str(source)]}).raw], 0.0, NOW, sender=MEMBER.peer_id)
     gossip._seal.use(KEYRING.accepted(NOW))
@@ -117,6 +117,6 @@ def test_a_datagram_that_comes_again_is_dropped_whatever_it_says() -> None:
     assert len(list(gossip.datagrams_to_send())) == 1, "one answer"
 
 
-def test_a_peer_id_is_not_made_of_what_is_not_one() -> None:
+def test_a_peer_id_of_the_wrong_length_is_rejected() -> None:
     with pytest.raises(ValueError, match="32 bytes"):
         PeerId(b"short")

@@ -41,7 +41,7 @@ class Star:
             self._probers[one].begin(member, 0.0)
 
     def run(self, seconds: int) -> set[int]:
-        """Let time pass; return the numbers of living nodes that any node has counted meanwhile."""
+        """Advance time, and return the counts of live nodes that any node has had meanwhile."""
         sizes = set()
         for _ in range(5 * seconds):
             self.now += 0.2
@@ -75,7 +75,7 @@ class Star:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("size", [3, 10])
-def test_members_that_only_a_third_reaches_become_alive_stay_so_and_die(size: int, seed: int) -> None:
+def test_indirect_probes_track_members_that_only_a_third_node_reaches(size: int, seed: int) -> None:
     star = Star(size, seed)
     star.run(10)
     assert star.run(60) == {size}
@@ -84,7 +84,7 @@ def test_members_that_only_a_third_reaches_become_alive_stay_so_and_die(size: in
     assert star.run(10) == {size - 1}
 
 
-def test_nobody_is_asked_for_ever_to_ping_a_member_that_is_dead_for_all() -> None:
+def test_indirect_probes_of_a_dead_member_eventually_stop() -> None:
     star = Star(3, 0)
     star.run(10)
     star.running.remove(1)

@@ -20,7 +20,7 @@ HERE, THERE = Address("10.0.0.1", 7373), Address("10.0.0.2", 7373)
 
 
 class Machine(Gossip):
-    """A gossip machine that has told the ledger of itself and lets its datagrams be taken."""
+    """A gossip state machine that has published its `peers` entry."""
 
     def __init__(self, who: Identity, address: Address) -> None:
         super().__init__(who, KEYRING, Ledger(KEYRING.network), Random(who.peer_id.public_key))
@@ -33,7 +33,7 @@ class Machine(Gossip):
 
 
 def exchange(one: Machine, other: Machine, now: float = 1.0) -> list[str]:
-    """Carry datagrams between two machines until neither has any; return what they were."""
+    """Deliver datagrams between two machines until neither has any; return their types."""
     seal, said = DatagramSeal(), []
     seal.use(KEYRING.accepted(UNIX))
     while waiting := [(machine, data) for machine in (one, other) for data, _ in machine.datagrams_to_send()]:
@@ -58,7 +58,7 @@ def said_by(machine: Gossip, message: object, sender: Identity, source: Address 
     machine.receive_datagram(data, source, 1.0, UNIX)
 
 
-def test_two_strangers_know_each_other_after_one_has_hailed_the_other(pair: tuple[Machine, Machine]) -> None:
+def test_two_unknown_nodes_meet_after_one_sends_a_hello(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.hail(THERE, UNIX)
     said = exchange(one, other)
@@ -70,7 +70,7 @@ def test_two_strangers_know_each_other_after_one_has_hailed_the_other(pair: tupl
     assert not other.drops
 
 
-def test_whoever_pings_before_its_entry_has_come_is_asked_for_it(pair: tuple[Machine, Machine]) -> None:
+def test_a_ping_from_an_unknown_node_is_answered_with_a_request_for_its_entry(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.take_entries([entry.raw for entry in other.ledger.read(UNIX)], 1.0, UNIX, sender=other.identity.peer_id)
     list(one.datagrams_to_send())
@@ -80,9 +80,7 @@ def test_whoever_pings_before_its_entry_has_come_is_asked_for_it(pair: tuple[Mac
     assert other.knows(one)
 
 
-def test_a_peer_that_was_hailed_is_tried_first_where_its_datagram_came_from(
-    pair: tuple[Machine, Machine], bob: Identity
-) -> None:
+def test_the_source_address_of_a_hello_is_tried_first(pair: tuple[Machine, Machine], bob: Identity) -> None:
     one, other = pair
     elsewhere = Address("192.0.2.7", 40_000)
     other.hail(HERE, UNIX)
@@ -91,10 +89,8 @@ def test_a_peer_that_was_hailed_is_tried_first_where_its_datagram_came_from(
     assert one.membership.members[bob.peer_id].candidates == [elsewhere, THERE]
 
 
-def test_two_that_know_each_other_by_a_third_meet_where_their_datagrams_come_from(
-    alice: Identity, bob: Identity
-) -> None:
-    inside = Address("192.168.1.2", 7373)  # what both say of themselves, each behind a NAT
+def test_two_nodes_behind_nat_meet_at_the_source_addresses_of_their_datagrams(alice: Identity, bob: Identity) -> None:
+    inside = Address("192.168.1.2", 7373)  # the address that both publish, each behind a NAT
     one, other = Machine(alice, inside), Machine(bob, inside)
     for machine, peer in ((one, other), (other, one)):
         entries = [entry.raw for entry in peer.ledger.read(UNIX)]
@@ -104,14 +100,14 @@ def test_two_that_know_each_other_by_a_third_meet_where_their_datagrams_come_fro
     one.address, other.address = HERE, THERE
     one.hail(THERE, UNIX)
     exchange(one, other, 0.1)
-    one.handle_timer(0.5, UNIX)  # its first ping, to where nobody is, has had its time
+    one.handle_timer(0.5, UNIX)  # its first ping, to an unreachable address, times out
     exchange(one, other, 0.5)
     assert one.knows(other)
     assert other.knows(one)
     assert other.membership.members[alice.peer_id].address == HERE
 
 
-def test_a_stranger_may_introduce_only_itself(pair: tuple[Machine, Machine], bob: Identity) -> None:
+def test_an_unknown_node_may_push_only_its_own_peers_entry(pair: tuple[Machine, Machine], bob: Identity) -> None:
     one, other = pair
     third = Identity(b"c" * 32)
     of_third = sign_entry(draft(third.peer_id, "peers", str(third.peer_id), {}), third, KEYRING.network)
@@ -123,7 +119,7 @@ def test_a_stranger_may_introduce_only_itself(pair: tuple[Machine, Machine], bob
     assert not one.membership.members
 
 
-def test_a_forged_introduction_makes_nobody_a_member(pair: tuple[Machine, Machine], bob: Identity) -> None:
+def test_a_forged_peers_entry_adds_no_member(pair: tuple[Machine, Machine], bob: Identity) -> None:
     one, other = pair
     raw = next(iter(other.ledger.read(UNIX))).raw
     said_by(one, Push((raw[:-64] + bytes(64),)), bob)
@@ -131,7 +127,9 @@ def test_a_forged_introduction_makes_nobody_a_member(pair: tuple[Machine, Machin
     assert not one.membership.members
 
 
-def test_a_stranger_s_ping_draws_an_answer_no_longer_than_itself(pair: tuple[Machine, Machine], bob: Identity) -> None:
+def test_the_answer_to_an_unknown_nodes_ping_is_no_longer_than_the_ping(
+    pair: tuple[Machine, Machine], bob: Identity
+) -> None:
     one, _ = pair
     said_by(one, Ping(1, 1, bytes(8)), bob)
     (answer, destination), *more = list(one.datagrams_to_send())
@@ -142,7 +140,7 @@ def test_a_stranger_s_ping_draws_an_answer_no_longer_than_itself(pair: tuple[Mac
     assert len(seal.open(answer)) == len(ping)
 
 
-def test_who_that_answers_no_question_of_ours_is_not_given_our_entry(pair: tuple[Machine, Machine]) -> None:
+def test_an_unsolicited_who_message_gets_no_answer(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.met(other.identity.peer_id, THERE, 0.0)
     list(one.datagrams_to_send())
@@ -156,25 +154,25 @@ def member(number: int) -> MemberState:
     return MemberState(peer, number.to_bytes(8), [Address(f"10.0.{number >> 8}.{number & 255}", 1)])
 
 
-def test_a_newcomer_is_told_of_all_that_comes_in_its_first_second_and_of_nothing_later() -> None:
-    welcome, newcomer, author = JoinCatchup(), member(1), member(2)
-    welcome.add(newcomer, 10.0)
-    welcome.note(b"before it", {author.peer}, 10.0)
-    welcome.note(b"its own", {newcomer.peer}, 10.01)
-    welcome.note(b"later", {author.peer}, 10.05)
-    assert list(welcome.to_send(10.05)) == [], "what comes together goes together"
-    assert list(welcome.to_send(welcome.due)) == [(newcomer.address, [b"before it", b"later"])]
-    assert welcome.due == float("inf")
-    welcome.note(b"too late", {author.peer}, 10.0 + WELCOME_TIME)
-    assert welcome.due == float("inf")
+def test_new_entries_are_announced_to_a_new_peer_only_in_its_first_second() -> None:
+    catchup, newcomer, author = JoinCatchup(), member(1), member(2)
+    catchup.add(newcomer, 10.0)
+    catchup.note(b"before it", {author.peer}, 10.0)
+    catchup.note(b"its own", {newcomer.peer}, 10.01)
+    catchup.note(b"later", {author.peer}, 10.05)
+    assert list(catchup.to_send(10.05)) == [], "announcements are batched"
+    assert list(catchup.to_send(catchup.due)) == [(newcomer.address, [b"before it", b"later"])]
+    assert catchup.due == float("inf")
+    catchup.note(b"too late", {author.peer}, 10.0 + WELCOME_TIME)
+    assert catchup.due == float("inf")
 
 
-def test_what_newcomers_are_told_is_bounded() -> None:
-    welcome = JoinCatchup()
+def test_announcements_to_new_peers_are_bounded() -> None:
+    catchup = JoinCatchup()
     for number in range(2 * MAX_WELCOMED):
-        welcome.add(member(number), 1.0)
+        catchup.add(member(number), 1.0)
     for number in range(2 * MAX_TOLD):
-        welcome.note(number.to_bytes(8), set(), 1.0)
-    told = list(welcome.to_send(1.0 + TELL_DELAY))
+        catchup.note(number.to_bytes(8), set(), 1.0)
+    told = list(catchup.to_send(1.0 + TELL_DELAY))
     assert len(told) == MAX_WELCOMED
     assert {len(ids) for _, ids in told} == {MAX_TOLD}

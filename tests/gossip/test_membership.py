@@ -27,14 +27,14 @@ def table(*tags: int) -> tuple[Membership, list[MemberState]]:
     return membership, members
 
 
-def test_of_two_pieces_of_news_the_greater_incarnation_holds_and_within_one_the_worse() -> None:
+def test_the_higher_incarnation_wins_and_within_one_incarnation_the_worse_state() -> None:
     membership, (member,) = table(1)
     assert membership.believe(member, MembershipUpdate(Life.SUSPECT, 5, member.tag), NOW)
     assert not membership.believe(member, MembershipUpdate(Life.ALIVE, 5, member.tag), NOW), (
         "no refutation: the same incarnation"
     )
     assert membership.believe(member, MembershipUpdate(Life.ALIVE, 6, member.tag), NOW)
-    assert not membership.believe(member, MembershipUpdate(Life.SUSPECT, 5, member.tag), NOW), "old news"
+    assert not membership.believe(member, MembershipUpdate(Life.SUSPECT, 5, member.tag), NOW), "an outdated update"
     assert member.life is Life.ALIVE
     assert membership.believe(member, MembershipUpdate(Life.DEAD, 6, member.tag), NOW)
     assert not member.alive
@@ -43,21 +43,21 @@ def test_of_two_pieces_of_news_the_greater_incarnation_holds_and_within_one_the_
     assert member.alive
 
 
-def test_whoever_has_just_spoken_with_us_is_never_called_dead() -> None:
+def test_a_peer_that_has_just_answered_is_suspected_instead_of_declared_dead() -> None:
     membership, (member,) = table(1)
     membership.saw(member, NOW - 0.5)
     membership.believe(member, MembershipUpdate(Life.DEAD, 5, member.tag), NOW)
     assert member.life is Life.SUSPECT, "it is asked again, by ourselves"
 
 
-def test_no_false_message_uses_up_a_peer_s_incarnations() -> None:
+def test_a_forged_update_cannot_exhaust_a_peers_incarnations() -> None:
     membership, (member,) = table(1)
     with pytest.raises(ProtocolError, match="bad_news"):
         membership.believe(member, MembershipUpdate(Life.DEAD, 5 + MAX_LEAP + 1, member.tag), NOW)
     assert member.alive
 
 
-def test_a_peer_that_the_ledger_names_is_alive_only_when_it_has_answered() -> None:
+def test_a_peer_from_the_ledger_is_alive_only_after_it_has_answered() -> None:
     membership = Membership(US)
     member, _ = membership.add(PeerId(b"p" * 32), b"t" * 8, [])
     membership.believe(member, MembershipUpdate(Life.ALIVE, 9, member.tag), NOW)
@@ -66,7 +66,7 @@ def test_a_peer_that_the_ledger_names_is_alive_only_when_it_has_answered() -> No
     assert [m.peer for m in membership.alive()] == [member.peer]
 
 
-def test_the_ring_of_the_living_goes_by_tags_and_closes() -> None:
+def test_the_ring_of_live_peers_is_ordered_by_tag_and_wraps_around() -> None:
     membership, (one, two, three) = table(0x10, 0x60, 0x90)
     assert membership.neighbours() == (one, two)
     membership.become(two, Life.DEAD)
@@ -93,9 +93,7 @@ def seeing(us: bytes, alive: Iterable[int]) -> Membership:
 
 
 @given(st.sets(st.integers(2, 38)), st.integers(2, 38), st.integers(0, (1 << 32) - 1))
-def test_the_census_of_two_differs_by_the_very_peer_that_lives_for_one_only(
-    alive: set[int], odd: int, nonce: int
-) -> None:
+def test_two_censuses_reveal_the_one_peer_about_which_the_nodes_disagree(alive: set[int], odd: int, nonce: int) -> None:
     one, other = seeing(TAGS[0], alive | {0, 1}), seeing(TAGS[1], (alive | {0, 1}) ^ {odd})
     assert one.odd_one(nonce, seeing(TAGS[1], alive | {0, 1}).census(nonce)) is None, "they see the same"
     for each, census in ((one, other.census(nonce)), (other, one.census(nonce))):
@@ -105,7 +103,7 @@ def test_the_census_of_two_differs_by_the_very_peer_that_lives_for_one_only(
 
 
 @given(st.sets(st.integers(2, 38)), st.sets(st.integers(2, 38)), st.integers(0, 1 << 32))
-def test_whatever_differs_is_found_one_by_one(ours: set[int], theirs: set[int], seed: int) -> None:
+def test_repeated_censuses_find_every_difference_in_liveness(ours: set[int], theirs: set[int], seed: int) -> None:
     one, other = seeing(TAGS[0], ours | {1}), seeing(TAGS[1], theirs | {0})
     random = Random(seed)
     for pings in count(1):
@@ -127,7 +125,7 @@ def test_suspects_have_more_time_in_larger_networks() -> None:
     assert 2.5 < large.suspicion < 3.0
 
 
-def test_news_is_carried_a_bounded_number_of_times_and_the_newest_of_a_peer_only() -> None:
+def test_only_the_newest_update_per_peer_is_piggybacked_a_bounded_number_of_times() -> None:
     queue = UpdateQueue()
     queue.add(MembershipUpdate(Life.SUSPECT, 1, b"a" * 8), members=50, now=NOW)
     queue.add(MembershipUpdate(Life.DEAD, 1, b"a" * 8), members=50, now=NOW)
@@ -138,7 +136,7 @@ def test_news_is_carried_a_bounded_number_of_times_and_the_newest_of_a_peer_only
     assert list(queue.to_push(NOW + 2)) == []
 
 
-def test_a_suspect_is_told_first_and_no_datagram_carries_more_than_fits() -> None:
+def test_a_suspect_gets_its_own_update_first_and_datagrams_stay_within_their_limits() -> None:
     queue = UpdateQueue()
     for n in range(100):
         queue.add(MembershipUpdate(Life.DEAD, 1, bytes([n]) * 8), members=200, now=NOW)

@@ -11,13 +11,13 @@ from kairos_core.model import PeerId
 
 
 @pytest.mark.parametrize("peers", [1, 2, 5, 64])
-def test_a_round_has_each_distance_once_and_a_turn_has_all_in_reserve(peers: int) -> None:
+def test_a_probe_round_has_each_distance_once_and_each_turn_lists_all_as_fallbacks(peers: int) -> None:
     turns = range(1000 * peers, 1001 * peers)
     assert sorted(distances(turn, peers)[0] for turn in turns) == list(range(peers))
     assert all(sorted(distances(turn, peers)) == list(range(peers)) for turn in turns)
 
 
-def test_rounds_differ() -> None:
+def test_the_probe_order_differs_between_rounds() -> None:
     assert distances(0, 20) != distances(20, 20)
 
 

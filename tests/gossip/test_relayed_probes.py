@@ -18,26 +18,26 @@ from kairos_core.model import Address, PeerId
 UNIX = 1_800_000_000.0
 KEYRING = Keyring(new_token(Random(1).choice))
 LANS = (Address("10.0.0.1", 7373), Address("10.0.0.2", 7373))
-DETOURS = (Address("127.77.0.1", 40001), Address("127.77.0.2", 40002))
-"""Where each node is reached: the second by the first, and the first by the second."""
+RELAYED = (Address("127.77.0.1", 40001), Address("127.77.0.2", 40002))
+"""The relayed address of each node."""
 
 
 class Pair:
-    """Carries the datagrams of both, by the ways that are open."""
+    """Delivers the datagrams of both nodes over the paths that are open."""
 
     def __init__(self, *identities: Identity) -> None:
         self.now, self.is_direct, self.is_relayed = 0.0, False, True
         self.nodes = [
-            Gossip(who, KEYRING, Ledger(KEYRING.network), Random(seed), self._finder(detour))
-            for seed, (who, detour) in enumerate(zip(identities, reversed(DETOURS), strict=True))
+            Gossip(who, KEYRING, Ledger(KEYRING.network), Random(seed), self._finder(relayed))
+            for seed, (who, relayed) in enumerate(zip(identities, reversed(RELAYED), strict=True))
         ]
         for node, lan in zip(self.nodes, LANS, strict=True):
             value = {"addresses": [str(lan)]}
             node.write(draft(node.identity.peer_id, PEERS, str(node.identity.peer_id), value), 0.0, UNIX)
 
-    def _finder(self, detour: Address):  # type: ignore[no-untyped-def]
+    def _finder(self, relayed: Address):  # type: ignore[no-untyped-def]
         def find(_: PeerId) -> Address | None:
-            return detour if self.is_relayed else None
+            return relayed if self.is_relayed else None
 
         return find
 
@@ -57,8 +57,8 @@ class Pair:
                 for datagram, to in list(node.datagrams_to_send()):
                     if self.is_direct and to == LANS[1 - at]:
                         other.receive_datagram(datagram, LANS[at], self.now, UNIX + self.now)
-                    elif self.is_relayed and to == DETOURS[1 - at]:
-                        other.receive_datagram(datagram, DETOURS[at], self.now, UNIX + self.now)
+                    elif self.is_relayed and to == RELAYED[1 - at]:
+                        other.receive_datagram(datagram, RELAYED[at], self.now, UNIX + self.now)
 
     @property
     def paths(self) -> list[Address | None]:
@@ -70,12 +70,12 @@ class Pair:
 @pytest.fixture
 def pair(alice: Identity, bob: Identity) -> Pair:
     made = Pair(alice, bob)
-    made.nodes[0].hail(DETOURS[1], UNIX)
+    made.nodes[0].hail(RELAYED[1], UNIX)
     made.run(3)
     return made
 
 
-BY_RELAY, DIRECT = [DETOURS[1], DETOURS[0]], [LANS[1], LANS[0]]
+BY_RELAY, DIRECT = [RELAYED[1], RELAYED[0]], [LANS[1], LANS[0]]
 
 
 def test_two_nodes_meet_by_a_relay_and_stay_with_it_while_nothing_else_works(pair: Pair) -> None:
@@ -93,7 +93,7 @@ def test_a_direct_path_is_taken_within_seconds_and_kept_though_the_relay_answers
         assert pair.paths == DIRECT
 
 
-def test_a_relay_takes_over_from_a_direct_path_before_anybody_is_called_dead(pair: Pair) -> None:
+def test_a_relay_takes_over_from_a_broken_direct_path_before_the_peer_is_declared_dead(pair: Pair) -> None:
     pair.is_direct = True
     pair.run(3)
     pair.is_direct = False
@@ -103,7 +103,7 @@ def test_a_relay_takes_over_from_a_direct_path_before_anybody_is_called_dead(pai
     assert pair.paths == BY_RELAY
 
 
-def test_a_relay_that_was_gone_brings_the_dead_back(pair: Pair) -> None:
+def test_dead_peers_become_alive_again_when_the_relay_returns(pair: Pair) -> None:
     pair.is_relayed = False
     pair.run(20)
     assert pair.paths == [None, None]
@@ -112,14 +112,14 @@ def test_a_relay_that_was_gone_brings_the_dead_back(pair: Pair) -> None:
     assert pair.paths == BY_RELAY
 
 
-def test_a_detour_in_the_ledger_is_of_another_machine_and_is_not_taken(alice: Identity) -> None:
-    entry = draft(alice.peer_id, PEERS, str(alice.peer_id), {"addresses": [str(DETOURS[0]), str(LANS[0])]})
+def test_a_relayed_address_in_a_peers_entry_is_ignored(alice: Identity) -> None:
+    entry = draft(alice.peer_id, PEERS, str(alice.peer_id), {"addresses": [str(RELAYED[0]), str(LANS[0])]})
     assert addresses_of(entry) == [LANS[0]]
 
 
-def test_a_stream_by_a_detour_tells_no_address(alice: Identity, bob: Identity) -> None:
-    node = Gossip(alice, KEYRING, Ledger(KEYRING.network), Random(1), lambda _: DETOURS[1])
+def test_a_peer_met_over_a_relayed_stream_is_probed_at_its_relayed_address(alice: Identity, bob: Identity) -> None:
+    node = Gossip(alice, KEYRING, Ledger(KEYRING.network), Random(1), lambda _: RELAYED[1])
     node.met(bob.peer_id, None, 0.0)
     assert node.membership.members[bob.peer_id].address is None
     node.handle_timer(0.0, UNIX)
-    assert [to for _, to in node.datagrams_to_send()] == [DETOURS[1]]
+    assert [to for _, to in node.datagrams_to_send()] == [RELAYED[1]]

@@ -1,4 +1,4 @@
-"""Who carries what: one member after the other, as much as fits, and no longer than it is needed."""
+"""Entries of offline authors are republished by one member at a time, in batches, and only while needed."""
 
 import hashlib
 from collections.abc import Iterable
@@ -20,24 +20,24 @@ AUTHOR = Identity(b"author".ljust(32))
 
 
 class Member:
-    """A ledger and its carrier."""
+    """A ledger and its republisher."""
 
     def __init__(self, name: str) -> None:
         self.identity, self.ledger = Identity(name.encode().ljust(32)), Ledger(NETWORK)
-        self.carrier = Republisher(self.ledger, self.identity.peer_id)
+        self.republisher = Republisher(self.ledger, self.identity.peer_id)
         self.tag = tag_of(self.identity.peer_id, NETWORK)
 
-    def carries(self, others: Iterable["Member"], now: float) -> int:
-        """Do a round, tell the others, and say how many entries changed."""
+    def republish(self, others: Iterable["Member"], now: float) -> int:
+        """Run a round, deliver its entries to the others, and return how many changed."""
         others = [other for other in others if other is not self]
-        changes = self.carrier.plan([other.tag for other in others], now)
+        changes = self.republisher.plan([other.tag for other in others], now)
         for key, value in changes.items():
             entry = self.ledger.write(self.identity, draft(self.identity.peer_id, "carried", key, value), now).entry
             for other in others:
                 other.ledger.take(entry.raw, now)
         return len(changes)
 
-    def loads(self, now: float) -> list[Entry]:
+    def batches(self, now: float) -> list[Entry]:
         return [e for e in self.ledger.read(now) if (e.bucket, e.author) == ("carried", self.identity.peer_id)]
 
     def reads(self, key: str, now: float) -> object:
@@ -58,71 +58,71 @@ def members() -> list[Member]:
     return [Member(f"member {number}") for number in range(5)]
 
 
-def test_nobody_carries_what_its_author_signs_again(members: list[Member]) -> None:
+def test_an_entry_is_not_republished_while_its_author_can_still_renew_it(members: list[Member]) -> None:
     write(members, {"site": "north"})
-    assert not any(member.carries(members, NOW + LEASE / 2) for member in members)
+    assert not any(member.republish(members, NOW + LEASE / 2) for member in members)
 
 
-def test_one_carries_and_who_comes_later_reads_it(members: list[Member]) -> None:
+def test_an_expiring_entry_is_republished_once_and_a_new_node_reads_it(members: list[Member]) -> None:
     write(members, {"site": "north", "colour": "blue"})
-    assert sum(member.carries(members, LATE) for member in members) in (1, 2)
-    assert sum(member.carries(members, LATE + 60) for member in members) == 0
+    assert sum(member.republish(members, LATE) for member in members) in (1, 2)
+    assert sum(member.republish(members, LATE + 60) for member in members) == 0
     newcomer = Member("newcomer")
-    for load in (load for member in members for load in member.loads(LATE)):
-        newcomer.ledger.take(load.raw, LATE)
+    for batch in (batch for member in members for batch in member.batches(LATE)):
+        newcomer.ledger.take(batch.raw, LATE)
     assert (newcomer.reads("site", LATE + LEASE / 2), newcomer.reads("colour", LATE)) == ("north", "blue")
 
 
-def test_another_steps_in_when_a_carrier_has_gone(members: list[Member]) -> None:
+def test_another_member_takes_over_when_the_republisher_is_gone(members: list[Member]) -> None:
     write(members, {"site": "north"})
-    (first,) = [member for member in members if member.carries(members, LATE)]
+    (first,) = [member for member in members if member.republish(members, LATE)]
     rest = [member for member in members if member is not first]
-    assert sum(member.carries(rest, LATE + LEASE / 2) for member in rest) == 0, "all hold what it has published"
-    assert sum(member.carries(rest, LATE + 0.8 * LEASE) for member in rest) == 1
+    assert sum(member.republish(rest, LATE + LEASE / 2) for member in rest) == 0, "all hold what it has published"
+    assert sum(member.republish(rest, LATE + 0.8 * LEASE) for member in rest) == 1
 
 
-def test_who_comes_first_and_does_not_carry_is_passed_over(members: list[Member]) -> None:
+def test_candidates_that_do_not_republish_are_skipped(members: list[Member]) -> None:
     crowd = [*members, *(Member(f"bridge {number}") for number in range(40))]
     write(members, {"site": "north"})
     rounds = 0
-    while not any(member.carries(crowd, LATE + 60 * rounds) for member in members):
+    while not any(member.republish(crowd, LATE + 60 * rounds) for member in members):
         rounds += 1
         assert rounds < 5
 
 
-def test_carrying_ends_when_somebody_writes_the_key_anew(members: list[Member]) -> None:
+def test_republishing_stops_when_the_key_is_overwritten(members: list[Member]) -> None:
     write(members, {"site": "north"})
-    (carrier,) = [member for member in members if member.carries(members, LATE)]
+    (chosen,) = [member for member in members if member.republish(members, LATE)]
     write(members, {"site": "south"}, LATE + 10)
-    assert carrier.carries(members, LATE + 60) == 1
-    assert carrier.loads(LATE + 60) == []
+    assert chosen.republish(members, LATE + 60) == 1
+    assert chosen.batches(LATE + 60) == []
     assert {member.reads("site", LATE + 60) for member in members} == {"south"}
 
 
-def test_of_two_that_carry_the_same_one_stops(members: list[Member]) -> None:
+def test_of_two_republishers_of_the_same_entry_one_stops(members: list[Member]) -> None:
     one, other = members[:2]
     write([one, other], {"site": "north"})
     for alone in (one, other):
-        assert alone.carries([], LATE) == 1
+        assert alone.republish([], LATE) == 1
     for member, peer in ((one, other), (other, one)):
-        for load in member.loads(LATE):
-            peer.ledger.take(load.raw, LATE)
-    assert one.carries([other], LATE + 60) + other.carries([one], LATE + 60) == 1
-    assert len(one.loads(LATE + 60)) + len(other.loads(LATE + 60)) == 1
+        for batch in member.batches(LATE):
+            peer.ledger.take(batch.raw, LATE)
+    assert one.republish([other], LATE + 60) + other.republish([one], LATE + 60) == 1
+    assert len(one.batches(LATE + 60)) + len(other.batches(LATE + 60)) == 1
 
 
-def test_many_values_go_into_few_entries_and_the_largest_into_two(members: list[Member]) -> None:
+def test_small_values_are_batched_and_the_largest_is_split_in_two(members: list[Member]) -> None:
     one, *_ = members
     largest = "".join(hashlib.sha256(bytes([n & 255, n >> 8])).hexdigest() for n in range(256))[: MAX_VALUE - 3]
     write([one], {f"k{n}": "x" * 50 for n in range(200)} | {"largest": largest})
     now = LATE
-    while one.carries([], now):
+    while one.republish([], now):
         now += 60
-    loads = one.loads(now)
-    assert len(loads) < 8
+    batches = one.batches(now)
+    assert len(batches) < 8
     newcomer = Member("newcomer")
-    for load in reversed(loads):
-        newcomer.ledger.take(load.raw, now)
+    for batch in reversed(batches):
+        newcomer.ledger.take(batch.raw, now)
     assert newcomer.reads("largest", now) == largest
     assert sum(entry.bucket == "values" for entry in newcomer.ledger.read(now)) == 201
 
@@ -130,13 +130,13 @@ def test_many_values_go_into_few_entries_and_the_largest_into_two(members: list[
 def test_a_round_publishes_a_bounded_number_of_entries(members: list[Member]) -> None:
     one, *_ = members
     write([one], {f"k{n}": "x" * 9000 for n in range(100)})
-    changed = [one.carries([], LATE + 60 * n) for n in range(8)]
+    changed = [one.republish([], LATE + 60 * n) for n in range(8)]
     assert max(changed) <= republisher.MAX_LOADS
-    assert len(one.loads(LATE + 500)) == 100
+    assert len(one.batches(LATE + 500)) == 100
     assert changed[-1] == 0
 
 
-def test_an_entry_that_only_seems_to_carry_an_original_does_not_count(members: list[Member]) -> None:
+def test_a_forged_copy_does_not_count_as_republished(members: list[Member]) -> None:
     one, liar, *_ = members
     write([one], {"site": "north"})
     (original,) = one.ledger.archive
@@ -144,13 +144,13 @@ def test_an_entry_that_only_seems_to_carry_an_original_does_not_count(members: l
     key, peer = f"0/{liar.identity.peer_id}", liar.identity.peer_id
     lie = sign_entry(Entry("carried", key, pack(false), peer, stamp(LATE)), liar.identity, NETWORK)
     one.ledger.take(lie.raw, LATE)
-    assert one.carries([liar], LATE) == 1
+    assert one.republish([liar], LATE) == 1
 
 
 @pytest.mark.parametrize("cargo", [None, 5, "text", {"a": 1}, [1, None], b"half", [b""]])
 @pytest.mark.parametrize("name", ["0", "x.1", "00.2", ""])
-def test_whatever_a_member_carries_nobody_fails(cargo: object, name: str, members: list[Member]) -> None:
+def test_malformed_republished_batches_raise_no_error(payload: object, name: str, members: list[Member]) -> None:
     one, liar, *_ = members
-    entry = Entry("carried", f"{name}/{liar.identity.peer_id}", pack(cargo), liar.identity.peer_id, stamp(NOW))
+    entry = Entry("carried", f"{name}/{liar.identity.peer_id}", pack(payload), liar.identity.peer_id, stamp(NOW))
     one.ledger.take(sign_entry(entry, liar.identity, NETWORK).raw, NOW)
-    assert one.carries([liar], NOW) == 0
+    assert one.republish([liar], NOW) == 0

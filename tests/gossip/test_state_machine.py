@@ -43,7 +43,7 @@ def test_a_replayed_datagram_is_counted_and_does_nothing(pair: tuple[Gossip, Gos
     assert other.drops == {"replayed": 1}
 
 
-def test_silence_makes_a_suspect_and_then_a_dead_peer(pair: tuple[Gossip, Gossip], bob: Identity) -> None:
+def test_a_silent_peer_becomes_suspect_and_then_dead(pair: tuple[Gossip, Gossip], bob: Identity) -> None:
     one, _ = pair
     assert events(one) == [PeerAlive(bob.peer_id)]
     now, lives = 0.0, []
@@ -59,7 +59,7 @@ def test_silence_makes_a_suspect_and_then_a_dead_peer(pair: tuple[Gossip, Gossip
     ]
 
 
-def test_a_node_that_was_asleep_itself_asks_once_more_before_it_suspects(
+def test_a_stalled_node_waits_for_queued_answers_before_it_suspects_a_peer(
     pair: tuple[Gossip, Gossip], bob: Identity
 ) -> None:
     one, other = pair
@@ -75,7 +75,7 @@ def test_a_node_that_was_asleep_itself_asks_once_more_before_it_suspects(
     assert PeerDead(bob.peer_id) not in events(one)
 
 
-def test_whoever_speaks_on_a_stream_is_not_called_dead(pair: tuple[Gossip, Gossip], bob: Identity) -> None:
+def test_a_peer_that_sends_on_a_stream_is_not_declared_dead(pair: tuple[Gossip, Gossip], bob: Identity) -> None:
     one, _ = pair
     for tenth in range(200):
         one.heard(bob.peer_id, tenth / 10)
@@ -83,18 +83,18 @@ def test_whoever_speaks_on_a_stream_is_not_called_dead(pair: tuple[Gossip, Gossi
     assert [member.peer for member in one.membership.alive()] == [bob.peer_id]
 
 
-def test_random_bytes_and_strangers_are_counted(pair: tuple[Gossip, Gossip]) -> None:
+def test_random_bytes_and_unknown_senders_are_counted_as_drops(pair: tuple[Gossip, Gossip]) -> None:
     one, _ = pair
-    stranger = Gossip(Identity(b"s" * 32), KEYRING, Ledger(KEYRING.network), Random(9))
-    stranger.write(draft(stranger.identity.peer_id, "values", "of a stranger", 1), 0.0, UNIX)
-    stranger.met(one.identity.peer_id, HERE, 0.0)
-    for datagram, _ in stranger.datagrams_to_send():
+    unknown = Gossip(Identity(b"s" * 32), KEYRING, Ledger(KEYRING.network), Random(9))
+    unknown.write(draft(unknown.identity.peer_id, "values", "of an unknown node", 1), 0.0, UNIX)
+    unknown.met(one.identity.peer_id, HERE, 0.0)
+    for datagram, _ in unknown.datagrams_to_send():
         one.receive_datagram(datagram, THERE, 1.0, UNIX)
     one.receive_datagram(b"noise", THERE, 1.0, UNIX)
     assert one.drops == {"unknown_sender": 1, "truncated": 1}
 
 
-def test_a_pace_gives_a_burst_and_then_its_rate_to_each_by_itself() -> None:
+def test_the_rate_limiter_allows_a_burst_and_then_its_rate_per_key() -> None:
     pace = RateLimiter(rate=20.0, burst=256.0)
     for _ in range(256):
         assert pace.has("a", 1.0, 100.0)
@@ -109,7 +109,7 @@ def test_a_pace_gives_a_burst_and_then_its_rate_to_each_by_itself() -> None:
     assert len(pace._buckets) == MAX_BUCKETS
 
 
-def test_replacing_entries_faster_than_the_pace_is_refused_on_every_lane(alice: Identity) -> None:
+def test_replacing_an_entry_faster_than_the_rate_limit_is_rejected(alice: Identity) -> None:
     writer, reader = Ledger(KEYRING.network), Ledger(KEYRING.network)
     refused = 0
     for n in range(300):
@@ -122,7 +122,7 @@ def test_replacing_entries_faster_than_the_pace_is_refused_on_every_lane(alice: 
     assert refused == 300 - 256 - 1, "the first one replaced nothing"
 
 
-def test_a_joining_node_takes_all_keys_of_one_author_at_once(alice: Identity) -> None:
+def test_a_joining_node_accepts_all_new_keys_of_one_author_without_rate_limit(alice: Identity) -> None:
     writer, reader = Ledger(KEYRING.network), Ledger(KEYRING.network)
     for n in range(600):
         reader.take(writer.write(alice, draft(alice.peer_id, "values", f"{n}", n), UNIX).entry.raw, UNIX)
@@ -130,7 +130,7 @@ def test_a_joining_node_takes_all_keys_of_one_author_at_once(alice: Identity) ->
     assert len(writer.renewals(alice.peer_id, UNIX + 22_000)) == MAX_RENEWALS
 
 
-def test_a_peer_is_named_by_its_tag_in_this_network_only(alice: Identity) -> None:
+def test_a_peers_tag_differs_between_networks(alice: Identity) -> None:
     other = Keyring(new_token(Random(2).choice))
     here, there = (Gossip(alice, keyring, Ledger(keyring.network), Random(0)) for keyring in (KEYRING, other))
     assert here._tag != there._tag

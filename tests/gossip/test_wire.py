@@ -65,17 +65,17 @@ MESSAGES = st.one_of(
 
 
 @given(st.binary(min_size=8, max_size=8), DATAGRAMS)
-def test_a_datagram_survives_the_wire(tag: bytes, message: object) -> None:
+def test_a_datagram_round_trips_through_its_encoding(tag: bytes, message: object) -> None:
     assert decode_datagram(encode_datagram(tag, message)) == (tag, message)
 
 
 @given(MESSAGES)
-def test_a_message_survives_the_wire(message: object) -> None:
+def test_a_stream_message_round_trips_through_its_encoding(message: object) -> None:
     assert decode_message(encode_message(message)) == message
 
 
 @given(st.binary(max_size=300))
-def test_random_bytes_are_refused_by_name(raw: bytes) -> None:
+def test_random_bytes_are_rejected_with_a_drop_reason(raw: bytes) -> None:
     for decode in (decode_datagram, decode_message):
         try:
             decode(raw)
@@ -103,6 +103,6 @@ def test_entries_are_packed_in_order_into_datagrams_that_fit(raws: list[bytes]) 
 
 
 @pytest.mark.parametrize("raw", [b"\x01" + b"t" * 8, b"\x63" + b"t" * 8, b"", b"\x04" + b"t" * 9])
-def test_what_is_no_datagram_is_refused(raw: bytes) -> None:
+def test_a_malformed_datagram_is_rejected(raw: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode_datagram(raw)

@@ -1,4 +1,4 @@
-"""What was set stands past its lease, and neither a returning machine nor a carrier brings back what it replaced."""
+"""Persistent entries outlive their lease, and neither a returning node nor a republisher restores a replaced one."""
 
 from base64 import b85decode
 from dataclasses import replace
@@ -40,14 +40,14 @@ SAVED_BEFORE = [
     b"Ag>0a<0%&u<nva+oSPNR8By$RW@4&$z6Vr)D3gOU9nS%y7+g>Q00jWf00B{e0GtaNBJ!JaUSVoCyUA*kJ^F)BqC`c=)SiJ`-~1g2"
     b"up2Tz?a}mG7kH{)cJpoxWdk0?&iv?5Uc@V(iQda22L",
 ]
-"""What a version without an archive had on its disk (base 85): a value, a deletion, a role, a generation, a report."""
+"""Saved by a version without an archive (base 85): a value, a deletion, a role, a generation and a report."""
 
 
 def wrote(ledger: Ledger, value: object, now: float, who: Identity = ALICE, place: tuple[str, str] = SITE) -> Entry:
     return ledger.write(who, draft(who.peer_id, *place, value), now).entry
 
 
-def carry(originals: list[bytes], now: float, name: str = "0", who: Identity = CAROL) -> bytes:
+def republish(originals: list[bytes], now: float, name: str = "0", who: Identity = CAROL) -> bytes:
     return sign_entry(
         Entry("carried", f"{name}/{who.peer_id}", pack(originals), who.peer_id, stamp(now)), who, NETWORK
     ).raw
@@ -58,17 +58,17 @@ def reads(ledger: Ledger, now: float, place: tuple[str, str] = SITE) -> object:
     return entry.content if entry else None
 
 
-def test_a_value_outlives_its_lease_and_a_trace_does_not() -> None:
+def test_a_value_outlives_its_lease_and_a_peers_entry_does_not() -> None:
     ledger = Ledger(NETWORK)
     wrote(ledger, "north", NOW)
-    trace = wrote(ledger, {"name": "a"}, NOW, place=("peers", str(ALICE.peer_id)))
-    assert ledger.expire(LATER) == [trace]
+    transient = wrote(ledger, {"name": "a"}, NOW, place=("peers", str(ALICE.peer_id)))
+    assert ledger.expire(LATER) == [transient]
     assert [entry.content for entry in ledger.read(LATER)] == ["north"]
     assert ledger.digest == Ledger(NETWORK).digest, "peers compare what is within its lease"
 
 
 @pytest.mark.parametrize("place", [SITE, ("roles", str(BOB.peer_id)), ("vpn-peers", str(ALICE.peer_id))])
-def test_a_machine_that_was_off_finds_on_its_disk_what_was_set(place: tuple[str, str]) -> None:
+def test_expired_persistent_entries_are_loaded_from_disk(place: tuple[str, str]) -> None:
     before, after = Ledger(NETWORK), Ledger(NETWORK)
     wrote(before, {"role": "worker"}, NOW, place=place)
     before.expire(LATER)
@@ -77,7 +77,7 @@ def test_a_machine_that_was_off_finds_on_its_disk_what_was_set(place: tuple[str,
     assert reads(after, LATER, place) == {"role": "worker"}
 
 
-def test_the_disk_of_a_version_without_an_archive_opens_whole() -> None:
+def test_persistent_entries_saved_by_a_version_without_an_archive_are_loaded() -> None:
     ledger = Ledger(NETWORK)
     for saved in SAVED_BEFORE[:-1]:
         ledger.take(b85decode(saved), LATER, is_ours=True)
@@ -91,29 +91,29 @@ def test_the_disk_of_a_version_without_an_archive_opens_whole() -> None:
     assert ledger.archive.get("values", "gone").is_deleted
 
 
-def test_nobody_but_our_own_disk_brings_an_entry_past_its_lease() -> None:
+def test_an_expired_entry_from_a_peer_is_rejected() -> None:
     with pytest.raises(ProtocolError, match="expired"):
         Ledger(NETWORK).take(wrote(Ledger(NETWORK), "north", NOW).raw, LATER)
 
 
-def test_what_is_carried_is_read_like_what_its_author_brings() -> None:
+def test_a_republished_entry_is_visible_like_the_original() -> None:
     ledger, seen = Ledger(NETWORK), []
     ledger.changed = lambda change: seen.append(change.entry.bucket)
-    ledger.take(carry([wrote(Ledger(NETWORK), "north", NOW).raw], LATER), LATER)
+    ledger.take(republish([wrote(Ledger(NETWORK), "north", NOW).raw], LATER), LATER)
     assert reads(ledger, LATER) == "north"
     assert seen == ["carried", "values"]
 
 
-def test_a_carrier_brings_back_nothing_that_was_replaced_or_deleted() -> None:
+def test_a_republisher_cannot_restore_a_replaced_or_deleted_value() -> None:
     ledger = Ledger(NETWORK)
     old, new, deletion = (wrote(ledger, value, NOW + n) for n, value in enumerate(("north", "south", None)))
     ledger.expire(LATER)
-    ledger.take(carry([old.raw, new.raw], LATER), LATER)
+    ledger.take(republish([old.raw, new.raw], LATER), LATER)
     assert reads(ledger, LATER) is None
     newcomer = Ledger(NETWORK)
-    newcomer.take(carry([new.raw], LATER), LATER)
+    newcomer.take(republish([new.raw], LATER), LATER)
     assert reads(newcomer, LATER) == "south"
-    newcomer.take(carry([deletion.raw], LATER, "1"), LATER)
+    newcomer.take(republish([deletion.raw], LATER, "1"), LATER)
     assert reads(newcomer, LATER) is None
 
 
@@ -123,10 +123,10 @@ def false_originals() -> dict[str, bytes]:
     foreign = sign_entry(Entry("vpn-peers", str(BOB.peer_id), pack(1), ALICE.peer_id, stamp(NOW)), ALICE, NETWORK)
     return {
         "changed": changed.body + true.signature,
-        "signed by the carrier": changed.body + CAROL.sign(b"kairos entry 1" + NETWORK + changed.body),
+        "signed by the republisher": changed.body + CAROL.sign(b"kairos entry 1" + NETWORK + changed.body),
         "of another network": wrote(Ledger(b"m" * 16), "north", NOW).raw,
         "under another's key": foreign.raw,
-        "a trace": wrote(Ledger(NETWORK), 1, NOW, place=("reports", str(ALICE.peer_id))).raw,
+        "not persistent": wrote(Ledger(NETWORK), 1, NOW, place=("reports", str(ALICE.peer_id))).raw,
         "no entry": b"nothing",
         "without a rank": sign_entry(
             Entry("generations", f"net/{ALICE.peer_id}", pack(5), ALICE.peer_id, stamp(NOW)), ALICE, NETWORK
@@ -135,15 +135,15 @@ def false_originals() -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("kind", list(false_originals()))
-def test_a_carrier_invents_nothing(kind: str) -> None:
+def test_a_republisher_cannot_forge_entries(kind: str) -> None:
     ledger = Ledger(NETWORK)
     honest = wrote(Ledger(NETWORK), 1, NOW, place=("values", "after it"))
-    ledger.take(carry([false_originals()[kind], honest.raw], LATER), LATER)
+    ledger.take(republish([false_originals()[kind], honest.raw], LATER), LATER)
     assert [entry.bucket for entry in ledger.read(LATER)] == ["carried"]
     assert ledger.drops == {"bad_cargo": 1}
 
 
-def test_signing_again_does_not_bring_back_what_was_deleted_elsewhere() -> None:
+def test_renewing_a_value_does_not_undo_a_deletion_in_another_partition() -> None:
     one, other = Ledger(NETWORK), Ledger(NETWORK)
     other.take(wrote(one, "north", NOW).raw, NOW)
     deletion = wrote(other, None, NOW + 3600, BOB)
@@ -158,7 +158,7 @@ def test_signing_again_does_not_bring_back_what_was_deleted_elsewhere() -> None:
     assert restored.is_deleted, "and hear again of the deletion"
 
 
-def test_what_is_written_anew_stands_although_the_old_was_signed_again_just_now() -> None:
+def test_a_new_write_wins_over_an_old_value_that_was_just_renewed() -> None:
     ledger = Ledger(NETWORK)
     old = wrote(ledger, "north", NOW)
     ledger.write(ALICE, replace(old, epoch=old.epoch), NOW + 30_000)
@@ -166,7 +166,7 @@ def test_what_is_written_anew_stands_although_the_old_was_signed_again_just_now(
     assert reads(ledger, NOW + 30_000) == "south"
 
 
-def test_a_board_that_starts_without_the_time_keeps_the_dates_of_what_it_holds() -> None:
+def test_a_node_that_starts_with_a_wrong_clock_keeps_the_write_times_of_its_values() -> None:
     source, board = Ledger(NETWORK), Ledger(NETWORK)
     old, new = wrote(source, "north", LATER), wrote(source, "south", LATER + 10)
     for entry in (new, old):
@@ -177,11 +177,11 @@ def test_a_board_that_starts_without_the_time_keeps_the_dates_of_what_it_holds()
     assert reads(board, NOW) == "south"
     (due,) = board.renewals(ALICE.peer_id, LATER + LEASE)
     board.write(ALICE, due, LATER + LEASE)
-    board.take(carry([old.raw], LATER + LEASE), LATER + LEASE)
+    board.take(republish([old.raw], LATER + LEASE), LATER + LEASE)
     assert reads(board, LATER + LEASE) == "south"
 
 
-def test_an_address_held_for_a_guest_is_kept_and_its_release_too() -> None:
+def test_a_guests_lease_and_its_release_are_persistent() -> None:
     ledger, place = Ledger(NETWORK), ("leases", f"10.1.0.9/{ALICE.peer_id}")
     own = wrote(ledger, {"renewals": 0}, NOW, place=("leases", f"10.1.0.8/{ALICE.peer_id}"))
     held = wrote(ledger, {"renewals": 0, "guest": "phone"}, NOW, place=place)
@@ -191,11 +191,11 @@ def test_an_address_held_for_a_guest_is_kept_and_its_release_too() -> None:
     ledger.expire(2 * LATER)
     again = Ledger(NETWORK)
     again.take(released.raw, 2 * LATER, is_ours=True)
-    again.take(carry([held.raw], 2 * LATER), 2 * LATER)
+    again.take(republish([held.raw], 2 * LATER), 2 * LATER)
     assert reads(again, 2 * LATER, place) is None
 
 
-def test_over_the_limit_old_deletions_go_first_and_then_young_values(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_archive_evicts_old_deletions_first_and_then_the_newest_values(monkeypatch: pytest.MonkeyPatch) -> None:
     ledger = Ledger(NETWORK)
     for n in range(4):
         wrote(ledger, n, NOW + n, place=("values", f"value {n}"))
@@ -212,7 +212,7 @@ def test_over_the_limit_old_deletions_go_first_and_then_young_values(monkeypatch
     wrote(ledger, "changed", LATER, place=("values", "value 1"))
 
 
-def test_a_program_that_makes_and_deletes_keys_all_the_time_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_creating_and_deleting_keys_repeatedly_does_not_fill_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archive, "MAX_KEPT", 5)
     ledger, now = Ledger(NETWORK), NOW
     wrote(ledger, "north", now)
@@ -225,7 +225,7 @@ def test_a_program_that_makes_and_deletes_keys_all_the_time_goes_on(monkeypatch:
     assert len(ledger.archive) <= 5 + 3, "those within their lease beside the last ones past it"
 
 
-def test_a_value_of_any_size_is_kept() -> None:
+def test_a_value_of_the_maximum_size_is_archived() -> None:
     ledger = Ledger(NETWORK)
     wrote(ledger, "x" * (MAX_VALUE - 3), NOW)
     ledger.expire(LATER)
@@ -236,7 +236,7 @@ def test_a_value_of_any_size_is_kept() -> None:
     st.lists(st.tuples(st.booleans(), st.integers(0, 2), st.integers(0, 4), st.floats(0, 90_000)), max_size=14),
     st.randoms(),
 )
-def test_archives_that_took_the_same_originals_in_any_order_agree(
+def test_archives_agree_whatever_the_order_of_the_originals(
     writes: list[tuple[bool, int, int, float]], random: object
 ) -> None:
     sources = {True: Ledger(NETWORK), False: Ledger(NETWORK)}
@@ -252,6 +252,6 @@ def test_archives_that_took_the_same_originals_in_any_order_agree(
         random.shuffle(made)
         ledger = Ledger(NETWORK)
         for number, raw in enumerate(made):
-            ledger.take(carry([raw], LATER, str(number)), LATER)
+            ledger.take(republish([raw], LATER, str(number)), LATER)
         seen.add(tuple(sorted((entry.key, entry.id) for entry in ledger.archive)))
     assert len(seen) == 1

@@ -1,4 +1,4 @@
-"""One bucket is read by itself, and the same as in the whole ledger."""
+"""Reading one bucket through the index gives the same entries as reading the whole ledger."""
 
 from contextlib import suppress
 from unittest.mock import patch
@@ -21,7 +21,7 @@ STEP = st.tuples(
 
 
 @given(st.lists(STEP, max_size=20))
-def test_a_bucket_is_what_the_whole_ledger_shows_of_it(steps: list[tuple[str, str, int | None, float]]) -> None:
+def test_the_bucket_index_agrees_with_the_whole_ledger(steps: list[tuple[str, str, int | None, float]]) -> None:
     ledger, now = Ledger(b"n" * 16), NOW
     ledger.write(ALICE, draft(ALICE.peer_id, "values", "earlier", 1), now)
     index = BucketIndex(ledger)

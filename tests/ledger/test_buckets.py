@@ -44,11 +44,11 @@ def test_merge_is_associative(data: st.DataObject, policy: str) -> None:
     assert merge(merge(a, b), c).id == merge(a, merge(b, c)).id
 
 
-def test_each_policy_is_covered_above() -> None:
+def test_the_merge_tests_cover_every_bucket_policy() -> None:
     assert {policy_of(bucket) for bucket in BUCKETS.values()} == set(Policy)
 
 
-def test_nobody_writes_for_another() -> None:
+def test_only_shared_buckets_let_a_node_write_another_nodes_key() -> None:
     alice, bob = PEOPLE[0].peer_id, PEOPLE[1].peer_id
     assert is_writer("peers", str(alice), alice)
     assert is_writer("leases", f"10.1.0.7/{alice}", alice)
@@ -58,7 +58,7 @@ def test_nobody_writes_for_another() -> None:
     assert is_writer("values", "anything", bob)
 
 
-def test_the_first_claim_stays_and_its_holder_may_renew_it() -> None:
+def test_the_first_claim_wins_and_its_holder_may_renew_it() -> None:
     def claim(who: Identity, since: int, hlc: int) -> Entry:
         return sign_entry(Entry("claims", "k", pack(None), who.peer_id, hlc, epoch=since), who, NETWORK)
 

@@ -27,7 +27,7 @@ def signed(**changes: object) -> Entry:
     return sign_entry(Entry(**{**fields, **changes}), ALICE, NETWORK)
 
 
-def test_an_entry_survives_the_wire_with_its_id_and_signature() -> None:
+def test_an_entry_round_trips_with_its_id_and_signature() -> None:
     entry = signed(epoch=3, ttl=60)
     again = decode_entry(entry.raw, NETWORK)
     assert again == entry
@@ -51,7 +51,7 @@ def test_any_changed_byte_is_refused_or_unauthentic(place: int, flip: int) -> No
 
 
 @given(st.binary(max_size=400))
-def test_random_bytes_are_refused_with_a_named_drop(raw: bytes) -> None:
+def test_random_bytes_are_rejected_with_a_drop_reason(raw: bytes) -> None:
     with pytest.raises(ProtocolError) as caught:
         decode_entry(raw, NETWORK)
     assert caught.value.drop in {drop.value for drop in Drop}
@@ -86,7 +86,7 @@ def test_a_tombstone_has_no_content() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_unpacking_random_bytes_never_raises_anything_else(raw: bytes) -> None:
+def test_unpacking_random_bytes_raises_only_malformed_errors(raw: bytes) -> None:
     try:
         unpack(raw)
     except ProtocolError as error:

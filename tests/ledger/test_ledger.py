@@ -19,15 +19,15 @@ def own(value: object, who: Identity = ALICE) -> Entry:
     return draft(who.peer_id, "peers", str(who.peer_id), value)
 
 
-def test_what_is_written_is_read_and_taken_by_a_peer() -> None:
+def test_a_written_entry_is_accepted_and_read_by_a_peer() -> None:
     mine, theirs = Ledger(NETWORK), Ledger(NETWORK)
     change = mine.write(ALICE, own({"name": "a"}), NOW)
     assert theirs.take(change.entry.raw, NOW) is not None
     assert theirs.get("peers", str(ALICE.peer_id), NOW).content == {"name": "a"}
-    assert theirs.take(change.entry.raw, NOW) is None, "what we hold is neither news nor an error"
+    assert theirs.take(change.entry.raw, NOW) is None, "a known entry is neither a change nor an error"
 
 
-def test_nobody_takes_an_entry_that_another_wrote_in_its_author_s_name() -> None:
+def test_an_entry_written_in_another_nodes_name_is_rejected() -> None:
     forged = sign_entry(Entry("peers", str(ALICE.peer_id), pack(1), BOB.peer_id, stamp(NOW)), BOB, NETWORK)
     with pytest.raises(ProtocolError, match="forged_author"):
         Ledger(NETWORK).take(forged.raw, NOW)
@@ -45,7 +45,7 @@ def test_an_older_entry_of_the_same_key_is_stale() -> None:
         theirs.take(old.raw, NOW)
 
 
-def test_an_entry_past_its_lease_is_refused_and_forgotten() -> None:
+def test_an_expired_entry_is_removed_and_rejected() -> None:
     ledger = Ledger(NETWORK)
     entry = ledger.write(ALICE, own(1), NOW).entry
     assert ledger.get("peers", str(ALICE.peer_id), NOW + LEASE + 1) is None
@@ -72,7 +72,7 @@ def test_an_entry_from_the_far_future_is_refused_and_does_not_move_our_clock() -
     assert ledger.write(BOB, own("now", BOB), NOW).entry.signed_at < NOW + 1
 
 
-def test_a_clock_that_was_set_back_hides_what_was_written_before_until_its_author_signs_it_again() -> None:
+def test_after_the_clock_is_set_back_future_entries_are_hidden_until_renewed() -> None:
     ledger, peer = Ledger(NETWORK), Ledger(NETWORK)
     early = ledger.write(ALICE, own("written"), NOW + 86_400).entry
     assert ledger.get("peers", str(ALICE.peer_id), NOW) is None
@@ -83,7 +83,7 @@ def test_a_clock_that_was_set_back_hides_what_was_written_before_until_its_autho
     assert peer.take(again.raw, NOW) is not None
 
 
-def test_a_machine_whose_clock_is_behind_its_own_disk_keeps_what_it_had_saved() -> None:
+def test_saved_entries_are_kept_when_the_clock_is_behind_them() -> None:
     saved = Ledger(NETWORK).write(ALICE, own("saved"), NOW).entry
     ledger = Ledger(NETWORK)
     assert ledger.take(saved.raw, NOW - 86_400, is_ours=True) is not None
@@ -120,7 +120,7 @@ def test_renewals_are_due_after_a_quarter_of_the_lease() -> None:
     assert renewed.expires_at > entry.expires_at
 
 
-def test_a_node_keeps_alive_what_an_operator_has_set_for_it() -> None:
+def test_a_node_renews_the_role_that_an_administrator_has_set_for_it() -> None:
     ledger = Ledger(NETWORK)
     set_for_alice = ledger.write(BOB, draft(BOB.peer_id, "roles", str(ALICE.peer_id), {"role": "worker"}), NOW).entry
     later = NOW + LEASE / 4 + 1
@@ -130,9 +130,7 @@ def test_a_node_keeps_alive_what_an_operator_has_set_for_it() -> None:
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 3), st.integers(0, 5)), max_size=20), st.randoms())
-def test_two_ledgers_that_took_the_same_entries_in_any_order_agree(
-    writes: list[tuple[bool, int, int]], random: object
-) -> None:
+def test_ledgers_agree_whatever_the_order_of_the_entries(writes: list[tuple[bool, int, int]], random: object) -> None:
     source = {True: Ledger(NETWORK), False: Ledger(NETWORK)}
     made = []
     for is_alice, key, value in writes:

@@ -1,4 +1,4 @@
-"""The limits of the ledger, reached on purpose: nodes go on writing, new machines get in, deletions make room."""
+"""At the ledger's limits, nodes can still write their own entries, new machines can join, and deletions free room."""
 
 import tracemalloc
 
@@ -20,14 +20,14 @@ LARGE = bytes(MAX_VALUE - 3)
 
 
 def value(who: Identity, key: str, content: object, now: float = NOW, bucket: str = "values") -> bytes:
-    """Sign a value as a member may that knows no limit."""
+    """Sign a value like a member that ignores all limits."""
     flags = 0 if content is not None else TOMBSTONE
     body = pack(content) if content is not None else b""
     return sign_entry(Entry(bucket, key, body, who.peer_id, stamp(now), flags), who, NETWORK).raw
 
 
 def take(ledger: Ledger, raw: bytes, now: float = NOW, *, is_ours: bool = False) -> bool:
-    """Give an entry to a ledger, and say whether there was room for it."""
+    """Offer an entry to a ledger; return True if it was accepted."""
     try:
         return ledger.take(raw, now, is_ours=is_ours) is not None
     except ProtocolError as error:
@@ -37,7 +37,7 @@ def take(ledger: Ledger, raw: bytes, now: float = NOW, *, is_ours: bool = False)
 
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make the ledger sixteen times smaller: what is tried does not depend on its size, and signing takes time."""
+    """Make the ledger sixteen times smaller, to save signing time. The tests do not depend on its size."""
     for name in ("MAX_BYTES", "RESERVED_BYTES", "AUTHOR_BYTES", "LEFT_BYTES"):
         monkeypatch.setattr(quota, name, getattr(quota, name) // 16)
 
@@ -53,11 +53,11 @@ def filled(part: float = 1.0) -> Ledger:
 
 
 def write(ledger: Ledger, bucket: str, key: str, content: object, now: float = NOW) -> Entry:
-    """Let Alice's node write."""
+    """Write an entry as Alice's node."""
     return ledger.write(ALICE, draft(ALICE.peer_id, bucket, key, content), now).entry
 
 
-def test_who_has_set_as_many_values_as_one_may_still_votes_and_all_hear_it() -> None:
+def test_a_node_at_its_value_quota_can_still_publish_votes_and_reports() -> None:
     mine, theirs = Ledger(NETWORK), Ledger(NETWORK)
     for number in range(quota.MAX_PER_AUTHOR):
         raw = value(ALICE, f"key {number}", number)
@@ -69,7 +69,7 @@ def test_who_has_set_as_many_values_as_one_may_still_votes_and_all_hear_it() -> 
         assert take(theirs, said.raw)
 
 
-def test_a_full_ledger_takes_new_machines_and_stays_small() -> None:
+def test_a_full_ledger_accepts_new_machines_and_uses_bounded_memory() -> None:
     tracemalloc.start()
     try:
         ledger = filled()
@@ -85,7 +85,7 @@ def test_a_full_ledger_takes_new_machines_and_stays_small() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_one_author_leaves_room_to_others() -> None:
+def test_one_author_cannot_fill_the_ledger() -> None:
     ledger = Ledger(NETWORK)
     taken = sum(take(ledger, value(ALICE, f"mine {number}", LARGE)) for number in range(120))
     assert taken * MAX_VALUE <= quota.MAX_BYTES // 2
@@ -93,7 +93,7 @@ def test_one_author_leaves_room_to_others() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_a_member_that_signs_deletions_with_values_in_them_is_counted_as_one_that_writes() -> None:
+def test_deletions_that_contain_a_value_count_against_the_value_quota() -> None:
     ledger = Ledger(NETWORK)
     for number in range(120):
         forged = Entry("values", f"key {number}", pack(LARGE), ALICE.peer_id, stamp(NOW), TOMBSTONE)
@@ -102,7 +102,7 @@ def test_a_member_that_signs_deletions_with_values_in_them_is_counted_as_one_tha
 
 
 @pytest.mark.usefixtures("small")
-def test_a_node_refuses_new_values_while_others_still_have_room_and_says_what_makes_some() -> None:
+def test_a_node_stops_setting_values_before_the_ledger_is_full_and_says_how_to_free_room() -> None:
     ledger = filled(0.64)
     with pytest.raises(ValueError, match=r"the whole ledger: 1\.3 of 1\.2 MiB.*kairos ledger delete values KEY"):
         write(ledger, "values", "mine", 1)
@@ -113,7 +113,7 @@ def test_a_node_refuses_new_values_while_others_still_have_room_and_says_what_ma
     write(ledger, "values", "mine", 1)
 
 
-def test_deleting_makes_room_for_new_keys_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deleting_a_value_frees_room_for_a_new_key_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quota, "MAX_PER_AUTHOR", 30)
     monkeypatch.setattr(quota, "LEFT_PER_AUTHOR", 10)
     mine, theirs = Ledger(NETWORK), Ledger(NETWORK)
@@ -128,7 +128,7 @@ def test_deleting_makes_room_for_new_keys_at_once(monkeypatch: pytest.MonkeyPatc
     assert mine.digest == theirs.digest
 
 
-def test_a_program_that_makes_and_deletes_keys_all_day_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_creating_and_deleting_too_many_keys_in_a_day_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quota, "MAX_TRACES", 40)
     ledger = Ledger(NETWORK)
     for number in range(40):
@@ -141,7 +141,7 @@ def test_a_program_that_makes_and_deletes_keys_all_day_is_stopped(monkeypatch: p
 
 
 @pytest.mark.usefixtures("small")
-def test_two_full_ledgers_that_took_different_parts_agree_and_ask_for_the_rest_when_there_is_room() -> None:
+def test_full_ledgers_with_different_entries_have_equal_digests_and_sync_the_rest_when_there_is_room() -> None:
     raws = [value(ALICE, f"key {number}", LARGE) for number in range(80)]
     one, other = Ledger(NETWORK), Ledger(NETWORK)
     for ledger, order in ((one, raws), (other, raws[::-1])):
@@ -163,7 +163,7 @@ def test_two_full_ledgers_that_took_different_parts_agree_and_ask_for_the_rest_w
 
 
 @pytest.mark.usefixtures("small")
-def test_what_was_declined_is_forgotten_with_its_lease() -> None:
+def test_a_declined_entry_is_forgotten_when_it_expires() -> None:
     ledger = Ledger(NETWORK)
     for number in range(80):
         take(ledger, value(ALICE, f"key {number}", LARGE))
@@ -173,7 +173,7 @@ def test_what_was_declined_is_forgotten_with_its_lease() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_a_newer_entry_that_has_no_room_takes_the_place_of_the_older() -> None:
+def test_a_declined_newer_entry_still_displaces_the_older_one() -> None:
     ledger = filled()
     take(ledger, value(BOB, "small", 1))
     assert not take(ledger, value(BOB, "small", LARGE, NOW + 1), NOW + 1)
@@ -184,7 +184,7 @@ def test_a_newer_entry_that_has_no_room_takes_the_place_of_the_older() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_the_disk_of_a_version_without_a_quota_opens_whole_and_is_signed_again() -> None:
+def test_a_ledger_saved_without_quotas_is_loaded_completely_and_renewed() -> None:
     ledger = Ledger(NETWORK)
     for number in range(120):
         assert take(ledger, value(ALICE, f"key {number}", LARGE), is_ours=True)
@@ -194,7 +194,7 @@ def test_the_disk_of_a_version_without_a_quota_opens_whole_and_is_signed_again()
     assert ledger.renewals(ALICE.peer_id, later) == []
 
 
-def test_values_of_who_was_away_for_days_are_signed_again_as_far_as_there_is_room(
+def test_a_returning_node_renews_its_archived_values_up_to_its_quota(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     ledger = Ledger(NETWORK)
@@ -206,5 +206,5 @@ def test_values_of_who_was_away_for_days_are_signed_again_as_far_as_there_is_roo
     monkeypatch.setattr(quota, "LEFT_PER_AUTHOR", 5)
     for entry in ledger.renewals(ALICE.peer_id, later)[:20]:
         ledger.write(ALICE, entry, later)
-    assert ledger.renewals(ALICE.peer_id, later) == [], "the others carry the rest"
+    assert ledger.renewals(ALICE.peer_id, later) == [], "other nodes republish the rest"
     assert len(list(ledger.read(later))) == 30

@@ -39,7 +39,9 @@ def test_adding_and_removing_in_any_order_leaves_the_same_sketch(ids: set[bytes]
     ("differences", "cells", "least"), [(1, 16, 200), (10, 32, 190), (40, 128, 195), (300, 512, 195)]
 )
 @pytest.mark.simulation
-def test_how_many_cells_a_difference_takes(differences: int, cells: int, least: int) -> None:
+def test_a_difference_is_usually_decoded_from_the_expected_number_of_cells(
+    differences: int, cells: int, least: int
+) -> None:
     draw = random.Random(differences)
     empty = decode_cells(Sketch(NETWORK).encode(0, cells))
     found = 0
@@ -51,7 +53,7 @@ def test_how_many_cells_a_difference_takes(differences: int, cells: int, least: 
     assert found >= least
 
 
-def test_too_few_cells_say_so() -> None:
+def test_decoding_with_too_few_cells_returns_none() -> None:
     ids = {bytes([n]) * 8 for n in range(100)}
     assert sketch_of(ids).difference(decode_cells(Sketch(NETWORK).encode(0, 32))) is None
 
@@ -62,7 +64,7 @@ def test_networks_map_ids_to_different_cells() -> None:
 
 
 @given(st.binary(max_size=CELL * 80))
-def test_cells_of_no_set_end_within_bounds(raw: bytes) -> None:
+def test_decoding_random_cells_gives_a_bounded_result_or_an_error(raw: bytes) -> None:
     ours = sketch_of({bytes([n]) * 8 for n in range(20)})
     cells = decode_cells(raw)
     try:
@@ -74,7 +76,7 @@ def test_cells_of_no_set_end_within_bounds(raw: bytes) -> None:
 
 
 @given(st.integers(0, 511), st.integers(0, 511))
-def test_an_honest_cell_in_a_wrong_place_is_found_out_or_undecodable(one: int, other: int) -> None:
+def test_swapped_cells_never_decode_to_a_wrong_difference(one: int, other: int) -> None:
     cells = decode_cells(sketch_of({b"an id 01"}).encode(0, CELLS))
     cells[one], cells[other] = cells[other], cells[one]
     try:
@@ -83,7 +85,7 @@ def test_an_honest_cell_in_a_wrong_place_is_found_out_or_undecodable(one: int, o
         assert error.drop == "bad_sketch"
 
 
-def test_a_prefix_takes_fewer_ids_the_further_it_goes() -> None:
+def test_later_cells_of_a_sketch_hold_fewer_ids() -> None:
     draw = random.Random(2)
     empty = bytes(CELL)
     filled = [0] * 8

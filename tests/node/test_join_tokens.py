@@ -18,7 +18,7 @@ CLUSTER = "kairos-1"
 
 @pytest.fixture
 async def read(world):
-    """Return a function: the first master shares these secrets with the second one; what does the second one read?"""
+    """Return a function that shares secrets from the first master, and returns what the second node reads."""
     first, second = await world.peer("first"), await world.peer("second")
     await world.meet(first, second)
     vaults = {peer.id: SealedSecrets(peer.driver, token_bytes) for peer in (first, second)}
@@ -38,13 +38,13 @@ async def read(world):
     return reading
 
 
-async def test_a_master_takes_the_token_of_masters_only_together_with_that_of_workers(read):
+async def test_a_master_uses_the_server_token_only_together_with_the_worker_token(read):
     assert (await read(serves=True, server_token="masters")).of_masters == []
     whole = await read(serves=True, worker_token="workers")
     assert whole == JoinTokens([JoinToken(SecretStr("masters"))], SecretStr("workers"))
 
 
-async def test_of_two_versions_the_one_that_was_rotated_last_counts(read):
+async def test_the_most_recently_rotated_join_token_wins(read):
     found = await read(serves=True, server_token="first", worker_token="workers", join_token="1\nsecond")
     assert found.of_masters == [JoinToken(SecretStr("second"), 1)]
 
@@ -53,9 +53,9 @@ async def test_a_worker_of_a_cluster_with_one_token_joins_with_it(read):
     assert await read(serves=False, join_token="one") == JoinTokens([JoinToken(SecretStr("one"))], None)
 
 
-async def test_a_worker_reads_the_token_of_workers(read):
+async def test_a_worker_reads_the_worker_token(read):
     assert await read(serves=False, worker_token="workers") == JoinTokens([], SecretStr("workers"))
 
 
-def test_the_names_are_those_of_the_ledger():
+def test_the_secret_names_in_the_ledger_do_not_change():
     assert (SERVER_TOKEN, WORKER_TOKEN, JOIN_TOKEN) == ("server-token", "worker-token", "join-token")

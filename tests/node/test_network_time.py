@@ -20,12 +20,12 @@ class Clocks:
         return self._time
 
     def hear(self, *walls: float) -> bool:
-        """Hear of the clocks of peers 1, 2 …; says whether the last one changed our time."""
+        """Record the clocks of peers 1, 2 …; return True if the last one changed the network time."""
         return [self.time.heard(PeerId(bytes([n]) * 32), int(wall * 1000)) for n, wall in enumerate(walls, 1)][-1]
 
 
 @pytest.mark.parametrize(
-    ("own", "others", "goes_by"),
+    ("own", "others", "expected"),
     [
         (NOW, (), NOW),
         (NOW, (NOW + TOLERANCE - 1,), NOW),
@@ -33,24 +33,24 @@ class Clocks:
         (NOW + DAY, (NOW, NOW), NOW),
         (0.0, (NOW, NOW), NOW),
         (0.0, (NOW,), NOW),  # of two the later wins,
-        (NOW, (0.0,), NOW),  # and both say so
+        (NOW, (0.0,), NOW),  # on both nodes
         (NOW + 500, (NOW, NOW + DAY), NOW + 500),
     ],
 )
-def test_the_upper_median_of_all_clocks_is_gone_by(own: float, others: tuple[float, ...], goes_by: float) -> None:
+def test_network_time_is_the_upper_median_of_all_clocks(own: float, others: tuple[float, ...], expected: float) -> None:
     clocks = Clocks(own)
     if others:
         clocks.hear(*others)
-    assert clocks.time.unix_now == pytest.approx(goes_by)
+    assert clocks.time.unix_now == pytest.approx(expected)
 
 
-def test_what_peers_are_told_is_our_own_clock_whatever_we_go_by() -> None:
+def test_a_node_sends_peers_its_uncorrected_clock() -> None:
     clocks = Clocks(NOW - DAY)
     clocks.hear(NOW, NOW)
     assert clocks.time.own_ms() == int((NOW - DAY) * 1000)
 
 
-def test_a_clock_that_is_set_right_is_gone_by_at_once() -> None:
+def test_a_corrected_local_clock_is_used_immediately() -> None:
     clocks = Clocks(NOW - DAY)
     assert clocks.hear(NOW, NOW) is False, "the first changed it already"
     assert clocks.time.warning is not None
@@ -59,7 +59,7 @@ def test_a_clock_that_is_set_right_is_gone_by_at_once() -> None:
     assert clocks.time.warning is None
 
 
-def test_time_passes_on_the_network_s_clock_too() -> None:
+def test_network_time_advances_with_the_monotonic_clock() -> None:
     clocks = Clocks(NOW - DAY)
     clocks.hear(NOW, NOW)
     clocks.wall += 50
@@ -75,7 +75,7 @@ def test_the_warning_says_how_far_off_the_clock_is_and_what_to_do(off: float, sa
     assert "timedatectl" in (clocks.time.warning or "")
 
 
-def test_a_member_that_invents_peers_does_not_fill_our_memory() -> None:
+def test_the_number_of_remembered_clocks_is_bounded() -> None:
     clocks = Clocks(NOW)
     for number in range(2 * MAX_CLOCKS):
         clocks.time.heard(PeerId(number.to_bytes(32)), int(NOW * 1000))
@@ -86,21 +86,21 @@ def peers(count: int) -> list[PeerId]:
     return [PeerId(number.to_bytes(32)) for number in range(1, count + 1)]
 
 
-def test_while_all_clocks_agree_no_further_one_is_asked_for() -> None:
+def test_no_more_clocks_are_queried_while_all_agree() -> None:
     clocks = Clocks(NOW)
     assert list(clocks.time.unheard(peers(5))) == []
     clocks.time.heard(peers(1)[0], int((NOW + TOLERANCE - 1) * 1000))
     assert list(clocks.time.unheard(peers(5))) == []
 
 
-def test_where_one_disagrees_those_not_heard_yet_are_asked_for() -> None:
+def test_more_clocks_are_queried_when_one_disagrees() -> None:
     clocks = Clocks(NOW)
     for peer, wall in zip(peers(2), (NOW, NOW + DAY), strict=True):
         clocks.time.heard(peer, int(wall * 1000))
     assert list(clocks.time.unheard(peers(5))) == peers(5)[2:]
 
 
-def test_no_more_are_asked_for_than_decide() -> None:
+def test_the_number_of_queried_clocks_is_bounded() -> None:
     clocks = Clocks(NOW - DAY)
     everybody = peers(3 * MORE_CLOCKS)
     clocks.time.heard(everybody[0], int(NOW * 1000))
@@ -125,7 +125,7 @@ def test_all_peers_are_asked_again_after_the_own_clock_jumps() -> None:
 
 
 @pytest.mark.parametrize(("own", "expected"), [(NOW, []), (NOW + DAY, [0, 1, 2, 4, 8, 16, 32, 64, 124])])
-def test_only_an_outvoted_node_rechecks_and_ever_less_often(own: float, expected: list[int]) -> None:
+def test_only_an_outvoted_node_rechecks_and_with_exponential_backoff(own: float, expected: list[int]) -> None:
     clocks, minutes = Clocks(own), []
     clocks.hear(NOW, NOW)
     for minute in range(int(3 * LAST_RECHECK / 60)):
@@ -136,7 +136,7 @@ def test_only_an_outvoted_node_rechecks_and_ever_less_often(own: float, expected
 
 
 @pytest.mark.parametrize(("absent", "used"), [(NOW - DAY, NOW), (NOW + DAY, NOW + DAY)])
-def test_absent_peers_outvote_live_ones_that_agree_only_with_a_later_time(absent: float, used: float) -> None:
+def test_offline_peers_outvote_agreeing_live_ones_only_with_a_later_time(absent: float, used: float) -> None:
     clocks, (live, *others) = Clocks(NOW), peers(4)
     for peer in others:
         clocks.time.heard(peer, int(absent * 1000))

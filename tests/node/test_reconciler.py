@@ -52,22 +52,22 @@ def test_a_round_is_published_only_after_its_save(node: PureNode) -> None:
     assert second.actions.local.durable == first.durable != BLANK
 
 
-def test_the_controller_stands_still_during_a_slow_save_and_the_ledger_goes_on(node: PureNode) -> None:
+def test_the_controller_pauses_during_a_slow_save_while_the_ledger_continues(node: PureNode) -> None:
     step(node)
     assert step(node) == Ready()
     node.replica.publish("values", "site", "north")
     assert list(node.replica.ready().entries) == [("values", "site")]
-    with pytest.raises(RuntimeError, match="a save is under way"):
+    with pytest.raises(RuntimeError, match="a save is in progress"):
         node.steering.leave(Leaving.ORDERLY)
 
 
-def test_a_failed_save_has_no_effect_and_is_asked_for_again(node: PureNode) -> None:
+def test_a_failed_save_has_no_effect_and_is_retried(node: PureNode) -> None:
     wanted = step(node).durable
     node.steering.save_failed()
     assert node.replica.ready() == Ready()
     assert step(node).durable == wanted != BLANK
 
 
-def test_a_machine_at_the_door_founds_no_cluster(node: PureNode) -> None:
+def test_a_machine_pending_approval_creates_no_cluster(node: PureNode) -> None:
     node.replica.is_admitted = False
     assert step(node) == Ready()

@@ -12,7 +12,7 @@ CLUSTER = "kairos-1"
 
 @pytest.fixture
 async def three(world):
-    """Three nodes that know each other, and their vaults."""
+    """Three connected nodes, and the `SealedSecrets` of each."""
     peers = [await world.peer(name) for name in ("master", "worker", "other")]
     await world.meet(*peers)
     return peers, [SealedSecrets(peer.driver, token_bytes) for peer in peers]
@@ -27,7 +27,7 @@ def place(author) -> str:
     return f"{CLUSTER}/join-token/{author.id}"
 
 
-async def test_a_secret_is_opened_by_its_recipients_and_its_author_and_by_nobody_else(three):
+async def test_only_the_recipients_and_the_author_can_decrypt_a_secret(three):
     (master, worker, other), vaults = three
     vaults[0].share(CLUSTER, "join-token", "hush", [worker.id], view_of(*three))
     for peer in (worker, other):
@@ -37,7 +37,7 @@ async def test_a_secret_is_opened_by_its_recipients_and_its_author_and_by_nobody
     assert "hush" not in repr(master.driver.get(SECRETS, place(master)))
 
 
-async def test_what_stands_already_is_not_sealed_again(three):
+async def test_an_unchanged_secret_is_not_encrypted_again(three):
     (master, worker, other), (vault, *_) = three
     view = view_of(*three)
 
@@ -53,7 +53,7 @@ async def test_what_stands_already_is_not_sealed_again(three):
     assert shared("changed", worker) != second
 
 
-async def test_an_empty_secret_takes_the_place_of_one_and_of_nothing_else(three):
+async def test_an_empty_secret_is_written_only_to_withdraw_an_earlier_one(three):
     (master, worker, _), (vault, *_) = three
     view = view_of(*three)
     vault.share(CLUSTER, "join-token", "", [worker.id], view)
@@ -63,7 +63,7 @@ async def test_an_empty_secret_takes_the_place_of_one_and_of_nothing_else(three)
     assert vault.open(CLUSTER, "join-token", [master.id]) == ""
 
 
-async def test_a_secret_that_was_moved_to_another_place_does_not_open(three):
+async def test_a_secret_copied_to_another_ledger_key_cannot_be_decrypted(three):
     (master, worker, _), vaults = three
     vaults[0].share(CLUSTER, "join-token", "hush", [worker.id], view_of(*three))
     sealed = master.reads(SECRETS, place(master))
@@ -75,7 +75,7 @@ async def test_a_secret_that_was_moved_to_another_place_does_not_open(three):
 
 
 @pytest.mark.parametrize("value", [5, [], {}, {"to": 1}, {"to": {}, "by": b"", "text": b""}, b"bytes"])
-async def test_what_is_no_sealed_secret_opens_for_nobody(world, value):
+async def test_a_malformed_sealed_secret_is_ignored(world, value):
     peer = await world.peer("one")
     peer.driver.publish(SECRETS, place(peer), value)
     assert SealedSecrets(peer.driver, token_bytes).open(CLUSTER, "join-token", [peer.id]) is None
@@ -92,7 +92,7 @@ async def test_a_sealed_secret_with_broken_keys_is_counted(world):
     assert peer.drops == {"unseal": 4}
 
 
-async def test_the_first_author_who_sealed_to_us_is_believed(three):
+async def test_the_secret_of_the_first_listed_author_is_used(three):
     (master, worker, other), vaults = three
     view = view_of(*three)
     vaults[0].share(CLUSTER, "join-token", "of the master", [other.id], view)
@@ -104,7 +104,7 @@ async def test_the_first_author_who_sealed_to_us_is_believed(three):
 
 
 @pytest.mark.parametrize("seal_key", [bytes(32), b"\x01" + bytes(31), bytes(31), b"", None, 5])
-async def test_a_member_whose_key_seals_nothing_is_no_node_and_breaks_no_master(world, seal_key):
+async def test_a_member_with_an_invalid_encryption_key_is_omitted_from_the_view(world, seal_key):
     evil = await world.peer("evil")
     evil.write("peers", {"network_id": "kairos", "name": "evil", "kind": "node", "seal_key": seal_key})
     view = read_view(evil.driver.entries(), evil.id, frozenset(), "kairos")

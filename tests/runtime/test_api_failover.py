@@ -171,7 +171,7 @@ async def test_connections_to_a_master_that_was_removed_are_closed(cluster: Clus
 
 
 @pytest.mark.system
-async def test_an_agent_closes_the_connections_of_other_programs_too(cluster: Cluster) -> None:
+async def test_an_agent_also_closes_the_connections_of_other_processes(cluster: Cluster) -> None:
     await cluster.start(closes_all=True)
     lost, kept = [(await cluster.connect(Address(each.endpoint, each.port)))[1] for each in cluster.view.servers]
     cluster.masters[A].close()

@@ -11,7 +11,7 @@ from kairos_core.runtime.engines import EngineRunner
 from kairos_testing.engines import PLAN, FakeCluster, FakeEngine
 
 
-class TroubledEngine(FakeEngine):
+class FailingEngine(FakeEngine):
     """Fails its next calls."""
 
     def __init__(self, *failures: Exception, **fake) -> None:
@@ -38,12 +38,12 @@ def impatient(monkeypatch):
 
 @pytest.fixture
 async def run():
-    """Give a function that runs an engine and returns its runner and the states it told of."""
+    """Return a function that runs an engine, and returns its runner and the statuses that it reports."""
     tasks = []
 
     def start(engine: FakeEngine):
-        told, changed = [], asyncio.Event()
-        runner = EngineRunner(engine, lambda: (told.append(runner.status), changed.set()))
+        reported, changed = [], asyncio.Event()
+        runner = EngineRunner(engine, lambda: (reported.append(runner.status), changed.set()))
         tasks.append(asyncio.create_task(runner.run()))
 
         async def until(state: EngineState) -> None:
@@ -52,7 +52,7 @@ async def run():
                     changed.clear()
                     await changed.wait()
 
-        return runner, told, until
+        return runner, reported, until
 
     yield start
     for task in tasks:
@@ -62,24 +62,24 @@ async def run():
 
 async def test_nothing_runs_before_there_is_a_plan(run):
     engine = FakeEngine()
-    runner, told, _ = run(engine)
+    runner, reported, _ = run(engine)
     await asyncio.sleep(0.01)
-    assert (engine.plans, told) == ([], [])
+    assert (engine.plans, reported) == ([], [])
     assert runner.status.state is EngineState.ABSENT
 
 
-async def test_a_plan_is_applied_once_and_each_state_is_told_once(run):
+async def test_a_plan_is_applied_once_and_each_state_is_reported_once(run):
     engine = FakeEngine(delay=3)
-    runner, told, until = run(engine)
+    runner, reported, until = run(engine)
     runner.follow(PLAN)
     runner.follow(replace(PLAN))
     await until(EngineState.READY)
     await asyncio.sleep(0.01)
     assert engine.plans == [PLAN]
-    assert [status.state for status in told] == [EngineState.STARTING, EngineState.READY]
+    assert [status.state for status in reported] == [EngineState.STARTING, EngineState.READY]
 
 
-async def test_another_plan_is_applied_at_once(run, monkeypatch):
+async def test_a_new_plan_is_applied_immediately(run, monkeypatch):
     monkeypatch.setattr(engines_module, "LOOK_RUNNING", 60.0)
     engine = FakeEngine()
     runner, _, until = run(engine)
@@ -94,19 +94,19 @@ async def test_another_plan_is_applied_at_once(run, monkeypatch):
 
 
 @pytest.mark.parametrize("failure", [EngineError("k3s cannot be downloaded"), OSError(28, "No space left on device")])
-async def test_a_plan_that_cannot_be_applied_is_told_and_tried_again(run, failure):
-    engine = TroubledEngine(failure, failure)
-    runner, told, until = run(engine)
+async def test_a_failed_apply_is_reported_and_retried(run, failure):
+    engine = FailingEngine(failure, failure)
+    runner, reported, until = run(engine)
     runner.follow(PLAN)
     await until(EngineState.READY)
-    assert [status.state for status in told] == [EngineState.FAILED, EngineState.READY]
-    assert str(failure).split("]")[-1].strip() in told[0].message
+    assert [status.state for status in reported] == [EngineState.FAILED, EngineState.READY]
+    assert str(failure).split("]")[-1].strip() in reported[0].message
     assert engine.plans == [PLAN]
 
 
-async def test_another_plan_ends_the_wait_for_the_next_try(run, monkeypatch):
+async def test_a_new_plan_interrupts_the_retry_delay(run, monkeypatch):
     monkeypatch.setattr(engines_module, "APPLY_AGAIN", 60.0)
-    engine = TroubledEngine(EngineError("not with this plan"))
+    engine = FailingEngine(EngineError("not with this plan"))
     runner, _, until = run(engine)
     runner.follow(PLAN)
     await until(EngineState.FAILED)
@@ -114,19 +114,19 @@ async def test_another_plan_ends_the_wait_for_the_next_try(run, monkeypatch):
     await until(EngineState.READY)
 
 
-async def test_an_engine_that_fails_later_and_recovers_is_told(run):
-    engine = TroubledEngine()
-    runner, told, until = run(engine)
+async def test_an_engine_failure_and_its_recovery_are_reported(run):
+    engine = FailingEngine()
+    runner, reported, until = run(engine)
     runner.follow(PLAN)
     await until(EngineState.READY)
     engine.status_failure = RuntimeError("a mistake of the plugin")
     await until(EngineState.FAILED)
-    assert "a mistake of the plugin" in told[-1].message
+    assert "a mistake of the plugin" in reported[-1].message
     engine.status_failure = None
     await until(EngineState.READY)
 
 
-async def test_a_wrong_join_token_shows_as_failed_with_the_engine_s_reason(run):
+async def test_a_wrong_join_token_is_reported_with_the_engines_reason(run):
     engine = FakeEngine(FakeCluster(token="right"))
     runner, _, until = run(engine)
     join = Join("https://10.1.0.1:6443", SecretStr("wrong"))
@@ -135,9 +135,9 @@ async def test_a_wrong_join_token_shows_as_failed_with_the_engine_s_reason(run):
     assert "401 Unauthorized" in runner.status.message
 
 
-async def test_what_is_dismissed_is_removed_once_and_not_looked_at_any_more(run):
+async def test_a_dismissed_engine_is_removed_once_and_no_longer_polled(run):
     engine = FakeEngine()
-    runner, told, until = run(engine)
+    runner, reported, until = run(engine)
     runner.follow(PLAN)
     await until(EngineState.READY)
     runner.dismiss()
@@ -145,9 +145,9 @@ async def test_what_is_dismissed_is_removed_once_and_not_looked_at_any_more(run)
     await until(EngineState.ABSENT)
     assert runner.is_dismissed
     assert engine.removals == 1
-    before = len(told)
+    before = len(reported)
     await asyncio.sleep(0.02)
-    assert len(told) == before
+    assert len(reported) == before
     runner.follow(PLAN)
     assert not runner.is_dismissed
     await until(EngineState.READY)
@@ -169,7 +169,7 @@ async def test_kubernetes_outlives_the_agent_from_the_first_plan_on_until_it_is_
     await until(EngineState.ABSENT)
 
 
-async def test_a_removal_that_fails_is_told_and_tried_again(run):
+async def test_a_failed_removal_is_reported_and_retried(run):
     class Stubborn(FakeEngine):
         async def remove(self) -> None:
             if not self.removals:
@@ -177,18 +177,18 @@ async def test_a_removal_that_fails_is_told_and_tried_again(run):
                 raise EngineError("the disk is read-only")
             await super().remove()
 
-    runner, told, until = run(Stubborn())
+    runner, reported, until = run(Stubborn())
     runner.follow(PLAN)
     await until(EngineState.READY)
     runner.dismiss()
     await until(EngineState.FAILED)
     await until(EngineState.ABSENT)
     assert runner.is_dismissed
-    assert [status.message for status in told if status.state is EngineState.FAILED] == ["the disk is read-only"]
+    assert [status.message for status in reported if status.state is EngineState.FAILED] == ["the disk is read-only"]
 
 
 class SlowEngine(FakeEngine):
-    """Takes its time to apply a plan, and says how far it is."""
+    """Applies a plan slowly, and reports its progress."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -210,9 +210,9 @@ class SlowEngine(FakeEngine):
         return await super().status() if self.may_end.is_set() else self.said
 
 
-async def test_what_a_plan_waits_for_is_told_while_it_is_applied(run):
+async def test_progress_is_reported_while_a_plan_is_applied(run):
     engine = SlowEngine()
-    runner, told, until = run(engine)
+    runner, reported, until = run(engine)
     runner.follow(PLAN)
     for said in (EngineStatus(EngineState.STARTING, "6 of 68 MB"), EngineStatus(EngineState.STARTING, "13 of 68 MB")):
         engine.said = said
@@ -223,13 +223,13 @@ async def test_what_a_plan_waits_for_is_told_while_it_is_applied(run):
     await asyncio.sleep(0.01)
     engine.said = EngineStatus(EngineState.READY, "of the plan before")
     await asyncio.sleep(0.01)
-    assert [status.message for status in told] == ["6 of 68 MB", "13 of 68 MB"]
+    assert [status.message for status in reported] == ["6 of 68 MB", "13 of 68 MB"]
     engine.may_end.set()
     await until(EngineState.READY)
-    assert len(told) == 3
+    assert len(reported) == 3
 
 
-async def test_an_agent_that_ends_does_not_wait_for_what_is_applied():
+async def test_stopping_the_agent_cancels_a_running_apply():
     engine = SlowEngine()
     runner = EngineRunner(engine)
     runner.follow(PLAN)
@@ -241,7 +241,7 @@ async def test_an_agent_that_ends_does_not_wait_for_what_is_applied():
     assert len(asyncio.all_tasks()) == 1
 
 
-async def test_the_networks_of_pods_are_those_last_said(run):
+async def test_the_last_reported_pod_networks_are_kept(run):
     engine = SlowEngine()
     runner, _, _ = run(engine)
     pods = PodNetworks("kairos0", ("10.42.1.0/24",), ("10.42.0.0/16",))
@@ -256,11 +256,11 @@ async def test_the_networks_of_pods_are_those_last_said(run):
         assert runner.pods == known
 
 
-def test_the_engine_is_told_of_each_change_of_the_api_servers_once():
-    engine, told = FakeEngine(), []
-    engine.use_servers = told.append
+def test_the_engine_is_notified_once_per_change_of_the_api_servers():
+    engine, reported = FakeEngine(), []
+    engine.use_servers = reported.append
     runner = EngineRunner(engine)
     first, second = Address("10.1.0.1", 6443), Address("10.1.0.2", 6443)
     for servers in ((first, second), (first, second), (), (second,)):
         runner.use_servers(servers)
-    assert told == [(first, second), (second,)]
+    assert reported == [(first, second), (second,)]

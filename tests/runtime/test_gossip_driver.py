@@ -15,16 +15,16 @@ from kairos_core.runtime.plugin_hosts import read_topic
 from kairos_testing.stores import MemoryStore
 
 
-class TroubledStore(MemoryStore):
-    """A store whose disk can be full (`trouble`), slow (`gate`) or damaged at its first load."""
+class FaultyStore(MemoryStore):
+    """A store whose disk can be full (`error`), slow (`may_save`) or damaged at its first load."""
 
-    def __init__(self, trouble: Exception | None = None, damage: StoreError | None = None) -> None:
+    def __init__(self, error: Exception | None = None, damage: StoreError | None = None) -> None:
         self.disk: dict[tuple[str, str], bytes] = {}
         super().__init__(self.disk)
-        self.trouble, self.damage = trouble, damage
+        self.error, self.damage = error, damage
         self.tries = 0
-        self.gate = threading.Event()
-        self.gate.set()
+        self.may_save = threading.Event()
+        self.may_save.set()
         self.closed = False
 
     def load(self) -> Iterable[bytes]:
@@ -35,9 +35,9 @@ class TroubledStore(MemoryStore):
 
     def save(self, batch: StoreBatch) -> None:
         self.tries += 1
-        assert self.gate.wait(5)
-        if self.trouble is not None:
-            raise self.trouble
+        assert self.may_save.wait(5)
+        if self.error is not None:
+            raise self.error
         super().save(batch)
 
     def close(self) -> None:
@@ -49,7 +49,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(driver_module, "SAVE_AGAIN", 0.01)
 
 
-async def test_two_nodes_that_meet_hold_the_union(world):
+async def test_two_nodes_that_sync_hold_the_union_of_their_ledgers(world):
     one, two = await world.peer("one"), await world.peer("two")
     first, second = one.write("reports", {"role": "master"}), two.write("reports", {"role": "worker"})
     one.sessions.reconcile(two.address)
@@ -59,7 +59,7 @@ async def test_two_nodes_that_meet_hold_the_union(world):
     assert one.drops.keys() | two.drops.keys() <= {"replayed"}, "only the answer to a ping may come too late"
 
 
-async def test_news_is_pushed_to_all_and_from_there_on(world):
+async def test_a_new_entry_is_forwarded_to_peers_that_its_author_cannot_reach(world):
     peers = [await world.peer(f"peer {number}") for number in range(3)]
     await world.meet(*peers)
     # The first and the third do not reach each other: it has to go through the second.
@@ -77,9 +77,9 @@ async def test_an_entry_too_large_for_a_datagram_arrives_too(world):
     await two.until(lambda: two.reads("reports", key) is not None)
 
 
-@pytest.mark.parametrize("trouble", [StoreError("the disk is full"), RuntimeError("a mistake of the plugin")])
-async def test_what_cannot_be_saved_is_kept_told_and_saved_later(world, trouble):
-    store = TroubledStore(trouble)
+@pytest.mark.parametrize("error", [StoreError("the disk is full"), RuntimeError("a mistake of the plugin")])
+async def test_a_failed_save_is_reported_and_retried_with_all_its_entries(world, error):
+    store = FaultyStore(error)
     peer = await world.peer("one", store)
     key = peer.write("reports", {"role": "master"})
     with pytest.raises(StoreError):
@@ -88,46 +88,46 @@ async def test_what_cannot_be_saved_is_kept_told_and_saved_later(world, trouble)
     await world.until(lambda: peer.driver.store_error)
     assert peer.reads("reports", key) == {"role": "master"}
     assert store.disk == {}
-    store.trouble = None
+    store.error = None
     await peer.driver.saved()
     assert set(store.disk) == {("reports", key), ("values", other)}
     await world.until(lambda: peer.driver.store_error is None)
 
 
-async def test_who_waits_for_a_save_waits_for_one_under_way(world):
-    store = TroubledStore()
+async def test_saved_waits_for_a_save_in_progress(world):
+    store = FaultyStore()
     peer = await world.peer("one", store)
-    store.gate.clear()
+    store.may_save.clear()
     key = peer.write("values", 1)
     await world.until(lambda: store.tries)
     waiting = asyncio.create_task(peer.driver.saved())
     await asyncio.sleep(0.01)
     assert not waiting.done()
-    store.gate.set()
+    store.may_save.set()
     await waiting
     assert ("values", key) in store.disk
 
 
-async def test_a_save_that_is_cut_short_by_the_end_is_done_again(world):
-    class FailingOnce(TroubledStore):
+async def test_a_save_interrupted_by_shutdown_is_repeated(world):
+    class FailingOnce(FaultyStore):
         def save(self, batch: StoreBatch) -> None:
             try:
                 super().save(batch)
             finally:
-                self.trouble = None
+                self.error = None
 
     store = FailingOnce()
     async with world.running("one", store) as peer:
-        store.gate.clear()
+        store.may_save.clear()
         key = peer.write("values", 1)
         await world.until(lambda: store.tries)
-        store.trouble = StoreError("just this once")
-        threading.Timer(0.02, store.gate.set).start()
+        store.error = StoreError("just this once")
+        threading.Timer(0.02, store.may_save.set).start()
     assert ("values", key) in store.disk
     assert store.closed
 
 
-async def test_a_restarted_node_knows_what_it_had_saved(world):
+async def test_a_restarted_node_loads_its_saved_entries(world):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("one", MemoryStore(disk)) as peer:
         key = peer.write("values", "kept")
@@ -138,7 +138,7 @@ async def test_a_restarted_node_knows_what_it_had_saved(world):
 DAY = 24 * 3600.0
 
 
-async def test_what_ran_out_while_the_agent_was_off_is_forgotten_on_disk_too(world, monkeypatch):
+async def test_entries_that_expired_while_the_agent_was_stopped_are_deleted_from_disk(world, monkeypatch):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("one", MemoryStore(disk)) as peer:
         old, again = peer.write("clusters", "old"), ("reports", peer.write("reports", {"n": 1}))
@@ -146,14 +146,14 @@ async def test_what_ran_out_while_the_agent_was_off_is_forgotten_on_disk_too(wor
     later = SystemClock(lambda: time.time() + 2 * DAY)
     async with world.running("one", MemoryStore(disk), clock=later) as peer:
         assert peer.reads("clusters", old) is None
-        peer.write("reports", {"n": 2})  # the same key lives on, and must not be forgotten with the old entry
+        peer.write("reports", {"n": 2})  # the new entry must not be deleted with the expired one
         await world.until(lambda: ("clusters", old) not in disk)
     assert set(disk) == {again}
     async with world.running("one", MemoryStore(disk), clock=later) as peer:
         assert peer.reads(*again) == {"n": 2}
 
 
-async def test_what_seems_to_have_run_out_by_a_wrong_clock_is_back_with_the_networks_time(world):
+async def test_entries_expired_only_by_a_wrong_clock_return_once_network_time_is_known(world):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("one", MemoryStore(disk)) as peer:
         key = peer.write("clusters", "kept")
@@ -166,7 +166,7 @@ async def test_what_seems_to_have_run_out_by_a_wrong_clock_is_back_with_the_netw
         await others[0].until(lambda: others[0].reads("clusters", key) == "kept")
 
 
-async def test_what_was_set_stays_on_disk_and_is_told_to_who_joins_when_its_author_is_gone(world, monkeypatch):
+async def test_a_value_stays_on_disk_and_reaches_new_nodes_after_its_author_is_gone(world, monkeypatch):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("author") as author, world.running("one", MemoryStore(disk)) as peer:
         await world.meet(author, peer)
@@ -188,7 +188,7 @@ async def test_what_was_set_stays_on_disk_and_is_told_to_who_joins_when_its_auth
     assert ("values", "site") in disk
 
 
-async def test_what_is_set_by_a_clock_that_lags_counts_as_new_once_the_time_is_known(world):
+async def test_a_value_set_with_a_lagging_clock_wins_once_network_time_is_known(world):
     others = [await world.peer(name) for name in ("two", "three")]
     await world.meet(*others)
     others[0].driver.publish("values", "site", "north")
@@ -199,16 +199,16 @@ async def test_what_is_set_by_a_clock_that_lags_counts_as_new_once_the_time_is_k
     assert peer.reads("values", "site") == "south"
 
 
-async def test_a_damaged_store_begins_anew_and_says_so_for_good(world):
-    store = TroubledStore(damage=StoreError("the ledger is damaged and was set aside"))
+async def test_a_damaged_store_is_recreated_and_the_damage_stays_reported(world):
+    store = FaultyStore(damage=StoreError("the ledger is damaged and was set aside"))
     peer = await world.peer("one", store)
     peer.write("values", 1)
     await peer.driver.saved()
     assert peer.driver.store_damage == "the ledger is damaged and was set aside"
 
 
-async def test_entries_that_the_disk_has_changed_are_damage_and_come_back_from_others(world):
-    store = TroubledStore()
+async def test_corrupted_saved_entries_are_reported_and_restored_from_peers(world):
+    store = FaultyStore()
     async with world.running("one", store) as one:
         for number in range(20):
             one.driver.publish("values", f"key {number}", number)
@@ -243,10 +243,10 @@ async def test_a_member_without_any_address_does_not_keep_the_loop_busy(world):
     began = time.thread_time()
     for _ in range(100):
         await asyncio.sleep(0)
-    assert time.thread_time() - began < 1, "seconds of the processor"
+    assert time.thread_time() - began < 1, "seconds of CPU time"
 
 
-async def test_what_is_told_to_end_in_the_turn_of_a_change_ends(world):
+async def test_the_timer_task_can_be_cancelled_in_the_same_iteration_as_a_change(world):
     peer = await world.peer("one")
     timers = asyncio.create_task(peer.driver._run_timers())
     await asyncio.sleep(0.01)
@@ -257,7 +257,7 @@ async def test_what_is_told_to_end_in_the_turn_of_a_change_ends(world):
     assert done
 
 
-async def test_who_watches_sees_each_change_and_a_delete(world):
+async def test_a_watcher_sees_each_change_and_deletion(world):
     peer = await world.peer("one")
     seen = []
 
@@ -277,7 +277,7 @@ async def test_who_watches_sees_each_change_and_a_delete(world):
     assert not peer.driver._queues
 
 
-async def test_writing_what_stands_already_changes_nothing(world):
+async def test_writing_an_unchanged_value_changes_nothing(world):
     peer = await world.peer("one")
     assert peer.driver.publish("values", "k", [1]) is True
     digest = peer.driver.ledger.digest
@@ -289,10 +289,10 @@ async def test_writing_what_stands_already_changes_nothing(world):
 
 
 @pytest.mark.parametrize("turns", range(3))
-async def test_a_node_that_is_stopped_the_moment_a_timer_changes_stops(world, turns):
+async def test_a_node_stops_when_cancelled_just_as_a_timer_changes(world, turns):
     peer = await world.peer("one")
     await asyncio.sleep(0.001)
-    peer.write("values", 1)  # sets the timer; so many turns of the loop later comes the cancellation
+    peer.write("values", 1)  # sets the timer; the cancellation follows `turns` loop iterations later
     for _ in range(turns):
         await asyncio.sleep(0)
     peer.task.cancel()
@@ -300,8 +300,8 @@ async def test_a_node_that_is_stopped_the_moment_a_timer_changes_stops(world, tu
     assert done
 
 
-async def test_a_topic_is_read_without_a_look_at_the_values(world, monkeypatch):
-    """Networks read theirs at each change of the ledger: setting n values would take n * n steps."""
+async def test_reading_a_topic_does_not_scan_the_whole_ledger(world, monkeypatch):
+    """Networks read their topics at each ledger change, so with a scan, setting n values would take n * n steps."""
     one = await world.peer("one")
     one.write("reports", {"role": "master"})
     one.driver.publish("values", "site", "north")

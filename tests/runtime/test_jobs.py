@@ -1,4 +1,4 @@
-"""The runner of jobs: a failure is told, and holds up nothing."""
+"""The job runner reports and retries failures, and the job host validates members' data."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kairos_testing.agents import Network
 from kairos_testing.jobs import FakeJobHost
 
 
-async def test_a_job_that_fails_is_told_and_run_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_job_is_reported_and_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs, "RUN_AGAIN", 0)
     failures, told = [KeyError(1), NetworkError("no way")], []
 
@@ -32,7 +32,7 @@ async def test_a_job_that_fails_is_told_and_run_again(tmp_path: Path, monkeypatc
     assert not runner.errors
 
 
-async def test_a_job_that_fails_on_its_way_out_is_not_run_again(tmp_path: Path) -> None:
+async def test_a_job_that_fails_during_cancellation_is_not_restarted(tmp_path: Path) -> None:
     class Untidy(Job):
         async def run(self, host: JobHost) -> None:
             try:

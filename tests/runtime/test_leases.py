@@ -1,4 +1,4 @@
-"""Who keeps a disputed VPN address, and what happens to the address of an absent machine."""
+"""Which node keeps a disputed VPN address, and what happens to the address of an offline machine."""
 
 import asyncio
 import time
@@ -138,7 +138,7 @@ async def test_a_master_keeps_its_address_against_any_weight_and_any_number_of_w
         assert {each.holder(FIRST) for each in (master, rival, friend)} == {master.id}
 
 
-async def test_two_halves_with_a_witness_each_agree_on_one_holder_and_the_other_moves(site, monkeypatch):
+async def test_two_partitions_with_a_witness_each_agree_on_one_holder_and_the_other_moves(site, monkeypatch):
     monkeypatch.setattr(leases_module, "GRACE", 0.05)
     async with (
         site.member("a") as a,
@@ -262,7 +262,7 @@ async def test_a_killed_bridge_leaves_no_reservation_and_its_address_can_be_take
 
 
 @pytest.mark.parametrize("value", [5, {}, {"holders": "text"}, {"holders": b"short"}])
-async def test_a_malformed_list_is_ignored(site, value):
+async def test_a_malformed_list_of_holders_is_ignored(site, value):
     async with site.member("one") as one:
         one.peer.write(HOLDERS, value)
         assert one.leases.reserved(POOL) == {}

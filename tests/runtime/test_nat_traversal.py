@@ -3,7 +3,7 @@ from kairos_core.model import Address, PeerId
 from kairos_core.runtime.nat_traversal import GOSSIP, NatTraversal
 
 PEER = PeerId(bytes(32))
-DETOUR, MAPPED = Address("127.77.0.1", 7), Address("203.0.113.5", 7373)
+RELAYED, MAPPED = Address("127.77.0.1", 7), Address("203.0.113.5", 7373)
 
 
 class Silent(Discovery):
@@ -21,26 +21,26 @@ class Broken(Silent):
 
 class Knowing(Silent):
     def __init__(self, detour):
-        self._detour = detour
+        self._relayed = detour
 
     def detour(self, service, port, peer):
-        return self._detour
+        return self._relayed
 
     def mapped(self, port):
         return MAPPED
 
 
-def test_the_first_discovery_that_knows_an_address_is_believed_and_a_broken_one_told_once(caplog):
-    detours = NatTraversal({"silent": Silent(), "broken": Broken(), "knowing": Knowing(DETOUR)})
+def test_the_first_discovery_with_an_address_wins_and_a_broken_one_is_logged_once(caplog):
+    traversal = NatTraversal({"silent": Silent(), "broken": Broken(), "knowing": Knowing(RELAYED)})
     for _ in range(3):
-        assert detours.find(GOSSIP, 7373, PEER) == DETOUR
-        assert detours.mapped(7373) == MAPPED
+        assert traversal.find(GOSSIP, 7373, PEER) == RELAYED
+        assert traversal.mapped(7373) == MAPPED
     assert len(caplog.records) == 1
 
 
-def test_an_address_of_another_machine_is_no_detour():
+def test_a_relayed_address_outside_the_relay_range_is_ignored():
     assert NatTraversal({"knowing": Knowing(MAPPED)}).find(GOSSIP, 7373, PEER) is None
 
 
-def test_where_no_discovery_knows_one_there_is_none():
+def test_there_is_no_port_mapping_if_no_discovery_has_one():
     assert NatTraversal({"silent": Silent()}).mapped(7373) is None

@@ -20,8 +20,8 @@ POOL = IPv4Network("10.1.0.0/24")
 LAN = Attachment("eth0", "192.0.2.7")
 
 
-class PlayedNetwork(Network):
-    """A network without devices: it takes a lease if it has a pool, and fails as often as it is told."""
+class FakeNetwork(Network):
+    """A fake network: it leases an address unless given an attachment, and raises the given failures."""
 
     def __init__(self, name: str, log: list[str], *failures: Exception, attachment: Attachment | None = None) -> None:
         self.name, self.log, self.failures, self.attachment = name, log, list(failures), attachment
@@ -47,7 +47,7 @@ def impatient(monkeypatch):
 
 @pytest.fixture
 async def run(world, tmp_path):
-    """Give a function that runs networks on a node, and returns them and what they are to the node."""
+    """Return a function that runs networks on a node, and returns the peer and its attachments."""
     tasks = []
 
     async def start(*networks: tuple[Network, bool]):
@@ -64,8 +64,8 @@ async def run(world, tmp_path):
 
 async def test_networks_are_entered_in_order_and_the_first_gives_the_address(run):
     log: list[str] = []
-    eip = PlayedNetwork("eip", log, attachment=Attachment("eth0", "192.0.2.7", endpoint="192.0.2.99"))
-    peer, attachments = await run((PlayedNetwork("vpn", log), True), (eip, True))
+    eip = FakeNetwork("eip", log, attachment=Attachment("eth0", "192.0.2.7", endpoint="192.0.2.99"))
+    peer, attachments = await run((FakeNetwork("vpn", log), True), (eip, True))
     await peer.until(lambda: attachments.used)
     assert log == ["vpn up", "eip up"]
     assert (attachments.used.interface, attachments.used.endpoint) == ("vpn0", "192.0.2.99")
@@ -73,8 +73,8 @@ async def test_networks_are_entered_in_order_and_the_first_gives_the_address(run
     assert attachments.address.startswith("10.1.0.")
 
 
-async def test_a_network_that_kubernetes_does_not_use_gives_people_an_address_and_kubernetes_the_lan(run):
-    peer, attachments = await run((PlayedNetwork("vpn", []), False))
+async def test_kubernetes_uses_the_lan_when_the_vpn_is_only_for_the_displayed_address(run):
+    peer, attachments = await run((FakeNetwork("vpn", []), False))
     await peer.until(lambda: attachments.used)
     assert attachments.used == LAN
     assert attachments.address.startswith("10.1.0.")
@@ -87,9 +87,9 @@ async def test_without_any_network_the_lan_is_used(run):
 
 
 @pytest.mark.parametrize("failure", [NetworkError("no tunnel here"), RuntimeError("a mistake of the plugin")])
-async def test_a_network_that_fails_is_told_and_tried_again_and_those_before_it_are_taken_down(run, failure):
+async def test_a_failed_network_is_reported_and_retried_after_earlier_networks_are_taken_down(run, failure):
     log: list[str] = []
-    networks = PlayedNetwork("vpn", log, attachment=Attachment("vpn0", "10.1.0.1")), PlayedNetwork("eip", log, failure)
+    networks = FakeNetwork("vpn", log, attachment=Attachment("vpn0", "10.1.0.1")), FakeNetwork("eip", log, failure)
     told: list[str | None] = []
     peer, attachments = await run(*((network, True) for network in networks))
     attachments.changed = lambda: (told.append(attachments.error), peer.driver.wake())
@@ -100,9 +100,9 @@ async def test_a_network_that_fails_is_told_and_tried_again_and_those_before_it_
     assert attachments.error is None
 
 
-async def test_a_lost_address_is_left_and_another_taken(run, world):
+async def test_a_node_that_loses_its_address_reattaches_with_another(run, world):
     log: list[str] = []
-    peer, attachments = await run((PlayedNetwork("vpn", log), True))
+    peer, attachments = await run((FakeNetwork("vpn", log), True))
     await peer.until(lambda: attachments.used)
     before = attachments.address
     other = await world.peer("other")
@@ -112,7 +112,7 @@ async def test_a_lost_address_is_left_and_another_taken(run, world):
     assert log == ["vpn up", "vpn down", "vpn up"]
 
 
-async def test_without_a_lan_address_it_waits_and_says_what_is_missing(run, monkeypatch):
+async def test_a_node_without_a_lan_address_waits_and_reports_it(run, monkeypatch):
     monkeypatch.setattr(node_address_module, "lan_attachment", lambda towards: Attachment())
     peer, attachments = await run()
     await peer.until(lambda: attachments.error)

@@ -1,4 +1,4 @@
-"""Taking nodes out of the cluster, beside everything else."""
+"""The background task that drains and removes nodes."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from kairos_testing.k3s.in_process import api_server
 FIRST, SECOND = (NodeRemoval("kairos-1", PeerId(bytes([n]) * 32), f"node-{n}") for n in (1, 2))
 
 
-class Bouncer(FakeEngine):
-    """Takes nodes out, unless it has a failure for them."""
+class RemovingEngine(FakeEngine):
+    """Removes nodes, or raises the failures configured for them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -39,61 +39,65 @@ class Bouncer(FakeEngine):
 
 
 @pytest.fixture
-def engine(monkeypatch: pytest.MonkeyPatch) -> Bouncer:
+def engine(monkeypatch: pytest.MonkeyPatch) -> RemovingEngine:
     monkeypatch.setattr(node_removal, "EXPEL_AGAIN", 0.002)
-    return Bouncer()
+    return RemovingEngine()
 
 
 @pytest.fixture
-async def told() -> asyncio.Queue[tuple[NodeRemoval, RemovalStatus]]:
+async def reported() -> asyncio.Queue[tuple[NodeRemoval, RemovalStatus]]:
     return asyncio.Queue()
 
 
 @pytest.fixture
-async def expeller(
-    engine: Bouncer, told: asyncio.Queue[tuple[NodeRemoval, RemovalStatus]]
+async def remover(
+    engine: RemovingEngine, reported: asyncio.Queue[tuple[NodeRemoval, RemovalStatus]]
 ) -> AsyncIterator[NodeRemovalDriver]:
-    made = NodeRemovalDriver(engine, lambda *farewell: told.put_nowait(farewell))
+    made = NodeRemovalDriver(engine, lambda *status: reported.put_nowait(status))
     task = asyncio.create_task(made.run())
     yield made
     task.cancel()
 
 
-async def test_who_is_named_is_taken_out_once_and_told_of(expeller: NodeRemovalDriver, engine: Bouncer, told) -> None:
-    expeller.want((FIRST, SECOND))
-    expeller.want((FIRST, SECOND))
+async def test_each_wanted_node_is_removed_once_and_reported(
+    remover: NodeRemovalDriver, engine: RemovingEngine, reported
+) -> None:
+    remover.want((FIRST, SECOND))
+    remover.want((FIRST, SECOND))
     done = RemovalStatus(is_done=True)
-    assert [await told.get(), await told.get()] == [(FIRST, done), (SECOND, done)]
-    expeller.want(())
+    assert [await reported.get(), await reported.get()] == [(FIRST, done), (SECOND, done)]
+    remover.want(())
     await asyncio.sleep(0.01)
     assert engine.asked == ["node-1", "node-2"]
 
 
 @pytest.mark.parametrize("failure", [EngineError("a budget blocks the drain" + "!" * 999), RuntimeError("oops")])
-async def test_a_failure_is_told_and_tried_again_and_holds_up_nobody(
-    failure: Exception, expeller: NodeRemovalDriver, engine: Bouncer, told
+async def test_a_failed_removal_is_reported_and_retried_without_blocking_others(
+    failure: Exception, remover: NodeRemovalDriver, engine: RemovingEngine, reported
 ) -> None:
     engine.failures["node-1"] = [failure]
-    expeller.want((FIRST, SECOND))
-    who, farewell = await told.get()
-    assert (who, farewell.is_done) == (FIRST, False)
-    assert str(failure)[:20] in farewell.message
-    assert len(farewell.message) <= MAX_SENTENCE
-    assert await told.get() == (SECOND, RemovalStatus(is_done=True))
-    assert await told.get() == (FIRST, RemovalStatus(is_done=True))
+    remover.want((FIRST, SECOND))
+    who, status = await reported.get()
+    assert (who, status.is_done) == (FIRST, False)
+    assert str(failure)[:20] in status.message
+    assert len(status.message) <= MAX_SENTENCE
+    assert await reported.get() == (SECOND, RemovalStatus(is_done=True))
+    assert await reported.get() == (FIRST, RemovalStatus(is_done=True))
 
 
-async def test_a_revoked_node_is_expelled_again_and_again(
-    expeller: NodeRemovalDriver, told: asyncio.Queue[tuple[NodeRemoval, RemovalStatus]], monkeypatch: pytest.MonkeyPatch
+async def test_a_revoked_node_is_removed_repeatedly(
+    remover: NodeRemovalDriver,
+    reported: asyncio.Queue[tuple[NodeRemoval, RemovalStatus]],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(node_removal, "LOOK_FOR_REVOKED", 0.002)
     revoked = replace(FIRST, is_revoked=True)
-    expeller.want((revoked,))
-    assert [await told.get() for _ in range(3)] == [(revoked, RemovalStatus(is_done=True))] * 3
+    remover.want((revoked,))
+    assert [await reported.get() for _ in range(3)] == [(revoked, RemovalStatus(is_done=True))] * 3
 
 
 async def test_a_revocation_does_not_wait_for_a_blocked_drain(
-    expeller: NodeRemovalDriver, engine: Bouncer, told, monkeypatch: pytest.MonkeyPatch
+    remover: NodeRemovalDriver, engine: RemovingEngine, reported, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_draining, is_unblocked = asyncio.Event(), asyncio.Event()
 
@@ -103,12 +107,12 @@ async def test_a_revocation_does_not_wait_for_a_blocked_drain(
             await is_unblocked.wait()
 
     monkeypatch.setattr(engine, "expel", expel)
-    expeller.want((FIRST,))
+    remover.want((FIRST,))
     await is_draining.wait()
-    expeller.want((FIRST, revoked := replace(SECOND, is_revoked=True)))
-    assert await told.get() == (revoked, RemovalStatus(is_done=True))
+    remover.want((FIRST, revoked := replace(SECOND, is_revoked=True)))
+    assert await reported.get() == (revoked, RemovalStatus(is_done=True))
     is_unblocked.set()
-    assert await told.get() == (FIRST, RemovalStatus(is_done=True))
+    assert await reported.get() == (FIRST, RemovalStatus(is_done=True))
 
 
 @pytest.fixture
@@ -119,17 +123,17 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
         yield kubeconfig
 
 
-async def test_that_a_revoked_node_had_no_secrets_is_told_before_its_drain_and_once(
-    cluster: str, expeller: NodeRemovalDriver, told
+async def test_the_secrets_of_a_revoked_node_are_reported_once_before_its_drain_even_if_empty(
+    cluster: str, remover: NodeRemovalDriver, reported
 ) -> None:
-    expeller.kubeconfig = SecretStr(cluster)
-    expeller.want((replace(FIRST, is_revoked=True),))
+    remover.kubeconfig = SecretStr(cluster)
+    remover.want((replace(FIRST, is_revoked=True),))
     listed, done = RemovalStatus(is_done=False, secrets=()), RemovalStatus(is_done=True, secrets=())
-    assert [(await told.get())[1] for _ in range(3)] == [listed, done, done]
+    assert [(await reported.get())[1] for _ in range(3)] == [listed, done, done]
 
 
 async def test_pods_are_deleted_before_a_revoked_node_and_again_after_it(
-    cluster: str, expeller: NodeRemovalDriver, engine: Bouncer, told, monkeypatch: pytest.MonkeyPatch
+    cluster: str, remover: NodeRemovalDriver, engine: RemovingEngine, reported, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     objects, at_removal = ClusterObjects(cluster, "test"), []
 
@@ -144,19 +148,19 @@ async def test_pods_are_deleted_before_a_revoked_node_and_again_after_it(
     monkeypatch.setattr(engine, "expel", expel)
     monkeypatch.setattr(node_removal, "LOOK_FOR_REVOKED", 3600)
     await bind("early")
-    expeller.kubeconfig = SecretStr(cluster)
-    expeller.want((replace(FIRST, is_revoked=True),))
-    assert (await told.get())[1] == RemovalStatus(is_done=False, secrets=("default/early",))
-    assert (await told.get())[1] == RemovalStatus(is_done=True, secrets=("default/early", "default/late"))
+    remover.kubeconfig = SecretStr(cluster)
+    remover.want((replace(FIRST, is_revoked=True),))
+    assert (await reported.get())[1] == RemovalStatus(is_done=False, secrets=("default/early",))
+    assert (await reported.get())[1] == RemovalStatus(is_done=True, secrets=("default/early", "default/late"))
     assert at_removal == [[]]
     assert await objects.list("Pod") == []
 
 
-async def test_a_revoked_node_whose_pods_cannot_be_listed_is_expelled_but_not_reported_as_removed(
-    expeller: NodeRemovalDriver, engine: Bouncer, told
+async def test_a_revoked_node_whose_pods_cannot_be_listed_is_removed_but_not_reported_as_done(
+    remover: NodeRemovalDriver, engine: RemovingEngine, reported
 ) -> None:
-    expeller.kubeconfig = SecretStr("damaged")
-    expeller.want((replace(FIRST, is_revoked=True),))
-    _, farewell = await told.get()
-    assert (farewell.is_done, farewell.secrets, engine.asked[0]) == (False, None, "node-1")
-    assert "cannot list the pods of node-1" in farewell.message
+    remover.kubeconfig = SecretStr("damaged")
+    remover.want((replace(FIRST, is_revoked=True),))
+    _, status = await reported.get()
+    assert (status.is_done, status.secrets, engine.asked[0]) == (False, None, "node-1")
+    assert "cannot list the pods of node-1" in status.message

@@ -27,7 +27,7 @@ def host_of(peer, tmp_path) -> NodeNetworkHost:
     return NodeNetworkHost(peer.driver, KEYRING, tmp_path)
 
 
-async def test_two_nodes_at_once_get_different_addresses(world, tmp_path):
+async def test_two_nodes_that_lease_concurrently_get_different_addresses(world, tmp_path):
     peers = [await world.peer("one"), await world.peer("two")]
     await world.meet(*peers)
     hosts = [host_of(peer, tmp_path) for peer in peers]
@@ -67,7 +67,7 @@ async def test_a_node_whose_lease_has_expired_gets_its_address_again_unless_anot
     assert await host_of(one, tmp_path).lease(pool) != address
 
 
-async def test_a_node_in_a_full_pool_is_told_so(world, tmp_path):
+async def test_leasing_from_a_full_pool_raises_an_error(world, tmp_path):
     peers = [await world.peer(name) for name in ("one", "two", "three")]
     await world.meet(*peers)
     for peer in peers[:2]:
@@ -88,11 +88,11 @@ async def test_a_static_address_that_another_holds_is_refused(world, tmp_path):
 
 async def test_an_address_outside_the_pool_is_refused_and_not_waited_for(world, tmp_path):
     peer = await world.peer("one")
-    with pytest.raises(NetworkError, match=r"10.9.9.9 is not one of 10.1.0.0/30"):
+    with pytest.raises(NetworkError, match=r"10.9.9.9 is not in 10.1.0.0/30"):
         await host_of(peer, tmp_path).lease(POOL, IPv4Address("10.9.9.9"))
 
 
-async def test_the_guard_returns_when_another_node_holds_our_address(world, tmp_path):
+async def test_guard_returns_when_another_node_wins_our_address(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     host = host_of(one, tmp_path)
     address = await host.lease(POOL)
@@ -106,7 +106,7 @@ async def test_the_guard_returns_when_another_node_holds_our_address(world, tmp_
     assert await host_of(one, tmp_path).lease(POOL) != address
 
 
-async def test_a_network_is_needed_while_kubernetes_goes_on_and_the_address_is_ours(world, tmp_path):
+async def test_a_network_is_needed_while_kubernetes_runs_and_the_address_is_ours(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     runs = [False]
     host = NodeNetworkHost(one.driver, KEYRING, tmp_path, NodeCallbacks(goes_on=lambda: runs[0]))
@@ -120,7 +120,7 @@ async def test_a_network_is_needed_while_kubernetes_goes_on_and_the_address_is_o
     assert not host.is_needed
 
 
-async def test_the_guard_stays_while_nothing_is_lost(world, tmp_path):
+async def test_guard_keeps_running_while_no_lease_is_lost(world, tmp_path):
     peer = await world.peer("one")
     host = host_of(peer, tmp_path)
     await host.lease(POOL)
@@ -132,7 +132,7 @@ async def test_the_guard_stays_while_nothing_is_lost(world, tmp_path):
     guard.cancel()
 
 
-async def test_claims_that_are_none_are_left_out(world, tmp_path):
+async def test_malformed_lease_claims_are_ignored(world, tmp_path):
     peer = await world.peer("one")
     for key, value in (("nowhere", {"renewals": 1}), ("10.1.0.1", 5), ("10.1.0.2", {"renewals": "many"})):
         peer.driver.publish(LEASES, f"{key}/{peer.id}", value)
@@ -140,7 +140,7 @@ async def test_claims_that_are_none_are_left_out(world, tmp_path):
     assert await host_of(peer, tmp_path).lease(POOL) in POOL
 
 
-async def test_a_network_publishes_under_its_own_name_and_reads_what_others_did(world, tmp_path):
+async def test_a_network_publishes_its_own_topic_entry_and_reads_those_of_peers(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
     host_of(one, tmp_path).publish("topic", {"port": 1})
@@ -152,7 +152,7 @@ async def test_a_network_publishes_under_its_own_name_and_reads_what_others_did(
         host_of(one, tmp_path).publish("topic", {"large": "x" * 20_000})
 
 
-async def test_secrets_depend_on_the_purpose_and_links_leave_out_ourselves(world, tmp_path):
+async def test_secrets_depend_on_the_purpose_and_links_exclude_this_node(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
     host = host_of(one, tmp_path)
@@ -165,12 +165,12 @@ async def test_secrets_depend_on_the_purpose_and_links_leave_out_ourselves(world
 
 async def test_a_node_that_is_alone_for_long_announces_the_clock_free_name_too(world, monkeypatch):
     one, two = await world.peer("one"), await world.peer("two")
-    beacon = NodeDiscoveryHost(KEYRING, one.driver, 1, lambda _: None)
-    assert beacon.names().announce == KEYRING.rendezvous(time.time()).announce
+    discovery_host = NodeDiscoveryHost(KEYRING, one.driver, 1, lambda _: None)
+    assert discovery_host.names().announce == KEYRING.rendezvous(time.time()).announce
     monkeypatch.setattr(hosts_module, "ALONE", -1.0)
-    assert len(beacon.names().announce) == 2
+    assert len(discovery_host.names().announce) == 2
     await world.meet(one, two)
-    assert len(beacon.names().announce) == 1
+    assert len(discovery_host.names().announce) == 1
 
 
 async def test_an_address_for_a_guest_is_held_beside_the_nodes_own_until_it_is_released(world, tmp_path):
@@ -204,7 +204,7 @@ async def test_a_guests_address_lost_to_another_does_not_end_the_attachment(worl
     guard.cancel()
 
 
-async def test_a_network_hears_of_pods_what_the_engine_says(world, tmp_path):
+async def test_a_network_host_returns_the_pod_networks_of_the_engine(world, tmp_path):
     peer = await world.peer("one")
     assert host_of(peer, tmp_path).pods == PodNetworks(), "without an engine there are none"
     known = [None]
@@ -214,19 +214,19 @@ async def test_a_network_hears_of_pods_what_the_engine_says(world, tmp_path):
     assert host.pods == known[0]
 
 
-async def test_datagrams_of_krpc_go_to_the_discovery_that_has_the_lane_and_all_others_to_the_gossip(world, tmp_path):
+async def test_krpc_datagrams_go_to_the_discovery_that_shares_the_socket_and_others_to_gossip(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     host = one.transport.host
-    beacon = NodeDiscoveryHost(
+    discovery_host = NodeDiscoveryHost(
         KEYRING, one.driver, 1, lambda _: None, SharedResources(host, one.transport.send, print, tmp_path)
     )
     heard: list[tuple[bytes, Address]] = []
-    with beacon.lane(lambda data, source: heard.append((data, source))) as send:
+    with discovery_host.lane(lambda data, source: heard.append((data, source))) as send:
         two.transport.send(b"d1:y1:qe", one.address)
         two.transport.send(b"\x01 a datagram of the gossip, cut off", one.address)
         await world.until(lambda: heard and one.drops)
         assert (heard, one.drops) == ([(b"d1:y1:qe", two.address)], {"unknown_key": 1})
-        with pytest.raises(NetworkError, match="another discovery"), beacon.lane(print):
+        with pytest.raises(NetworkError, match="another discovery"), discovery_host.lane(print):
             pass
         send(b"d1:y1:re", two.address)
         await world.until(lambda: two.drops == {"truncated": 1})
@@ -235,16 +235,16 @@ async def test_datagrams_of_krpc_go_to_the_discovery_that_has_the_lane_and_all_o
     assert len(heard) == 1
 
 
-async def test_what_a_discovery_refuses_is_counted_and_its_mistakes_fill_no_log(world, tmp_path, caplog):
+async def test_datagrams_that_a_discovery_rejects_are_counted_and_its_bugs_are_logged_once(world, tmp_path, caplog):
     one, two = await world.peer("one"), await world.peer("two")
-    beacon = NodeDiscoveryHost(
+    discovery_host = NodeDiscoveryHost(
         KEYRING, one.driver, 1, print, SharedResources(one.transport.host, one.transport.send, print, tmp_path)
     )
 
     def receive(data: bytes, _source: Address) -> None:
         raise ProtocolError("dht_malformed") if data == b"d" else KeyError(data)
 
-    with beacon.lane(receive):
+    with discovery_host.lane(receive):
         for datagram in (b"d", b"d1", b"d2"):
             two.transport.send(datagram, one.address)
         await world.until(lambda: sum(one.drops.values()) == 3)
@@ -252,33 +252,33 @@ async def test_what_a_discovery_refuses_is_counted_and_its_mistakes_fill_no_log(
     assert len([record for record in caplog.records if record.exc_info]) == 1
 
 
-async def test_a_beacon_says_whether_anybody_is_there_and_derives_secrets(world, tmp_path):
+async def test_a_discovery_host_reports_whether_the_node_is_alone_and_derives_secrets(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
-    beacon = NodeDiscoveryHost(
+    discovery_host = NodeDiscoveryHost(
         KEYRING, one.driver, 1, print, SharedResources(one.transport.host, one.transport.send, print, tmp_path)
     )
-    assert (beacon.is_alone, beacon.state_directory) == (True, tmp_path)
-    assert beacon.secret("page a") != beacon.secret("page b")
-    assert beacon.secret("page a") != host_of(one, tmp_path).secret("page a")
+    assert (discovery_host.is_alone, discovery_host.state_directory) == (True, tmp_path)
+    assert discovery_host.secret("page a") != discovery_host.secret("page b")
+    assert discovery_host.secret("page a") != host_of(one, tmp_path).secret("page a")
     await world.meet(one, two)
-    assert not beacon.is_alone
+    assert not discovery_host.is_alone
 
 
-async def test_a_beacon_that_lends_nothing_says_so_and_finds_as_ever(world):
+async def test_a_discovery_host_without_shared_resources_accepts_addresses_but_shares_no_socket(world):
     one, found = await world.peer("one"), []
-    beacon = NodeDiscoveryHost(KEYRING, one.driver, 1, found.append)
-    beacon.knock(one.address)
-    assert (found, beacon.state_directory) == ([one.address], None)
-    with pytest.raises(NetworkError, match="no socket is lent"):
-        beacon.lane(print)
+    discovery_host = NodeDiscoveryHost(KEYRING, one.driver, 1, found.append)
+    discovery_host.knock(one.address)
+    assert (found, discovery_host.state_directory) == ([one.address], None)
+    with pytest.raises(NetworkError, match="no shared socket is available"):
+        discovery_host.lane(print)
 
 
-async def test_networks_and_discoveries_learn_which_address_a_router_forwards_from(world, tmp_path):
+async def test_network_and_discovery_hosts_return_the_routers_port_mapping(world, tmp_path):
     peer = await world.peer("one")
-    host, beacon = host_of(peer, tmp_path), NodeDiscoveryHost(KEYRING, peer.driver, 7373, lambda _: None)
-    assert host.mapped(51820) is beacon.mapped is None
+    host, discovery_host = host_of(peer, tmp_path), NodeDiscoveryHost(KEYRING, peer.driver, 7373, lambda _: None)
+    assert host.mapped(51820) is discovery_host.mapped is None
     around = NodeCallbacks(mapped=lambda port: Address("203.0.113.5", port + 1))
     host = NodeNetworkHost(peer.driver, KEYRING, tmp_path, around)
-    beacon = NodeDiscoveryHost(KEYRING, peer.driver, 7373, lambda _: None, around=around)
+    discovery_host = NodeDiscoveryHost(KEYRING, peer.driver, 7373, lambda _: None, around=around)
     assert host.mapped(51820) == Address("203.0.113.5", 51821)
-    assert beacon.mapped == Address("203.0.113.5", 7374)
+    assert discovery_host.mapped == Address("203.0.113.5", 7374)

@@ -25,17 +25,17 @@ ALONE = Rules("kairos", incarnation="inc", quorum=1, nodes_to_start=1, expected=
 
 
 class Disk:
-    """Where the durable state goes; `trouble` is raised instead of saving."""
+    """A fake disk for the durable state; `error` is raised instead of saving."""
 
     def __init__(self) -> None:
         self.saved: list[DurableState] = []
-        self.trouble: StoreError | None = None
+        self.error: StoreError | None = None
         self.tries = 0
 
     def save(self, durable: DurableState) -> None:
         self.tries += 1
-        if self.trouble:
-            raise self.trouble
+        if self.error:
+            raise self.error
         self.saved.append(durable)
 
 
@@ -47,7 +47,7 @@ def impatient(monkeypatch):
 
 @pytest.fixture
 async def node(world):
-    """One node that may initialise alone, with an engine that needs no programs; not running yet."""
+    """A node that may initialise alone, with a fake engine; not started yet."""
     peer, disk = await world.peer("one"), Disk()
     steering = Reconciler(peer.driver.replica, Spec("edge-1", ALONE), DurableState("inc"), Sources(Random(1)))
     attachments = Attachments(Attachment("eth0", "192.0.2.7"), address="192.0.2.7")
@@ -68,7 +68,7 @@ def buckets(peer) -> set[str]:
     return {entry.bucket for entry in peer.driver.entries()}
 
 
-async def test_a_node_that_may_be_alone_becomes_master_and_tells_all(node):
+async def test_a_single_node_becomes_master_and_publishes_its_state(node):
     peer, reconciler, disk, start = node
     start()
     await peer.until(lambda: reconciler.actions.phase == "ready" and CLUSTERS in buckets(peer))
@@ -82,9 +82,7 @@ async def test_a_node_that_may_be_alone_becomes_master_and_tells_all(node):
     assert disk.saved[-1] == reconciler.actions.local.durable
 
 
-async def test_a_join_token_that_was_rotated_is_shared_with_a_number_and_holds_for_the_next_start(
-    node, world, monkeypatch
-):
+async def test_a_rotated_join_token_is_shared_with_a_number_and_used_in_the_next_plan(node, world, monkeypatch):
     peer, reconciler, _, start = node
     monkeypatch.setattr(engines_module, "LOOK_RUNNING", 0.01)
     engine = reconciler.engine._engine
@@ -100,7 +98,7 @@ async def test_a_join_token_that_was_rotated_is_shared_with_a_number_and_holds_f
 
 
 class WorkersApart(FakeEngine):
-    """An engine whose workers join with a token of their own, or no more."""
+    """An engine with a separate worker token, which can be withdrawn."""
 
     workers: SecretStr | None = SecretStr("for workers")
 
@@ -108,7 +106,7 @@ class WorkersApart(FakeEngine):
         return replace(await super().status(), worker_token=self.workers)
 
 
-async def test_a_join_token_of_workers_is_shared_until_there_is_none(node, world, monkeypatch):
+async def test_the_worker_token_is_shared_until_the_engine_withdraws_it(node, world, monkeypatch):
     peer, reconciler, _, start = node
     monkeypatch.setattr(engines_module, "LOOK_RUNNING", 0.01)
     engine = WorkersApart()
@@ -124,26 +122,26 @@ async def test_a_join_token_of_workers_is_shared_until_there_is_none(node, world
 
 
 @pytest.mark.parametrize("votes", [True, False])
-async def test_only_a_node_that_decides_waits_for_a_decision(node, votes):
+async def test_only_a_voter_waits_for_the_election(node, votes):
     _, reconciler, _, _ = node
     reconciler.steering.spec = replace(reconciler.spec, rules=replace(ALONE, votes=votes))
     assert reconciler.is_waiting == votes
 
 
-async def test_nothing_is_published_and_nothing_started_that_is_not_saved(node, world):
+async def test_nothing_is_published_or_started_before_the_state_is_saved(node, world):
     peer, reconciler, disk, start = node
-    disk.trouble = StoreError("cannot save election.json: No space left on device. Free some space")
+    disk.error = StoreError("cannot save election.json: No space left on device. Free some space")
     start()
     await world.until(lambda: disk.tries >= 3)
     assert not buckets(peer) & {PREPARES, REGISTERS, PROPOSALS, CLUSTERS, REPORTS}
     assert reconciler.engine._engine.plans == []
     assert "Free some space" in reconciler.save_error
-    disk.trouble = None
+    disk.error = None
     await peer.until(lambda: reconciler.actions.phase == "ready")
     assert reconciler.save_error is None
 
 
-async def test_each_step_is_saved_before_what_follows_from_it_is_published(node):
+async def test_each_vote_is_saved_before_it_is_published(node):
     peer, reconciler, disk, start = node
     publish, order = peer.driver.replica.publish, []
 
@@ -160,11 +158,11 @@ async def test_each_step_is_saved_before_what_follows_from_it_is_published(node)
         assert value in saved
 
 
-async def test_a_disk_that_fills_later_stops_no_cluster_that_runs(node):
+async def test_a_full_disk_does_not_stop_a_running_cluster(node):
     peer, reconciler, disk, start = node
     start()
     await peer.until(lambda: reconciler.actions.phase == "ready")
-    disk.trouble = StoreError("full")
+    disk.error = StoreError("full")
     peer.driver.publish("values", "k", 1)
     with suppress(TimeoutError):
         async with asyncio.timeout(0.05):
@@ -173,7 +171,7 @@ async def test_a_disk_that_fills_later_stops_no_cluster_that_runs(node):
     assert reconciler.save_error is None, "nothing new was to be saved"
 
 
-async def test_an_endless_message_of_an_engine_is_cut_and_ends_nobody(node):
+async def test_a_very_long_error_message_is_truncated_in_the_report(node):
     peer, reconciler, _, start = node
     reconciler.attachments.error = "x" * 100_000
     start()
@@ -181,7 +179,7 @@ async def test_an_endless_message_of_an_engine_is_cut_and_ends_nobody(node):
     assert 200 < len(peer.reads(REPORTS, str(peer.id))["message"]) < 300
 
 
-async def test_others_are_told_whole_sentences_and_this_machine_all_of_them(node):
+async def test_a_published_message_is_cut_at_a_sentence_and_the_local_one_is_complete(node):
     peer, reconciler, _, start = node
     said = "k3s is not installed on this machine. Put it into /usr/local/bin; or set " + "one of many keys, " * 30
     reconciler.attachments.error = said
@@ -191,7 +189,7 @@ async def test_others_are_told_whole_sentences_and_this_machine_all_of_them(node
     assert reconciler.report.message == said
 
 
-async def test_a_secret_too_large_for_the_ledger_is_complained_of_once(node, caplog):
+async def test_a_secret_too_large_for_the_ledger_is_logged_once(node, caplog):
     peer, reconciler, _, start = node
     status = reconciler.engine._engine.status
 

@@ -1,4 +1,4 @@
-"""One machine asks another to leave: who may ask, and who obeys."""
+"""One machine asks another to leave: which machines may ask, and which requests are refused."""
 
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -13,7 +13,7 @@ from kairos_core.model import PeerId
 from kairos_core.runtime import remote_leave
 from kairos_core.runtime.remote_leave import LEAVE_REQUEST, check_leave_request, obey_leave_requests
 
-MASTER, WORKER, OTHER, BRIDGE, SILENT, STRANGER = (PeerId(bytes([number]) * 32) for number in range(6))
+MASTER, WORKER, OTHER, BRIDGE, SILENT, UNKNOWN = (PeerId(bytes([number]) * 32) for number in range(6))
 DECISION = Decision("c1", MASTER, "")
 
 
@@ -29,16 +29,16 @@ def view_of(me: PeerId) -> View:
         (OTHER, WORKER, "only a master or a bridge"),
         (BRIDGE, MASTER, "no other master is ready"),
         (BRIDGE, SILENT, "does not answer"),
-        (MASTER, BRIDGE, "is no machine"),
+        (MASTER, BRIDGE, "is not a machine"),
     ],
 )
-def test_a_request_that_cannot_end_well_is_refused(me: PeerId, peer: PeerId, reason: str) -> None:
+def test_an_invalid_leave_request_is_refused_with_the_reason(me: PeerId, peer: PeerId, reason: str) -> None:
     with pytest.raises(ControlError, match=reason):
         check_leave_request(view_of(me), DECISION, peer)
 
 
 @pytest.mark.parametrize("value", [LEAVE_REQUEST, {"role": "none"}])
-@pytest.mark.parametrize("asker", [MASTER, BRIDGE, OTHER, STRANGER])
+@pytest.mark.parametrize("asker", [MASTER, BRIDGE, OTHER, UNKNOWN])
 async def test_a_machine_leaves_only_on_the_request_of_a_master_or_a_bridge(monkeypatch, asker, value) -> None:
     async def changes():
         yield

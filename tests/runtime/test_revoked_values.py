@@ -16,7 +16,7 @@ async def pair(world):
     return member, stolen
 
 
-@pytest.mark.parametrize(("reason", "is_seen"), [(REVOKE, False), ("outsider", True)])
+@pytest.mark.parametrize(("reason", "is_seen"), [(REVOKE, False), ("non-member", True)])
 async def test_only_a_revocation_hides_the_values_of_a_machine(pair, reason, is_seen):
     member, stolen = pair
     member.driver.screen.hide(reason, [stolen.id])

@@ -195,7 +195,7 @@ async def test_where_clocks_agree_nobody_is_asked(world):
     await world.until(lambda: not one.sessions._dialler._dialling)
 
     def asked() -> list[Address]:
-        one.driver.replica._ask_the_time()
+        one.driver.replica._query_clocks()
         return [dial.address for dial in one.driver.replica.ready().dials]
 
     assert asked() == []

@@ -18,38 +18,38 @@ def raws(holder):
     return [order.raw for order in holder.book]
 
 
-async def governed(world, state, obey=lambda: None):
-    """Return the trust of a node, and a function that gives it orders as another door does."""
+async def driver_for(world, state, obey=lambda: None):
+    """Return a node's `SignedOrdersDriver`, and a function that delivers orders as the enrollment protocol does."""
     driver, file = (await world.peer("one")).driver, opened(state)
-    governance = SignedOrders(driver.replica, file.book, obey)
-    trust = SignedOrdersDriver(governance, file, driver, guards_routes=False)
-    return trust, lambda orders: (governance.take(orders), trust.flush())
+    signed_orders = SignedOrders(driver.replica, file.book, obey)
+    trust = SignedOrdersDriver(signed_orders, file, driver, guards_routes=False)
+    return trust, lambda orders: (signed_orders.take(orders), trust.flush())
 
 
-async def test_orders_are_on_disk_before_they_are_obeyed_once(world, tmp_path):
+async def test_orders_are_saved_before_they_are_applied_and_are_applied_once(world, tmp_path):
     saved = []
-    _, take = await governed(world, tmp_path, lambda: saved.append(raws(opened(tmp_path))))
+    _, take = await driver_for(world, tmp_path, lambda: saved.append(raws(opened(tmp_path))))
     for _ in range(2):
         take([*RAWS, b"false"])
         assert saved == [RAWS]
 
 
-def test_a_damaged_line_costs_no_other_order(tmp_path):
+def test_a_damaged_line_in_the_order_file_affects_no_other_order(tmp_path):
     opened(tmp_path).save(RAWS)
     [file] = tmp_path.iterdir()
     file.write_bytes(b"\xff" + file.read_bytes())
     assert raws(opened(tmp_path)) == RAWS[1:]
 
 
-def test_a_file_that_cannot_be_read_is_not_taken_for_an_empty_one(tmp_path):
+def test_an_unreadable_order_file_is_an_error(tmp_path):
     (tmp_path / "orders-00000000").mkdir()
     with pytest.raises(StoreError, match="cannot read"):
         opened(tmp_path)
 
 
-async def test_orders_hold_while_the_disk_fails_and_are_saved_later(world, tmp_path):
+async def test_orders_apply_while_the_disk_fails_and_are_saved_later(world, tmp_path):
     obeyed = []
-    trust, take = await governed(world, tmp_path / "state", lambda: obeyed.append(raws(trust)))
+    trust, take = await driver_for(world, tmp_path / "state", lambda: obeyed.append(raws(trust)))
     take(RAWS)
     assert obeyed == [RAWS]
     assert "cannot be saved" in trust.save_error

@@ -79,7 +79,7 @@ def test_who_alone_heard_a_refutation_notices_the_death_that_followed_with_the_o
 ) -> None:
     swarm = settled(nodes, nodes)
     lost, witness = swarm.nodes[1], swarm.nodes[2]
-    lost.gossip._prober.incarnation += 1
+    lost.gossip._detector.incarnation += 1
     witness.gossip.membership.members[lost.peer].incarnation += 1
     lost.is_up = False
     assert swarm.run(within, swarm.know_each_other)
@@ -100,11 +100,11 @@ def test_who_heard_nothing_of_the_deaths_learns_of_them_by_the_census(nodes: int
         node.is_up = False
     assert swarm.run(60.0, swarm.know_each_other)
     swarm.run(60.0)  # nobody carries the news any more
-    prober, table = deaf.gossip._prober, deaf.gossip.membership
+    prober, table = deaf.gossip._detector, deaf.gossip.membership
     for node in lost:
         table.become(table.members[node.peer], Life.ALIVE)
-    spared, next_living = {node.peer for node in lost}, prober._next_living  # its own rounds must not find them
-    prober._next_living = lambda *times: member if (member := next_living(*times)).peer not in spared else None
+    spared, next_living = {node.peer for node in lost}, prober._next_target  # its own rounds must not find them
+    prober._next_target = lambda *times: member if (member := next_living(*times)).peer not in spared else None
     assert swarm.run(within, swarm.know_each_other)
 
 

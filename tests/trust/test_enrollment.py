@@ -1,4 +1,4 @@
-"""The door gives a bundle to anybody with the first token, within bounds, and nothing else."""
+"""The enrollment protocol serves only the bundle of orders, within limits, to any holder of the original token."""
 
 from collections import Counter
 from random import Random
@@ -25,32 +25,32 @@ class Side:
         self.address, self.keyring = Address(f"192.0.2.{number}", 7373), Keyring(new_token(Random(network).choice))
         self.drops: Counter[str] = Counter()
         self.fetched: list[bytes] = []
-        self.door = EnrollmentProtocol(self.keyring, Random(number), self.drops, self.fetched.append)
+        self.protocol = EnrollmentProtocol(self.keyring, Random(number), self.drops, self.fetched.append)
         if bundle:
             self.keyring.switch(bundle[:32])
-            self.door.offer(bundle)
+            self.protocol.offer(bundle)
 
     def answer(self, data: bytes, source: "Side") -> bytes:
-        self.door.receive(data, source.address, 0.0, 0.0)
-        return b"".join(datagram for datagram, _ in self.door.datagrams_to_send())
+        self.protocol.receive(data, source.address, 0.0, 0.0)
+        return b"".join(datagram for datagram, _ in self.protocol.datagrams_to_send())
 
 
-def talk(asker: Side, member: Side, data: bytes = UNREADABLE, lost_after: int = 1000) -> int:
-    """Pass datagrams to and fro until one has no answer or is lost; return their number."""
+def talk(client: Side, member: Side, data: bytes = UNREADABLE, lost_after: int = 1000) -> int:
+    """Exchange datagrams until one has no answer or is lost; return their number."""
     sent = 0
     while data and sent < lost_after:
         assert len(data) <= MAX_DATAGRAM
-        data, asker, member, sent = member.answer(data, asker), member, asker, sent + 1
+        data, client, member, sent = member.answer(data, client), member, client, sent + 1
     return sent
 
 
-def test_a_bundle_is_fetched_once_and_goes_on_where_a_datagram_was_lost() -> None:
-    asker, member = Side(1), Side(2, BUNDLE)
-    assert [talk(asker, member, lost_after=22) for _ in range(3)] == [22, 20, 2]
-    assert asker.fetched == [BUNDLE]
+def test_a_bundle_is_fetched_once_and_resumes_after_a_lost_datagram() -> None:
+    client, member = Side(1), Side(2, BUNDLE)
+    assert [talk(client, member, lost_after=22) for _ in range(3)] == [22, 20, 2]
+    assert client.fetched == [BUNDLE]
 
 
-def test_the_shortest_probe_is_long_enough_for_an_answer() -> None:
+def test_the_shortest_gossip_probe_is_long_enough_to_trigger_a_notice() -> None:
     tag = tag_of(PEER, bytes(16))
     assert len(encode_datagram(tag, Ping(0, 0, Membership(tag).census(0)))) + SEAL_OVERHEAD > NOTICE_SIZE
 
@@ -60,10 +60,10 @@ def test_a_network_that_never_rotated_is_silent_and_two_networks_do_not_answer_e
     assert talk(Side(1, BUNDLE[1:], network=1), Side(2, BUNDLE)) == 2
 
 
-def test_a_question_from_another_address_than_its_cookie_gets_no_part() -> None:
-    asker, member = Side(1), Side(2, BUNDLE)
-    question = asker.answer(member.answer(UNREADABLE, asker), member)
-    assert len(member.answer(question, Side(3))) == len(question) < len(member.answer(question, asker))
+def test_a_request_with_the_cookie_of_another_address_gets_no_part_of_the_bundle() -> None:
+    client, member = Side(1), Side(2, BUNDLE)
+    question = client.answer(member.answer(UNREADABLE, client), member)
+    assert len(member.answer(question, Side(3))) == len(question) < len(member.answer(question, client))
 
 
 def test_answers_to_one_address_are_limited_and_others_are_still_served() -> None:
@@ -73,40 +73,40 @@ def test_answers_to_one_address_are_limited_and_others_are_still_served() -> Non
 
 
 @pytest.mark.parametrize(("size", "drop"), [(10, "malformed"), (enrollment.MAX_BUNDLE + 1, "oversized")])
-def test_other_bytes_under_the_real_digest_do_not_keep_the_real_bundle_away(size: int, drop: str) -> None:
-    asker, liar = Side(1), Side(3, BUNDLE)
-    liar.door._bundle = bytes(size)
-    talk(asker, liar)
-    talk(asker, Side(2, BUNDLE))
-    assert (asker.fetched, asker.drops) == ([BUNDLE], {drop: 1})
+def test_forged_bytes_under_the_real_digest_do_not_block_the_real_bundle(size: int, drop: str) -> None:
+    client, liar = Side(1), Side(3, BUNDLE)
+    liar.protocol._bundle = bytes(size)
+    talk(client, liar)
+    talk(client, Side(2, BUNDLE))
+    assert (client.fetched, client.drops) == ([BUNDLE], {drop: 1})
 
 
-def test_a_machine_that_knocks_is_listed_for_a_while_under_a_harmless_name() -> None:
-    asker, member = Side(1), Side(2, BUNDLE)
-    talk(asker, member)
-    asker.door.knock(PEER, "shop\x1b[2J", 0.0)
-    [(knock, _)] = asker.door.datagrams_to_send()
-    talk(asker, member, knock)
-    assert [(each.peer, each.name) for each in member.door.visitors(1.0)] == [(PEER, "shop??2J")]
-    assert member.door.visitors(enrollment.VISIT) == asker.door.doors(enrollment.VISIT) == []
+def test_a_pending_machine_is_listed_temporarily_with_a_sanitized_name() -> None:
+    client, member = Side(1), Side(2, BUNDLE)
+    talk(client, member)
+    client.protocol.knock(PEER, "shop\x1b[2J", 0.0)
+    [(knock, _)] = client.protocol.datagrams_to_send()
+    talk(client, member, knock)
+    assert [(each.peer, each.name) for each in member.protocol.visitors(1.0)] == [(PEER, "shop??2J")]
+    assert member.protocol.visitors(enrollment.VISIT) == client.protocol.doors(enrollment.VISIT) == []
 
 
-def test_random_messages_raise_nothing_and_get_no_longer_answer() -> None:
-    random, thief, member, seal = Random(1), Side(1), Side(2, BUNDLE), DatagramSeal()
-    seal.use([door_key(thief.keyring)])
+def test_random_messages_raise_no_error_and_are_not_amplified() -> None:
+    random, attacker, member, seal = Random(1), Side(1), Side(2, BUNDLE), DatagramSeal()
+    seal.use([door_key(attacker.keyring)])
     for _ in range(1000):
         message = bytes([random.randrange(6)]) + random.randbytes(random.choice((0, 17, 18, 22, 23, 50, 1000)))
         for data in (message, seal.seal(message, random.randbytes(12))):
-            assert len(member.answer(data, thief)) <= len(data)
-    assert member.fetched == member.door.visitors(0.0) == []
+            assert len(member.answer(data, attacker)) <= len(data)
+    assert member.fetched == member.protocol.visitors(0.0) == []
     assert member.drops["malformed"]
 
 
-def test_notices_from_many_ports_of_one_host_push_out_no_other_transfer() -> None:
-    asker, member, noisy = Side(1), Side(2, BUNDLE), Side(3, BUNDLE[1:])
-    question = asker.answer(member.answer(UNREADABLE, asker), member)
+def test_notices_from_many_ports_of_one_host_do_not_evict_another_transfer() -> None:
+    client, member, noisy = Side(1), Side(2, BUNDLE), Side(3, BUNDLE[1:])
+    question = client.answer(member.answer(UNREADABLE, client), member)
     for port in range(1, 50):
         noisy.address = Address(noisy.address.host, port)
-        asker.answer(noisy.answer(UNREADABLE, asker), noisy)
-    talk(asker, member, question)
-    assert asker.fetched == [BUNDLE]
+        client.answer(noisy.answer(UNREADABLE, client), noisy)
+    talk(client, member, question)
+    assert client.fetched == [BUNDLE]

@@ -15,50 +15,50 @@ FIRST, SECOND = (sign_order(Order(ROLE, "a", serial), KEY, NETWORK) for serial i
 class Member:
     def __init__(self, number):
         self.identity, self.ledger = Identity(bytes([number]) * 32), Ledger(NETWORK)
-        self.carrier = OrderPublisher(self.ledger, OrderBook(KEY.peer_id, NETWORK), self.identity.peer_id)
+        self.publisher = OrderPublisher(self.ledger, OrderBook(KEY.peer_id, NETWORK), self.identity.peer_id)
 
     def write(self, value, key=""):
         me = self.identity.peer_id
         return self.ledger.write(self.identity, draft(me, ORDERS, key or f"x/{me}", value), NOW).entry.raw
 
     def planned(self, unix_now=NOW):
-        """Return the values that it publishes once it has waited."""
-        self.carrier.plan(5, 0, unix_now)
-        return list(self.carrier.plan(5, LONGEST_WAIT, unix_now).values())
+        """Return the values that this member publishes after its delay."""
+        self.publisher.plan(5, 0, unix_now)
+        return list(self.publisher.plan(5, LONGEST_WAIT, unix_now).values())
 
     def give(self, order):
-        self.carrier.give(order.raw)
-        return [self.write(value, key) for key, value in self.carrier.plan(5, 0, NOW).items()]
+        self.publisher.give(order.raw)
+        return [self.write(value, key) for key, value in self.publisher.plan(5, 0, NOW).items()]
 
 
-def test_an_order_is_published_at_once_and_carried_on_before_its_entry_ends():
+def test_an_order_is_published_immediately_and_republished_before_its_entry_expires():
     member = Member(1)
     [entry] = Member(2).give(FIRST)
     member.ledger.take(entry, NOW)
-    assert list(member.carrier.book) == [FIRST]
+    assert list(member.publisher.book) == [FIRST]
     assert member.planned() == []
     assert member.planned(NOW + 19 * 3600) == [FIRST.raw]
 
 
 @pytest.mark.parametrize("value", [None, FIRST.raw, SECOND.raw[:-1], 7], ids=["deleted", "older", "cut", "number"])
-def test_a_carrier_that_replaces_its_copy_takes_no_order_away(value):
+def test_a_malicious_publisher_cannot_suppress_an_order_by_replacing_its_copy(value):
     member, hostile = Member(1), Member(2)
     for each in (SECOND.raw, value):
         member.ledger.take(hostile.write(each), NOW)
     assert member.planned() == [SECOND.raw]
 
 
-def test_a_full_ledger_takes_a_new_order_once_and_nothing_else(monkeypatch):
+def test_a_full_ledger_accepts_a_new_order_once_and_nothing_else(monkeypatch):
     monkeypatch.setattr(quota, "MAX_ENTRIES", -quota.RESERVED_ENTRIES)
     member = Member(1)
     member.ledger.take(*Member(2).give(FIRST), NOW)
     for entry in (Member(3).write(FIRST.raw), Member(4).write(b"no order")):
         with pytest.raises(ProtocolError, match="ledger_full"):
             member.ledger.take(entry, NOW)
-    assert list(member.carrier.book) == [FIRST]
+    assert list(member.publisher.book) == [FIRST]
 
 
-def test_carriers_withdraw_surplus_copies_and_those_of_replaced_orders():
+def test_publishers_withdraw_surplus_copies_and_copies_of_replaced_orders():
     members = [Member(number) for number in range(COPIES + 2)]
     for entry in [entry for member in members for entry in member.give(FIRST)]:
         for member in members:

@@ -1,4 +1,4 @@
-"""From the operator's orders to the keys of a node, the outsiders that it hides, and the roll that it keeps."""
+"""Secret rotation: from signed orders to a node's keys, the non-members that it hides, and its known members."""
 
 import base64
 from dataclasses import replace
@@ -35,17 +35,17 @@ class Machine:
         self.name, self.identity = name, Identity(name.encode().ljust(32))
         self.peer, self.keyring = self.identity.peer_id, Keyring(TOKEN)
         self.book, self.ledger = OrderBook(OPERATOR.peer_id, FIRST.network), Ledger(FIRST.network)
-        self.holder = SecretRotation(self.keyring, self.book, Terms(**terms), self.identity, *keys)
+        self.rotation = SecretRotation(self.keyring, self.book, Terms(**terms), self.identity, *keys)
         self.screen = PeerFilter(self.peer)
-        self.outsiders = NonMembers(self.holder, self.ledger, self.screen)
-        self.roll = KnownMembers(self.holder, self.ledger, self.peer)
+        self.non_members = NonMembers(self.rotation, self.ledger, self.screen)
+        self.known = KnownMembers(self.rotation, self.ledger, self.peer)
         self.hear([])
 
     def hear(self, orders: list[Order]) -> bytes:
         for order in orders:
             self.book.take(order.raw)
-        self.holder.update()
-        self.outsiders.update()
+        self.rotation.update()
+        self.non_members.update()
         return self.keyring.current_secret("test")
 
     @property
@@ -62,11 +62,11 @@ class Machine:
 
     def meet(self, *others: "Machine") -> None:
         for other in others:
-            self.read(other, PEERS, {"name": other.name, PROOF: other.holder.proof(other.peer)})
+            self.read(other, PEERS, {"name": other.name, PROOF: other.rotation.proof(other.peer)})
 
     @property
     def members(self) -> set[PeerId]:
-        return {each.peer for each in self.roll.members(())}
+        return {each.peer for each in self.known.members(())}
 
 
 def test_a_peer_id_converts_to_the_public_half_of_its_recipient_key() -> None:
@@ -75,7 +75,7 @@ def test_a_peer_id_converts_to_the_public_half_of_its_recipient_key() -> None:
     assert not any(can_seal_to(PeerId(y.to_bytes(32, "little"))) for y in (0, 1, 2**255 - 20))
 
 
-def test_a_rotation_replaces_all_keys_and_labels_and_keeps_what_names_the_network() -> None:
+def test_a_rotation_replaces_all_keys_but_keeps_the_network_id_and_rendezvous_names() -> None:
     a = Machine("a")
     assert a.keyring.accepted(NOON) == FIRST.accepted(NOON)
     a.rotate()
@@ -85,47 +85,47 @@ def test_a_rotation_replaces_all_keys_and_labels_and_keeps_what_names_the_networ
     assert a.keyring.rendezvous(NOON) == FIRST.rendezvous(NOON)
 
 
-def test_recipients_and_the_operator_follow_and_another_drops_the_old_secret_until_it_is_admitted() -> None:
+def test_recipients_switch_to_the_new_secret_and_other_machines_wait_for_approval() -> None:
     a, b, c = map(Machine, "abc")
     orders = a.rotate(b)
     assert a.hear([]) == b.hear(orders) == Machine("bridge", OPERATOR).hear(orders)
     assert c.hear(orders) not in (a.hear([]), FIRST.secret("test"))
-    assert waiting_finding(c.holder, c.peer).remedy.endswith(f"kairos admit {c.peer}")
+    assert waiting_finding(c.rotation, c.peer).remedy.endswith(f"kairos admit {c.peer}")
     assert c.hear(a.signer.admit([c.peer])) == a.hear([])
-    assert waiting_finding(c.holder, c.peer) is None
+    assert waiting_finding(c.rotation, c.peer) is None
 
 
-def test_an_era_of_many_machines_begins_only_with_its_last_part() -> None:
+def test_a_secret_version_takes_effect_only_when_all_its_parts_have_arrived() -> None:
     a = Machine("a")
     missing, *others = a.signer.rotate([a.peer, *(Identity(RANDOM.randbytes(32)).peer_id for _ in range(200))])
     assert a.hear(others) == FIRST.secret("test") != a.hear([missing])
-    assert len(a.holder.lineage.recipients) == 201
+    assert len(a.rotation.lineage.recipients) == 201
 
 
-def test_crossed_rotations_keep_both_thieves_out_and_one_more_replaces_their_orders() -> None:
+def test_concurrent_rotations_exclude_both_attackers_and_the_next_rotation_supersedes_them() -> None:
     a, b, x, y = map(Machine, "abxy")
     crossed = a.rotate(b, x) + b.rotate(a, y)
     assert a.hear(crossed) == b.hear(crossed) not in (x.hear(crossed), y.hear(crossed))
-    [finding] = examine_eras(a.holder, ())
+    [finding] = examine_eras(a.rotation, ())
     assert ("2 rotations crossed" in finding.message, finding.remedy) == (True, "kairos rotate")
     assert a.members == {a.peer, b.peer}
     last = a.rotate(b)
     a.book.expire(NOON)
     assert a.hear(crossed) == b.hear(last)
-    assert sorted(o.raw for o in a.book) == sorted(o.raw for o in last) == decode_bundle(a.holder.bundle())
-    assert not list(examine_eras(a.holder, ()))
+    assert sorted(o.raw for o in a.book) == sorted(o.raw for o in last) == decode_bundle(a.rotation.bundle())
+    assert not list(examine_eras(a.rotation, ()))
 
 
-def test_a_revocation_without_a_rotation_is_wrong() -> None:
+def test_doctor_reports_a_revocation_without_a_rotation() -> None:
     a, x = map(Machine, "ax")
     a.rotate(x)
     a.hear([sign_order(Order(REVOKE, str(x.peer), 1), OPERATOR, FIRST.network)])
-    assert [finding.verdict for finding in examine_eras(a.holder, ())] == [Severity.WRONG]
+    assert [finding.verdict for finding in examine_eras(a.rotation, ())] == [Severity.WRONG]
     a.rotate()
-    assert not list(examine_eras(a.holder, ()))
+    assert not list(examine_eras(a.rotation, ()))
 
 
-def test_a_renewed_token_is_not_set_back_by_older_orders_and_ends_with_the_next_rotation() -> None:
+def test_the_secret_in_a_renewed_token_overrides_older_orders_until_the_next_rotation() -> None:
     a = Machine("a")
     older, newer = a.rotate(), a.rotate()
     new = Machine("new", secrets=a.signer.secrets())
@@ -133,7 +133,7 @@ def test_a_renewed_token_is_not_set_back_by_older_orders_and_ends_with_the_next_
     assert new.hear(a.rotate()) != a.hear([])
 
 
-def test_first_admissions_in_two_places_begin_one_era() -> None:
+def test_concurrent_first_approvals_create_the_same_secret_version() -> None:
     a, b = Machine("a", approve=True), Machine("b", approve=True)
     assert len({a.hear([]), b.hear([]), FIRST.secret("test")}) == 3
     assert a.hear(a.signer.admit([a.peer])) == b.hear(b.signer.admit([b.peer]))
@@ -147,42 +147,42 @@ def test_a_token_of_version_2_is_read_back_and_damage_is_noticed(terms: Any, dam
     token = replace(TOKEN, kairos=replace(TOKEN.kairos, version=WITH_ERAS, **terms))
     assert parse_token(format_token(token)) == token
     assert "secrets" not in repr(token)
-    with pytest.raises(ConfigError, match="not whole"):
+    with pytest.raises(ConfigError, match="incomplete"):
         parse_token(base64.b64encode(base64.b64decode(format_token(token)).replace(*damage)).decode())
 
 
-def test_identities_without_the_current_secret_are_hidden_and_on_no_roll() -> None:
+def test_identities_without_the_current_secret_are_hidden_and_are_not_known_members() -> None:
     a, off, old, copying, nameless = map(Machine, ("a", "off", "old", "copying", "nameless"))
     a.meet(off, old)
-    a.roll.update()
+    a.known.update()
     a.rotate(off)
     new = Machine("new", secrets=a.signer.secrets())
     a.read(new, "vpn", {})
     a.meet(new)
-    a.read(copying, PEERS, {PROOF: new.holder.proof(new.peer)})
-    a.read(nameless, AWAY, {"eras": list(a.holder.eras), "machines": [[nameless.peer.public_key, "x"]]})
+    a.read(copying, PEERS, {PROOF: new.rotation.proof(new.peer)})
+    a.read(nameless, AWAY, {"eras": list(a.rotation.eras), "machines": [[nameless.peer.public_key, "x"]]})
     assert a.screen.hidden == {old.peer, copying.peer, nameless.peer}
     assert a.members == {a.peer, off.peer, new.peer}
 
 
-def test_a_bridge_learns_of_a_machine_that_the_ledger_has_forgotten_but_not_of_one_that_left() -> None:
+def test_a_bridge_learns_of_an_offline_machine_but_not_of_one_that_left() -> None:
     a, away, left, bridge = map(Machine, ("a", "away", "left", "bridge"))
     a.meet(away, left)
-    assert a.roll.update() is None
+    assert a.known.update() is None
     a.read(left, PEERS, None)
-    a.roll.update()
+    a.known.update()
     a.ledger.expire(NOON + 2 * LEASE)
-    restarted = KnownMembers(a.holder, a.ledger, a.peer, unpack(pack(a.roll.memory)))
+    restarted = KnownMembers(a.rotation, a.ledger, a.peer, unpack(pack(a.known.memory)))
     bridge.meet(a)
     bridge.read(a, AWAY, restarted.update())
-    assert [each.name for each in bridge.roll.members(())] == ["a", "away"]
+    assert [each.name for each in bridge.known.members(())] == ["a", "away"]
 
 
-def test_a_machine_whose_entry_has_no_proof_cannot_follow() -> None:
+def test_a_machine_without_a_proof_in_its_entry_cannot_follow_a_rotation() -> None:
     a, b, old = map(Machine, ("a", "b", "old"))
     a.meet(b)
     a.read(old, PEERS, {"name": "old\x1b"})
-    assert [(each.name, each.can_follow) for each in a.roll.members(())] == [("b", True), ("old?", False)]
+    assert [(each.name, each.can_follow) for each in a.known.members(())] == [("b", True), ("old?", False)]
 
 
 @pytest.mark.parametrize("junk", [1, "ab", {"a": 1}, [1], [[b"short", "x"]], [["x" * 32, "x"]], [[1, 2, 3]]])
@@ -194,24 +194,24 @@ def test_malformed_lists_and_bundles_are_left_out(junk: Any) -> None:
         decode_bundle(pack(junk))
 
 
-def test_a_fleet_that_was_installed_anew_from_a_renewed_file_can_rotate() -> None:
+def test_a_fleet_reinstalled_with_a_renewed_token_can_rotate() -> None:
     new = Machine("new", secrets=(bytes(32),))
-    assert new.hear([]) != new.hear(new.signer.rotate([new.peer], after=new.holder.eras))
-    assert not new.holder.is_waiting
+    assert new.hear([]) != new.hear(new.signer.rotate([new.peer], after=new.rotation.eras))
+    assert not new.rotation.is_waiting
 
 
 NEW_KEY = Identity(b"n" * 32)
 
 
 def replace_key(machine: Machine) -> None:
-    """Restart a machine with its saved orders and another operator's key."""
+    """Restart a machine with its saved orders and a new operator key."""
     saved, machine.keyring = list(machine.book), Keyring(TOKEN)
     machine.book = OrderBook(NEW_KEY.peer_id, FIRST.network, [OPERATOR.peer_id])
     for order in saved:
         machine.book.restore(order.raw)
-    machine.holder = SecretRotation(machine.keyring, machine.book, Terms(), machine.identity)
-    machine.roll = KnownMembers(machine.holder, machine.ledger, machine.peer)
-    machine.holder.update()
+    machine.rotation = SecretRotation(machine.keyring, machine.book, Terms(), machine.identity)
+    machine.known = KnownMembers(machine.rotation, machine.ledger, machine.peer)
+    machine.rotation.update()
 
 
 def test_a_new_key_keeps_the_secret_and_the_revocations_until_it_rotates() -> None:
@@ -221,10 +221,10 @@ def test_a_new_key_keeps_the_secret_and_the_revocations_until_it_rotates() -> No
     for machine in (member, absent, stolen):
         replace_key(machine)
     assert (member.hear([]), member.book.revoked) == (secret, {stolen.peer})
-    assert [finding.remedy.endswith("adopt") for finding in examine_eras(member.holder, ())] == [True]
+    assert [finding.remedy.endswith("adopt") for finding in examine_eras(member.rotation, ())] == [True]
     rotation = SecretVersionSigner(NEW_KEY, member.book, RANDOM.randbytes).rotate(member.members)
     assert member.hear(rotation) == absent.hear(rotation) not in (secret, stolen.hear(rotation))
-    assert sorted(decode_bundle(member.holder.bundle())) == sorted(order.raw for order in rotation)
+    assert sorted(decode_bundle(member.rotation.bundle())) == sorted(order.raw for order in rotation)
 
 
 def test_a_member_with_the_former_key_still_counts_but_blocks_a_rotation() -> None:
@@ -233,11 +233,11 @@ def test_a_member_with_the_former_key_still_counts_but_blocks_a_rotation() -> No
     renewed = Machine("renewed", secrets=member.signer.secrets())
     member.meet(recipient, renewed)
     replace_key(member)
-    rows = {each.name: each.can_follow for each in member.roll.members(()) if each.peer != member.peer}
+    rows = {each.name: each.can_follow for each in member.known.members(()) if each.peer != member.peer}
     assert rows == {"recipient": False, "renewed": False}
 
 
-def test_a_former_key_can_give_no_further_order_and_outranks_none_of_the_new_key() -> None:
+def test_new_orders_of_a_former_key_are_rejected_and_its_saved_ones_lose_to_the_new_key() -> None:
     member = Machine("member")
     member.hear([sign_order(Order(kind, "a", 2**64 - 1), OPERATOR, FIRST.network) for kind in ("role", "operator")])
     replace_key(member)

@@ -26,7 +26,7 @@ def book_of(*raws):
     return book
 
 
-def test_the_highest_serial_holds_in_whatever_sequence_orders_come():
+def test_the_highest_serial_wins_whatever_the_sequence_of_arrival():
     raws = [signed(role="none"), signed(serial=2, role="worker"), signed(serial=2, role="master")]
     [holding] = {order.raw for sequence in permutations(raws) for order in book_of(*sequence)}
     assert holding in raws[1:]
@@ -46,7 +46,7 @@ def test_an_order_with_any_bytes_changed_is_refused(at, others):
         book_of(raw[:at] + bytes([raw[at] ^ 1]) + others + raw[at + 1 :])
 
 
-def test_a_grant_ends_and_a_revocation_never_does():
+def test_a_grant_expires_and_a_revocation_never_does():
     book = book_of(signed(OPERATOR, until=100), signed(REVOKE), signed(REVOKE, 2, until=100))
     book.expire(99)
     assert len(list(book)) == 2
@@ -55,12 +55,12 @@ def test_a_grant_ends_and_a_revocation_never_does():
     assert book.revoked == {OTHER.peer_id}
 
 
-def test_an_order_that_fits_no_entry_is_not_signed():
+def test_an_order_too_large_for_a_ledger_entry_is_not_signed():
     with pytest.raises(ValueError, match="oversized"):
         signed(text="x" * MAX_ORDER)
 
 
-def test_a_token_names_the_key_and_stays_the_same_network():
+def test_adding_an_operator_key_to_a_token_keeps_the_network_id():
     token = parse_token(format_token(new_token(Random(1).choice, operator=KEY.peer_id)))
     assert token.kairos.operator == KEY.peer_id
     assert Keyring(token).network == Keyring(new_token(Random(1).choice)).network
