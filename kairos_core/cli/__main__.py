@@ -1,4 +1,4 @@
-"""`python -m kairos_core.cli` is `kairos`."""
+"""Runs the `kairos` command as `python -m kairos_core.cli`."""
 
 from kairos_core.cli import main
 

@@ -1,4 +1,4 @@
-"""`kairos admit` lets in machines that wait at the door."""
+"""`kairos admit`: approves machines that are waiting to join the network."""
 
 from __future__ import annotations
 
@@ -15,47 +15,46 @@ from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
 from kairos_core.trust.secret_versions import can_seal_to
 
-CAUTION = (
-    "Anybody with a copy of the file can knock under any name. Compare the peer id with `kairos uuid` on the machine."
-)
+CAUTION = "Anyone with the token can ask to join under any name. Compare the peer id with `kairos uuid` on the machine."
 
 
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @api_option
 def admit(nodes: tuple[str, ...], yes: bool, api: str | None) -> None:
-    """Let in machines that wait at the door; without NODE, list them.
+    """Approve pending machines, or list them if no NODE is given.
 
-    NODE is a name, the last eight characters of a peer id, or a whole peer id. With the last, the machine may be off.
+    NODE is a machine name, a peer id, or the last eight characters of a peer id. With a full peer id, you can approve a
+    machine that is offline.
     """
     client = ApiClient(api)
     state = client.get("members")
     waiting = _waiting(state)
     if not nodes:
-        click.echo(_table(waiting) if waiting else "No machine waits at this agent's door.")
+        click.echo(_table(waiting) if waiting else "No machine is pending approval at this agent.")
         return
     signer = Signer.require(client, "admit a machine")
     eras = signer.current_eras()
     if not eras.lineage.heads and not state["needs_approval"]:
         raise ControlError(
-            "this agent knows of no rotation, so every machine with the file is a member already. If one is missing, "
-            "run there: kairos doctor"
+            "this agent has seen no secret rotation, so every machine with the cloud-config is already a member. "
+            "If a machine is missing, run on it: kairos doctor"
         )
     rows = [_choose(signer, waiting, node) for node in nodes]
     if not yes and any(row["peer"] not in nodes for row in rows):
         click.echo(f"{_table(rows)}\n{CAUTION}", err=True)
         if not click.confirm("Admit?", default=False, err=True):
-            raise ControlError("nothing was changed. To admit without being asked, give the whole peer id, or --yes.")
+            raise ControlError("nothing was changed. To skip the confirmation, give the full peer id or use --yes.")
     signer.send(*eras.admit(PeerId.parse(row["peer"]) for row in rows))
-    click.echo(f"Admitted: {labels(rows)}. To take that back: kairos revoke NODE")
+    click.echo(f"Admitted: {labels(rows)}. To undo this: kairos revoke NODE")
     late = await_secret(client, [row for row in rows if row in waiting])
     if late := [row for row in rows if row in late or row not in waiting]:
-        click.echo(f"Not seen inside yet: {labels(late)}. Each gets the secret when it reaches a member.")
+        click.echo(f"Not joined yet: {labels(late)}. Each receives the secret when it connects to a member.")
 
 
 def _waiting(state: Row) -> list[Row]:
-    """Return the machines at an agent's door, and the agent's own if it waits."""
+    """Return the machines that are pending approval at this agent, including the agent's own machine if it is."""
     own = (row for row in state["members"] if state["is_waiting"] and row["peer"] == state["me"])
     return [*state["visitors"], *({**row, "address": "this machine"} for row in own if not row["is_bridge"])]
 
@@ -65,15 +64,15 @@ def _choose(signer: Signer, waiting: Sequence[Row], node: str) -> Row:
         unseen: Row = {"peer": str(PeerId.parse(node)), "name": "", "address": ""}
         row = next((row for row in waiting if row["peer"] == node), unseen)
     except ValueError:
-        row = find_row(waiting, node, "waits at this agent's door")
+        row = find_row(waiting, node, "is pending approval at this agent")
     peer = PeerId.parse(row["peer"])
     if peer in signer.book.revoked:
         raise ControlError(
-            f"{labels([row])} is revoked, and that is final. If you have the machine back, install it anew: it then "
-            "knocks with a new identity"
+            f"{labels([row])} is permanently revoked. If you have the machine back, reinstall it, so that it "
+            "asks to join with a new identity"
         )
     if not can_seal_to(peer):
-        raise ControlError(f"{peer} is no machine's key. On the machine, its peer id is printed by: kairos uuid")
+        raise ControlError(f"{peer} is not a valid peer id of a machine. To print the id, run there: kairos uuid")
     return row
 
 

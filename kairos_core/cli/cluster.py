@@ -1,4 +1,4 @@
-"""`kairos cluster`: decisions of an operator on the cluster as a whole."""
+"""`kairos cluster`: replaces a lost cluster, or resolves a conflict between two clusters."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from kairos_core.cli.output import print_json, printable
 from kairos_core.errors import ControlError
 
 WHAT_IT_DOES = """\
-This gives up the cluster {cluster} (generation {generation}) and lets the nodes decide on a new, empty one:
+This abandons the cluster {cluster} (generation {generation}) and creates a new, empty one:
 - all nodes of the network stop taking roles in the old cluster and elect a new first master;
-- workers leave the old cluster and join the new one; what ran on them ends;
-- the data of the old cluster stays on its masters, untouched; a master of it that comes back waits for you.
-It is right when the only master is lost for good, with its disk. If it can be repaired, start it again instead."""
+- workers leave the old cluster and join the new one; their workloads stop;
+- the data of the old cluster stays on its masters, untouched; an old master that returns needs your decision.
+Do this if the only master and its disk are permanently lost. If it can be repaired, restart it instead."""
 
 
 @click.group()
 def cluster() -> None:
-    """Give up a lost cluster, or join the other of two."""
+    """Replace a lost cluster, or choose between two clusters."""
 
 
 @cluster.command("new-generation")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--force", is_flag=True, help="Also while a master of the cluster lives and is ready.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--force", is_flag=True, help="Proceed even if a master of the cluster is running and ready.")
 @api_option
 @json_option
 def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> None:
-    """Give up the cluster and let the nodes decide on a new one: for a sole master that is lost for good."""
+    """Abandon the cluster and create a new, empty one. Use this if the only master is permanently lost."""
     from kairos_core.cli.signing import Signer
 
     client = ApiClient(api)
@@ -46,7 +46,7 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
         click.echo(f"Generation {answer['generation']} begins on {masters}. Watch it: kairos status --watch")
     else:
         click.echo(
-            f"Generation {answer['generation']} is asked for. It begins once nodes have seen no ready master for "
+            f"Generation {answer['generation']} is requested. It begins once nodes have seen no ready master for "
             "five minutes (p2p.auto.ha.replace_after). Watch it: kairos status --watch"
         )
 
@@ -58,23 +58,23 @@ def _confirm(client: ApiClient, masters: str) -> None:
     click.echo(WHAT_IT_DOES.format(**names), err=True)
     if masters:
         click.echo(f"The new masters: {masters}. To choose others, first run: kairos role spare NODE", err=True)
-    if not click.confirm("Give it up?", default=False, err=True):
-        raise ControlError("nothing was changed. To give the cluster up without being asked, use --yes.")
+    if not click.confirm("Abandon the cluster?", default=False, err=True):
+        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
 
 
 @cluster.command("confirm")
 @click.argument("node")
 @api_option
 def confirm(node: str, api: str | None) -> None:
-    """Sign that the cluster of NODE, a machine that you trust, is the right one. Any other is fenced off."""
+    """Declare the cluster of NODE, a machine that you trust, the valid one. Any other cluster is fenced off."""
     from kairos_core.cli.signing import Signer
 
     signer = Signer.require(ApiClient(api), "confirm a cluster")
     draft = signer.subject(node)["cluster"]
     if draft is None:
-        raise ControlError(f"{node} is in no cluster. Name a machine that runs Kubernetes: kairos role list")
+        raise ControlError(f"{node} is not in a cluster. Name a machine that runs Kubernetes: kairos role list")
     signer.confirm(draft)
-    click.echo(printable(f"{draft['cluster_id']}, begun by {draft['masters'][0]}, is the cluster of this network."))
+    click.echo(printable(f"{draft['cluster_id']}, created by {draft['masters'][0]}, is the cluster of this network."))
 
 
 @cluster.command("adopt")
@@ -82,9 +82,9 @@ def confirm(node: str, api: str | None) -> None:
 @api_option
 @json_option
 def adopt(cluster_id: str, api: str | None, as_json: bool) -> None:
-    """Let this machine give up the cluster it has, and join CLUSTER: `kairos doctor` names it.
+    """Move this machine from its current cluster to CLUSTER. `kairos doctor` shows the cluster id.
 
-    What runs here in the old cluster ends; data that a master of it has on disk stays there.
+    Workloads of the old cluster on this machine stop. If it was a master, the old cluster's data stays on its disk.
     """
     answer = ApiClient(api).post({"cluster_id": cluster_id}, "cluster", "adopt")
     if as_json:

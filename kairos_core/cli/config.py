@@ -1,4 +1,4 @@
-"""`kairos config`: the settings that hold on this machine, with the file of each."""
+"""`kairos config`: shows the effective settings of this machine, and the file that sets each."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from kairos_core.errors import ConfigError
 
 @click.command("config")
 @click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
-@click.option("--all", "with_defaults", is_flag=True, help="Show the settings that no file has, too.")
+@click.option("--all", "with_defaults", is_flag=True, help="Also show settings that are at their defaults.")
 @json_option
 def config(files: tuple[Path, ...], with_defaults: bool, as_json: bool) -> None:
-    """Show the settings that hold, with the file and line that each comes from.
+    """Show the effective settings, with the file and line of each.
 
-    Reads cloud-config files as the agent does: merged, old spellings in today's words. Without any, reads those of this
-    machine. Secrets are shown as ***.
+    Reads cloud-config files as the agent does: it merges them and translates old setting names. Without arguments,
+    reads the files of this machine. Secrets are shown as ***.
     """
     from kairos_core.doctor.effective_config import effective_settings
     from kairos_core.host.files import read_documents
@@ -47,7 +47,7 @@ def config(files: tuple[Path, ...], with_defaults: bool, as_json: bool) -> None:
     for warning in warnings:
         click.echo(f"Warning: {printable(warning)}", err=True)
     rows = [(setting.path, _text(setting.value), setting.mark or "default") for setting in settings]
-    click.echo(format_columns(("SETTING", "VALUE", "FROM"), rows) if rows else "The files set nothing of Kairos.")
+    click.echo(format_columns(("SETTING", "VALUE", "FROM"), rows) if rows else "The files contain no Kairos settings.")
 
 
 def _text(value: object) -> str:

@@ -1,4 +1,4 @@
-"""`kairos doctor`: the findings on this machine and its network, with their remedies."""
+"""`kairos doctor`: checks this machine and its network, and prints the findings with suggested fixes."""
 
 from __future__ import annotations
 
@@ -23,42 +23,43 @@ _STATE = Path("/var/lib/kairos")
 @click.option(
     "--bundle",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Write what helpers need to see, without secrets, to this file (tar.gz).",
+    help="Write a support bundle (tar.gz) with logs and diagnostics to this file. Secrets are redacted.",
 )
 @api_option
 @json_option
 def doctor(paths: tuple[Path, ...], bundle: Path | None, api: str | None, as_json: bool) -> None:
-    """Check this node and its network, and say what mends what is wrong.
+    """Check this node and its network, and suggest fixes.
 
-    Looks at this machine (unless --api names an agent without --config) and asks the agent.
+    Runs checks on this machine and fetches the agent's findings. With --api and without --config, only the agent's
+    findings are shown.
     """
     answer = _agent(api)
     agent = [_document(answer)] if isinstance(answer, Finding) else answer
     machine = [] if api and not paths else _machine(paths, has_agent=answer is agent)
-    # The agent reports the same findings again for a network that it could not bring up.
+    # The agent repeats these findings for a network that it could not start.
     findings = [*machine, *(finding for finding in agent if finding not in machine)]
     if bundle is not None:
         _write(bundle, paths, findings, api)
     if as_json:
         print_json(findings)
     else:
-        click.echo("\n".join(line for finding in _each_once(findings) for line in _lines(finding)))
+        click.echo("\n".join(line for finding in _without_repeats(findings) for line in _lines(finding)))
     if any(finding["verdict"] == "wrong" for finding in findings):
         raise SystemExit(1)
 
 
 def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]]:
-    """Examine this machine; one without configuration, such as an operator's laptop, has no findings."""
+    """Check this machine. A machine without a configuration, such as an administrator's laptop, has no findings."""
     from kairos_core.host.files import read_documents
 
     try:
         documents = read_documents(paths)
     except ConfigError as error:
         return [_document(Finding("configuration", Severity.WRONG, str(error), "kairos validate"))]
-    return [_document(finding) for finding in _examined(documents, has_agent=has_agent)] if documents else []
+    return [_document(finding) for finding in _check_machine(documents, has_agent=has_agent)] if documents else []
 
 
-def _examined(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[Finding]:
+def _check_machine(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[Finding]:
     from kairos_core.agent.standalone import with_network
     from kairos_core.config import parse_config
     from kairos_core.doctor.host_checks import (
@@ -84,7 +85,9 @@ def _examined(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[
         )
         return
     if config.p2p is None:
-        yield Finding("configuration", Severity.WRONG, "there is no p2p block, so no network", "kairos create-config")
+        yield Finding(
+            "configuration", Severity.WRONG, "no network is configured (no p2p block)", "kairos create-config"
+        )
         return
     warnings = [Finding("configuration", Severity.NOTE, warning) for warning in config.warnings]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
@@ -117,7 +120,7 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
         secrets = secrets_in(config)
         if config.p2p is not None:
             secrets |= secrets_in(parse_token(config.p2p.network_token.get_secret_value()))
-        documents["configuration.txt"] = repr(config)  # a repr shows no secret, unlike the files
+        documents["configuration.txt"] = repr(config)  # unlike the files, the repr hides secrets
     except KairosError as error:
         documents["configuration.txt"] = str(error)
     try:
@@ -126,11 +129,11 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
         documents["status.json"] = str(error)
     services = [name for kind in Kind for offer in plugins.offers(kind).values() for name in offer.services]
     write_bundle(bundle, documents, secrets, services=services)
-    click.echo(f"written to {bundle}; look into it before you give it away", err=True)
+    click.echo(f"written to {bundle}; review it before you share it", err=True)
 
 
 def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
-    """Return the findings of the agent, or the finding that it does not answer."""
+    """Return the agent's findings, or a finding that the agent is not reachable."""
     try:
         return list(ApiClient(api).get("doctor"))
     except ControlError as error:
@@ -145,14 +148,14 @@ def _document(finding: Finding) -> dict[str, Any]:
     return {"check": finding.check, "verdict": verdict, "message": finding.message, "remedy": finding.remedy}
 
 
-def _each_once(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Leave out the network's verdict where it only repeats a finding, which names its check."""
+def _without_repeats(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Drop the network summary if it only repeats another finding."""
 
-    def said(finding: dict[str, Any]) -> tuple[str, str, str]:
+    def content(finding: dict[str, Any]) -> tuple[str, str, str]:
         return finding["verdict"], finding["message"], finding["remedy"]
 
-    others = {said(finding) for finding in findings if finding["check"] != "network"}
-    return [finding for finding in findings if finding["check"] != "network" or said(finding) not in others]
+    others = {content(finding) for finding in findings if finding["check"] != "network"}
+    return [finding for finding in findings if finding["check"] != "network" or content(finding) not in others]
 
 
 def _lines(finding: dict[str, Any]) -> list[str]:

@@ -1,4 +1,4 @@
-"""`kairos engine`: Kubernetes' service on this machine, whether or not the agent runs."""
+"""`kairos engine`: manages the Kubernetes service on this machine. Works without a running agent."""
 
 from __future__ import annotations
 
@@ -23,42 +23,42 @@ _T = TypeVar("_T")
 
 NO_ENGINE = "no Kubernetes engine is installed. Install kairos-engine-k3s, or another one."
 NO_SERVICE = "there is no Kubernetes on this machine: no agent has started it yet, or the engine has no service."
-UNTIL = "It stays so until: kairos engine start, or until the agent starts (at a boot, too) or gets another plan."
+UNTIL = "It stays stopped until you run `kairos engine start`, the agent restarts (also at boot), or its plan changes."
 
 _engine_option = config_option(
-    "Cloud-config that says which engine it is; may be repeated.  [default: that of the installed agent]"
+    "Cloud-config that selects the engine; may be repeated.  [default: that of the installed agent]"
 )
 
 
 @click.group()
 def engine() -> None:
-    """Look after Kubernetes' service on this machine."""
+    """Manage the Kubernetes service on this machine."""
 
 
 @engine.command("status")
 @_engine_option
 @json_option
 def status(paths: tuple[Path, ...], as_json: bool) -> None:
-    """Show the service, whether it runs, and the version of its program. `kairos status` says how Kubernetes does."""
+    """Show whether the service is running, and the engine's version. For Kubernetes health, see `kairos status`."""
 
-    async def look(engine: Engine, service: EngineService) -> dict[str, object]:
+    async def describe(engine: Engine, service: EngineService) -> dict[str, object]:
         runs = await service.is_running()
         return {"service": service.name, "running": runs, "version": await engine.installed()}
 
-    found = _with_service(paths, look)
+    found = _with_service(paths, describe)
     if as_json:
         print_json(found)
     else:
-        version = printable(str(found["version"] or "the program is missing"))
-        click.echo(f"service  {found['service']}: {'running' if found['running'] else 'stopped'}\nprogram  {version}")
+        version = printable(str(found["version"] or "the binary is missing"))
+        click.echo(f"service  {found['service']}: {'running' if found['running'] else 'stopped'}\nversion  {version}")
 
 
 @engine.command("logs")
-@click.option("-n", "--lines", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Last lines.")
-@click.option("--follow", "-f", is_flag=True, help="Go on with new lines, until Ctrl-C.")
+@click.option("-n", "--lines", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Lines to show.")
+@click.option("--follow", "-f", is_flag=True, help="Keep printing new lines until Ctrl-C.")
 @_engine_option
 def logs(lines: int, follow: bool, paths: tuple[Path, ...]) -> None:
-    """Print the log of Kubernetes, without the secrets that Kairos knows of."""
+    """Print the Kubernetes log, with the secrets known to Kairos redacted."""
 
     async def show(_: Engine, service: EngineService) -> None:
         async for line in service.log(lines, follow=follow):
@@ -71,7 +71,7 @@ def logs(lines: int, follow: bool, paths: tuple[Path, ...]) -> None:
 @engine.command("start")
 @_engine_option
 def start(paths: tuple[Path, ...]) -> None:
-    """Start Kubernetes, as the agent has last configured it."""
+    """Start Kubernetes with the configuration that the agent last wrote."""
 
     async def begin(_: Engine, service: EngineService) -> str:
         await service.start()
@@ -83,7 +83,7 @@ def start(paths: tuple[Path, ...]) -> None:
 @engine.command("stop")
 @_engine_option
 def stop(paths: tuple[Path, ...]) -> None:
-    """Stop Kubernetes on this machine. Its containers may go on."""
+    """Stop Kubernetes on this machine. Its containers may keep running."""
 
     async def end(_: Engine, service: EngineService) -> str:
         await service.stop()
@@ -95,7 +95,7 @@ def stop(paths: tuple[Path, ...]) -> None:
 @engine.command("restart")
 @_engine_option
 def restart(paths: tuple[Path, ...]) -> None:
-    """Stop Kubernetes and start it again."""
+    """Restart Kubernetes on this machine."""
 
     async def renew(_: Engine, service: EngineService) -> str:
         await service.stop()
@@ -106,10 +106,10 @@ def restart(paths: tuple[Path, ...]) -> None:
 
 
 def configured_engine(paths: Sequence[str | Path]) -> Engine | None:
-    """Make the engine of this machine's configuration; where that cannot be read, the default one, with a warning.
+    """Create the configured engine. If the configuration is unreadable, warn and create the default engine.
 
-    An engine finds its service by the record on the disk. So people can stop it even with a broken configuration.
-    Raises PluginError.
+    An engine finds its service through a record on disk, so it can be stopped even with a broken configuration. Raises
+    PluginError.
     """
     from kairos_core.agent.assembly import make_engine
 
@@ -117,7 +117,7 @@ def configured_engine(paths: Sequence[str | Path]) -> Engine | None:
 
 
 def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginRegistry]:
-    """Return this machine's configuration and plugins; None for one that cannot be read, with a warning."""
+    """Return this machine's configuration and plugins. If the configuration is unreadable, warn and use None."""
     from kairos_core.config import parse_config
     from kairos_core.host.files import read_documents
     from kairos_core.registry.registry import load_plugins
@@ -127,7 +127,7 @@ def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginReg
         documents = read_documents([Path(path) for path in paths])
         config = parse_config(documents, plugins.sections()) if documents else None
     except ConfigError as error:
-        click.echo(f"Warning: going on with the default engine, since {error}", err=True)
+        click.echo(f"Warning: using the default engine, because {error}", err=True)
         config = None
     if config is not None and config.p2p is not None and config.p2p.plugins.disabled:
         plugins = load_plugins(config.p2p.plugins.disabled)
@@ -151,7 +151,7 @@ def _with_service(paths: Sequence[Path], work: Callable[[Engine, EngineService],
 
 
 def _installed_configs() -> Sequence[str]:
-    """Return the configuration files of the installed agent service; none where there is no service."""
+    """Return the configuration files of the installed agent service; empty if it is not installed."""
     from kairos_core.install.init_system import installed_init, running_init
     from kairos_core.install.installer import Installation
 

@@ -1,4 +1,4 @@
-"""The flags of the reference's `bridge` that have no effect here: accepted, so that scripts keep working.
+"""Flags of upstream Kairos' `bridge` command that are accepted and ignored, so that scripts keep working.
 
 Source: mudler/edgevpn at 97f8fed, cmd/util.go; kairos-io/provider-kairos at 547c23a, internal/cli/bridge.go.
 """
@@ -31,16 +31,16 @@ WITH_VALUE = frozenset((
 
 
 class GoFlags(click.Command):
-    """A command that takes long flags with one dash too, as programs in Go do: `-config` is not `-c onfig`."""
+    """A command that also accepts long flags with one dash, as Go programs do: `-config` is not `-c onfig`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Give known flags their second dash, and parse as usual."""
+        """Add the second dash to known long flags, then parse as usual."""
         known = {name for param in self.params for name in param.opts} | {f"--{name}" for name in SWITCHES | WITH_VALUE}
         return super().parse_args(ctx, [f"-{word}" if f"-{word.partition('=')[0]}" in known else word for word in args])
 
 
 def pass_over(words: Sequence[str]) -> list[str]:
-    """Return the ignored flags among the words that no option took. Raises click.UsageError for other words."""
+    """Return the ignored flags among the unparsed arguments. Raises click.UsageError for any other argument."""
     found, rest = [], list(words)
     while rest:
         word = rest.pop(0)

@@ -1,4 +1,4 @@
-"""`kairos install`: the agent, or a relay, as a service of this machine, or of an image that is being built."""
+"""`kairos install`: installs the agent or a relay as a service, on this machine or in an image."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ HERE = Path("/")
 
 
 @click.command()
-@config_option(f"Cloud-config file or directory; may be repeated.  [default: {PLACES}, as they are at each start]")
+@config_option(f"Cloud-config file or directory; may be repeated.  [default: {PLACES}, read at each start]")
 @state_option
 @click.option("--api", default="", help="Serve the API over TCP too, for example 127.0.0.1:8080.")
 @click.option("--now/--no-now", default=True, show_default=True, help="Start it now, or only at the next boot.")
@@ -31,17 +31,17 @@ HERE = Path("/")
     "--root",
     type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
     default=HERE,
-    help="Install into the image in this directory; implies --no-now. All other paths are those in the image.",
+    help="Install into the image in this directory; implies --no-now. All other paths refer to the image.",
 )
-@click.option("--relay", is_flag=True, help="Install a relay instead of the agent; OPTIONS are those of: kairos relay")
+@click.option("--relay", is_flag=True, help="Install a relay instead of the agent; OPTIONS are passed to: kairos relay")
 @click.argument("options", nargs=-1, metavar="[-- OPTIONS]")
 def install(  # noqa: PLR0913, PLR0917 - one for each option
     paths: tuple[Path, ...], state: Path, api: str, now: bool, root: Path, relay: bool, options: tuple[str, ...]
 ) -> None:
-    """Make the agent a service that starts at every boot.
+    """Install the agent as a service that starts at boot.
 
-    It is run by systemd or OpenRC, and from this very installation of Kairos. Checks the configuration first. Doing it
-    again changes nothing; with other options it changes what differs and starts the agent afresh.
+    Checks the configuration first. The service uses systemd or OpenRC, and runs this installation of Kairos. Running
+    the command again changes nothing; with different options, it updates the service and restarts the agent.
     """
     from kairos_core.install.definition import AgentService, RelayService
     from kairos_core.install.init_system import find_init
@@ -53,7 +53,7 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
         _install(init.for_relay(), RelayService(_program(root), options), root, now=now)
         return
     if options:
-        raise click.UsageError(f"{options[0]!r} is too much: only --relay takes OPTIONS.")
+        raise click.UsageError(f"unexpected argument {options[0]!r}: OPTIONS are accepted only with --relay.")
     configs = [_absolute(path, root, "--config") for path in paths]
     _check_configuration(configs, root, api)
     service = AgentService(
@@ -74,25 +74,25 @@ def _install(init: Init, service: AgentService | RelayService, root: Path, *, no
 
 
 def _program(root: Path) -> tuple[str, ...]:
-    """Return the command line of this very installation, as it is under a root. Raises ServiceError."""
+    """Return the command line that runs this installation, as seen from inside `root`. Raises ServiceError."""
     from kairos_core.install.executable import foreign_owner, program_in, running_program
 
     running = running_program(os.path.abspath(sys.argv[0]), sys.executable)
     program = program_in(root, running)
     if owned := foreign_owner(running[0]):
-        _warn(f"{owned} can be changed by others than root, who could so become root. Better: a venv in /opt.")
+        _warn(f"{owned} is writable by non-root users, who could use it to become root. Use a venv in /opt instead.")
     return program
 
 
 def _check_relay(options: tuple[str, ...]) -> None:
-    """Refuse options that `kairos relay` would refuse at every boot. Raises ConfigError, click.UsageError."""
+    """Reject options that would make `kairos relay` fail at every boot. Raises ConfigError, click.UsageError."""
     from kairos_core.cli.plugin_commands import find_plugin_command
     from kairos_core.registry.builtin_names import RELAY_COMMAND, RELAY_DISTRIBUTION
 
     offer = find_plugin_command(RELAY_COMMAND)
     if offer is None:
         raise ConfigError(
-            f"no plugin offers the command `{RELAY_COMMAND}`. Install {RELAY_DISTRIBUTION} beside Kairos."
+            f"no plugin provides the command `{RELAY_COMMAND}`. Install {RELAY_DISTRIBUTION} alongside Kairos."
         )
     command = offer.create()
     assert isinstance(command, click.Command)
@@ -107,7 +107,7 @@ def _absolute(path: Path, root: Path, option: str) -> Path:
 
 
 def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
-    """Refuse a configuration that `kairos start` would refuse at every boot. Raises ConfigError."""
+    """Reject a configuration that would make `kairos start` fail at every boot. Raises ConfigError."""
     from kairos_core.agent.assembly import network_block
     from kairos_core.agent.standalone import with_network
     from kairos_core.cli.start import Listening
@@ -123,7 +123,7 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
     places = [root / path.relative_to("/") for path in configs]
     documents = read_documents(places, [root / path.relative_to("/") for path in DEFAULT_DIRECTORIES])
     if not documents and root != HERE:
-        _warn("the image has no configuration yet. The agent starts again and again until there is one.")
+        _warn("the image has no configuration yet. The agent will keep restarting until there is one.")
         return
     if not documents:
         raise ConfigError(
@@ -137,22 +137,22 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
     network_block(config)
     finding = secrecy(public_documents(documents), config)
     if finding.verdict is Severity.WRONG:
-        _warn(f"{finding.message}. Set: {finding.remedy}")
+        _warn(f"{finding.message}. To fix it: {finding.remedy}")
     services = examine_service(possible_previews(config, plugins), root)
     for found in (*examine_image((Path(name) for name, _ in documents), root), *services):
-        _warn(f"{found.message}. To mend it: {found.remedy}")
+        _warn(f"{found.message}. To fix it: {found.remedy}")
 
 
 def _report(outcome: Outcome, init: Init) -> None:
     for path in outcome.written:
         click.echo(f"wrote {path}")
     if outcome.started:
-        look = "kairos status" if init.program == "agent" else init.log_command
-        click.echo(f"{outcome.started} the {init.program}, under {init.name}. See: {look}")
+        hint = "kairos status" if init.program == "agent" else init.log_command
+        click.echo(f"{outcome.started} the {init.program}, under {init.name}. See: {hint}")
     elif outcome.owed:
         click.echo(
-            f"The {init.program} runs as it was started before. "
-            "Let it take the change: kairos install, with these options"
+            f"The {init.program} is still running with its old options. "
+            "To apply the change, run kairos install with these options and without --no-now"
         )
     elif outcome.written:
         click.echo(f"The {init.program} starts at the next boot, under {init.name}")

@@ -23,13 +23,13 @@ _LOCAL_ONLY = (
 @api_option
 @network_option
 @click.option("--direct", is_flag=True, help="Use a master's own address, for a machine without an agent or bridge.")
-@click.option("--merge", is_flag=True, help="Put it into the file of kubectl instead of printing it.")
+@click.option("--merge", is_flag=True, help="Merge it into kubectl's config file instead of printing it.")
 @click.option(
     "--file",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="With --merge: the file.  [default: the first of $KUBECONFIG, else ~/.kube/config]",
+    help="With --merge: the file to merge into.  [default: the first of $KUBECONFIG, else ~/.kube/config]",
 )
-@click.option("--context", metavar="NAME", help="With --merge: the name of context, cluster and user.")
+@click.option("--context", metavar="NAME", help="With --merge: the name for the context, cluster and user.")
 @click.option("--replace", is_flag=True, help="With --merge: replace another cluster of that name.")
 def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     api: str | None,
@@ -42,7 +42,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
 ) -> None:
     """Print the kubeconfig of the cluster."""
     if not merge and (file or context or replace):
-        raise click.UsageError("--file, --context and --replace belong to --merge.")
+        raise click.UsageError("--file, --context and --replace require --merge.")
     client = ApiClient(api)
     if network_id or (merge and not context):
         actual = checked_network(client, network_id)
@@ -77,7 +77,7 @@ def default_file() -> Path:
 
 
 def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False) -> Path:
-    """Merge a kubeconfig into a file, whole or not at all; return the file that was written, behind all links.
+    """Merge a kubeconfig into a file atomically. Return the path that was written, with symlinks resolved.
 
     Raises ConfigError when the file cannot be read, written or merged into.
     """
@@ -93,7 +93,7 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
     except OSError as error:
         raise ConfigError(f"cannot merge into {target}: {error.strerror}. It was not changed.") from None
     except UnicodeDecodeError:
-        raise ConfigError(f"{target} is not text, so no kubeconfig. It was not changed.") from None
+        raise ConfigError(f"{target} is not a valid kubeconfig: it is not text. It was not changed.") from None
     return target
 
 
@@ -105,7 +105,7 @@ def _locked(file: Path) -> Iterator[None]:
         os.close(os.open(lock, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
     except FileExistsError:
         raise ConfigError(
-            f"another program is changing {file}: {lock} is there. Try again; if no program runs, remove that file."
+            f"another process is changing {file}: {lock} exists. Try again, or delete the lock file if it is stale."
         ) from None
     try:
         yield

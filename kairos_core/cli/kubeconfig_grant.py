@@ -1,4 +1,4 @@
-"""Has the masters seal the kubeconfig to a bridge, in a network that names an operator's key."""
+"""Asks the masters to encrypt the kubeconfig for a bridge, in a network that has an operator key."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from kairos_core.cli.signing import Signer, read_book
 from kairos_core.trust.signed_orders import OPERATOR
 
 GRANT_DURATION = 24 * 3600
-"""Seconds for which masters seal the kubeconfig to a bridge. A kubeconfig that was fetched works on."""
+"""Seconds for which masters encrypt the kubeconfig for a bridge. A fetched kubeconfig keeps working afterwards."""
 
 SEALING_TIMEOUT, POLL_INTERVAL = 15.0, 0.1
-"""Seconds to wait for a master's answer to a grant, and between two looks."""
+"""Seconds to wait for a master to respond to a grant, and seconds between polls."""
 
 
 def fetch_granted(client: ApiClient, query: Mapping[str, str] | None = None) -> str | None:
@@ -22,7 +22,7 @@ def fetch_granted(client: ApiClient, query: Mapping[str, str] | None = None) -> 
     me = status["me"]
     if book is None or me["kind"] != "operator" or not status["cluster_id"] or book.get(OPERATOR, me["peer"]):
         return None
-    signer = Signer.require(client, "get the kubeconfig beside a bridge (root on a master needs none)")
+    signer = Signer.require(client, "get the kubeconfig through a bridge (root on a master needs no key)")
     signer.send(signer.sign(OPERATOR, me["peer"], {"until": int(time.time()) + GRANT_DURATION}))
     signer.confirm_undisputed()
     deadline = time.monotonic() + SEALING_TIMEOUT

@@ -1,4 +1,4 @@
-"""`kairos leave` takes this machine out for good; `kairos join` lets it take part again."""
+"""`kairos leave` removes this machine from the network; `kairos join` allows it to rejoin."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from kairos_core.cli.output import print_json, printable
 from kairos_core.errors import ControlError
 
 LOOK_AGAIN = 0.2
-"""Seconds between two requests for the progress of a leaving machine."""
+"""Seconds between polls for the progress of `kairos leave`."""
 
 
 @click.command()
-@click.option("--force", is_flag=True, help="At once, without waiting for a master to take the machine out.")
-@click.option("--timeout", default=300.0, show_default=True, help="Seconds to wait; leaving goes on after it.")
+@click.option("--force", is_flag=True, help="Leave immediately, without waiting for a master to remove the node.")
+@click.option("--timeout", default=300.0, show_default=True, help="Seconds to wait; the removal continues afterwards.")
 @api_option
 @json_option
 def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
-    """Take this machine out of the cluster and the network for good.
+    """Remove this machine from the cluster and the network.
 
-    A master drains its node and deletes it, with its member of the datastore. Then Kubernetes and its data are removed
-    from this machine, its address and whatever else it has in the ledger is given back, and it forgets who it was. It
-    stays away, also after a reboot, until `kairos join`.
+    A master drains and deletes the node, and removes its datastore member. Then Kubernetes and its data are deleted
+    from this machine, its address and other ledger entries are released, and its identity is erased. The machine stays
+    out of the network, even after a reboot, until you run `kairos join`.
     """
     client = ApiClient(api)
     answer = client.post({"force": force}, "leave")
@@ -34,12 +34,12 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
     if as_json:
         print_json(answer)
     else:
-        click.echo("This machine has left. To remove the agent: kairos uninstall. To take part again: kairos join")
+        click.echo("This machine has left. To remove the agent: kairos uninstall. To rejoin: kairos join")
 
 
 def _wait(client: ApiClient, deadline: float, *, is_quiet: bool) -> None:
-    """Wait until the leaving agent has ended, and print what it waits for. Raises ControlError."""
-    told = ""
+    """Wait until the leaving agent has exited, and print its progress. Raises ControlError."""
+    printed = ""
     while True:
         try:
             status = client.get("status")
@@ -51,22 +51,22 @@ def _wait(client: ApiClient, deadline: float, *, is_quiet: bool) -> None:
             return
         message = printable(status["me"]["message"])
         if time.monotonic() > deadline:
-            raise ControlError(f"not out yet: {message}. It goes on; watch it: kairos status --watch")
-        if message != told and not is_quiet:
+            raise ControlError(f"not removed yet: {message}. The removal continues; watch it: kairos status --watch")
+        if message != printed and not is_quiet:
             click.echo(message, err=True)
-        told = message
+        printed = message
         time.sleep(LOOK_AGAIN)
 
 
 @click.command()
 @state_option
 def join(state: Path) -> None:
-    """Let this machine take part again after it has left.
+    """Allow this machine to rejoin the network after `kairos leave`.
 
-    It comes back as a new node, with the configuration that is there now.
+    It joins as a new node, with its current configuration.
     """
     from kairos_core.agent.state_directory import come_back
 
     if not come_back(state):
-        raise ControlError(f"this machine has not left: there is no mark in {state}. See: kairos status")
-    click.echo("This machine takes part again. If its agent does not run: kairos start")
+        raise ControlError(f"this machine has not left: there is no marker file in {state}. See: kairos status")
+    click.echo("This machine can rejoin. If its agent is not running: kairos start")

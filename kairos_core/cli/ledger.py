@@ -46,7 +46,7 @@ def get_entries(bucket: str | None, key: str | None, api: str | None, as_json: b
 @api_option
 @json_option
 def set_entry(bucket: str, key: str, value: str, api: str | None, as_json: bool) -> None:
-    """Write an entry and wait until it is saved. VALUE is JSON; what is not JSON is taken as text."""
+    """Write an entry and wait until it is saved. VALUE is parsed as JSON; anything else is stored as a string."""
     answer = ApiClient(api).put(_value(value), "ledger", bucket, key)
     if as_json:
         print_json(answer)
@@ -66,7 +66,7 @@ def delete_entry(bucket: str, key: str, api: str | None) -> None:
 @api_option
 @json_option
 def watch_entries(bucket: str | None, api: str | None, as_json: bool) -> None:
-    """Print each change, of BUCKET or of all, until Ctrl-C."""
+    """Print each change in BUCKET, or in all buckets, until Ctrl-C."""
     with closing(ApiClient(api).changes(bucket)) as changes:
         try:
             for change in changes:

@@ -1,4 +1,4 @@
-"""The format of the agent's log: a name that a peer has chosen cannot forge a line."""
+"""The agent's log format. It escapes control characters, so that a peer's name cannot forge a log line."""
 
 from __future__ import annotations
 
@@ -19,5 +19,5 @@ class OneLineFormatter(logging.Formatter):
     def formatException(
         self, ei: tuple[type[BaseException], BaseException, TracebackType | None] | tuple[None, None, None]
     ) -> str:
-        """Format a traceback, in which an error may quote a peer."""
+        """Format a traceback. It is escaped too, because an error may quote text from a peer."""
         return "\n".join(f"  {printable(line)}" for line in super().formatException(ei).splitlines())

@@ -1,4 +1,4 @@
-"""`kairos operator`: makes, shows and recovers the operator's key, lists its orders, and adopts a former key's."""
+"""`kairos operator`: creates, shows and recovers the operator key, lists signed orders, and replaces a lost key."""
 
 from __future__ import annotations
 
@@ -23,23 +23,23 @@ from kairos_core.trust.signed_orders import sign_order
 
 @click.group()
 def operator() -> None:
-    """Make, show or recover the operator's key."""
+    """Create, show or recover the operator key."""
 
 
 @operator.command()
 def create() -> None:
-    """Make the key unless it is there, and print the configuration that names it in an existing network."""
+    """Create the operator key if there is none, and print the configuration that adds it to an existing network."""
     click.echo(f"p2p:\n  operator: {ensure_key().peer_id}")
 
 
 @operator.command()
 def show() -> None:
-    """Print the public half of the key, and its file."""
+    """Print the public operator key and the path of the key file."""
     keys = read_keys()
     if not keys:
         raise ConfigError(
-            f"there is no operator's key at {key_files()[0]}. Make one with `kairos operator create`, or bring yours "
-            "back with `kairos operator recover`."
+            f"there is no operator key at {key_files()[0]}. Create one with `kairos operator create`, or restore "
+            "yours with `kairos operator recover`."
         )
     for file, key in keys.items():
         click.echo(f"{key.peer_id}  {file}")
@@ -47,7 +47,7 @@ def show() -> None:
 
 @operator.command()
 def recover() -> None:
-    """Save the key from its recovery phrase, which is asked for or read from standard input."""
+    """Restore the operator key from its recovery phrase, typed at a prompt or read from standard input."""
     is_typed = sys.stdin.isatty()
     phrase = click.prompt("Recovery phrase", hide_input=True, err=True) if is_typed else sys.stdin.read(MAX_PHRASE)
     seed = parse_phrase(phrase)
@@ -57,24 +57,24 @@ def recover() -> None:
 @operator.command()
 @api_option
 def orders(api: str | None) -> None:
-    """List the orders that hold in the network."""
+    """List the signed orders that are in effect in the network."""
     book = read_book(ApiClient(api))
     if book is None:
-        raise ControlError("this network names no operator's key, so it has no orders. See: kairos operator create")
+        raise ControlError("this network has no operator key, so it has no signed orders. See: kairos operator create")
     rows = sorted([order.kind, order.subject, str(order.serial)] for order in book)
     click.echo(format_columns(("KIND", "SUBJECT", "SERIAL"), rows))
 
 
 @operator.command()
 @click.option("--without", multiple=True, metavar="NODE", help="Do not give this machine the new secret.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @api_option
 def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
-    """Sign the orders of a lost key again with a new key.
+    """Replace a lost operator key: sign its orders again with a new key.
 
-    First run `kairos operator create`, add its output to the file of every machine, and restart the agents, masters
-    first. Then run this command against the agent of a master that you trust. If the former key ever rotated the
-    network's secret, it is rotated again. Revoked machines stay out, and the cluster keeps running.
+    First run `kairos operator create`, add its output to the cloud-config of every machine, and restart the agents,
+    masters first. Then run this command against the agent of a master that you trust. If the former key ever rotated
+    the network secret, the secret is rotated again. Revoked machines stay revoked, and the cluster keeps running.
     """
     signer = Signer.require(ApiClient(api), "adopt the orders of a former key")
     inherited, rotates = orders_to_adopt(signer.book), bool(without) or has_inherited_secret(signer.book)
@@ -90,7 +90,7 @@ def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
     for line in plan.lines if plan else ():
         click.echo(line)
     if not yes and not click.confirm("Are these orders and machines yours?", default=False, err=True):
-        raise ControlError("nothing was changed. To leave a machine out, add: --without NODE")
+        raise ControlError("nothing was changed. To exclude a machine, add: --without NODE")
     latest = int(time.time() * 1000)  # a stolen key may have signed a serial that no later order could exceed
     copies = (replace(order, serial=min(order.serial, latest)) for order in inherited)
     signer.send(*(sign_order(order, signer.key, signer.network) for order in copies))

@@ -1,4 +1,4 @@
-"""The options that several commands have."""
+"""Options that several commands share."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kairos_core.api.client import ApiClient
 from kairos_core.errors import ControlError
 
 PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
-"""The default places of configuration files (`runtime.files.DEFAULT_DIRECTORIES`), for help texts."""
+"""The default directories of configuration files (`host.files.DEFAULT_DIRECTORIES`), for help texts."""
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 
@@ -35,9 +35,9 @@ state_option = click.option(
 
 
 def config_option(help: str, envvar: str | None = None) -> Callable[[_F], _F]:
-    """Return the option that names cloud-config files, for the parameter `paths`: a tuple, empty where none is named.
+    """Return the `--config` option. It sets the parameter `paths` to a tuple, which is empty if no file is given.
 
-    `help` says what the files are for, and which are read when none is named.
+    `help` should say what the files are used for, and which files are read by default.
     """
     path = click.Path(path_type=Path)
     return click.option("--config", "-c", "paths", multiple=True, type=path, envvar=envvar, help=help)
@@ -57,6 +57,6 @@ def checked_network(client: ApiClient, wanted: str | None) -> str:
 
     actual: str = client.get("status")["network_id"]
     if wanted and network_id(wanted) != actual:
-        advice = "Leave --network-id out, or ask an agent of that network with --api."
+        advice = "Omit --network-id, or select an agent of that network with --api."
         raise ControlError(f"the agent is in network {actual!r}, not {wanted!r}. {advice}")
     return actual

@@ -1,4 +1,4 @@
-"""Prints the data of commands: JSON for programs, a table for people."""
+"""Prints the output of commands as JSON or as a table."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ def print_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
 
 
 def printable(text: object) -> str:
-    """Return text with control characters made visible: a peer's name may hold escape sequences (the attack: a
-    terminal that is told to type, or to hide a line)."""
+    """Return text with control characters escaped. A peer's name may contain terminal escape sequences that inject
+    input or hide a line."""
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in str(text))
 
 
 def printable_lines(text: str) -> str:
-    """Return a text of several lines with control characters made visible. Tabs stay, since it may quote a file."""
+    """Escape the control characters in multi-line text. Tabs are kept, because the text may quote a file."""
     return "\n".join("\t".join(map(printable, line.split("\t"))) for line in text.split("\n"))
 
 

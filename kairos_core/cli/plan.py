@@ -1,4 +1,4 @@
-"""`kairos plan`: the Kubernetes that this machine would run, and why."""
+"""`kairos plan`: shows how Kubernetes would be started on this machine, with the reason for each argument."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _HEADS = {StepKind.ARGUMENT: "arguments", StepKind.VARIABLE: "environment", Step
 
 @click.command()
 @click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
-@click.option("--role", type=click.Choice([role.value for role in Role]), help="Only what this role would run.")
+@click.option("--role", type=click.Choice([role.value for role in Role]), help="Show only the plan for this role.")
 @json_option
 def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
-    """Show what this machine would run as Kubernetes, and why, without running it.
+    """Show how Kubernetes would be started on this machine, without starting it.
 
-    Reads cloud-config files; without any, those of this machine. Shows each role that the network may give
-    this machine: command, environment and files, each with its reason. Secrets are shown as ***, and what only the
-    network will tell stands in angle brackets.
+    Reads the given cloud-config files, or else those of this machine. For each role that this machine may get, shows
+    the command, environment and files, each with its reason. Secrets are shown as ***. Values that are known only at
+    run time are shown in angle brackets.
     """
     from kairos_core.agent.firewall_job import port_filter_of
     from kairos_core.agent.plan_preview import possible_roles, preview_roles
@@ -46,11 +46,11 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     if as_json:
         print_json([_document(*each) | {"firewall": firewall} for each in previews])
         return
-    around = (f"{each.message}. To mend it: {each.remedy}" for each in examine_host_networks(config, plugins))
-    for warning in (*config.warnings, *around):
+    conflicts = (f"{each.message}. To fix it: {each.remedy}" for each in examine_host_networks(config, plugins))
+    for warning in (*config.warnings, *conflicts):
         click.echo(f"Warning: {warning}", err=True)
     if not previews:
-        click.echo("This machine takes part in the network, and runs no Kubernetes.")
+        click.echo("This machine joins the network but does not run Kubernetes.")
     click.echo("\n\n".join("\n".join(_lines(*each)) for each in previews))
     if firewall:
         click.echo(f"\nFirewall (p2p.vpn.firewall): {firewall}")

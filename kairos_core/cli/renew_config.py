@@ -1,4 +1,4 @@
-"""`kairos create-config --renew` puts the current secret into a file, for machines that join after a rotation."""
+"""`kairos create-config --renew`: adds the current secret to a cloud-config, for joining after a rotation."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from kairos_core.registry.registry import load_plugins
 
 
 def renewed_config(file: Path, client: ApiClient) -> str:
-    """Return the text of a file with a token that has the current secret. Raises KairosError."""
+    """Return the text of a cloud-config file, with the current secret added to its token. Raises KairosError."""
     documents = read_documents([file])
     old = network_block(parse_config(documents, load_plugins().sections())).network_token.get_secret_value()
     text = "".join(text for _, text in documents)
     if old not in text:
-        raise ConfigError(f"the token in {file} is broken over lines, so it cannot be replaced. Write it on one line")
+        raise ConfigError(f"the token in {file} spans several lines, so it cannot be replaced. Write it on one line")
     return text.replace(old, _renewed_token(old, file, Signer.require(client, "put the current secret into a file")))
 
 
@@ -30,11 +30,11 @@ def _renewed_token(old: str, file: Path, signer: Signer) -> str:
     token = parse_token(old)
     terms = token.kairos or Terms()
     if Keyring(token).network != signer.network:
-        raise ConfigError(f"{file} is of another network than this agent. Name a file of this network's machines")
+        raise ConfigError(f"{file} is for a different network than this agent's. Name a cloud-config of this network")
     if terms.approve:
-        raise ConfigError(f"{file} asks for approval, so it holds no secret and stays valid. Use: kairos admit NODE")
+        raise ConfigError(f"{file} requires approval, so it has no secret and stays valid. Use: kairos admit NODE")
     current = signer.current_eras().secrets()
     if not current:
-        raise ConfigError(f"this agent knows of no rotation, so {file} is still valid. Give it to new machines")
+        raise ConfigError(f"this agent has seen no secret rotation, so {file} is still valid for new machines")
     terms = replace(terms, version=WITH_ERAS, operator=signer.book.operator, secrets=current)
     return format_token(replace(token, kairos=terms))

@@ -1,4 +1,4 @@
-"""`kairos revoke` puts a stolen or lost machine out of the network and the cluster, and says what is left to do."""
+"""`kairos revoke`: bans a stolen or lost machine from the network and the cluster, and prints the remaining steps."""
 
 from __future__ import annotations
 
@@ -22,31 +22,31 @@ Subject = Mapping[str, Any]
 """A node, as `api.orders.SubjectShape` describes it."""
 
 REPORT_TIMEOUT, POLL_INTERVAL = 15.0, 0.2
-"""Seconds to wait for a master's report on the node, and between two looks. The expulsion goes on without us."""
+"""Seconds to wait for a master's removal report, and seconds between polls. The removal continues after a timeout."""
 
 LIMITS = """\
-What this cannot do:
-- Its kubelet's certificate stays valid, and with k3s the join token of workers. From now on masters delete new nodes
-  that are no member's, but that takes seconds: close port 6443 to all but the VPN (p2p.vpn.firewall), and look for
-  older strangers in `kubectl get nodes`.
-- What was on its disk is known to whoever has it. Machines that are cut off trust it until they hear of this."""
+Limits of a revocation:
+- Its kubelet's certificate stays valid, and with k3s so does the workers' join token. Masters now delete new nodes
+  that belong to no member, but that takes seconds: close port 6443 to all but the VPN (p2p.vpn.firewall), and check
+  `kubectl get nodes` for unknown nodes that joined earlier.
+- Anyone who has the machine can read its disk. Disconnected machines trust it until they receive the revocation."""
 
 OF_A_MASTER = """\
-A master has the keys of the cluster's CA and all Secrets: whoever has it administers the cluster wherever port 6443 is
-reached. Only a new CA or a new cluster ends that: kairos cluster new-generation --force"""
+A master has the keys of the cluster's CA and all Secrets. Anyone who has it and can reach port 6443 is a cluster
+admin. Only a new CA or a new cluster removes that access: kairos cluster new-generation --force"""
 
 
 @click.command()
 @click.argument("node")
-@click.option("--without", multiple=True, metavar="NODE", help="Keep the new secret from this stranger too.")
-@click.option("--force", is_flag=True, help="Also if it is a master.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--without", multiple=True, metavar="NODE", help="Also withhold the new secret from this machine.")
+@click.option("--force", is_flag=True, help="Revoke the machine even if it is a master.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @api_option
 def revoke(node: str, without: tuple[str, ...], force: bool, yes: bool, api: str | None) -> None:
-    """Put a stolen or lost machine out, for good.
+    """Permanently ban a stolen or lost machine.
 
-    NODE is a peer id, its last eight characters, or a machine's name. All others refuse it and get a new secret, and a
-    master deletes its pods and its node. Running the command again does no harm.
+    NODE is a machine name, a peer id, or the last eight characters of a peer id. All other machines reject it and get a
+    new network secret, and a master deletes its pods and its node. It is safe to run the command again.
     """
     signer = Signer.require(ApiClient(api), "revoke a machine")
     subject = _find(signer, node)
@@ -55,7 +55,7 @@ def revoke(node: str, without: tuple[str, ...], force: bool, yes: bool, api: str
     plan = _plan(signer, left_out)
     click.echo("\n".join(_announcement(subject, plan)))
     if not yes and not click.confirm("Revoke it? Say no if a machine above is not yours", default=False, err=True):
-        raise ControlError("nothing was changed. To leave a stranger out too, add: --without NODE")
+        raise ControlError("nothing was changed. To also exclude an unknown machine, add: --without NODE")
     signer.send(signer.sign(REVOKE, subject["peer"], _body(signer, subject)))
     click.echo(f"{_label(subject)} is revoked.")
     if plan is not None:
@@ -64,11 +64,13 @@ def revoke(node: str, without: tuple[str, ...], force: bool, yes: bool, api: str
     click.echo("\n".join(map(printable, _outcome(subject, _await_report(signer, subject)))))
     click.echo(f"{LIMITS}\n{OF_A_MASTER}" if subject["is_master"] else LIMITS)
     if plan is None:
-        raise ControlError("the secret is not rotated, so its file lets it in under a new identity. See: kairos rotate")
+        raise ControlError(
+            "the secret was not rotated, so the machine can rejoin with a new identity. See: kairos rotate"
+        )
 
 
 def _find(signer: Signer, text: str) -> Subject:
-    """Describe a machine, also one that is revoked already or has been away for days. Raises ControlError."""
+    """Look up a machine, even if it is already revoked or has been offline for days. Raises ControlError."""
     revoked = {order.subject: {"name": "", **order.body} for order in signer.book.of(REVOKE).values()}
     known = {row["peer"]: {"name": row["name"]} for row in signer.client.get("members")["members"]} | revoked
     try:
@@ -83,7 +85,7 @@ def _find(signer: Signer, text: str) -> Subject:
 
 
 def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
-    """Return the body of the order. Its time is the agent's, and a repeated revocation keeps the first."""
+    """Return the body of the revocation order. It uses the agent's time; a repeated revocation keeps the first time."""
     at = subject.get("time", time.time())  # older agents do not report it
     if held := signer.book.get(REVOKE, subject["peer"]):
         at = min(at, revoked_at(held))
@@ -92,16 +94,16 @@ def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
 
 def _check(subject: Subject, *, force: bool) -> None:
     if subject["is_me"]:
-        raise ControlError(f"{_label(subject)} is this very machine. Run the command on another, or use: kairos leave")
+        raise ControlError(f"{_label(subject)} is this machine. Run the command on another one, or use: kairos leave")
     if subject["is_master"] and not force:
         raise ControlError(
-            f"{_label(subject)} is a master: if it is the only one, or too few others are left, the cluster ends with "
-            "it. Nothing was changed. To revoke it all the same, use --force."
+            f"{_label(subject)} is a master: if it is the only one, or too few others are left, the cluster is lost. "
+            "Nothing was changed. To revoke it anyway, use --force."
         )
 
 
 def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
-    """Plan the rotation; None if it is refused. That must not stop the ban, since a thief can bring it about."""
+    """Plan the rotation; return None if that fails. An attacker can cause the failure, so it must not block the ban."""
     try:
         return plan_rotation(signer, without)
     except ControlError as error:
@@ -110,9 +112,9 @@ def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
 
 
 def _announcement(subject: Subject, plan: RotationPlan | None) -> Iterator[str]:
-    role = "a master" if subject["is_master"] else "no master"
+    role = "a master" if subject["is_master"] else "not a master"
     yield f"{_label(subject)} is {role}, and {'answers' if subject['alive'] else 'does not answer'}."
-    yield "It is out for good, and erases its Kubernetes with all data if it hears of that."
+    yield "It will be banned permanently. If it receives the revocation, it erases its Kubernetes and all its data."
     if keys := subject.get("values"):  # older agents do not report them
         yield "It wrote these names and values, which will be ignored. Set those that you need again:"
         yield from (f"  {printable(key)}" for key in keys)
@@ -120,7 +122,7 @@ def _announcement(subject: Subject, plan: RotationPlan | None) -> Iterator[str]:
 
 
 def _await_report(signer: Signer, subject: Subject) -> Mapping[str, Any]:
-    """Return a master's report on the expulsion once it has ended, else the last one in time; empty for none."""
+    """Wait for a master's final report on the node's removal. On timeout, return the latest one, possibly empty."""
     deadline = time.monotonic() + (REPORT_TIMEOUT if subject["node"] else 0.0)
     while True:
         report = signer.subject(subject["peer"])["expulsion"] or {}
@@ -132,7 +134,7 @@ def _await_report(signer: Signer, subject: Subject) -> Mapping[str, Any]:
 def _outcome(subject: Subject, report: Mapping[str, Any]) -> Iterator[str]:
     node, secrets = subject["node"], report.get("secrets")
     if not node:
-        yield "No node of it is known in this cluster. If there is one: kubectl delete node NAME"
+        yield "It has no known node in this cluster. If there is one: kubectl delete node NAME"
         return
     if report.get("done"):
         yield f"Its node {node} is drained and deleted, with all its pods."
@@ -143,10 +145,10 @@ def _outcome(subject: Subject, report: Mapping[str, Any]) -> Iterator[str]:
         yield "Until it is, the machine can read its pods' Secrets, even changed ones. To do it by hand:"
         yield f"  kubectl delete node {name}; kubectl delete pods -A --force --field-selector spec.nodeName={name}"
     if secrets is None:
-        yield "No master has listed the Secrets of its pods yet. Look later: kairos ledger get farewells"
+        yield "No master has listed the Secrets of its pods yet. Check later: kairos ledger get farewells"
     else:
-        yield f"Secrets of its pods, for you to change: {', '.join(secrets) or 'none'}."
-    yield "Pods that had left it before are not counted: Kubernetes moves them after five minutes of silence."
+        yield f"Secrets of its pods, which you should change: {', '.join(secrets) or 'none'}."
+    yield "Pods that were evicted earlier are not included: Kubernetes evicts them after five minutes offline."
 
 
 def _label(subject: Subject) -> str:

@@ -42,7 +42,7 @@ def list_roles(network_id: str | None, api: str | None, as_json: bool) -> None:
 @api_option
 @json_option
 def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_json: bool) -> None:
-    """Set the role of NODE: a peer id, its last eight characters, or a machine's name.
+    """Set the role of NODE: a machine name, a peer id, or the last eight characters of a peer id.
 
     ROLE is master, master/clusterinit, master/ha, worker, none, or auto to let the network decide.
     """
@@ -54,25 +54,25 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
         checked_network(client, network_id)
     if signer := Signer.find(client, "set a role"):
         signer.send(signer.sign(ROLE, signer.subject(node)["peer"], {"role": "" if wish == "auto" else wish}))
-    answer = client.put({"role": wish}, "roles", node)  # with a key too: older versions read only this
+    answer = client.put({"role": wish}, "roles", node)  # also sent with a key: older versions read only this
     if as_json:
         print_json(answer)
     elif wish == "auto":
         click.echo(f"The network decides the role of {answer['peer']}.")
     else:
-        click.echo(f"{answer['peer']} is to be {wish}.")
+        click.echo(f"{answer['peer']}: role set to {wish}")
 
 
 @role.command("spare")
 @click.argument("node")
-@click.option("--undo", is_flag=True, help="Take it back. A node that is a master by now stays one.")
+@click.option("--undo", is_flag=True, help="Withdraw the permission. A node that is already a master stays one.")
 @api_option
 def spare(node: str, undo: bool, api: str | None) -> None:
-    """Let NODE take the place of a lost master. With an operator's key no other node does."""
+    """Allow NODE to replace a lost master. In a network with an operator key, only these spare nodes can."""
     from kairos_core.cli.signing import Signer
     from kairos_core.trust.signed_orders import LEAD
 
     signer = Signer.require(ApiClient(api), "name a spare")
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(LEAD, peer, {"may": not undo}))
-    click.echo(f"{peer} may {'not ' if undo else ''}take the place of a lost master.")
+    click.echo(f"{peer} may {'not ' if undo else ''}replace a lost master.")

@@ -1,4 +1,4 @@
-"""`kairos rotate` gives a running network a new secret. `kairos revoke` uses the same two steps."""
+"""`kairos rotate`: replaces the secret of a running network. `kairos revoke` reuses `plan_rotation` and `rotate`."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from kairos_core.model import PeerId
 from kairos_core.trust.secret_versions import SecretVersionSigner, can_seal_to
 
 Row = Mapping[str, Any]
-"""A member or a visitor of `GET /api/v1/members`."""
+"""A member or a pending machine, as `GET /api/v1/members` returns it."""
 
 CONFIRMATION_TIME = 15.0
-"""Seconds that the command waits for living machines to show the new secret. The rotation goes on without it."""
+"""Seconds to wait for live machines to confirm the new secret. The rotation continues after a timeout."""
 
 LIMITS = (
     "A rotation changes no password or certificate of Kubernetes, and does not protect traffic that was recorded "
@@ -32,21 +32,24 @@ LIMITS = (
 
 @dataclass(frozen=True, slots=True)
 class RotationPlan:
-    """The recipients of a new secret, and the lines that tell the operator of them."""
+    """The recipients of a new secret, and the lines that describe them to the administrator."""
 
     members: Sequence[Row]
     lines: Sequence[str]
-    eras: Sequence[str]  # those that the agent is in
+    eras: Sequence[str]  # the secret versions that the agent uses
 
 
 @click.command("rotate")
-@click.option("--without", multiple=True, metavar="NODE", help="Leave this machine out; it then waits at the door.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option(
+    "--without", multiple=True, metavar="NODE", help="Exclude this machine; it then needs approval to rejoin."
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @api_option
 def rotate_command(without: tuple[str, ...], yes: bool, api: str | None) -> None:
-    """Give the network a new secret while it runs.
+    """Rotate the network secret without downtime.
 
-    Every member gets it, also those that are off. Copies of the old file no longer let a machine in.
+    Every member receives the new secret; offline members receive it when they return. Copies of the old cloud-config no
+    longer allow a machine to join.
     """
     signer = Signer.require(ApiClient(api), "rotate the network's secret")
     members = signer.client.get("members")["members"]
@@ -55,14 +58,15 @@ def rotate_command(without: tuple[str, ...], yes: bool, api: str | None) -> None
     if left_out:
         click.echo(f"Left out: {labels(left_out)}.")
     click.echo("\n".join(plan.lines))
-    if not yes and not click.confirm("Are all that get it yours?", default=False, err=True):
-        raise ControlError("nothing was changed. To leave a machine out: kairos rotate --without NODE")
+    if not yes and not click.confirm("Are all these machines yours?", default=False, err=True):
+        raise ControlError("nothing was changed. To exclude a machine: kairos rotate --without NODE")
     rotate(signer, plan)
     click.echo(LIMITS)
 
 
 def plan_rotation(signer: Signer, without: Collection[PeerId] = ()) -> RotationPlan:
-    """Choose the recipients of a new secret; change nothing. Raises ControlError where members would be locked out."""
+    """Choose the recipients of a new secret, without changing anything. Raises ControlError if it would lock out
+    members."""
     state = signer.client.get("members")
     _check_agent(state)
     excluded = {*without, *signer.book.revoked}
@@ -70,7 +74,7 @@ def plan_rotation(signer: Signer, without: Collection[PeerId] = ()) -> RotationP
     if unable := [row for row in members if row["is_alive"] and not row["can_follow"]]:
         raise ControlError(
             f"a new secret would lock out {labels(unable)}: its Kairos is too old, or its "
-            "file does not name this operator's key. Upgrade it and check p2p.operator, or leave it out: kairos rotate "
+            "cloud-config lacks this operator key. Upgrade it and check p2p.operator, or exclude it: kairos rotate "
             "--without NODE"
         )
     return RotationPlan(members, tuple(_describe(members, is_first=not state["eras"])), state["eras"])
@@ -79,11 +83,11 @@ def plan_rotation(signer: Signer, without: Collection[PeerId] = ()) -> RotationP
 def _check_agent(state: Row) -> None:
     if state["is_waiting"]:
         raise ControlError(
-            "this agent waits at the door, so it does not know the members. Run the command beside: kairos bridge"
+            "this agent is pending approval, so it has no member list. Start `kairos bridge` and run the command there"
         )
     own = [row for row in state["members"] if row["peer"] == state["me"] and not row["is_bridge"]]
     if not state["is_introduced"] and not own:
-        raise ControlError("this bridge has not heard from any machine yet. Wait until they show in: kairos status")
+        raise ControlError("this bridge has not reached any machine yet. Wait until they appear in: kairos status")
 
 
 def _describe(members: Sequence[Row], *, is_first: bool) -> Iterator[str]:
@@ -92,32 +96,34 @@ def _describe(members: Sequence[Row], *, is_first: bool) -> Iterator[str]:
     if new := [row for row in members if row["is_new"]]:
         yield f"{'Members' if is_first else 'New since the last rotation'}: {labels(new)}."
     if off := [row for row in members if not row["is_alive"]]:
-        yield f"Off now, and served on return: {labels(off)}."
+        yield f"Offline, and updated on return: {labels(off)}."
     if 2 * len(off) > count:
-        yield "Most machines do not answer. If this agent is the one that is cut off, it may not know all members."
+        yield "Most machines do not answer. If this agent itself is cut off, its member list may be incomplete."
     if unable := [row for row in off if not row["can_follow"]]:
         yield f"Needs a newer Kairos, or p2p.operator, before it can return: {labels(unable)}."
 
 
 def rotate(signer: Signer, plan: RotationPlan) -> None:
-    """Sign and send a new secret, wait for the living machines, and print the outcome. Raises ControlError."""
+    """Sign and send a new secret, wait for live machines to confirm it, and print the result. Raises ControlError."""
     machines, bridges = ([_peer(row) for row in plan.members if row["is_bridge"] is kind] for kind in (False, True))
     try:
         orders = SecretVersionSigner(signer.key, signer.book, secrets.token_bytes).rotate(machines, bridges, plan.eras)
     except ValueError as error:
         raise ControlError(f"{error}. This network has had too many rotations; it needs a new token") from error
-    signer.send(*orders)  # the last one begins the era, so an interruption changes nothing
+    signer.send(*orders)  # only the last order activates the secret, so an interruption changes nothing
     late = await_secret(signer.client, [row for row in plan.members if row["is_alive"]])
     if late:
         click.echo(f"The secret is rotated. Not confirmed yet by {labels(late)}; watch: kairos status")
     else:
-        click.echo("The secret is rotated, and every living member has it.")
+        click.echo("The secret is rotated, and every live member has it.")
     if not signer.client.get("members")["needs_approval"]:
-        click.echo("Members keep their files. New machines need a new one: kairos create-config --renew OLD-FILE")
+        click.echo(
+            "Members keep their cloud-config. New machines need a new one: kairos create-config --renew OLD-FILE"
+        )
 
 
 def await_secret(client: ApiClient, rows: Sequence[Row]) -> list[Row]:
-    """Wait until these machines show the current secret; return those that did not in time."""
+    """Wait until these machines have the current secret; return those that did not get it in time."""
     deadline = time.monotonic() + CONFIRMATION_TIME
     while True:
         state = client.get("members")
@@ -129,22 +135,22 @@ def await_secret(client: ApiClient, rows: Sequence[Row]) -> list[Row]:
 
 
 def find_row(rows: Iterable[Row], name: str, where: str) -> Row:
-    """Return the one machine with this peer id, end of a peer id, or name. Raises ControlError."""
+    """Return the one machine that has this name, peer id or peer id suffix. Raises ControlError."""
     known = list(rows)
     found = [row for row in known if name == row["peer"]]
     found = found or [row for row in known if name in (row["peer"][-8:], row["name"])]
     if len(found) > 1:
         peers = ", ".join(str(_peer(row)) for row in found)
-        raise ControlError(f"{len(found)} machines call themselves {name!r}: {peers}. Name one by its peer id")
+        raise ControlError(f"{len(found)} machines are named {name!r}: {peers}. Select one by its peer id")
     if not found:
         raise ControlError(
-            f"no machine called {name!r} {where}. Give its whole peer id; on that machine it is printed by: kairos uuid"
+            f"no machine called {name!r} {where}. Give its full peer id; to print it, run on that machine: kairos uuid"
         )
     return found[0]
 
 
 def labels(rows: Iterable[Row]) -> str:
-    """Return the names of machines, each with the end of its peer id."""
+    """Format machines as a list of names, each with its short peer id."""
     return ", ".join(
         f"{printable(row['name']) or 'a machine'} ({'bridge ' * row.get('is_bridge', False)}{_peer(row).short})"
         for row in rows

@@ -1,7 +1,7 @@
-"""Makes a new plugin: a project that can be published, generated from the interface of its kind.
+"""Generates a publishable plugin project from the interface of the plugin's kind.
 
-Class and methods come from the abstract class itself, with their contracts as docstrings. So a new plugin always fits
-the version that it is written for.
+The class, its methods and their docstrings are copied from the abstract class, so a new plugin always matches the
+installed version of Kairos.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ _STANDARD = {
     "Mapping": "collections.abc",
     "AbstractAsyncContextManager": "contextlib",
 }
-"""The modules of foreign names in the signatures."""
+"""The standard library module of each name that the method signatures use."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pattern:
-    """The pattern for plugins of one kind."""
+    """The values that the templates need for one kind of plugin."""
 
-    prefix: str  # of the package, as the built-in plugins are called
+    prefix: str  # of the package name, as in the first-party plugins
     interface: type
     check: str  # module.function in kairos_testing
     needs_directory: bool = False
@@ -56,13 +56,13 @@ PATTERNS = {
 
 
 def write_project(kind: str, name: str, directory: Path) -> list[Path]:
-    """Write a plugin project and return its files. Raises PluginError for a bad name or a directory in use."""
+    """Write a plugin project and return its files. Raises PluginError for an invalid name or a non-empty directory."""
     if not _NAME.fullmatch(name):
-        raise PluginError(f"{name!r} cannot be a plugin's name: begin with a letter; use a-z, 0-9 and _.")
+        raise PluginError(f"{name!r} is not a valid plugin name: begin with a letter; use a-z, 0-9 and _.")
     written = []
     try:
         if directory.exists() and any(directory.iterdir()):
-            raise PluginError(f"{directory} is not empty. Name a directory that is, or that does not exist.")
+            raise PluginError(f"{directory} is not empty. Name an empty or a new directory.")
         for path, text in _project(kind, name):
             file = directory / path
             file.parent.mkdir(parents=True, exist_ok=True)
@@ -114,7 +114,7 @@ def _class_words(name: str, pattern: Pattern) -> dict[str, str]:
     body = "\n\n".join(_method(method) for method in _abstract_methods(pattern.interface))
     module, _, check = pattern.check.partition(".")
     words = {word for word in re.findall(r"\w+", body) if word in kairos_core.__all__}
-    ours = {word for word in words if not word.endswith("Error")}  # those stand in the docstrings
+    ours = {word for word in words if not word.endswith("Error")}  # errors appear only in docstrings
     standard = {(home, word) for word, home in _STANDARD.items() if re.search(rf"\b{word}\b", body)}
     made = f"{''.join(part.title() for part in name.split('_'))}{interface}"
     lines = [f"from {home} import {word}" for home, word in sorted(standard)]

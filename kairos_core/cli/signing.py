@@ -1,4 +1,4 @@
-"""Signs orders with the operator's key and sends them to an agent, which never sees the key."""
+"""Signs orders with the operator key and sends them to an agent, which never sees the key."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from kairos_core.trust.secret_versions import SecretVersionSigner, has_inherited
 from kairos_core.trust.signed_orders import GENERATION, VALUE, Order, OrderBook, sign_order
 
 AT_ONCE = 3
-"""Orders in one request: so many of the largest fit its body."""
+"""Orders per request: this many orders of the maximum size fit into a request body."""
 
 
 def read_book(client: ApiClient) -> OrderBook | None:
-    """Fetch and verify the orders that an agent has; None if its network names no key. Raises KairosError."""
+    """Fetch and verify an agent's signed orders. Return None if its network has no operator key. Raises KairosError."""
     try:
         answer = client.get("orders")
     except NotFoundError:  # an agent of a version without orders
         return None
     if answer["operator"] is None:
         return None
-    former = map(PeerId.parse, answer.get("former", ()))  # older agents inherit nothing
+    former = map(PeerId.parse, answer.get("former", ()))  # older agents do not report former keys
     book = OrderBook(PeerId.parse(answer["operator"]), bytes.fromhex(answer["network"]), former)
     for order in (*answer["orders"], *answer.get("inherited", ())):
         book.restore(b64decode(order["signed"]))
@@ -39,7 +39,7 @@ def read_book(client: ApiClient) -> OrderBook | None:
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """The operator's key, with the agent that takes its orders and the orders that hold there."""
+    """The operator key, the client of the agent that receives its orders, and the orders in effect there."""
 
     client: ApiClient
     book: OrderBook
@@ -47,7 +47,7 @@ class Signer:
 
     @classmethod
     def find(cls, client: ApiClient, purpose: str) -> Signer | None:
-        """Return the signer for an agent's network, None if it names no key. `purpose` continues "needed to …".
+        """Return the signer for an agent's network, or None if it has no key. `purpose` completes "needed to …".
 
         Raises ControlError when the key is not on this machine.
         """
@@ -58,22 +58,22 @@ class Signer:
         for key in keys.values():
             if key.peer_id == book.operator:
                 return cls(client, book, key)
-        found = f"{next(iter(keys))} is another key" if keys else f"{key_files()[0]} is not there"
+        found = f"{next(iter(keys))} is a different key" if keys else f"{key_files()[0]} does not exist"
         raise ControlError(
-            f"the operator's key {book.operator.short} is needed to {purpose}, and {found}. Run the command beside a "
+            f"the operator key {book.operator.short} is needed to {purpose}, and {found}. Run the command with a "
             f"bridge on the machine where kairos create-config ran, name the key's file in ${VARIABLE}, or type its "
             "recovery phrase into: kairos operator recover. If both are lost, see: kairos operator adopt --help"
         )
 
     @classmethod
     def require(cls, client: ApiClient, purpose: str) -> Signer:
-        """Return the signer as `find` does. Raises ControlError also when the network names no key."""
+        """Return the signer, like `find`, but raise ControlError if the network has no operator key."""
         signer = cls.find(client, purpose)
         if signer is None:
             raise ControlError(
-                f"an operator's key is needed to {purpose}, and this network names none. Make one with `kairos "
-                "operator create`, add the lines that it prints to the file of each machine that you still have, and "
-                "start their agents again."
+                f"an operator key is needed to {purpose}, and this network has none. Create one with `kairos "
+                "operator create`, add the lines that it prints to the cloud-config of each remaining machine, and "
+                "restart their agents."
             )
         return signer
 
@@ -82,15 +82,15 @@ class Signer:
         return self.book.network
 
     def current_eras(self) -> SecretVersionSigner:
-        """Return a signer that can derive the current secret. Raises ControlError if a former key made it."""
+        """Return a signer that can derive the current secret. Raises ControlError if a former key created it."""
         if has_inherited_secret(self.book):
-            raise ControlError("a former operator's key made the network's secret. First run: kairos operator adopt")
+            raise ControlError("a former operator key created the network secret. First run: kairos operator adopt")
         return SecretVersionSigner(self.key, self.book, secrets.token_bytes)
 
     def sign(self, kind: str, subject: str, body: Mapping[str, Any]) -> Order:
-        """Sign an order that replaces the one for its subject. Raises ControlError when it is too large.
+        """Sign an order that replaces the current order for its subject. Raises ControlError if it is too large.
 
-        The serial is the time in milliseconds, so the later order holds even if the agent missed the earlier one.
+        The serial is the time in milliseconds, so the later order wins even if the agent missed the earlier one.
         """
         held = self.book.get(kind, subject)
         serial = max(int(time.time() * 1000), held.serial + 1 if held and not self.book.is_inherited(held) else 0)
@@ -100,7 +100,7 @@ class Signer:
             raise ControlError(str(error)) from error
 
     def send(self, *orders: Order) -> None:
-        """Give orders to the agent, AT_ONCE in a request; on return it has saved them. Raises ControlError."""
+        """Send orders to the agent, AT_ONCE per request, and return once it has saved them. Raises ControlError."""
         texts = [b64encode(order.raw).decode() for order in orders]
         for at in range(0, len(texts), AT_ONCE):
             self.client.put({"orders": texts[at : at + AT_ONCE]}, "orders")
@@ -109,7 +109,8 @@ class Signer:
 
     @staticmethod
     def signed_values(client: ApiClient, prefix: str) -> Mapping[str, Any]:
-        """Return the operator's values, as `JobHost.signed_values` does. Needs no key. Raises KairosError."""
+        """Return the values signed with the operator key, like `JobHost.signed_values`. Needs no key. Raises
+        KairosError."""
         book = read_book(client)
         return book.signed_values(prefix) if book is not None else {}
 
@@ -122,14 +123,14 @@ class Signer:
         return dict(self.client.get("drafts", "nodes", node))
 
     def confirm(self, draft: Mapping[str, Any]) -> None:
-        """Order that a cluster, as the agent has drafted it, is the one of its generation. Raises ControlError."""
+        """Send a signed order that makes the drafted cluster the valid one of its generation. Raises ControlError."""
         self.send(self.sign(GENERATION, draft["subject"], unpack(b64decode(draft["body"]))))
 
     def confirm_undisputed(self) -> None:
-        """Confirm the cluster if all nodes follow it, so that no later claim holds new machines up.
+        """Confirm the cluster if all nodes belong to it, so that a later rival claim cannot block new machines.
 
-        Nobody was asked, so the serial falls with time and is below those of `sign`: this replaces no earlier order,
-        even where a thief keeps that from the agent.
+        The administrator did not request this order, so its serial decreases with time and is below those of `sign`. It
+        therefore never replaces an earlier order, even one that an attacker withholds from the agent.
         """
         if draft := self.client.get("drafts", "cluster"):
             order = Order(GENERATION, draft["subject"], (1 << 40) - int(time.time()), unpack(b64decode(draft["body"])))

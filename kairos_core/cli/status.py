@@ -14,19 +14,19 @@ from kairos_core.cli.output import format_columns, print_json, printable
 from kairos_core.errors import ControlError
 
 CABLE = "cable"
-"""The name of the verdict on a machine that is cut off."""
+"""The `check` name of the summary when this machine is disconnected."""
 
 STATE_DIRECTORY = Path("/var/lib/kairos")
 WATCH_INTERVAL = 2.0
-"""Seconds between two looks of --watch."""
+"""Seconds between updates of --watch."""
 
 
 @click.command()
 @api_option
 @json_option
-@click.option("--watch", is_flag=True, help="Show it again and again, until Ctrl-C.")
+@click.option("--watch", is_flag=True, help="Keep updating the status until Ctrl-C.")
 def status(api: str | None, as_json: bool, watch: bool) -> None:
-    """Show this node and its network."""
+    """Show the status of this node and its network."""
     client = ApiClient(api)
     if not watch:
         _show(client.get("status"), as_json)
@@ -59,21 +59,21 @@ def _show(status: dict[str, Any], as_json: bool) -> None:
 
 
 def format_status(status: dict[str, Any]) -> str:
-    """Lay out a status (as /api/v1/status gives it) for people."""
+    """Format a status, as /api/v1/status returns it, as text."""
     me = status["me"]
-    verdict = status.get("verdict", {"message": "", "remedy": ""})  # an older agent gives none
+    verdict = status.get("verdict", {"message": "", "remedy": ""})  # older agents do not report it
     facts = [
         ("node", f"{me['name']} ({me['peer']})"),
-        ("verdict", verdict["message"]),
+        ("summary", verdict["message"]),
         ("to do", verdict["remedy"]),
         ("network", status["network_id"]),
         ("phase", _phase(status)),
         ("cluster", _cluster(status)),
         ("guarantee", status["guarantee"]),
         ("ledger", f"{status['entries']} entries, digest {status['digest']}"),
-        ("NAT", status.get("nat", "")),  # an older agent does not tell
+        ("NAT", status.get("nat", "")),  # older agents do not report it
         ("milestones", _milestones(status["milestones"])),
-        *((name, _figures(figures)) for name, figures in status["networks"].items()),
+        *((name, _metrics(metrics)) for name, metrics in status["networks"].items()),
         ("dropped", ", ".join(f"{name} {count}" for name, count in sorted(status["drops"].items()) if count)),
     ]
     lines = [f"{name:<11} {printable(text)}" for name, text in facts if text]
@@ -82,11 +82,11 @@ def format_status(status: dict[str, Any]) -> str:
 
 
 def _paths(status: dict[str, Any]) -> list[str]:
-    """Return the lines on how each peer is reached, and why: a table, of one row where all are alike."""
+    """Return a table of the path to each peer and its reason. If all peers are alike, the table has one row."""
     rows = [
         (machine["name"], " by ".join(filter(None, (machine["path"], machine["relayed_by"]))), machine["path_reason"])
         for machine in status["machines"]
-        if machine.get("path")  # an older agent does not tell
+        if machine.get("path")  # older agents do not report it
     ]
     if len(rows) > 1 and len({row[1:] for row in rows}) == 1:
         rows = [(f"{len(rows)} peers", *rows[0][1:])]
@@ -96,7 +96,7 @@ def _paths(status: dict[str, Any]) -> list[str]:
 def _phase(status: dict[str, Any]) -> str:
     phase, message = status["phase"], status["me"]["message"]
     if phase == "ready" and _is_cut_off(status):
-        return "cut off: what runs here goes on"
+        return "cut off: local workloads keep running"
     return f"{phase}: {message}" if message else str(phase)
 
 
@@ -110,7 +110,7 @@ def _cluster(status: dict[str, Any]) -> str:
 
 
 def format_machines(status: dict[str, Any]) -> str:
-    """Write a line for each machine of a status."""
+    """Format the machines of a status as a table."""
     rows = [
         (
             machine["name"] + (" *" if machine["peer"] == status["me"]["peer"] else ""),
@@ -127,21 +127,21 @@ def format_machines(status: dict[str, Any]) -> str:
 def _condition(machine: dict[str, Any], status: dict[str, Any]) -> tuple[str, str, str]:
     """Return three cells for a machine: the state of Kubernetes, whether it answers, and its message.
 
-    The last message of a silent machine is out of date. A machine that is cut off knows nothing about the others, and
-    as a worker not the state of its own Kubernetes.
+    The last message of an unresponsive machine is out of date. A disconnected machine has no information about the
+    others, and a disconnected worker cannot determine the state of its own Kubernetes either.
     """
     engine, message, is_cut_off = machine["engine"], machine["message"], _is_cut_off(status)
     unknown = "unknown" if engine else ""
     if machine["alive"]:
         return (unknown, "yes", "cut off") if is_cut_off and machine["role"] == "worker" else (engine, "yes", message)
-    last = f"said last: {message}" if message else ""
+    last = f"last message: {message}" if message else ""
     if is_cut_off:
         return unknown, "unknown", last
     return unknown, "no", "; ".join(filter(None, ("does not answer", last)))
 
 
-def _figures(figures: dict[str, float]) -> str:
-    return ", ".join(f"{name.replace('_', ' ')} {round(value, 6):.15g}" for name, value in figures.items())
+def _metrics(metrics: dict[str, float]) -> str:
+    return ", ".join(f"{name.replace('_', ' ')} {round(value, 6):.15g}" for name, value in metrics.items())
 
 
 def _milestones(milestones: dict[str, float]) -> str:
@@ -159,7 +159,7 @@ def _milestones(milestones: dict[str, float]) -> str:
 @click.option(
     "--state",
     type=click.Path(path_type=Path, file_okay=False),
-    help=f"Read the identity from this state directory, and ask no agent. Without an agent: {STATE_DIRECTORY}.",
+    help=f"Read the identity from this state directory, not from the agent. If no agent runs: {STATE_DIRECTORY}.",
 )
 def uuid(api: str | None, as_json: bool, state: Path | None) -> None:
     """Print the peer id of this machine."""
@@ -171,7 +171,7 @@ def uuid(api: str | None, as_json: bool, state: Path | None) -> None:
 
 
 def _peer(api: str | None) -> str:
-    """Return the peer id from the agent; where none runs and none was named, from the state directory."""
+    """Return the peer id from the agent. If no agent is running and --api is not given, read the state directory."""
     try:
         return str(ApiClient(api).get("status")["me"]["peer"])
     except ControlError as error:
@@ -190,7 +190,7 @@ def _stored_peer(directory: Path) -> str:
     try:
         seed = path.read_bytes()
     except OSError as error:
-        advice = "An agent makes it when it first starts; reading it needs root."
+        advice = "The agent creates it when it first starts; reading it needs root."
         raise ControlError(f"cannot read the identity {path}: {error.strerror}. {advice}") from None
     if len(seed) != 32:
         raise ControlError(f"the identity {path} has {len(seed)} bytes, expected 32: restore it from a backup.")

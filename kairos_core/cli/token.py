@@ -1,4 +1,4 @@
-"""Commands that make a network token."""
+"""`kairos generate-token` and `kairos create-config`: create a network token."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ _nodes = click.option(
     "--nodes",
     type=click.IntRange(1, 1999),
     metavar="N",
-    help="Expected number of nodes. The token then carries the quorum N//2+1: so many votes decide who "
-    "initialises the cluster, and with at most N nodes there are never two clusters.",
+    help="Expected number of nodes. The token then sets the quorum to N//2+1 votes for electing the "
+    "first master, so a network of at most N nodes never forms two clusters.",
 )
 
 
-@click.command("generate-token", short_help="Make a network token and print it.")
+@click.command("generate-token", short_help="Generate a network token and print it.")
 @_interval
 @_nodes
-@click.option("--json", "as_json", is_flag=True, help="Print the token and its terms as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the token and its parameters as JSON.")
 def generate_token(interval: int, nodes: int | None, as_json: bool) -> None:
-    """Make a network token and print it, and nothing else.
+    """Generate a network token and print it, with no other output.
 
-    Whoever holds the token is a member of the network. Its keys rotate every INTERVAL seconds (default 3600);
-    the clocks of the nodes may differ by as much.
+    Anyone who has the token can join the network. Its keys rotate every INTERVAL seconds (default 3600); the clocks of
+    the nodes may differ by up to that interval.
     """
     token = _token(interval, nodes)
     if as_json:
@@ -44,19 +44,19 @@ def generate_token(interval: int, nodes: int | None, as_json: bool) -> None:
 @click.command("create-config", short_help="Print a cloud-config with a new token.")
 @_interval
 @_nodes
-@click.option("--no-operator-key", is_flag=True, help="Name no key: whoever has the token may then do everything.")
-@click.option("--approve", is_flag=True, help="Let each machine wait until you run: kairos admit NODE")
+@click.option("--no-operator-key", is_flag=True, help="Use no operator key: anyone with the token has full control.")
+@click.option("--approve", is_flag=True, help="Require approval of each machine with: kairos admit NODE")
 @click.option(
     "--renew",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Print this file of a running network with its current secret, for new machines after a rotation.",
+    help="Print this cloud-config with the network's current secret, for new machines after a rotation.",
 )
 def create_config(interval: int, nodes: int | None, no_operator_key: bool, approve: bool, renew: Path | None) -> None:
-    """Print a cloud-config with a new token: the one file that every machine gets.
+    """Print a cloud-config with a new token. Give the same file to every machine.
 
-    The keys of the token rotate every INTERVAL seconds (default 3600). The token names the operator's key,
-    which is made unless this machine has one. The file closes Kubernetes' ports to everything but the VPN.
-    With --nodes it also names larger networks for the VPN and for pods if the defaults are too small.
+    The keys of the token rotate every INTERVAL seconds (default 3600). The token includes the public operator key; a
+    key is created if this machine has none. The file closes the Kubernetes ports to everything but the VPN. With
+    --nodes, it also sets larger VPN and pod subnets if the defaults are too small.
     """
     from kairos_core.cli.operator_key import ensure_key
 
@@ -64,7 +64,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
         _print_renewed(renew)
         return
     if approve and no_operator_key:
-        raise click.UsageError("--approve needs an operator's key to admit machines. Leave --no-operator-key out.")
+        raise click.UsageError("--approve needs an operator key to admit machines. Omit --no-operator-key.")
     token = _token(interval, nodes, None if no_operator_key else ensure_key().peer_id)
     if approve:
         token = replace(token, kairos=replace(token.kairos or Terms(), version=WITH_ERAS, approve=True))
@@ -92,7 +92,7 @@ def _print_renewed(file: Path) -> None:
 
     context = click.get_current_context()
     if sum(context.get_parameter_source(name) is not click.core.ParameterSource.DEFAULT for name in context.params) > 1:
-        raise click.UsageError("--renew keeps the terms of the file's token, so it takes no other argument.")
+        raise click.UsageError("--renew keeps the parameters of the file's token, so it accepts no other argument.")
     click.echo(renewed_config(file, ApiClient(None)), nl=False)
 
 

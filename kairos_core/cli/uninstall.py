@@ -1,4 +1,4 @@
-"""`kairos uninstall`: removes the service of the agent or of a relay, and with --purge everything of Kairos."""
+"""`kairos uninstall`: removes the agent or relay service, and with --purge also the state and Kubernetes."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ if TYPE_CHECKING:
     from kairos_core.install.installer import Installation
 
 WHAT_IT_DOES = """\
-This removes from this machine, for good:
-- the agent's service, and the agent's identity, promises and ledger in {state};
+This permanently removes from this machine:
+- the agent's service, and the agent's identity, election state and ledger in {state};
 - the relay's service, if there is one;
 - Kubernetes, its containers and its data. If this is the cluster's only master, the cluster is lost.
-It keeps your configuration, which holds the network token, the pods' local volumes, and Kairos' program."""
+It keeps your configuration, which holds the network token, the pods' local volumes, and the Kairos installation."""
 
 HERE = Path("/")
 
 
 @click.command()
-@click.option("--purge", is_flag=True, help="Remove the agent's state and Kubernetes too, for good.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--purge", is_flag=True, help="Also delete the agent's state and Kubernetes, permanently.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option(
     "--state",
     type=click.Path(path_type=Path, file_okay=False),
@@ -39,18 +39,18 @@ HERE = Path("/")
     default=HERE,
     help="Remove the service from the image in this directory; not with --purge.",
 )
-@click.option("--relay", is_flag=True, help="Remove the relay's service alone.")
+@click.option("--relay", is_flag=True, help="Remove only the relay's service.")
 def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: bool) -> None:
     """Remove the agent's service from this machine.
 
-    Kubernetes goes on, and identity and ledger stay, so that an agent that is installed again is the same node. With
-    --purge they go too. Doing it again changes nothing.
+    Kubernetes keeps running, and the identity and ledger are kept, so a reinstalled agent is the same node. --purge
+    deletes them too. Running the command again changes nothing.
     """
     from kairos_core.install.init_system import installed_init, running_init
     from kairos_core.install.installer import Installation
 
     if purge and root != HERE:
-        raise click.UsageError("--purge is for this machine: an image has no state and no Kubernetes yet.")
+        raise click.UsageError("--purge cannot be used with --root: an image has no state and no Kubernetes yet.")
     if purge and relay:
         raise click.UsageError("--purge removes the relay too; --relay removes nothing else.")
     running = running_init() if root == HERE else None
@@ -81,11 +81,11 @@ def _confirm(state: Path) -> None:
     """Print the consequences of --purge, and ask for consent. Raises ControlError unless the answer is yes."""
     click.echo(WHAT_IT_DOES.format(state=state), err=True)
     if not click.confirm("Remove it?", default=False, err=True):
-        raise ControlError("nothing was changed. To remove all without being asked, use --yes.")
+        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
 
 
 def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
-    """Undo what the firewall and the jobs of plugins have left; return the steps done. Raises KairosError."""
+    """Undo the changes of the firewall and of plugin jobs; return the steps done. Raises KairosError."""
     from kairos_core.agent.assembly import remove_jobs
     from kairos_core.agent.firewall_job import remove_port_filter
     from kairos_core.cli.engine import configuration
@@ -94,7 +94,7 @@ def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
 
 
 def _purge(installation: Installation | None, agent: AgentService | None, state: Path, log: Path | None) -> list[str]:
-    """Remove everything of Kairos from this machine; return the steps done. Raises KairosError."""
+    """Remove the service, the state and Kubernetes from this machine; return the steps done. Raises KairosError."""
     from kairos_core.agent.assembly import make_engine, make_networks
     from kairos_core.agent.state_directory import DEFAULT_STATE
     from kairos_core.cli.engine import configuration
@@ -105,6 +105,6 @@ def _purge(installation: Installation | None, agent: AgentService | None, state:
     engine, networks = make_engine(config, plugins), make_networks(config, plugins)
     remains = Leftovers(installation, engine, state, DEFAULT_RUN, (log,) if log else (), networks)
     done = asyncio.run(remove_all(remains))
-    with contextlib.suppress(OSError):  # with another --state only the engine's record was in it
+    with contextlib.suppress(OSError):  # with a different --state, it contained only the engine's record
         DEFAULT_STATE.rmdir()
     return done

@@ -16,10 +16,10 @@ from kairos_core.errors import ConfigError
 @click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def validate(files: tuple[Path, ...], as_json: bool) -> None:
-    """Check cloud-config files; without any, those of this machine.
+    """Check cloud-config files (default: the files of this machine).
 
-    Several files are merged in the order given, those of a directory in the order of their names. Prints
-    what is wrong, each fault on one line with file and line number, and ends with 1 then.
+    Files are merged in the order given; the files of a directory are merged in name order. Prints each error on one
+    line, with its file and line number, and exits with status 1 if there is any.
     """
     from kairos_core.config import parse_config
     from kairos_core.host.files import read_documents

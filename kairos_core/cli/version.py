@@ -1,4 +1,4 @@
-"""The command that prints versions."""
+"""`kairos version`: prints the versions of Kairos, its plugins and the platform."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from kairos_core.cli.output import print_json
 from kairos_core.version import __version__
 
 
-@click.command(short_help="Print the versions of Kairos and what it runs on.")
+@click.command(short_help="Print the versions of Kairos, its plugins and the platform.")
 @json_option
 def version(as_json: bool) -> None:
-    """Print the versions of Kairos and what it runs on: plugins, Python, OpenSSL, SQLite, kernel."""
+    """Print the versions of Kairos, its plugins and the platform: Python, OpenSSL, SQLite, kernel."""
     versions = {
         "kairos-core": __version__,
         **dict(sorted((p.dist.name, p.dist.version) for p in entry_points(group="kairos.plugins") if p.dist)),

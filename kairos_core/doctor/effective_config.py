@@ -1,4 +1,4 @@
-"""The settings that hold on this machine, and the file and line that each comes from."""
+"""Computes the effective settings of this machine, with the file and line that sets each."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NO_BLOCKS = ("settings", "warnings")
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One setting: its value as JSON types, a secret as `***`, and where it is written; no mark: a default."""
+    """A setting with its JSON value (`***` for a secret). `mark` is its file and line; None for a default."""
 
     path: str
     value: Any = field(repr=False)
@@ -34,7 +34,7 @@ class Setting:
 def effective_settings(
     documents: Sequence[tuple[str, str]], sections: Mapping[str, Model]
 ) -> tuple[list[Setting], tuple[str, ...]]:
-    """Return all settings of cloud-config files, also those that have their defaults, and the warnings.
+    """Return all settings of cloud-config files, including the defaults, and the warnings.
 
     Raises ConfigError.
     """
@@ -48,7 +48,7 @@ def effective_settings(
     for path, value in blocks:
         for setting in _settings(path, value, root.at(path), is_shown=True):
             known = found.get(setting.path)
-            # The core and a plugin may both read a key: the one that knows a default, or that it is a secret, is right.
+            # The core and a plugin may both read a key. Prefer the one that has a default or marks it as secret.
             if known is None or known.value is None or setting.value == REDACTION:
                 found[setting.path] = setting
     order = {name: number for number, (name, _, _) in enumerate(_members(config))}
@@ -57,7 +57,7 @@ def effective_settings(
 
 
 def _settings(path: tuple[str, ...], value: Any, node: YamlNode | None, *, is_shown: bool) -> Iterator[Setting]:
-    """Yield the settings in a value, down to scalars; `node` is the value in the files."""
+    """Yield the settings in a value recursively, down to scalars. `node` is the YAML node of the value."""
     mark = node.mark if node is not None and node.value is not None else None
     name = ".".join(path)
     members = _members(value)
@@ -79,18 +79,18 @@ def _settings(path: tuple[str, ...], value: Any, node: YamlNode | None, *, is_sh
 
 
 def _members(value: Any) -> list[tuple[str, Any, bool]]:
-    """Return the keys of a settings object with their values, and whether these may be shown."""
+    """Return each key of a settings object with its value and whether the value may be shown."""
     if isinstance(value, Settings):
         return [(each.metadata.get("alias", each.name), getattr(value, each.name), each.repr)
                 for each in settings_fields(type(value))]  # fmt: skip
-    described = getattr(type(value), "model_fields", None)  # of pydantic, which a plugin may use
+    described = getattr(type(value), "model_fields", None)  # plugins may use pydantic models
     if not isinstance(described, dict):
         return []
     return [(each.alias or name, getattr(value, name), each.repr) for name, each in described.items()]
 
 
 def _shown(name: str, value: Any, *, is_shown: bool) -> Any:
-    """Return a value as JSON types; a secret, or a possible one, as `***`."""
+    """Convert a value to JSON types, and replace anything that may be a secret with `***`."""
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, Mapping | tuple | list) and not value:
@@ -105,7 +105,7 @@ def _shown(name: str, value: Any, *, is_shown: bool) -> Any:
 
 
 def _arguments(items: Sequence[str]) -> list[str]:
-    """Return arguments without the values that are secrets, in the word of their flag or behind it."""
+    """Return arguments with secret values redacted, in both forms: `--flag=value` and `--flag value`."""
     shown, flag = [], ""
     for item in items:
         words = []
@@ -122,6 +122,6 @@ def _arguments(items: Sequence[str]) -> list[str]:
 
 
 def _redacted(name: str, value: str) -> str:
-    """Return a value without parts that look like secrets; all of it is secret where its name says so (`--token`)."""
+    """Redact the parts of a value that look like secrets, or all of it if its name (`--token`) suggests a secret."""
     label = f"{name}="
     return REDACTION if redacted(f"{label}x") != f"{label}x" else redacted(f"{label}{value}").removeprefix(label)

@@ -1,7 +1,7 @@
-"""Finds configuration files that show a secret to every user of the machine: one rule for all commands that warn of it.
+"""Finds world-readable configuration files that contain a secret. Every command that warns about this uses it.
 
-A value counts as a secret by its name or its form, as in `redaction`. Not every value that a repr hides is one, since
-most variables and arguments are harmless.
+A value counts as a secret by its name or its format, as in `redaction`. Being hidden in a repr is not enough, since
+most environment variables and arguments are harmless.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from kairos_core.settings import SecretStr
 Document = tuple[str, str]
 """The name of a file and its text."""
 
-_AT_MOST = 4
-"""Names of settings that are shown for one file; more would only make the sentence longer."""
+_MAX_LISTED = 4
+"""Maximum number of setting names that the message lists for one file."""
 
 
 def public_documents(documents: Iterable[Document]) -> list[Document]:
-    """Return the files whose mode lets every user read them. Closed directories above them do not count."""
+    """Return the files whose mode is world-readable. The permissions of their parent directories are ignored."""
     return [(name, text) for name, text in documents if _is_public(Path(name))]
 
 
 def secrecy(public: Iterable[Document], config: Config) -> Finding:
-    """Return the finding on secrets of this configuration in files that every user may read. Pure."""
+    """Return a finding on whether world-readable files contain secrets of this configuration. Pure."""
     secrets = secret_settings(config)
-    held = {name: _held(text, secrets) for name, text in public}
+    held = {name: _settings_in(text, secrets) for name, text in public}
     exposed = sorted(name for name, settings in held.items() if settings)
     if not exposed:
         return Finding("secrecy", Severity.OK, "no other user can read a secret of the configuration")
@@ -43,7 +43,7 @@ def secrecy(public: Iterable[Document], config: Config) -> Finding:
 
 
 def secret_settings(config: Config) -> dict[str, str]:
-    """Return the setting of each secret of a configuration, by the secret. Pure."""
+    """Map each secret in a configuration to the name of its setting. Pure."""
     found: dict[str, str] = {}
     for name, value in (*core_blocks(config).items(), *config.settings.items()):
         for setting, text in _texts(name, value):
@@ -52,15 +52,15 @@ def secret_settings(config: Config) -> dict[str, str]:
     return found
 
 
-def _held(text: str, secrets: Mapping[str, str]) -> list[str]:
-    """Return the settings whose secrets a text holds, each in one line or folded as YAML allows."""
+def _settings_in(text: str, secrets: Mapping[str, str]) -> list[str]:
+    """Return the settings whose secrets appear in a text, on one line or folded over several as YAML allows."""
     whole = "".join(text.split())
     return sorted({setting for secret, setting in secrets.items() if "".join(secret.split()) in whole})
 
 
 def _listed(settings: Sequence[str]) -> str:
-    shown = ", ".join(settings[:_AT_MOST])
-    return f"{shown} and {len(settings) - _AT_MOST} further secrets" if len(settings) > _AT_MOST else shown
+    shown = ", ".join(settings[:_MAX_LISTED])
+    return f"{shown} and {len(settings) - _MAX_LISTED} more secrets" if len(settings) > _MAX_LISTED else shown
 
 
 def _is_secret(setting: str, text: str) -> bool:
@@ -68,7 +68,7 @@ def _is_secret(setting: str, text: str) -> bool:
 
 
 def _texts(name: str, value: Any) -> Iterator[tuple[str, str]]:
-    """Yield each text in a value, with the name of its setting ("p2p.network_token", "k3s.args --token")."""
+    """Yield each string in a value, with the name of its setting ("p2p.network_token", "k3s.args --token")."""
     if isinstance(value, SecretStr):
         yield name, value.get_secret_value()
     elif isinstance(value, str):

@@ -33,16 +33,16 @@ from kairos_core.registry.selection import selected_names
 from kairos_core.service.systemd import examine_drop_ins
 
 BORN = 1735689600
-"""2025-01-01 as Unix time: a clock before it was never set. Kairos did not exist then."""
+"""2025-01-01 as Unix time. Kairos did not exist before that, so an earlier date means the clock was never set."""
 
 MIN_FREE_BYTES = 1 << 30
-"""Bytes that should be free where state, containers and images lie; below it the kubelet evicts pods."""
+"""Minimum free bytes on the disk for state, containers and images; below this, the kubelet evicts pods."""
 
 USUAL_PORT = 7373
-"""The port of the transport unless its settings name another."""
+"""The default port of the transport."""
 
 AGENT = frozenset(("kairos", "kairos_core.cli"))
-"""The names of an agent's program in a command line."""
+"""The names that identify an agent process in a command line."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class MachineFacts:
     ruleset: Sequence[Mapping[str, Any]] | None
     free: int
     public: Sequence[Document] = field(repr=False)  # the configuration files that every user may read
-    ufw: str = ""  # its own list of rules
+    ufw: str = ""  # the rule list of ufw
     has_nft: bool = field(default=True, kw_only=True)
 
 
@@ -77,12 +77,12 @@ def look(documents: Sequence[Document], state: Path) -> MachineFacts:
 def examine_machine(
     machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]] = ()
 ) -> Iterator[Finding]:
-    """Yield the findings on this machine, apart from plugins; `previews` are the plans that it may run."""
+    """Yield the findings on this machine, except those of plugins. `previews` are the plans that it may run."""
     yield _lan(machine)
     yield _clock(machine)
     yield secrecy(machine.public, config)
     yield _firewall(machine, config, previews)
-    yield _room(machine)
+    yield _disk_space(machine)
 
 
 def examine_kubernetes_ports(
@@ -98,14 +98,14 @@ def examine_kubernetes_ports(
 
 
 def examine_peer_ports(config: Config) -> Finding:
-    """Report the process that holds the port of the transport: the agent, if it runs.
+    """Report which process listens on the transport's port. If the agent is running, it should be the agent.
 
-    Where no port is configured the agent takes another one, which is worth no more than a note.
+    If no port is configured, the agent picks a free one, so a conflict is only a note.
     """
     number = _peer_port(config)
     remedy = "set another p2p.transport.port"
     if number is None:
-        remedy = "look whether p2p.peers elsewhere name this machine: the agent takes any free port"
+        remedy = "check whether p2p.peers on other machines lists this one: the agent will use another free port"
     ports = [Port(each, USUAL_PORT if number is None else number, "peers", remedy) for each in ("tcp", "udp")]
     return check_ports("peer ports", ports if number != 0 else (), AGENT, must=number is not None)
 
@@ -136,12 +136,12 @@ def _discoveries(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
         yield Finding(Kind.DISCOVERY.noun, Severity.WRONG, str(error), "kairos plugins list")
         return
     for offer in offers:
-        with suppress(ConfigError):  # the agent leaves out one that lacks a setting, and says so
+        with suppress(ConfigError):  # the agent skips a discovery that lacks a setting, and logs that
             yield from offer.create(config.settings).examine()
 
 
 def possible_previews(config: Config, plugins: PluginRegistry) -> tuple[tuple[NodePlan, Preview], ...]:
-    """Return plan and preview for each role that this machine may get; none where that cannot be told."""
+    """Return the plan and preview of each role that this machine may get; empty if they cannot be computed."""
     try:
         return preview_roles(config, plugins, possible_roles(config, plugins))
     except KairosError:  # `examine_plugins` reports it
@@ -155,9 +155,9 @@ def examine_service(previews: Iterable[tuple[NodePlan, Preview]], root: Path = P
 
 
 def examine_health(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
-    """Yield a finding on the state of the Kubernetes that an agent has left on this machine; none where there is none.
+    """Yield a finding on the health of Kubernetes on this machine, if an agent has installed it.
 
-    Only for machines without a running agent, which would know more.
+    Only for machines without a running agent: an agent reports more detail.
     """
     try:
         engine = make_engine(config, plugins)
@@ -180,16 +180,16 @@ async def _health(engine: Engine) -> Finding | None:
     if status.state is EngineState.STOPPED:
         return Finding("Kubernetes", Severity.NOTE, status.message, "kairos engine start")
     if not await service.is_running():
-        remedy = "kairos engine start; what went before is in: kairos engine logs"
+        remedy = "kairos engine start; to see why it stopped: kairos engine logs"
     elif status.state is EngineState.FAILED:
-        remedy = "mend that, and then: kairos engine restart"
+        remedy = "fix the cause, then run: kairos engine restart"
     else:
-        remedy = "wait a minute or two; if it stays so: kairos engine logs, and kairos engine restart"
+        remedy = "wait a minute or two; if nothing changes: kairos engine logs, and kairos engine restart"
     return Finding("Kubernetes", Severity.WRONG, status.message, remedy)
 
 
 def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
-    """Return the plans that the network may give this machine; none where that cannot be told, which others report."""
+    """Return the plans that this machine may get; empty on an error, which another check reports."""
     try:
         return plans_of(config, plugins, possible_roles(config, plugins))
     except KairosError:
@@ -198,7 +198,7 @@ def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
 
 def _lan(machine: MachineFacts) -> Finding:
     if not machine.lan:
-        message = "no interface that leads to a LAN has an address"
+        message = "no LAN interface has an address"
         return Finding("LAN", Severity.WRONG, message, "plug in a cable, or start DHCP: ip address")
     shown = ", ".join(f"{each.host} on {each.interface}" for each in machine.lan[:4])
     return Finding("LAN", Severity.OK, shown)
@@ -213,22 +213,22 @@ def _clock(machine: MachineFacts) -> Finding:
 
 
 def _peer_port(config: Config) -> int | None:
-    """Return the port that the transport's settings name, 0: any free one, None: the usual one if it is free."""
+    """Return the configured transport port. 0 means any free port; None means the default port if it is free."""
     port: int | None = getattr(config.settings.get("p2p.transport"), "port", None)
     return port
 
 
 def _firewall(machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]]) -> Finding:
     port = _peer_port(config) or USUAL_PORT
-    # A port that is not fixed needs no rule: both ends send first, and answers are let in.
+    # A dynamic port needs no rule: both ends send first, and the firewall allows replies.
     fixed = overlay_port(config)
     openings = openings_of((f"{port}/tcp", f"{port}/udp", *([f"{fixed}/udp"] if fixed else [])), previews)
     ruleset = machine.ruleset and [entry for entry in machine.ruleset if not is_own(entry)]
     return examine_firewall(ruleset, machine.ufw, openings, machine.lan)
 
 
-def _room(machine: MachineFacts) -> Finding:
+def _disk_space(machine: MachineFacts) -> Finding:
     text = f"{machine.free / (1 << 30):.1f} GiB are free"
     if machine.free < MIN_FREE_BYTES:
-        return Finding("disk", Severity.WRONG, f"{text}; pods are evicted soon", "make room in /var/lib")
+        return Finding("disk", Severity.WRONG, f"{text}; pods will be evicted soon", "free up space in /var/lib")
     return Finding("disk", Severity.OK, text)

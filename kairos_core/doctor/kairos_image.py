@@ -1,9 +1,9 @@
-"""Checks for images of the Kairos project (kairos.io), where /etc is in memory and a second agent may act.
+"""Checks for OS images of upstream Kairos (kairos.io), where /etc is in memory and a second agent may be running.
 
-Such an image lays a file system in memory over /etc: files there are lost at the next boot, but for directories like
-/etc/systemd and /etc/rancher. Files in /oem last. Where the image has a provider, its agent reads the same
-`p2p` block at each boot, and starts EdgeVPN and Kubernetes for it. The image writes and enables the unit of that agent
-anew each time, so only a drop-in keeps it from running.
+These images mount an in-memory overlay on /etc, so files there are lost at reboot, except in directories such as
+/etc/systemd and /etc/rancher. Files in /oem persist. If the image has a provider, its agent reads the same `p2p` block
+at each boot and starts EdgeVPN and Kubernetes. The image rewrites and enables that agent's unit at every boot, so only
+a drop-in can keep it from running.
 
 Source: kairos-io/kairos, kairos-init/pkg/bundled/cloudconfigs (00_rootfs.yaml, 02_agent.yaml), immucore/pkg/op/fs.go,
 agent/pkg/constants/constants.go, agent/internal/bus/bus.go; kairos-io/provider-kairos, internal/provider/bootstrap.go
@@ -20,7 +20,7 @@ from pathlib import Path
 from kairos_core.model import Finding, Severity
 
 _SIGNS = ("etc/kairos-release", "system/oem")
-"""Files that only these images have; the first since v3.3."""
+"""Paths that exist only in upstream Kairos images; the first since v3.3."""
 
 _IN_MEMORY = "run/overlay/etc/.overlay/upper"
 """The directory with all files written to /etc since the boot."""
@@ -30,46 +30,46 @@ _READ_BY_PROVIDER = ("oem", "etc/kairos", "usr/local/cloud-config")
 
 _DROP_INS = "etc/systemd/system/kairos-agent.service.d"
 _CONDITION = "ConditionPathExists=!/etc/systemd/system/kairos.service"
-"""Lets the agent of the image run again once ours is uninstalled."""
+"""The unit condition that disables the image's own agent for as long as our service is installed."""
 
 
 def lasting_directory(root: Path = Path("/")) -> str:
-    """Return the directory in which the configuration of a machine outlasts a boot."""
+    """Return a directory where configuration files survive a reboot."""
     return "/oem" if any((root / sign).exists() for sign in _SIGNS) else "/etc/kairos"
 
 
 def examine_image(files: Iterable[Path], root: Path = Path("/")) -> Iterator[Finding]:
-    """Yield findings on configuration files that an image of Kairos loses or reads too; none on other machines."""
+    """On an upstream Kairos image, report configuration files that a reboot loses or that its provider also reads."""
     files = list(files)
     lost = [str(file) for file in files if os.path.isfile(root / _IN_MEMORY / _below(file, root / "etc"))]
     if lost:
-        message = f"{', '.join(lost)}: in memory, and gone at the next boot, as all that is written to /etc/kairos here"
+        message = f"{', '.join(lost)}: will be lost at the next boot, because this image keeps /etc/kairos in memory"
         yield Finding("image", Severity.WRONG, message, f"mv {shlex.join(lost)} {root / 'oem'}/")
     provider = next((file for place in _PROVIDERS for file in sorted((root / place).glob("agent-provider-*"))), None)
     is_read = any(file.is_relative_to(root / place) for file in files for place in _READ_BY_PROVIDER)
-    if provider is not None and is_read and not _is_held_back(root):
-        message = f"this image's own provider, {provider}, acts on the same p2p block: by another VPN and Kubernetes"
+    if provider is not None and is_read and not _is_provider_disabled(root):
+        message = f"this image's own provider, {provider}, starts a second VPN and Kubernetes from the p2p block"
         yield Finding("provider", Severity.WRONG, message, _remedy(root))
 
 
 def _below(file: Path, directory: Path) -> Path:
-    """Return a path as it is below a directory; one that leads nowhere for a file that is elsewhere."""
+    """Return `file` relative to `directory`, or a nonexistent path if the file is outside it."""
     return file.relative_to(directory) if file.is_relative_to(directory) else Path("(elsewhere)")
 
 
-def _is_held_back(root: Path) -> bool:
+def _is_provider_disabled(root: Path) -> bool:
     try:
         return any(_CONDITION in file.read_text(errors="replace") for file in (root / _DROP_INS).glob("*.conf"))
-    except OSError:  # only root may read it, and only root can mend it
+    except OSError:  # only root can read the drop-in, or fix it
         return False
 
 
 def _remedy(root: Path) -> str:
-    """Return the remedy that keeps the provider from acting; without systemd only another image does."""
+    """Return the command that disables the image's provider. Without systemd, the only fix is another image."""
     if not any((root / place / "systemd/systemd").exists() for place in ("usr/lib", "lib")):
         return "boot an image of the variant core: it has no provider"
     directory = shlex.quote(str(root / _DROP_INS))
     written = f"mkdir -p {directory} && printf '[Unit]\\n{_CONDITION}\\n' >{directory}/kairos.conf"
-    # One of the two that the provider starts is missing, and systemctl would then leave the other one alone.
+    # One of the provider's two units is missing, and a single systemctl call would then skip the other.
     ended = "for unit in kairos-agent edgevpn edgevpn@kairos; do systemctl disable --now $unit; done"
     return f"{written}; systemctl daemon-reload; {ended}" if root == Path("/") else written

@@ -1,4 +1,4 @@
-"""Writes the support bundle: one file with the state of this machine for a helper, without secrets."""
+"""Writes the support bundle: an archive of this machine's logs and diagnostics, with secrets redacted."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kairos_core.host.redaction import redacted
 from kairos_core.registry.builtin_names import IMAGE_SERVICES
 
 LINES = 5000
-"""Lines of each log. Raising it shows more of the past, and makes the file larger by 150 bytes each."""
+"""Number of lines to include from each log. Each line adds about 150 bytes."""
 
 COMMAND_TIMEOUT = 15.0
 """Seconds that a diagnostic command may take."""
@@ -47,17 +47,17 @@ def write_bundle(
     *,
     services: Iterable[str] = (),
 ) -> None:
-    """Write a compressed tar archive (0600) of documents (text, else as JSON), the output of commands, and logs.
+    """Write a tar.gz archive (mode 0600) of command output, logs and documents. A non-text document is stored as JSON.
 
-    `services` are those that plugins declare. Nothing is sent anywhere.
+    `services` are the services that plugins declare. Nothing is uploaded.
 
-    Raises ConfigError when the file is there already or cannot be written.
+    Raises ConfigError if the file already exists or cannot be written.
     """
     known, logged = list(secrets), tuple(dict.fromkeys(("kairos", *IMAGE_SERVICES, *services)))
     try:
         descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except FileExistsError:
-        raise ConfigError(f"{target} is there already. Name another file, or remove it.") from None
+        raise ConfigError(f"{target} already exists. Name another file, or remove it.") from None
     except OSError as error:
         raise ConfigError(f"cannot write {target}: {error.strerror}. Name another file.") from None
     with open(descriptor, "wb") as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
@@ -71,15 +71,15 @@ def _members(documents: Mapping[str, Any], services: Sequence[str], root: Path) 
         yield name, document if isinstance(document, str) else json.dumps(document, indent=1, ensure_ascii=False)
     journal = ("journalctl", "--no-pager", "--lines", str(LINES), *(f"--unit={name}" for name in services))
     for name, command in {**DIAGNOSTIC_COMMANDS, "journal.txt": journal}.items():
-        if (said := _said(command)) is not None:
-            yield name, said
-    for name in services:  # where no journal is kept
+        if (output := _output(command)) is not None:
+            yield name, output
+    for name in services:  # for systems without a journal
         log = root / "var/log" / f"{name}.log"
         if log.is_file():
             yield f"{name}.log", "\n".join(log.read_text(errors="replace").splitlines()[-LINES:])
 
 
-def _said(command: Sequence[str]) -> str | None:
+def _output(command: Sequence[str]) -> str | None:
     try:
         done = subprocess.run(
             command, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT, errors="replace"

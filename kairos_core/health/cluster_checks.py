@@ -1,7 +1,7 @@
-"""The checks of `kairos doctor` on the network and the cluster: each is a small function of one examination.
+"""The checks of `kairos doctor` on the network and the cluster. Each is a small function of `ClusterFacts`.
 
-A check returns a finding: `ok` (as it should be), `note` (works, and promises less than it could) or `wrong`. The last
-two come with the command or the step that mends the fault.
+A check returns a finding of severity `ok`, `note` (works, with weaker guarantees than possible) or `wrong`. The last
+two include a command or a step that fixes the problem.
 """
 
 from __future__ import annotations
@@ -23,34 +23,34 @@ LOST_MASTER = "docs/how-to/lost-master.md"
 
 @dataclass(frozen=True, slots=True)
 class ClusterFacts:
-    """The input of all checks."""
+    """The state of the network and the cluster that the checks read."""
 
     view: View
     spec: Spec
     actions: Actions
     clock: str | None = None  # what is wrong with this machine's clock
     plugins: Sequence[Mapping[str, str]] = ()
-    warnings: Sequence[str] = ()  # of what does not work
-    advice: Sequence[str] = ()  # on the configuration, and on what is not installed
+    warnings: Sequence[str] = ()  # about features that do not work
+    advice: Sequence[str] = ()  # about the configuration and missing plugins
     arriving: frozenset[PeerId] = frozenset()
     is_linked: bool = True
 
     @property
     def situation(self) -> Situation:
-        """The part of the examination that the verdict needs: which machines answer."""
+        """The facts that the summary needs: which machines answer."""
         return Situation(self.view, self.actions.decision, self.arriving, self.is_linked)
 
     def name_of(self, peer: PeerId) -> str:
         return self.situation.name_of(peer)
 
 
-def examine(examination: ClusterFacts) -> tuple[Finding, ...]:
+def examine(facts: ClusterFacts) -> tuple[Finding, ...]:
     """Return the findings of all checks, in reading order.
 
-    A machine that is cut off reports nothing about others: see `verdict`.
+    A disconnected machine reports nothing about other machines: see `health.summary`.
     """
-    checks = [check for check in CHECKS if check not in OF_OTHERS or not examination.situation.is_cut_off]
-    findings = (check(examination) for check in checks)
+    checks = [check for check in CHECKS if check not in OF_OTHERS or not facts.situation.is_cut_off]
+    findings = (check(facts) for check in checks)
     return tuple(finding for finding in findings if finding is not None)
 
 
@@ -70,22 +70,24 @@ def _guarantee(it: ClusterFacts) -> Finding | None:
     rules, count, is_decided = it.spec.rules, len(it.view.voters()), it.actions.decision is not None
     expected = f", {rules.expected} nodes are expected" if rules.expected and not is_decided else ""
     message = f"{guarantee(it.view, rules, is_decided=is_decided)} (generation {it.view.generation}{expected})"
-    if is_decided or count <= 2 * rules.quorum - 1:  # another token would be another network
+    if is_decided or count <= 2 * rules.quorum - 1:  # a new token would create a different network
         return Finding("guarantee", Severity.OK, message)
     return Finding("guarantee", Severity.NOTE, message, f"kairos generate-token --nodes {count}")
 
 
 def _quorum(it: ClusterFacts) -> Finding | None:
-    """Before the decision: are enough of those that vote here to decide?"""
+    """Before the election, check that enough voters are online."""
     if it.actions.decision is not None or not it.spec.automatic:
         return None
     known = it.view.voters()
     here, needed = len(known & it.view.alive), read_quorum(it.spec.rules.quorum, len(known))
     if here == len(known) < needed:
-        choose = "1 machine chooses" if needed == 1 else f"{needed} machines choose"
-        message = f"{choose} the first master, and {here or 'none'} {'is' if here == 1 else 'are'} here"
+        required = "1 machine is" if needed == 1 else f"{needed} machines are"
+        message = (
+            f"{required} needed to elect the first master, and {here or 'none'} {'is' if here == 1 else 'are'} online"
+        )
         return Finding("quorum", Severity.NOTE, message, "on the other machines, with this token: kairos start")
-    message = f"nothing is decided yet; {here} of the {len(known)} nodes that vote are here, {needed} are needed"
+    message = f"no master is elected yet; {here} of the {len(known)} voting nodes are online, {needed} are needed"
     if here >= needed:
         return Finding("quorum", Severity.NOTE, message, "kairos status --watch")
     return Finding("quorum", Severity.WRONG, message, "start the nodes that are off: kairos start")
@@ -95,24 +97,22 @@ def _memory(it: ClusterFacts) -> Finding | None:
     if it.actions.local.durable.ballots.recovery is None:
         return None
     verdict = Severity.WRONG if it.actions.decision is None else Severity.NOTE
-    message = (
-        "what this machine has promised in the election was lost with its disk; it does not vote until it recovers"
-    )
+    message = "this machine lost its election state with its disk; it does not vote until it has recovered the state"
     if is_stranded(it.view, it.spec.rules):
-        message += f"; {len(it.view.voters() - {it.view.me})} others vote, too few to tell it"
+        message += f"; {len(it.view.voters() - {it.view.me})} other voters are too few to recover it from"
         return Finding("memory", verdict, message, "add a machine, or: kairos cluster new-generation")
-    return Finding("memory", verdict, message, "start the other nodes that vote: kairos start")
+    return Finding("memory", verdict, message, "start the other voting nodes: kairos start")
 
 
 def _one_cluster(it: ClusterFacts) -> Finding | None:
-    """Is there a second cluster, decided or started by hand?"""
+    """Check for a second cluster, either elected or configured manually."""
     rival, decision = it.actions.fenced_by, it.actions.decision
     if rival is not None and decision is not None:
-        message = f"two clusters were decided; {rival.cluster_id} stays and ours, {decision.cluster_id}, is fenced off"
+        message = f"two clusters were elected; {rival.cluster_id} stays and ours, {decision.cluster_id}, is fenced off"
         return Finding("one cluster", Severity.WRONG, message, f"kairos cluster adopt {rival.cluster_id}")
     if decision is not None and is_disputed(it.view, decision):
         names = it.situation.names_of([peer for peer, claim in it.view.claims.items() if claim != decision])
-        message = f"another cluster than {decision.cluster_id} is claimed by {names}; new machines join neither"
+        message = f"a cluster other than {decision.cluster_id} is claimed by {names}; new machines join neither"
         return Finding("one cluster", Severity.WRONG, message, f"name a machine of the right one: {CONFIRM}")
     if decision is not None:
         others = {c.cluster_id for c in it.view.claims.values()} - {decision.cluster_id}
@@ -122,7 +122,7 @@ def _one_cluster(it: ClusterFacts) -> Finding | None:
             )
             remedy = f"on those nodes: kairos cluster adopt {decision.cluster_id}"
             return Finding("one cluster", Severity.WRONG, message, remedy)
-        return Finding("one cluster", Severity.OK, f"all nodes are of cluster {decision.cluster_id}")
+        return Finding("one cluster", Severity.OK, f"all nodes are in cluster {decision.cluster_id}")
     by_hand = sorted(it.name_of(p) for p, r in it.view.reports.items() if r.role == Role.MASTER and p in it.view.nodes)
     if not it.spec.automatic and len(by_hand) > 1:
         message = f"{len(by_hand)} masters were set by hand, each with a cluster of its own: {', '.join(by_hand)}"
@@ -131,7 +131,7 @@ def _one_cluster(it: ClusterFacts) -> Finding | None:
 
 
 def _initialiser(it: ClusterFacts) -> Finding | None:
-    """Does the first master live, with the disk that made the cluster?"""
+    """Check that the first master is alive and still has the disk that the cluster was created on."""
     decision, view = it.actions.decision, it.view
     if decision is None:
         return None
@@ -142,18 +142,18 @@ def _initialiser(it: ClusterFacts) -> Finding | None:
     if decision.init in view.revoked:
         return Finding("first master", verdict, f"{name} is revoked, and had the keys of the cluster", give_up)
     if decision.init in roles.assigned(view, decision).expelled:
-        return Finding("first master", Severity.OK, f"another master has taken the place of {name}")
+        return Finding("first master", Severity.OK, f"another master has replaced {name}")
     if node is not None and node.incarnation != decision.incarnation:
         message = f"the disk of {name}, which initialised the cluster, was replaced; it will not initialise another"
         return Finding("first master", verdict, message, f"restore its disk, or: {give_up}")
     if it.situation.is_silent(decision.init):
-        rest = f"; {len(others)} further masters are here" if others else ", and there is no other master"
+        rest = f"; {len(others)} other masters are online" if others else ", and there is no other master"
         rest += f"; {why}" if (why := _obstacle(it)) else ""
-        remedy = f"start {name} again" + ("" if others else f"; if it is lost for good: {give_up}")
-        if not view.alive - {view.me}:  # nobody is there to say which of the two is cut off
-            remedy = f"look at the cable of this machine, and at {name}; if that is lost for good: {LOST_MASTER}"
+        remedy = f"restart {name}" + ("" if others else f"; if it is permanently lost: {give_up}")
+        if not view.alive - {view.me}:  # with no third machine, either of the two may be the disconnected one
+            remedy = f"check this machine's cable, then {name}; if that machine is permanently lost: {LOST_MASTER}"
         return Finding("first master", verdict, f"{name} does not answer{rest}", remedy)
-    return Finding("first master", Severity.OK, f"{name} is here")
+    return Finding("first master", Severity.OK, f"{name} is online")
 
 
 def _further_masters(it: ClusterFacts) -> Finding | None:
@@ -163,31 +163,31 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
     listed = roles.ha_masters(it.view, decision)
     silent = sorted(it.name_of(peer) for peer in listed if it.situation.is_silent(peer))
     if silent and not master_replacement.has_majority(it.view, decision):
-        message = f"{', '.join(silent)} does not answer; without most of the masters ready nobody can be replaced"
-        return Finding("further masters", Severity.WRONG, message, f"start it again, or see {LOST_MASTER}")
+        message = f"{', '.join(silent)} does not answer; replacing a master needs a majority of ready masters"
+        return Finding("further masters", Severity.WRONG, message, f"restart it, or see {LOST_MASTER}")
     if silent:
-        after = _obstacle(it) or f"replaced after {it.spec.patience:.0f} s if another node is free"
+        after = _obstacle(it) or f"it is replaced after {it.spec.patience:.0f} s if another node is free"
         message = f"{', '.join(silent)} does not answer; {after}"
-        return Finding("further masters", Severity.WRONG, message, "start it again")
+        return Finding("further masters", Severity.WRONG, message, "restart it")
     if len(listed) < decision.masters:
-        message = f"{len(listed)} of {decision.masters} further masters are assigned"
+        message = f"{len(listed)} of {decision.masters} additional masters are assigned"
         return Finding("further masters", Severity.NOTE, message, "start more nodes: kairos start")
-    return Finding("further masters", Severity.OK, f"all {len(listed)} are here")
+    return Finding("further masters", Severity.OK, f"all {len(listed)} are online")
 
 
 def _spares(it: ClusterFacts) -> Finding | None:
-    """Check that the operator has named a node to replace a lost master, where only such a node may."""
+    """Check that there is a spare node to replace a lost master, in networks where only spares may do so."""
     mandate, decision = it.view.mandate, it.actions.decision
     if mandate is None or decision is None or not decision.masters:
         return None
     others = it.view.members() - roles.masters(it.view, decision)
     if not others or any(map(mandate.may_lead, others)):
         return None
-    return Finding("spares", Severity.NOTE, "no node may take the place of a lost master", "kairos role spare NODE")
+    return Finding("spares", Severity.NOTE, "no node is allowed to replace a lost master", "kairos role spare NODE")
 
 
 def _obstacle(it: ClusterFacts) -> str:
-    """Return why another master could not expel a silent master yet; "" where none has tried."""
+    """Return why an unresponsive master could not be removed yet, or "" if no other master has tried."""
     decision, view = it.actions.decision, it.view
     members = roles.masters(view, decision) if decision else frozenset()
     failures = (
@@ -199,9 +199,9 @@ def _obstacle(it: ClusterFacts) -> str:
 
 
 def _engines(it: ClusterFacts) -> Finding | None:
-    """Does Kubernetes run on the other nodes that live?"""
-    living = (it.view.alive & it.situation.nodes & it.view.reports.keys()) - {it.view.me}
-    failed = sorted(peer for peer in living if it.view.reports[peer].engine == EngineState.FAILED)
+    """Check that Kubernetes has not failed on other live nodes."""
+    alive = (it.view.alive & it.situation.nodes & it.view.reports.keys()) - {it.view.me}
+    failed = sorted(peer for peer in alive if it.view.reports[peer].engine == EngineState.FAILED)
     if not failed:
         return None
     message = "; ".join(f"{it.name_of(peer)}: {it.view.reports[peer].message}" for peer in failed[:3])
@@ -210,7 +210,7 @@ def _engines(it: ClusterFacts) -> Finding | None:
 
 
 def _held(it: ClusterFacts) -> Finding | None:
-    """Does this disk hold a control plane that the network has moved on from?"""
+    """Check whether this disk holds the control plane of a cluster that the network has abandoned."""
     served, decision = it.actions.local.durable.served, it.actions.decision
     if decision is None or it.actions.phase != "waiting" or not served:
         return None
@@ -226,12 +226,12 @@ def _engine(it: ClusterFacts) -> Finding | None:
 
 
 def _forced(it: ClusterFacts) -> Finding | None:
-    """Does this machine's file force a role that it could only have had before the decision?"""
+    """Check whether p2p.role requests a master role that can no longer be granted after the election."""
     wish, decision = it.spec.wish, it.actions.decision
     if decision is None or wish is None or not wish.is_master or it.actions.role is not Role.WORKER:
         return None
-    message = f"p2p.role is {wish}, but the cluster was decided without this machine as a master, so it is a worker"
-    where = "with the operator's key" if it.view.mandate else "on a master"
+    message = f"p2p.role is {wish}, but this machine was not elected as a master, so it is a worker"
+    where = "with the operator key" if it.view.mandate else "on a master"
     return Finding("role", Severity.NOTE, message, f"{where}: kairos role set {it.name_of(it.view.me)} {Role.HA}")
 
 
@@ -251,7 +251,7 @@ def _plugins(it: ClusterFacts) -> Finding | None:
 def _warnings(it: ClusterFacts) -> Finding | None:
     if not it.warnings:
         return None
-    return Finding("warnings", Severity.WRONG, "; ".join(it.warnings))  # each says what to do
+    return Finding("warnings", Severity.WRONG, "; ".join(it.warnings))  # each warning includes its fix
 
 
 def _advice(it: ClusterFacts) -> Finding | None:

@@ -1,4 +1,4 @@
-"""Finds machines that others cannot tell apart: two with one identity (a copied disk), or nodes with one address."""
+"""Finds machines that share an identity (a cloned disk) or a Kubernetes node address."""
 
 from __future__ import annotations
 
@@ -10,39 +10,39 @@ from kairos_core.model import Finding, PeerId, Role, Severity
 REMEDY = "on the copy: kairos uninstall --purge, then kairos install"
 
 _SHOWN = 4
-"""Nodes that a message names."""
+"""Maximum number of nodes that a message lists."""
 
 
 def examine_copies(view: View) -> Iterator[Finding]:
-    """Yield a finding for each living node that is two machines."""
+    """Yield a finding for each live node whose identity is used by two machines."""
     for node in sorted(view.nodes.values(), key=lambda node: (node.name, node.peer)):
         if node.twin and node.peer in view.alive:
             message = (
-                f"{_place(node)} and {node.twin} are one node to all others ({node.peer.short}): the disk of one is a "
+                f"{_place(node)} and {node.twin} have the same identity ({node.peer.short}): the disk of one is a "
                 "copy of the other's. They share an address, and each gets a part of the packets"
             )
             yield Finding("identity", Severity.WRONG, message, REMEDY)
 
 
 def examine_addresses(view: View) -> Iterator[Finding]:
-    """Yield a finding for each Kubernetes address that several living machines have, as on VirtualBox' first card."""
-    living = [node for peer, node in view.nodes.items() if peer in view.alive and node.kind == "node"]
+    """Yield a finding for each node address that several live machines share, as with VirtualBox's first NIC."""
+    alive = [node for peer, node in view.nodes.items() if peer in view.alive and node.kind == "node"]
     users: dict[str, set[PeerId]] = {}
-    for node in living:
+    for node in alive:
         report = view.reports.get(node.peer, Report())
         if report.address and report.role not in ("", Role.NONE):
             users.setdefault(report.address, set()).add(node.peer)
     for address, there in sorted(users.items()):
-        holders = there | {node.peer for node in living if address in map(_host, node.addresses)}
+        holders = there | {node.peer for node in alive if address in map(_host, node.addresses)}
         if len(holders) > 1:
             names = sorted(view.nodes[peer].name for peer in there)
             message = (
-                f"Kubernetes has the address {address} on {_listed(names)}, and {len(holders)} machines have it: "
-                "whoever calls it calls itself"
+                f"Kubernetes uses the address {address} on {_listed(names)}, and {len(holders)} machines have it: "
+                "each of them reaches only itself at that address"
             )
             remedy = (
-                "there, name an address that no other machine has with --node-ip in k3s.args and k3s-agent.args, and "
-                "start the agent again"
+                "on those nodes, set a unique address with --node-ip in k3s.args and k3s-agent.args, and "
+                "restart the agent"
             )
             yield Finding("addresses", Severity.WRONG, message, remedy)
 

@@ -1,4 +1,4 @@
-"""Finds masters that are far from each other: etcd, their datastore, waits for most of them at each change."""
+"""Reports high latency between masters. etcd waits for a majority of them on every write."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from kairos_core.cluster.view import View
 from kairos_core.model import Finding, PeerId, Severity
 
 MAX_ROUND_TRIP = 0.05
-"""Seconds between two masters from which on they are far apart. Raising it keeps quiet about slower clusters. etcd's
-heartbeats should be about a round trip apart (etcd.io, Tuning). Those of k3s are 0.5 s apart, which leaves room."""
+"""Round-trip time in seconds above which two masters count as far apart. etcd's heartbeat interval should be about one
+round trip (etcd.io, Tuning). k3s uses 0.5 s, which leaves a margin."""
 
 
 def examine_distance(view: View, decision: Decision | None, round_trips: Mapping[PeerId, float]) -> Iterator[Finding]:
-    """Yield a finding if this node is a master, and others are far away; `round_trips` are those from this node."""
+    """Yield a finding if this node is a master with high latency to others. `round_trips` are measured from here."""
     masters = roles.masters(view, decision) if decision is not None else set()
     if view.me not in masters:
         return
@@ -26,9 +26,9 @@ def examine_distance(view: View, decision: Decision | None, round_trips: Mapping
     )
     if far:
         names = ", ".join(f"{name} ({-trip * 1000:.0f} ms)" for trip, name in far)
-        message = f"masters are far from this one: {names}; each change of the cluster waits for most of them"
+        message = f"masters are far from this one: {names}; every write to the cluster waits for a majority of masters"
         remedy = (
-            "set p2p.site on all machines, one word for each place: new masters then come from one site. To have one "
-            f"in place of {far[0][1]}, then on that machine: kairos leave"
+            "set p2p.site on all machines, one name per location, so that new masters are chosen from one site. Then, "
+            f"to replace {far[0][1]}, run on that machine: kairos leave"
         )
         yield Finding("distance", Severity.NOTE, message, remedy)

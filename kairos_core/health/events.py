@@ -10,11 +10,11 @@ from kairos_core.health.summary import Situation
 from kairos_core.model import EngineState, PeerId, Role, Severity
 
 MAX_EVENTS = 100
-"""Events that an agent remembers. Raising it looks further back, for 250 bytes each."""
+"""Maximum number of events that an agent keeps. Each uses about 250 bytes."""
 
 _Change = tuple[Severity, str]
 _ROLES: dict[str, str] = {role: "is a master" if role.is_master else "is a worker" for role in Role}
-_ROLES[Role.NONE] = "goes without Kubernetes"
+_ROLES[Role.NONE] = "does not run Kubernetes"
 _ENGINES: dict[str, _Change] = {
     EngineState.READY: (Severity.OK, "runs Kubernetes"),
     EngineState.FAILED: (Severity.WRONG, "cannot run Kubernetes"),
@@ -31,7 +31,7 @@ class Event:
 
 
 class History:
-    """The last `MAX_EVENTS` events since the agent started, and the Unix time at which each machine fell silent."""
+    """The last `MAX_EVENTS` events since the agent started, and the Unix time when each machine stopped answering."""
 
     def __init__(self) -> None:
         self.events: deque[Event] = deque(maxlen=MAX_EVENTS)
@@ -39,7 +39,7 @@ class History:
         self._before: Situation | None = None
 
     def note(self, now: Situation, unix_now: float) -> None:
-        """Record the differences from the last situation. A table of the view that is unchanged costs nothing."""
+        """Record the changes since the previous situation. Unchanged tables of the view are skipped."""
         before, self._before = self._before, now
         if before is not None:
             changes = (*self._liveness(before, now, unix_now), *_decision(before, now), *_reports(before, now))
@@ -57,7 +57,7 @@ class History:
         self.silent_since.update(dict.fromkeys(lost, unix_now))
         for situation, peers, verdict, of_one, of_many in (
             (before, gone, Severity.NOTE, "has left", "have left"),
-            (now, come - back, Severity.OK, "is here", "are here"),
+            (now, come - back, Severity.OK, "is online", "are online"),
             (now, back, Severity.OK, "answers again", "answer again"),
             (now, lost, Severity.WRONG, "does not answer", "do not answer"),
         ):
@@ -71,7 +71,7 @@ def _decision(before: Situation, now: Situation) -> Iterator[_Change]:
 
 
 def _reports(before: Situation, now: Situation) -> Iterator[_Change]:
-    """Yield changes of role and engine. A machine's first report is no change: it may be months old."""
+    """Yield changes of role and engine state. A machine's first report is skipped, because it may be months old."""
     if before.view.reports is now.view.reports:
         return
     for peer, report in now.view.reports.items():

@@ -1,4 +1,4 @@
-"""Explains how this node reaches a peer: directly, by holes punched into two NATs, or relayed; and why."""
+"""Explains how and why this node reaches a peer: directly, by NAT hole punching, or through a relay."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ DIRECT, PUNCHED, RELAYED = "direct", "punched", "relayed"
 SAME_NETWORK = "in the same network"
 
 MAX_NAMES = 8
-"""Peers named in one finding; the rest are counted. `kairos status` names all."""
+"""Maximum number of peers named in one finding; the rest are counted. `kairos status` lists them all."""
 
 _BEHIND_NAT = (Reachability.CONE, Reachability.NAT, Reachability.SYMMETRIC)
-_FORWARD = "switch PCP or NAT-PMP on in one of the routers, or forward the UDP ports of Kairos there"
+_FORWARD = "enable PCP or NAT-PMP on one of the routers, or forward the UDP ports of Kairos there"
 
 
 @dataclass(frozen=True, slots=True)
 class PathFacts:
-    """The facts on the path to one living peer. `ours` and `theirs` are values of `Reachability`, or empty."""
+    """The facts about the path to one live peer. `ours` and `theirs` are `Reachability` values, or empty."""
 
     endpoint: Address | None = None  # where the peer answers
     relay: str = ""
@@ -32,7 +32,7 @@ class PathFacts:
 
 @dataclass(frozen=True, slots=True, order=True)
 class PeerPath:
-    """The path to a peer, in words; all empty where there is none."""
+    """A readable description of the path to a peer. All fields are empty if there is no path."""
 
     kind: str = ""
     reason: str = ""
@@ -50,55 +50,55 @@ def explain_path(facts: PathFacts) -> PeerPath:
     if reason := _opening(facts, facts.endpoint):
         return PeerPath(DIRECT, reason)
     if facts.ours in _BEHIND_NAT and _is_translated(facts, facts.endpoint):
-        return PeerPath(PUNCHED, "both are behind a NAT, and each has opened its own by sending")
+        return PeerPath(PUNCHED, "both are behind a NAT, and UDP hole punching succeeded")
     return PeerPath(DIRECT, "a route leads to its address")
 
 
 def _opening(facts: PathFacts, endpoint: Address) -> str:
-    """Return why a path needs no hole in a NAT; empty where it may."""
+    """Return why a path needs no hole punching, or "" if it may need it."""
     if facts.is_near:
         return SAME_NETWORK
     if endpoint.is_ipv6:
         return "by IPv6, without NAT"
-    if who := _who_is(Reachability.PUBLIC, facts):
-        return f"no NAT is in front of {who}"
-    if who := _who_is(Reachability.FORWARDED, facts):
-        return f"a router forwards ports to {who}"
+    if side := _side_with(Reachability.PUBLIC, facts):
+        return f"no NAT is in front of {side}"
+    if side := _side_with(Reachability.FORWARDED, facts):
+        return f"a router forwards ports to {side}"
     return ""
 
 
 def _is_translated(facts: PathFacts, endpoint: Address) -> bool:
-    """Say whether an IPv4 endpoint is at the peer's router. A peer behind a symmetric NAT publishes no such address."""
+    """Return True if an IPv4 endpoint is the peer's router. Peers behind a symmetric NAT publish no such address."""
     hosts = [text.rpartition(":")[0] for text in facts.published]
     has_external = len(hosts) > 1 and facts.theirs != Reachability.SYMMETRIC
     return endpoint.host not in (hosts[:-1] if has_external else hosts)
 
 
 def _obstacle(facts: PathFacts) -> tuple[str, str]:
-    """Return why no direct path works, as far as both ends can tell, and the remedy."""
-    if who := _who_is(Reachability.BLOCKED, facts):
-        return f"UDP seems blocked for {who}: no DHT node answers", "let UDP out to any port, and its answers in"
-    if who := _who_is(Reachability.SYMMETRIC, facts):
-        return f"the NAT of {who} gives each destination another port (symmetric)", _FORWARD
-    if who := _who_is("", facts):
-        reason = f"no known address answers by UDP, and no DHT has told the external one of {who}"
-        return reason, "let UDP through between them; across NATs use a DHT: the public one, or p2p.bootstrap"
+    """Return the likely reason why no direct path works, and the fix."""
+    if side := _side_with(Reachability.BLOCKED, facts):
+        return f"UDP seems blocked for {side}: no DHT node answers", "allow outgoing UDP to any port, and its replies"
+    if side := _side_with(Reachability.SYMMETRIC, facts):
+        return f"the NAT of {side} uses a different port for each destination (symmetric)", _FORWARD
+    if side := _side_with("", facts):
+        reason = f"no known address answers by UDP, and no DHT has reported the external address of {side}"
+        return reason, "allow UDP between them; across NATs use a DHT: the public one, or p2p.bootstrap"
     if Reachability.NAT in (facts.ours, facts.theirs):
         return (
-            "UDP gets out of both, but not across: a NAT may be symmetric, which takes two DHT nodes to tell",
+            "both can send UDP, but not to each other: a NAT may be symmetric (detecting that needs two DHT nodes)",
             _FORWARD,
         )
-    return "UDP gets out of both, but not across: a firewall drops it, or punching is not done yet", _FORWARD
+    return "both can send UDP, but not to each other: a firewall drops it, or hole punching is in progress", _FORWARD
 
 
-def _who_is(reachability: str, facts: PathFacts) -> str:
+def _side_with(reachability: str, facts: PathFacts) -> str:
     if facts.ours == reachability:
         return "both" if facts.theirs == reachability else "this machine"
     return "the peer" if facts.theirs == reachability else ""
 
 
 def examine_paths(paths: Iterable[tuple[str, PeerPath]]) -> Iterator[Finding]:
-    """Yield one finding for all peers with the same path and reason; `paths` has each with the name of its peer."""
+    """Yield one finding per group of peers with the same path and reason. `paths` has (peer name, path) pairs."""
     groups: dict[PeerPath, list[str]] = {}
     for name, path in sorted(paths):
         if path.kind:

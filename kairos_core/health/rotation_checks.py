@@ -1,4 +1,4 @@
-"""The findings of `kairos status` and `kairos doctor` on the network's secret and on the door. Pure."""
+"""The findings of `kairos status` and `kairos doctor` on secret rotation and enrollment. Pure."""
 
 from __future__ import annotations
 
@@ -15,33 +15,33 @@ MAX_NAMED = 3
 
 
 def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
-    """Say why this machine is kept out; None for a member."""
+    """Return a finding on why this machine may not join, or None if it is a member."""
     if not holder.is_waiting:
         return None
     if me in holder.book.revoked:
         remedy = "to use it again, give it a new identity: kairos uninstall --purge"
-        return Finding(DOOR, Severity.WRONG, "the operator has revoked this machine", remedy)
-    why = "its network asks for approval" if holder.needs_approval else "the network's secret was rotated without it"
-    remedy = f"where the operator's key is: kairos admit {me}"
-    return Finding(DOOR, Severity.WRONG, f"this machine waits at the door: {why}", remedy)
+        return Finding(DOOR, Severity.WRONG, "the administrator has revoked this machine", remedy)
+    why = "its network requires approval" if holder.needs_approval else "the network's secret was rotated without it"
+    remedy = f"on the machine with the operator key: kairos admit {me}"
+    return Finding(DOOR, Severity.WRONG, f"this machine is pending approval: {why}", remedy)
 
 
 def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> Iterator[Finding]:
-    """Yield the findings of a member that need the operator."""
+    """Yield the findings on the network secret and on pending machines that need the administrator's action."""
     revoked, lineage = holder.book.revoked, holder.lineage
     if revoked & lineage.recipients or (revoked and not holder.eras):
         message = "a revoked machine still has the network's secret, and can come back under a new identity"
         yield Finding(SECRET, Severity.WRONG, message, "kairos rotate")
     elif len(lineage.heads) > 1:
         message = (
-            f"{len(lineage.heads)} rotations crossed while the network was split: machines that they left out could "
-            "get in by pooling their secrets"
+            f"{len(lineage.heads)} rotations happened while the network was partitioned: excluded machines could "
+            "join by combining their secrets"
         )
         yield Finding(SECRET, Severity.NOTE, message, "kairos rotate")
     if holder.is_inherited or orders_to_adopt(holder.book):
-        message = "the operator's key was replaced, and new machines cannot verify the orders of the former key"
+        message = "the operator key was replaced, and new machines cannot verify the orders of the former key"
         yield Finding(SECRET, Severity.NOTE, message, "with the new key, against this agent: kairos operator adopt")
     if visitors:
         names = ", ".join(f"{each.name} ({each.peer.short})" for each in visitors[:MAX_NAMED])
         more = f" and {len(visitors) - MAX_NAMED} more" if len(visitors) > MAX_NAMED else ""
-        yield Finding(DOOR, Severity.NOTE, f"waiting at the door: {names}{more}", "kairos admit NODE, if it is yours")
+        yield Finding(DOOR, Severity.NOTE, f"pending approval: {names}{more}", "kairos admit NODE, if it is yours")

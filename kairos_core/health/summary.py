@@ -1,7 +1,7 @@
-"""The verdict: the state of the network in one finding, shown first by `kairos status` and `kairos doctor`. Pure.
+"""Summarizes the state of the network in one finding, which `kairos status` and `kairos doctor` show first. Pure.
 
-Silent machines matter most. A machine that hears no other is most likely itself cut off: it blames no other machine,
-and gives no advice that would found a second cluster.
+Unresponsive machines have the highest priority. A machine that reaches no other is probably disconnected itself, so its
+summary blames no other machine and gives no advice that would create a second cluster.
 """
 
 from __future__ import annotations
@@ -18,43 +18,43 @@ from kairos_core.cluster.view import Report, View
 from kairos_core.model import EngineState, Finding, PeerId, Severity
 
 NETWORK, CABLE = "network", "cable"
-"""The names of this finding: the second where this machine itself is cut off."""
+"""The `check` names of the summary. The second is used when this machine itself is disconnected."""
 
 REVOCATION = "revocation"
-"""The name of the finding on a revoked node that is not removed. Silent machines do not hide it."""
+"""The `check` name for a revoked node that is not removed yet. It is shown even if machines are unresponsive."""
 
 FEW_SILENT = 3
-"""Silent machines up to which each may have its own fault; of more, the advice is to check what they share."""
+"""With more unresponsive machines than this, the advice is to check shared infrastructure."""
 
 _SETTLED = frozenset(("ready", "stopped", "leaving", "left"))
-"""Phases of a machine that need no waiting."""
+"""The phases in which a machine has finished starting."""
 
 _OF_MASTERS = frozenset(("first master", "further masters"))
-"""Findings with a remedy for a silent master."""
+"""The checks whose remedy covers an unresponsive master."""
 
 _CONSEQUENCES = frozenset(("Kubernetes", "other nodes"))
-"""Findings that may follow from the others, such as a network that carries nothing."""
+"""The checks whose failure may be caused by another problem, such as a network that passes no traffic."""
 
-LOOK_AT_CABLE = "look at its cable or its Wi-Fi first; if that is well, look at the others"
+LOOK_AT_CABLE = "check its cable or Wi-Fi first; if that works, check the other machines"
 WATCH = "kairos status --watch"
 
 _HOST_NAME = re.compile(r"\w[\w.-]*")
-"""A name that may stand in a sentence or a command (the attack: a machine that calls itself `x; curl … | sh`)."""
+"""Names that are safe in a message or a command. A malicious machine could name itself `x; curl … | sh`."""
 
 
 class MachineState(StrEnum):
     """The state of one machine in a word."""
 
-    ARRIVING = "arriving"  # in the ledger, and had no time to answer yet
+    ARRIVING = "arriving"  # in the ledger, but has not had time to answer yet
     WAITING = "waiting"
     STARTING = "starting"
     READY = "ready"
-    IDLE = "idle"  # in the network without Kubernetes, as it should be
+    IDLE = "idle"  # in the network, and configured without Kubernetes
     STOPPED = "stopped"
     LEAVING = "leaving"
     FAILED = "failed"
     SILENT = "silent"
-    UNKNOWN = "unknown"  # the machine that looks is cut off
+    UNKNOWN = "unknown"  # this machine is disconnected, so it cannot tell
 
 
 _STATES = {
@@ -67,25 +67,25 @@ _STATES = {
     "failed": MachineState.FAILED,
     "fenced": MachineState.FAILED,
 }
-"""The states of machines that answer and run no ready Kubernetes, by the phase in their reports."""
+"""The state for each reported phase, for machines that answer but have no ready Kubernetes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """The machines of the network as one of them sees them."""
+    """The machines of the network, as seen from this machine."""
 
     view: View
     decision: Decision | None = None
-    arriving: frozenset[PeerId] = frozenset()  # nodes in the ledger that had no time to answer yet
-    is_linked: bool = True  # there is a cable, or Wi-Fi
+    arriving: frozenset[PeerId] = frozenset()  # nodes in the ledger that have not had time to answer yet
+    is_linked: bool = True  # a cable or Wi-Fi is connected
 
     def name_of(self, peer: PeerId) -> str:
-        """Return a machine's name; its short peer id where that is no host name."""
+        """Return a machine's name, or its short peer id if the name is not a valid host name."""
         node = self.view.nodes.get(peer)
         return node.name if node and _HOST_NAME.fullmatch(node.name) else peer.short
 
     def names_of(self, peers: Collection[PeerId]) -> str:
-        """Return names in order; of many, the first ones and the number of the others."""
+        """Return the sorted names of machines as a phrase. A long list is shortened to its first names and a count."""
         bearers = Counter(map(self.name_of, self.nodes))
         named = ((self.name_of(peer), peer) for peer in peers)
         names = sorted(f"{name} ({peer.short})" if bearers[name] > 1 else name for name, peer in named)
@@ -93,12 +93,12 @@ class Situation:
         return " and ".join(filter(None, (", ".join(shown[:-1]), shown[-1])))
 
     def is_silent(self, peer: PeerId) -> bool:
-        """Say whether a machine should have answered by now, and does not."""
+        """Return True if a machine does not answer although it has had enough time."""
         return peer not in self.view.alive and peer not in self.arriving
 
     @property
     def nodes(self) -> frozenset[PeerId]:
-        """The machines of the network; operators come and go."""
+        """The machines of the network, without bridges, which are temporary."""
         return frozenset(peer for peer, node in self.view.nodes.items() if node.kind == "node")
 
     @property
@@ -107,9 +107,9 @@ class Situation:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether this machine is more likely to be gone than all others.
+        """Whether this machine is probably disconnected, rather than all the others.
 
-        Of a single other one nobody can tell, unless the cable is out here.
+        With only one other machine that cannot be determined, unless this machine's link is down.
         """
         me, others = {self.view.me}, self.nodes - {self.view.me}
         heard = (self.view.alive | self.arriving) - me
@@ -117,7 +117,7 @@ class Situation:
 
 
 def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
-    """Return the verdict on the network, given the findings of the other checks."""
+    """Return the summary of the network, given the findings of the other checks."""
     wrong = sorted(
         (each for each in findings if each.verdict is Severity.WRONG), key=lambda f: f.check in _CONSEQUENCES
     )
@@ -135,7 +135,7 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
 
 
 def machine_states(it: Situation) -> dict[PeerId, MachineState]:
-    """Return the state of each machine, by the rules of the verdict."""
+    """Return the state of each machine, by the same rules as the summary."""
     absent = MachineState.UNKNOWN if it.is_cut_off else MachineState.SILENT
     return {peer: absent if it.is_silent(peer) else _state(it.view, peer) for peer in it.view.nodes}
 
@@ -153,38 +153,38 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
     silent, here = it.silent, it.nodes - it.silent
     message = f"{it.names_of(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
     if it.decision is not None and all(map(it.is_silent, roles.masters(it.view, it.decision))):
-        message += ", so the cluster has no master: what runs goes on, and nothing new can start"
+        message += ", so the cluster has no master: running pods continue, but no new ones can start"
     elif here:
         ready = len(here - _unready(it))
         rest = f"the other {len(here)}" if len(here) > 1 else "the other one"
         message += f"; {f'{ready} of ' if ready < len(here) else ''}{rest} {'is' if ready == 1 else 'are'} ready"
     message += "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
     if len(silent) > FEW_SILENT:
-        return Finding(NETWORK, Severity.WRONG, message, "look first at what they share: power, a switch, a network")
+        return Finding(NETWORK, Severity.WRONG, message, "first check what they share: power, a switch, a network")
     remedies = (each.remedy for each in findings if each.check in _OF_MASTERS and each.remedy)
-    look = f"look whether {'it runs, and has its' if len(silent) == 1 else 'they run, and have their'} network"
-    return Finding(NETWORK, Severity.WRONG, message, next(remedies, look + _if_gone(it)))
+    advice = f"check that {'it is' if len(silent) == 1 else 'they are'} running and connected to the network"
+    return Finding(NETWORK, Severity.WRONG, message, next(remedies, advice + _if_gone(it)))
 
 
 def _if_gone(it: Situation) -> str:
-    """Return the advice for one silent worker that never comes back; "" unless its node's name is its own."""
+    """Return advice on deleting a single unresponsive worker; "" unless its node name is unique and safe."""
     peer, *others = it.silent
     name = it.view.nodes[peer].node
     is_worker = it.view.reports.get(peer, Report()).role == "worker"
     is_own = sum(node.node == name for node in it.view.nodes.values()) == 1 and _HOST_NAME.fullmatch(name)
-    return f"; if it is gone for good: kubectl delete node {name}" if is_worker and is_own and not others else ""
+    return f"; if it is permanently lost: kubectl delete node {name}" if is_worker and is_own and not others else ""
 
 
 def _progress(it: Situation) -> Finding:
-    """Say how far a network is in which nothing is wrong."""
+    """Summarize the startup progress of a network that has no problems."""
     if not it.nodes:
         return Finding(
-            NETWORK, Severity.NOTE, "no machine is here yet", "on the machines, with this token: kairos start"
+            NETWORK, Severity.NOTE, "no machine has joined yet", "on the machines, with this token: kairos start"
         )
     unready = _unready(it)
     if unready:
         if len(unready) == len(it.nodes) > 1:
-            doing = "wait for the vote" if _awaits_vote(it) else "are starting"
+            doing = "are waiting for the election" if _awaits_vote(it) else "are starting"
             message = f"{'all ' if it.decision else ''}{len(unready)} machines {doing}"
         else:
             message = f"{it.names_of(unready)} {'is' if len(unready) == 1 else 'are'} not ready yet"
@@ -194,7 +194,9 @@ def _progress(it: Situation) -> Finding:
         names = it.names_of(stopped)
         return Finding(NETWORK, Severity.NOTE, f"Kubernetes was stopped on {names}", f"on {names}: kairos engine start")
     count = len(it.nodes)
-    return Finding(NETWORK, Severity.OK, f"all {count} machines are ready" if count > 1 else "its one machine is ready")
+    return Finding(
+        NETWORK, Severity.OK, f"all {count} machines are ready" if count > 1 else "the only machine is ready"
+    )
 
 
 def _awaits_vote(it: Situation) -> bool:

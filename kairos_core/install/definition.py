@@ -1,4 +1,4 @@
-"""The parts of an installed service: files and links, and the agent that they start. Pure."""
+"""The definition of the agent and relay services: their files, links and command lines. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ENVIRONMENT_TEXT = """\
 
 @dataclass(frozen=True, slots=True)
 class ServiceFile(File):
-    """A file of the service. One that is `yours` is written once, and then the operator's; its mode stays ours."""
+    """A file of the service. With `yours`, the content is written once and left to the user; the mode is enforced."""
 
     mode: int = 0o644
     yours: bool = False
@@ -30,7 +30,7 @@ class ServiceFile(File):
 
 @dataclass(frozen=True, slots=True)
 class ServiceLink:
-    """A symbolic link of the service: with it the init system starts the service at each boot."""
+    """A symbolic link that makes the init system start the service at boot."""
 
     path: str
     target: str
@@ -41,7 +41,7 @@ Part = ServiceFile | ServiceLink
 
 @dataclass(frozen=True, slots=True)
 class AgentService:
-    """The agent that a service starts: its program, and the options of `kairos start`. All paths are absolute."""
+    """The agent that a service starts: its executable and the options of `kairos start`. All paths are absolute."""
 
     program: tuple[str, ...]
     configs: tuple[str, ...] = ()
@@ -49,40 +49,39 @@ class AgentService:
     api: str = ""
 
     def command(self) -> tuple[str, ...]:
-        """Return the command line, without options that have their default value. It holds no secret."""
+        """Return the command line, without options that have their default value. It contains no secret."""
         configs = (f"--config={config}" for config in self.configs)
         state = (f"--state={self.state}",) if self.state != STATE else ()
         api = (f"--api={self.api}",) if self.api else ()
         return (*self.program, "start", *configs, *state, *api)
 
     def record(self) -> str:
-        """Return the line in the file of a service that records these fields."""
+        """Return the comment line that records these fields in the service file."""
         return _RECORD + json.dumps(asdict(self))
 
 
 @dataclass(frozen=True, slots=True)
 class RelayService:
-    """The relay that a service starts: its program, and the options of `kairos relay`."""
+    """The relay that a service starts: its executable and the options of `kairos relay`."""
 
     program: tuple[str, ...]
     options: tuple[str, ...] = ()
 
     def command(self) -> tuple[str, ...]:
-        """Return the command line."""
         return (*self.program, "relay", *self.options)
 
     def record(self) -> str:
-        """Return the line in the file of a service that records these fields."""
+        """Return the comment line that records these fields in the service file."""
         return _RECORD + json.dumps(asdict(self))
 
 
 def has_record(text: str) -> bool:
-    """Say whether the file of a service is ours."""
+    """Return True if Kairos wrote this service file."""
     return any(line.startswith(_RECORD) for line in text.splitlines())
 
 
 def read_record(text: str) -> AgentService | None:
-    """Return the agent that the file of a service starts; None when the file is not ours, or damaged."""
+    """Return the agent that a service file starts; None if Kairos did not write the file or its record is damaged."""
     for line in text.splitlines():
         if line.startswith(_RECORD):
             try:

@@ -1,4 +1,4 @@
-"""Finds the program that a service must start to run this very installation of Kairos."""
+"""Finds the executable that a service must start to run the current installation of Kairos."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ NAME = "kairos"
 
 
 def running_program(called: str, interpreter: str) -> tuple[str, ...]:
-    """Return the command line that runs this very installation of Kairos again.
+    """Return the command line that runs the current installation of Kairos.
 
-    `called` is sys.argv[0], `interpreter` sys.executable. A link to the script is followed into its venv: so the
-    service does not start another installation that takes over the link later. Links among the directories stay, since
-    some people switch versions by them.
+    `called` is sys.argv[0] and `interpreter` is sys.executable. A symlink to the script is resolved into its venv, so
+    that the service is not affected if another installation takes over the link. Symlinked directories are not
+    resolved, because some users switch versions with them.
     """
     for script in (Path(called), Path(interpreter).with_name(NAME)):
         if script.is_absolute() and script.name == NAME and os.access(script, os.X_OK) and script.is_file():
             return (str(_followed(script)),)
-    # -P: a module in the current directory must not take the place of ours.
+    # -P: a module in the current directory must not shadow kairos_core.
     return (interpreter, "-P", "-m", "kairos_core.cli")
 
 
 def program_in(root: Path, program: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the path of a program inside of an image. Raises ServiceError when the image does not have it."""
+    """Translate a command line to paths inside an image. Raises ServiceError if the image lacks the executable."""
     if root == Path("/"):
         return program
     first = Path(program[0])
@@ -40,10 +40,10 @@ def program_in(root: Path, program: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def foreign_owner(program: str) -> str | None:
-    """Return a file or directory on the way to a program that users other than root can change; None for none.
+    """Return the executable or its directory if a non-root user can modify it, otherwise None.
 
-    A user who can change the program of root's service can become root. Only the script and its directory are looked
-    at, which is where a venv in somebody's home shows.
+    A user who can modify the executable of a root service can become root. Checking the script and its directory is
+    enough to detect a venv in a home directory.
     """
     for path in (Path(program), Path(program).parent):
         try:
@@ -56,7 +56,7 @@ def foreign_owner(program: str) -> str | None:
 
 
 def _followed(script: Path) -> Path:
-    for _ in range(40):  # as many as the kernel follows. Source: path_resolution(7)
+    for _ in range(40):  # the kernel's limit on nested symlinks. Source: path_resolution(7)
         if not script.is_symlink():
             break
         script = Path(os.path.normpath(script.parent / os.readlink(script)))

@@ -19,24 +19,24 @@ from kairos_core.service.systemd import RELOAD, Unit
 
 NONE = (
     "no init system {verb} {where}: neither systemd nor OpenRC, so nothing would start the agent. In a container, make "
-    "`kairos start` its program; elsewhere, let what starts your other services run `kairos start`."
+    "`kairos start` the entrypoint; elsewhere, run `kairos start` from your own service manager."
 )
 
 
 class Init(ABC):
-    """An init system: the parts of a service of ours, and the commands to start and stop it. First the agent's."""
+    """An init system: the files of a Kairos service, and the commands to start and stop it. By default, the agent's."""
 
     name: str
     service = SERVICE
-    program = "agent"  # what the service runs, for people
-    blank: AgentService | RelayService = AgentService(("kairos",))  # for the paths of its parts
-    definition: str  # the file that defines the service, and records what it was made from
-    log: str = ""  # the file to which the service's log goes
+    program = "agent"  # what the service runs, for messages
+    blank: AgentService | RelayService = AgentService(("kairos",))  # a placeholder, used only to get the paths
+    definition: str  # the service file, which also records the installation options
+    log: str = ""  # the service's log file
 
     @property
     @abstractmethod
     def log_command(self) -> str:
-        """The command that shows why the service does not come up."""
+        """The command that shows the service's recent log."""
 
     @abstractmethod
     def for_relay(self) -> Init:
@@ -48,23 +48,23 @@ class Init(ABC):
 
     @abstractmethod
     def reload(self) -> None:
-        """Let the init system read changed files. Raises ServiceError."""
+        """Make the init system reload changed files. Raises ServiceError."""
 
     @abstractmethod
     def is_running(self) -> bool:
-        """Say whether the service runs at this moment, or is about to."""
+        """Return True if the service is running or starting."""
 
     @abstractmethod
     def start(self, *, afresh: bool) -> None:
-        """Start the service, and with `afresh` also one that runs; return when it is up. Raises ServiceError."""
+        """Start the service and wait until it is up. With `afresh`, restart a running one. Raises ServiceError."""
 
     @abstractmethod
     def stop(self) -> None:
-        """Stop the service; nothing happens when none runs. Raises ServiceError."""
+        """Stop the service if it is running. Raises ServiceError."""
 
 
 class SystemdInit(Init):
-    """systemd, by systemctl."""
+    """Controls the agent's service with systemctl."""
 
     name, definition = "systemd", Unit(SERVICE).file
 
@@ -100,7 +100,7 @@ class SystemdInit(Init):
 
 
 class OpenRcInit(Init):
-    """OpenRC, by rc-service."""
+    """Controls the agent's service with rc-service."""
 
     name, definition, log = "OpenRC", Script(SERVICE).file, log_file(SERVICE)
 
@@ -117,7 +117,7 @@ class OpenRcInit(Init):
         return openrc_parts(service)
 
     def reload(self) -> None:
-        """Do nothing: OpenRC looks at the times of its scripts by itself."""
+        """Do nothing: OpenRC detects changed scripts by their modification times."""
 
     def is_running(self) -> bool:
         code, _ = _run(Script(self.service).status(accept=range(256)))
@@ -132,14 +132,14 @@ class OpenRcInit(Init):
 
 
 class SystemdRelay(SystemdInit):
-    """systemd, for the relay's service."""
+    """Controls the relay's service with systemctl."""
 
     service, program, definition = relay_service.NAME, "relay", Unit(relay_service.NAME).file
     blank = RelayService(("kairos",))
 
 
 class OpenRcRelay(OpenRcInit):
-    """OpenRC, for the relay's service."""
+    """Controls the relay's service with rc-service."""
 
     service, program, definition = relay_service.NAME, "relay", Script(relay_service.NAME).file
     blank, log = RelayService(("kairos",)), log_file(relay_service.NAME)
@@ -149,7 +149,7 @@ _INITS: dict[InitSystem, type[Init]] = {InitSystem.SYSTEMD: SystemdInit, InitSys
 
 
 def running_init(root: Path = Path("/")) -> Init | None:
-    """Return the init system that runs this machine, None when there is none, as in most containers."""
+    """Return the running init system of this machine, or None if there is none, as in most containers."""
     system = running_init_system(root)
     return _INITS[system]() if system else None
 
@@ -161,7 +161,7 @@ def installed_init(root: Path = Path("/")) -> Init | None:
 
 
 def find_init(root: Path, *, must_run: bool) -> Init:
-    """Return the init system of a machine; of an image (`must_run` False) also one that does not run yet.
+    """Return the running init system. Unless `must_run` is set, accept one that is only installed, as in an image.
 
     Raises ServiceError when there is none.
     """
@@ -173,5 +173,5 @@ def find_init(root: Path, *, must_run: bool) -> Init:
 
 
 def _run(command: Command, see: str = "") -> tuple[int, str]:
-    """Run a command with the time that a start may take, since an operator waits until the service is up."""
+    """Run a command with the long start/stop timeout, because `kairos install` waits until the service is up."""
     return replace(command, timeout=START_STOP_TIMEOUT).run_blocking(see)

@@ -1,4 +1,4 @@
-"""Writes and removes the files and links of the agent's service. Files of other owners are set aside meanwhile."""
+"""Writes and removes the files and links of the agent's service. Files that it replaces are restored on removal."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from kairos_core.service.installed_files import aside_path, remove_and_restore, 
 
 
 class ServiceFiles:
-    """The file system under a root: that of this machine, or of an image."""
+    """Manages service files under a root directory: that of this machine, or of an image."""
 
     def __init__(self, root: Path = Path("/")) -> None:
         self.root = root
 
     def path(self, name: str) -> Path:
-        """Return an absolute path as it is under the root."""
+        """Resolve an absolute path under the root directory."""
         return under_root(self.root, name)
 
     def differing(self, parts: Iterable[Part]) -> tuple[Part, ...]:
-        """Return the parts that are missing on disk, or differ there. Raises ServiceError."""
-        return tuple(part for part in parts if not self._is_there(part))
+        """Return the files and links that are missing or different on disk. Raises ServiceError."""
+        return tuple(part for part in parts if not self._is_up_to_date(part))
 
     def write(self, part: Part) -> None:
-        """Write a part. It never exists half written, nor with a wider mode. Raises ServiceError."""
+        """Write a file or link atomically, and never with a wider mode than requested. Raises ServiceError."""
         path = self.path(part.path)
         try:
             if not isinstance(part, ServiceFile):
@@ -41,9 +41,9 @@ class ServiceFiles:
             raise _refused("write", path, error) from None
 
     def remove(self, part: Part, *, also_yours: bool) -> list[str]:
-        """Remove a part and restore the file that it replaced; return a phrase for each step done.
+        """Remove a file or link and restore the file that it replaced; return the steps done.
 
-        An operator's file is removed if it is unchanged, or with `also_yours`. Raises ServiceError.
+        A user-editable file is removed only if it is unchanged, or with `also_yours`. Raises ServiceError.
         """
         path = self.path(part.path)
         try:
@@ -53,7 +53,7 @@ class ServiceFiles:
                 return [f"removed {path}"]
         except OSError as error:
             raise _refused("remove", path, error) from None
-        return [f"removed {path}, and put back the one that was there before"]
+        return [f"removed {path}, and restored the previous file"]
 
     def read(self, name: str) -> str:
         """Return the text of a file, "" when there is none. Raises ServiceError."""
@@ -64,11 +64,11 @@ class ServiceFiles:
         except OSError as error:
             raise _refused("read", self.path(name), error) from None
 
-    def _is_there(self, part: Part) -> bool:
+    def _is_up_to_date(self, part: Part) -> bool:
         path = self.path(part.path)
         try:
             if not isinstance(part, ServiceFile):
-                return _leads(path, part)
+                return _points_to_target(path, part)
             if path.is_symlink() or path.stat().st_mode & 0o7777 != part.mode:
                 return False
             return part.yours or path.read_text() == part.content
@@ -78,14 +78,14 @@ class ServiceFiles:
             raise _refused("read", path, error) from None
 
     def _set_aside(self, path: Path) -> None:
-        """Rename a file of another owner: a unit written by hand, say, or the mask of `systemctl mask`."""
+        """Back up a file that Kairos did not write, such as a user's own unit or the link from `systemctl mask`."""
         if os.path.lexists(path) and (path.is_symlink() or MARK not in path.read_text(errors="replace")):
             path.rename(aside_path(path))
 
 
 def _is_ours(path: Path, part: Part) -> bool:
     if not isinstance(part, ServiceFile):
-        return _leads(path, part)
+        return _points_to_target(path, part)
     if part.yours:
         return path.read_text(errors="replace") == part.content
     return not path.is_symlink() and MARK in path.read_text(errors="replace")
@@ -95,8 +95,8 @@ def _is_yours(part: Part) -> bool:
     return isinstance(part, ServiceFile) and part.yours
 
 
-def _leads(path: Path, link: ServiceLink) -> bool:
-    """Say whether a link leads to its target, also through another path, as systemctl or rc-update may write it."""
+def _points_to_target(path: Path, link: ServiceLink) -> bool:
+    """Return True if a link points to its target, even by a relative path, as systemctl or rc-update may write it."""
     if not path.is_symlink():
         return False
     return os.path.normpath(os.path.join(os.path.dirname(link.path), os.readlink(path))) == link.target

@@ -1,4 +1,4 @@
-"""The agent as an OpenRC service under supervise-daemon. Pure. Example: tests/service/agent/golden/openrc.txt."""
+"""The agent as an OpenRC service under supervise-daemon. Pure. Example: tests/install/golden/openrc.txt."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ set +o allexport
 
 
 def openrc_parts(service: AgentService) -> tuple[Part, ...]:
-    """Return the files and links that make the agent a service of OpenRC that starts at each boot."""
+    """Return the files and links of the agent's OpenRC service, enabled at boot."""
     return environment_file(), *script_parts(Script(SERVICE), format_script(service))
 
 

@@ -30,14 +30,14 @@ _WRITTEN_WHOLE = (
 )
 _DRAFTS = tuple(f".{name}.*" for name in _WRITTEN_WHOLE)
 _STATE = (*_WRITTEN_WHOLE, *_DRAFTS, "ledger", "lock", MARKER, *STATE_FILES)
-"""The files of an agent, and of the plugins of this repository, in a state directory."""
+"""The files that the agent and the first-party plugins create in a state directory."""
 
 _RUN = ("api.sock", "api.token")
 
 
 @dataclass(frozen=True, slots=True)
 class Leftovers:
-    """The parts of Kairos that may be on a machine."""
+    """The parts of Kairos that `kairos uninstall --purge` removes."""
 
     installation: Installation | None
     engine: Engine | None
@@ -48,10 +48,11 @@ class Leftovers:
 
 
 async def remove_all(remains: Leftovers) -> list[str]:
-    """Remove all parts; return a phrase for each step done. A second call, also after a failure, does the rest.
+    """Remove all parts; return the steps done. After a failure, a second call finishes the job.
 
-    The agent ends first, since it would start Kubernetes anew. Then the engine goes, whose record is in the state, and
-    the interfaces of the networks. The service goes last, since it names the state directory. Raises KairosError.
+    The agent is stopped first, because it would restart Kubernetes. The engine, whose record is in the state directory,
+    and the network interfaces are next. The service is last, because it records the path of the state directory. Raises
+    KairosError.
     """
     done = remains.installation.stop() if remains.installation else []
     with without_agent(remains.state):
@@ -69,7 +70,7 @@ async def remove_all(remains: Leftovers) -> list[str]:
 
 @contextlib.contextmanager
 def without_agent(state: Path) -> Iterator[None]:
-    """Lock a state directory against agents while the context lasts. Raises StoreError when one uses it."""
+    """Lock a state directory so that no agent can start. Raises StoreError if an agent is using it."""
     held = StateDirectory(state) if state.is_dir() else None
     try:
         yield
@@ -79,10 +80,10 @@ def without_agent(state: Path) -> Iterator[None]:
 
 
 def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
-    """Delete an agent's state, sockets and logs; return a phrase for each step done. Raises ServiceError.
+    """Delete an agent's state, sockets and logs; return the steps done. Raises ServiceError.
 
-    The default state directory is Kairos' own, and is deleted as a whole. Another one may hold foreign files: there
-    only the files of agents are deleted, and the directory once it is empty.
+    The default state directory is deleted entirely. Any other may contain unrelated files, so only the agent's files
+    are deleted there, and the directory only if it is then empty.
     """
     done: list[str] = []
     for path in (*_own(state, _STATE, is_whole=state == DEFAULT_STATE), *_own(run, _RUN), *logs):
@@ -91,11 +92,11 @@ def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
             done.append(f"removed {path}")
     for directory in (state, run):
         if directory.is_dir() and not directory.is_mount():
-            with contextlib.suppress(OSError):  # the directory holds foreign files: of a bridge, say
+            with contextlib.suppress(OSError):  # it contains other files, such as a bridge's socket
                 directory.rmdir()
                 done.append(f"removed {directory}")
     if state.is_dir() and any(state.iterdir()):
-        done.append(f"left {state}: it holds what no agent has made")
+        done.append(f"kept {state}: it contains files that Kairos did not create")
     return done
 
 

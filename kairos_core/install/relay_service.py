@@ -1,4 +1,4 @@
-"""The relay as a service of systemd or OpenRC. Pure. Examples: tests/service/agent/golden/relay-systemd.txt."""
+"""The relay as a service of systemd or OpenRC. Pure. Examples: tests/install/golden/relay-systemd.txt."""
 
 from __future__ import annotations
 
@@ -67,14 +67,14 @@ start_pre() {{
 
 
 def relay_systemd_parts(service: RelayService) -> tuple[Part, ...]:
-    """Return the files and links that make a relay a service of systemd that starts at each boot."""
+    """Return the files and links of the relay's systemd service, enabled at boot."""
     unit = Unit(NAME)
     text = _UNIT.format(mark=MARK, service=NAME, record=service.record(), command=format_command(service.command()))
     return (ServiceFile(unit.file, text), ServiceLink(unit.boot_link, unit.file))
 
 
 def relay_openrc_parts(service: RelayService) -> tuple[Part, ...]:
-    """Return the files and links that make a relay a service of OpenRC that starts at each boot."""
+    """Return the files and links of the relay's OpenRC service, enabled at boot."""
     program, *arguments = service.command()
     script = Script(NAME)
     daemon = script.format_daemon(shlex.quote(program), arguments)

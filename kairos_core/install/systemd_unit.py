@@ -1,4 +1,4 @@
-"""The agent as a systemd service. Pure. Example: tests/service/agent/golden/systemd.txt."""
+"""The agent as a systemd service. Pure. Example: tests/install/golden/systemd.txt."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ _STATE = "StateDirectory=kairos\nStateDirectoryMode=0700\n"
 
 
 def systemd_parts(service: AgentService) -> tuple[Part, ...]:
-    """Return the files and links that make the agent a service of systemd that starts at each boot."""
+    """Return the files and links of the agent's systemd service, enabled at boot."""
     unit = Unit(SERVICE)
     return (environment_file(), ServiceFile(unit.file, format_unit(service)), ServiceLink(unit.boot_link, unit.file))
 

@@ -1,1 +1,1 @@
-"""Queries to any Kubernetes, for engines: its readiness, its nodes, and the credentials to reach it."""
+"""Kubernetes API helpers that all engines share: readiness, nodes and credentials."""

@@ -25,7 +25,7 @@ class Credentials:
 
 
 def parse_kubeconfig(text: str) -> Credentials:
-    """Return the credentials of the first cluster and user, which must be in the text itself. Raises ValueError."""
+    """Return the credentials of the first cluster and user, which must be embedded in the text. Raises ValueError."""
     return _credentials(text, lambda section, key: _decoded(section[f"{key}-data"]))
 
 

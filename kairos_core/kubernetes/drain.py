@@ -1,4 +1,4 @@
-"""Takes a node out of a cluster by an engine's kubectl: moves its pods away, then deletes it.
+"""Drains and deletes a node with an engine's kubectl.
 
 Source: kubernetes.io, reference/kubectl/generated/kubectl_drain and kubectl_delete; k8s.io/kubectl, pkg/drain and
 pkg/cmd/drain/drain.go.
@@ -17,30 +17,29 @@ from kairos_core.errors import EngineError
 from kairos_core.service.supervisor import complete_program
 
 DRAIN_TIMEOUT = 120
-"""Seconds for pods to leave a node; then the obstacle is reported, and the drain starts again. Raising it reports
-later."""
+"""Seconds to wait for pods to be evicted. After that, the obstacle is reported and the drain starts again."""
 
 LOOK_FOR_SILENCE = 5.0
-"""Seconds between two looks, during a drain, whether the node has fallen silent. Each runs kubectl."""
+"""Seconds between checks, during a drain, of whether the node has become unreachable. Each check runs kubectl."""
 
 DELETE_TIMEOUT = 60
-"""Seconds until a deleted node is gone: its finalizers take a moment each."""
+"""Seconds to wait until a deleted node is gone, since its finalizers must run first."""
 
 ANSWER_TIMEOUT = 20
-"""Seconds for one answer; also added to the other timeouts, so that kubectl ends by itself."""
+"""Timeout of one API request, in seconds. Also added to the other timeouts, so that kubectl exits by itself."""
 
 MAX_COMPLAINT = 120
-"""Characters of kubectl's own words in an error: with the name and the remedy they must fit a farewell's 256."""
+"""Maximum length of kubectl's output in an error. The whole error must fit the 256 characters of a removal status."""
 
 NODE_NAME = re.compile(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?")
-"""The valid names of nodes (RFC 1123, a subdomain). The attack: a member that leaves as `--selector=all-others`."""
+"""Valid node names (RFC 1123 subdomains). A malicious member could name itself `--selector=all-others`."""
 
 _RETRIED = " (will retry after "
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterNode:
-    """A node as the cluster sees it; `is_silent` when its kubelet has not reported for a while."""
+    """A node as the cluster sees it; `is_silent` means that its kubelet has stopped reporting."""
 
     name: str
     addresses: tuple[str, ...] = ()
@@ -50,33 +49,35 @@ class ClusterNode:
 
 @dataclass(frozen=True, slots=True)
 class Kubectl:
-    """Runs kubectl as the administrator; `command` are the words before the subcommand."""
+    """Runs kubectl as the cluster administrator. `command` is the command line before the subcommand."""
 
     command: tuple[str, ...]
 
     async def node(self, name: str) -> ClusterNode | None:
-        """Return a node by the name that its machine has; None when there is none. Raises EngineError.
+        """Return the node of this name, or None if there is none. Raises EngineError.
 
-        A kubelet writes its name in lower case, whatever it is given.
+        The name is converted to lower case, as the kubelet does.
         """
         name = name.lower()
         if not NODE_NAME.fullmatch(name):
             return None
-        patience = f"--request-timeout={ANSWER_TIMEOUT}s"
-        code, output, errors = await self._run("get", "node", name, "--ignore-not-found", "--output=json", patience)
+        request_timeout = f"--request-timeout={ANSWER_TIMEOUT}s"
+        code, output, errors = await self._run(
+            "get", "node", name, "--ignore-not-found", "--output=json", request_timeout
+        )
         if code:
-            raise EngineError(f"cannot ask the cluster for {name}: {complaint(errors)}")
+            raise EngineError(f"cannot get the node {name}: {complaint(errors)}")
         try:
             return _parse(json.loads(output)) if output.strip() else None
         except (ValueError, KeyError, TypeError, AttributeError):
-            raise EngineError(f"cannot ask the cluster for {name}: the answer is no node") from None
+            raise EngineError(f"cannot get the node {name}: the response is not a Node") from None
 
     async def drain(self, node: ClusterNode) -> None:
-        """Cordon a node, and wait until its pods are gone. Raises EngineError when some stay.
+        """Cordon a node, and wait until its pods are gone. Raises EngineError if some remain.
 
-        Evictions respect disruption budgets, also on a silent node; pods there are not ready, and so need no budget
-        (kubernetes#94381). But no pod there ever ends, since its kubelet must confirm that: so we do not wait for them,
-        nor any longer for those of a node that falls silent meanwhile, as each revoked one does.
+        Evictions respect disruption budgets, also on an unreachable node; its pods are not ready, and so need no budget
+        (kubernetes#94381). But they never finish terminating, because the kubelet must confirm that. So we do not wait
+        for them, and stop waiting if the node becomes unreachable during the drain, as every revoked node does.
         """
         draining = asyncio.create_task(self._drain(node))
         try:
@@ -91,7 +92,7 @@ class Kubectl:
         return await self._drain(replace(node, is_silent=True))
 
     async def _is_silent(self, name: str) -> bool:
-        with suppress(EngineError):  # the drain says what is wrong with the cluster
+        with suppress(EngineError):  # the drain itself reports cluster errors
             return (node := await self.node(name)) is not None and node.is_silent
         return False
 
@@ -103,17 +104,17 @@ class Kubectl:
         code, _, errors = await self._run("drain", node.name, *flags, timeout=DRAIN_TIMEOUT + ANSWER_TIMEOUT)
         if code and "(NotFound)" not in errors:
             raise EngineError(
-                f"{node.name} cannot be drained: {complaint(errors)}. Mend it (kubectl get pdb -A), or on that "
+                f"{node.name} cannot be drained: {complaint(errors)}. Fix it (kubectl get pdb -A), or on that "
                 "machine: kairos leave --force"
             )
 
     async def delete(self, name: str, *, kind: str = "node") -> None:
-        """Delete an object, and wait until it is gone; none of that name or kind is fine. Raises EngineError."""
+        """Delete an object and wait until it is gone. A missing object or kind is not an error. Raises EngineError."""
         flags = ("--ignore-not-found", "--wait=true", f"--timeout={DELETE_TIMEOUT}s")
         code, _, errors = await self._run("delete", kind, name, *flags, timeout=DELETE_TIMEOUT + ANSWER_TIMEOUT)
         if code and "doesn't have a resource type" not in errors:
             raise EngineError(
-                f"the {kind} {name} is deleted and stays: {complaint(errors)}. See finalizers in: "
+                f"the {kind} {name} is stuck in deletion: {complaint(errors)}. See finalizers in: "
                 f"kubectl get {kind} {name} -o yaml"
             )
 
@@ -135,16 +136,16 @@ def _parse(document: Any) -> ClusterNode:
         name=metadata["name"],
         addresses=tuple(each["address"] for each in status.get("addresses", ()) if each["type"] == "InternalIP"),
         is_control_plane="node-role.kubernetes.io/control-plane" in metadata.get("labels", {}),
-        # False comes from a living kubelet, which can still end pods; Unknown from the cluster, for a silent kubelet.
+        # A live kubelet, which can still stop pods, reports False. The cluster sets Unknown if it is unreachable.
         is_silent=ready == ["Unknown"],
     )
 
 
 def complaint(errors: str) -> str:
-    """Return why kubectl failed, from its output: the errors that it retried, else all errors; each once."""
+    """Extract the reason for a failure from kubectl's output: the distinct retried errors, or else the last error."""
     lines = [line.strip() for line in errors.splitlines() if line.strip()]
     tried = (line.removeprefix("error when ").partition(_RETRIED) for line in lines)
     refused = [f"{head}: {tail.partition(': ')[2]}" for head, mark, tail in tried if mark]
     failed = [line.removeprefix("error: ") for line in lines if line.lower().startswith("error")]
-    said = "; ".join(dict.fromkeys(refused or failed[-1:] or lines[-1:])).rstrip(".") or "kubectl said nothing"
-    return said if len(said) <= MAX_COMPLAINT else f"{said[:MAX_COMPLAINT]}…"
+    reason = "; ".join(dict.fromkeys(refused or failed[-1:] or lines[-1:])).rstrip(".") or "kubectl printed no error"
+    return reason if len(reason) <= MAX_COMPLAINT else f"{reason[:MAX_COMPLAINT]}…"

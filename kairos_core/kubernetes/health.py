@@ -1,4 +1,4 @@
-"""Health checks of Kubernetes: the API server with the administrator's certificate, the kubelet in clear text."""
+"""Kubernetes health checks: of the API server with the administrator's certificate, of the kubelet by plain HTTP."""
 
 from __future__ import annotations
 
@@ -13,26 +13,26 @@ from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
 from kairos_core.linux import memfd_create
 
 HEALTH_TIMEOUT = 5.0
-"""Seconds for one answer. A healthy server on this machine needs milliseconds, a busy one a second. A server whose
-etcd has no majority says so after four (two checks of 2 s each); with a lower value it would count as silent."""
+"""Timeout of one request, in seconds. A healthy local server needs milliseconds, a busy one a second. A server whose
+etcd has no quorum reports that after 4 s (two checks of 2 s); with a lower timeout it would seem unreachable."""
 
 MAX_ANSWER = 8 << 20
-"""Bytes of one answer: a list of the names of 5,000 nodes has about 6 MiB."""
+"""Maximum bytes in a response. A list of the names of 5,000 nodes has about 6 MiB."""
 
-# Names alone where the server can do that (Kubernetes >= 1.15), whole objects else.
+# Request only metadata if the server supports that (Kubernetes >= 1.15), otherwise whole objects.
 NAMES = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json"
 
 
 @dataclass(frozen=True, slots=True)
 class ServerHealth:
-    """The health of an API server: why it cannot serve yet ("" if it does), else the names of the cluster's nodes."""
+    """The health of an API server: why it is not ready ("" if it is), and the names of the cluster's nodes."""
 
     trouble: str = ""
     nodes: tuple[str, ...] = ()
 
 
 async def server_health(kubeconfig: str) -> ServerHealth:
-    """Check the API server of an administrator's kubeconfig. A silent server, or a damaged file, is trouble too."""
+    """Check the API server of an admin kubeconfig. An unreachable server or a damaged file is reported, not raised."""
     try:
         credentials = parse_kubeconfig(kubeconfig)
         answer = await readiness(credentials)
@@ -44,7 +44,7 @@ async def server_health(kubeconfig: str) -> ServerHealth:
 
 def silence(error: Exception) -> str:
     """Return the message for an API server that does not answer, with the reason."""
-    return f"the API server is silent ({str(error) or f'no answer within {HEALTH_TIMEOUT:.0f} s'})"
+    return f"the API server is unreachable ({str(error) or f'no answer within {HEALTH_TIMEOUT:.0f} s'})"
 
 
 async def ask_server(credentials: Credentials, path: str, accept: str = NAMES) -> tuple[int, str]:
@@ -67,17 +67,17 @@ async def request_server(
 
 
 async def readiness(credentials: Credentials) -> str:
-    """Return "ok", or the checks for which the API server still waits. Raises OSError or TimeoutError."""
+    """Return "ok", or a description of the API server's failing readiness checks. Raises OSError or TimeoutError."""
     status, text = await ask_server(credentials, "/readyz")
     if status == 200:
         return "ok"
     failed = [line[3:].split(" ")[0] for line in text.splitlines() if line.startswith("[-]")]
-    others = [name for name in failed if not name.startswith("poststarthook/")]  # the steps of the server's own start
+    others = [name for name in failed if not name.startswith("poststarthook/")]  # those are startup steps
     return f"waiting for {', '.join(others)}" if others else "it is starting" if failed else f"status {status}"
 
 
 async def ask_kubelet(port: int) -> bool:
-    """Say whether the kubelet on this machine is well."""
+    """Return True if the kubelet on this machine is healthy."""
     try:
         status, _ = await ask_local(port, "/healthz")
     except (OSError, ValueError):
@@ -93,7 +93,7 @@ async def ask_local(port: int, path: str) -> tuple[int, str]:
 
 
 async def node_names(credentials: Credentials) -> tuple[str, ...]:
-    """Return the names of the cluster's nodes; none where the server refuses. Raises OSError."""
+    """Return the names of the cluster's nodes; empty if the server rejects the request. Raises OSError."""
     status, text = await ask_server(credentials, "/api/v1/nodes")
     if status != 200:
         return ()
@@ -104,14 +104,14 @@ async def node_names(credentials: Credentials) -> tuple[str, ...]:
 
 
 async def _ask(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, request: str) -> tuple[int, str]:
-    """Send a request in HTTP/1.0, whose answer comes in one piece and ends with the connection."""
+    """Send an HTTP/1.0 request, whose response is not chunked and ends when the connection closes."""
     try:
         writer.write(request.encode())
         answer = bytearray()
         while len(answer) < MAX_ANSWER and (part := await reader.read(1 << 16)):
             answer += part
     finally:
-        writer.transport.abort()  # nobody waits for a closing handshake
+        writer.transport.abort()  # no need for a TLS shutdown
     head, _, body = bytes(answer).partition(b"\r\n\r\n")
     words = head.split(b" ", 2)
     if len(words) < 2 or not words[1].isdigit():
@@ -122,10 +122,9 @@ async def _ask(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, reque
 @lru_cache(maxsize=4)
 def _context(credentials: Credentials) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=credentials.authority)
-    # Kubernetes' authorities lack extensions that OpenSSL's strict mode (the default from Python 3.13 on)
-    # demands.
+    # Kubernetes CA certificates lack extensions that OpenSSL's strict mode (the default since Python 3.13) requires.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    # load_cert_chain reads files only; the key must touch no disk.
+    # load_cert_chain reads only files, and the key must not be written to disk.
     descriptor = memfd_create("client-certificate")
     with open(descriptor, "w") as memory:
         memory.write(credentials.client)

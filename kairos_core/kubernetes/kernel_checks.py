@@ -12,11 +12,11 @@ from pathlib import Path
 from kairos_core.model import Finding, Severity
 
 CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
-MODULES = {"overlay": "images in layers", "br_netfilter": "services between pods of one node"}
+MODULES = {"overlay": "layered container images", "br_netfilter": "services between pods of one node"}
 
 
 def check_kernel(root: Path, modules: Mapping[str, str]) -> Iterator[Finding]:
-    """Yield the findings on the kernel; `modules` are further needed modules, each with its purpose."""
+    """Yield the findings on the kernel. `modules` maps additional required modules to their purpose."""
     yield _cgroups(root)
     yield _modules(root, {**MODULES, **modules})
 
@@ -27,7 +27,7 @@ def _cgroups(root: Path) -> Finding:
         message = f"the kernel has no cgroup controller {', '.join(missing)}, which the kubelet needs"
         remedy = "add cgroup_memory=1 cgroup_enable=memory to the kernel's command line, and reboot"
         return Finding("cgroups", Severity.WRONG, message, remedy)
-    return Finding("cgroups", Severity.OK, f"{', '.join(CONTROLLERS)} are there")
+    return Finding("cgroups", Severity.OK, f"{', '.join(CONTROLLERS)} are available")
 
 
 def _controllers(root: Path) -> set[str]:
@@ -44,18 +44,21 @@ def _modules(root: Path, modules: Mapping[str, str]) -> Finding:
         needs = ", ".join(f"{name} ({modules[name]})" for name in missing)
         message = f"the kernel has no module {needs}"
         return Finding("kernel modules", Severity.WRONG, message, "install the distribution's full kernel")
-    return Finding("kernel modules", Severity.OK, f"nothing that is needed is missing: {', '.join(modules)}")
+    return Finding("kernel modules", Severity.OK, f"no required module is missing: {', '.join(modules)}")
 
 
 def _has_module(root: Path, name: str) -> bool | None:
-    """Say whether the kernel has a module, loaded, built in or to be loaded; None where unknown."""
+    """Return True if a kernel module is loaded, built in or loadable; None if that cannot be determined."""
     known = _lines(root / "proc/modules")
     if any(line.split()[0] == name for line in known) or (root / "sys/module" / name).exists():
         return True
-    folder = root / "lib/modules" / platform.release()
-    if not (folder / "modules.builtin").exists():
+    directory = root / "lib/modules" / platform.release()
+    if not (directory / "modules.builtin").exists():
         return None
-    files = [*_lines(folder / "modules.builtin"), *(line.partition(":")[0] for line in _lines(folder / "modules.dep"))]
+    files = [
+        *_lines(directory / "modules.builtin"),
+        *(line.partition(":")[0] for line in _lines(directory / "modules.dep")),
+    ]
     return any(Path(file).name.partition(".")[0].replace("-", "_") == name for file in files)
 
 

@@ -1,7 +1,7 @@
-"""Rewrites the kubeconfig of a master for use on other machines: its server and its names change.
+"""Rewrites a master's kubeconfig for use on other machines, by changing its server address and its names.
 
-The file is parsed and written anew, never replaced as text: "127.0.0.1" and "default" may stand in a certificate's
-base64 or in another name too.
+The file is parsed and serialized, never edited as text: "127.0.0.1" and "default" may also occur in a certificate's
+base64 or in another name.
 """
 
 from __future__ import annotations
@@ -19,29 +19,29 @@ from kairos_core.errors import ConfigError, EngineError
 from kairos_core.model import API_PORT
 
 MAX_KUBECONFIG = 256 * 1024
-"""Characters in a kubeconfig; k3s writes 3,000. The attack: YAML that takes minutes to parse."""
+"""Maximum characters in a kubeconfig; k3s writes 3,000. Malicious YAML could take minutes to parse."""
 
 SECTIONS = {"clusters": "cluster", "users": "user", "contexts": "context"}
 """The lists of a kubeconfig, with the key of the body in each of their records."""
 
 
 class NotAKubeconfig(Exception):
-    """A text is no kubeconfig. The message says why and shows nothing of the text, which is a secret."""
+    """The text is not a valid kubeconfig. The message gives the reason but never quotes the text, which is secret."""
 
 
 @contextmanager
 def of_the_engine() -> Iterator[None]:
-    """Turn NotAKubeconfig into an EngineError: the engine gave out the faulty text."""
+    """Convert NotAKubeconfig to an EngineError, for a kubeconfig that came from the engine."""
     try:
         yield
     except NotAKubeconfig as reason:
         raise EngineError(
-            f"what the engine gave out is not a kubeconfig: {reason}. Look at the one that it wrote on the master."
+            f"the engine's output is not a kubeconfig: {reason}. Check the file that it wrote on the master."
         ) from None
 
 
 class _Loader(yaml.SafeLoader):
-    """Takes plain words for text, but for null, true, false and decimals: YAML 1.1 would read 12:30:45 as 45045."""
+    """Reads plain scalars as strings, except null, true, false and integers: YAML 1.1 reads 12:30:45 as 45045."""
 
     yaml_implicit_resolvers = {}  # noqa: RUF012 - a class attribute of PyYAML
 
@@ -52,14 +52,14 @@ _Loader.add_implicit_resolver("tag:yaml.org,2002:int", re.compile(r"^(?:0|-?[1-9
 
 
 def server_address(endpoint: str | None, vpn: str | None, lan: str | None, port: int = API_PORT) -> str:
-    """Return the URL under which the control plane is reached: elastic IP, else VPN address, else LAN address.
+    """Return the URL of the control plane: at the elastic IP, else the VPN address, else the LAN address.
 
     Raises EngineError when the master has none of them.
     """
     host = endpoint or vpn or lan
     if not host:
         raise EngineError(
-            "the master has no address under which others reach it: no elastic IP, VPN or LAN address. "
+            "the master has no address that other machines can reach: no elastic IP, VPN or LAN address. "
             "Check that its network is up with `kairos status` on the master."
         )
     return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
@@ -68,10 +68,10 @@ def server_address(endpoint: str | None, vpn: str | None, lan: str | None, port:
 def rewrite_kubeconfig(text: str, server: str, name: str, *, masters: Collection[str] = ()) -> str:
     """Point a kubeconfig to `server`, and give `name` to its current context and that context's cluster and user.
 
-    Only a loopback address or one of the hosts in `masters` is replaced: any other is the operator's own choice, such
-    as an external load balancer. `server` is an https URL; without a port, the port of the kubeconfig stays.
-    Certificates and everything else are kept. Raises EngineError when `text` is not a kubeconfig (the message shows
-    none of it: it is a secret), ConfigError when `server` or `name` cannot be used.
+    Only a loopback address or one of the hosts in `masters` is replaced: any other is the administrator's choice, such
+    as an external load balancer. `server` is an https URL; if it has no port, the original port is kept, like
+    everything else. Raises EngineError if `text` is not a kubeconfig (the message never quotes it, since it is secret),
+    and ConfigError if `server` or `name` is invalid.
     """
     target = _target(server)
     if not name:
@@ -86,11 +86,11 @@ def rewrite_kubeconfig(text: str, server: str, name: str, *, masters: Collection
 
 
 def format_yaml(config: dict[str, Any]) -> str:
-    """Return a document as YAML with readable letters; where these would not survive reading, all are escaped."""
+    """Format a document as YAML. Non-ASCII characters are escaped only if they would not parse back correctly."""
     text = yaml.safe_dump(config, sort_keys=False, allow_unicode=True, width=4096)
     if text.isascii() or yaml.safe_load(text) == config:
         return text
-    return yaml.safe_dump(config, sort_keys=False, width=4096)  # PyYAML writes U+0085 bare, and reads a line's end
+    return yaml.safe_dump(config, sort_keys=False, width=4096)  # PyYAML would read an unescaped U+0085 as a newline
 
 
 def _target(server: str) -> SplitResult:
@@ -111,7 +111,7 @@ def parse(text: str) -> dict[str, Any]:
     try:
         config = yaml.load(text, _Loader)  # noqa: S506 - a safe loader
     except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark  # the error's own text quotes the line, which may be a key
+        mark = error.problem_mark  # the error's own text quotes the line, which may contain a private key
         _refuse(f"it is not YAML (line {mark.line + 1}, column {mark.column + 1})" if mark else "it is not YAML")
     except (yaml.YAMLError, ValueError, RecursionError):
         _refuse("it is not YAML")
@@ -179,7 +179,7 @@ def _rename(config: dict[str, Any], name: str) -> None:
 
 
 def require_cluster(config: dict[str, Any]) -> None:
-    """Refuse a kubeconfig that names no cluster. Raises NotAKubeconfig."""
+    """Raise NotAKubeconfig if a kubeconfig has no cluster."""
     if not records_of(config, "clusters", "cluster"):
         _refuse("it names no cluster")
 

@@ -1,4 +1,4 @@
-"""Merges the kubeconfig of a cluster into a file that holds further clusters, such as `~/.kube/config`. Pure."""
+"""Merges a cluster's kubeconfig into a file with other clusters, such as `~/.kube/config`. Pure."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from kairos_core.kubernetes.kubeconfig import (
 
 
 def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = False) -> str:
-    """Return `existing` with the cluster of `ours` under `name`, as the current context; all else is kept.
+    """Return `existing` with the cluster of `ours` added under `name` as the current context. Other entries are kept.
 
-    An entry of that name is replaced if it is of the same cluster (the same certificate authority), as after a new
-    address or a renewed certificate; of another cluster only with `replace`. Raises ConfigError when it is not to be
-    replaced or `existing` is no kubeconfig, EngineError when `ours` is none. No message shows any of either.
+    An entry of that name is replaced if it has the same certificate authority, as after an address change or a
+    certificate renewal. Otherwise it is replaced only with `replace`. Raises ConfigError for such a conflict or an
+    invalid `existing`, and EngineError for an invalid `ours`. No message quotes either file.
     """
     with of_the_engine():
         new = _named(parse(ours), name)
@@ -34,14 +34,14 @@ def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = Fal
             merged[section] = [*kept, *new[section]]
     except NotAKubeconfig as reason:
         raise ConfigError(
-            f"the file to merge into is not a kubeconfig: {reason}. Mend it; it was not changed."
+            f"the file to merge into is not a kubeconfig: {reason}. Fix it; it was not changed."
         ) from None
     merged["current-context"] = name
     return format_yaml(merged)
 
 
 def _named(config: dict[str, Any], name: str) -> dict[str, list[dict[str, Any]]]:
-    """Return the first cluster and user of a kubeconfig, and a context of both, each under a name."""
+    """Return the first cluster and user of a kubeconfig, and a context for them, all renamed to `name`."""
     require_cluster(config)
     first = {section: records_of(config, section, body)[:1] for section, body in SECTIONS.items()}
     context = first["contexts"][0]["context"] if first["contexts"] else {}

@@ -1,4 +1,4 @@
-"""Writes Kubernetes objects as YAML that Kubernetes reads as they were meant. Pure."""
+"""Formats Kubernetes objects as YAML, and quotes the strings that Go's parser would misread. Pure."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 
 import yaml
 
-# Texts to PyYAML, but booleans or numbers to Go's YAML (go-yaml/yaml v2, resolve.go): a name `y`, a digest `12e34`.
+# Strings to PyYAML, but booleans or numbers to Go's YAML (go-yaml/yaml v2, resolve.go): a name `y`, a digest `12e34`.
 _AMBIGUOUS = re.compile(r"[yYnN]$|[-+]?(0[bBoOxX][0-9a-fA-F_]+|\.?[0-9][0-9_]*(\.[0-9_]*)?([eE][-+]?[0-9_]+)?)$")
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes repeated lists out instead of naming them once: manifests are read by people too."""
+    """Writes repeated values in full instead of using YAML anchors, to keep manifests readable."""
 
     def ignore_aliases(self, data: Any) -> bool:
         return True

@@ -28,10 +28,10 @@ SETTLE = 1.0
 authorizer of each API server to see the deletion. Lowering it may report success too early."""
 
 ROUNDS = 5
-"""Rounds of deletion after which pods that stay or return count as a failure."""
+"""Maximum rounds of deletion. Pods that remain or reappear after them cause an error."""
 
 MAX_REASON = 120
-"""Characters of the API server's message in an error, which must fit a farewell."""
+"""Maximum length of the API server's message in an error, which must fit into a removal status."""
 
 
 class NodePods:
@@ -64,7 +64,7 @@ class NodePods:
                 await self._request("PATCH", f"/api/v1/nodes/{self._name}", {"spec": {"unschedulable": True}})
 
     async def delete(self, pods: Sequence[Object]) -> None:
-        """Delete pods at once, regardless of disruption budgets and finalizers. `remove` reports refusals."""
+        """Delete pods immediately, ignoring disruption budgets and finalizers. `remove` reports any rejection."""
         for metadata in (pod["metadata"] for pod in pods):
             # The UID protects a StatefulSet's replacement, which has the same name on another node.
             path, same = path_of("Pod", metadata["namespace"], metadata["name"]), {"uid": metadata["uid"]}

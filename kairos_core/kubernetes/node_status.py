@@ -19,19 +19,19 @@ from kairos_core.kubernetes.health import ask_server, silence
 from kairos_core.kubernetes.services import ServiceCheck
 
 TRUSTED = 10.0
-"""Seconds for which a node that was ready counts as ready without a new request. Raising it saves the masters of a
-large cluster requests; lowering it shows sooner that a node was deleted."""
+"""Seconds for which a "ready" result is cached. A higher value reduces the load on the masters of a large cluster; a
+lower one detects a deleted node sooner."""
 
 POLL_INTERVAL = 1.0
 """Seconds between requests about a node that is not ready."""
 
 GRACE = 50.0
-"""Seconds for which a ready node counts as ready while all API servers are silent, as in Kubernetes itself."""
+"""Seconds for which a ready node stays ready while no API server is reachable, as in Kubernetes itself."""
 
 REGISTRATION_TIMEOUT = 60.0
-"""Seconds for which an API server may know no such node before it counts as deleted, though it was never seen: an agent
-may have started since. A kubelet tries to register every 7 s at least, and once it has, never again (kubelet's
-registerWithAPIServer). Lowering it calls the node of a slow machine deleted."""
+"""Seconds after which a missing node counts as deleted, even if this agent never saw it (the agent may have started
+after the deletion). A kubelet retries its registration at least every 7 s, and never again once it succeeds (kubelet's
+registerWithAPIServer). A lower value could report the node of a slow machine as deleted."""
 
 _DELETE_POD = "kubectl -n kube-system delete pod -l k8s-app=kube-proxy --field-selector spec.nodeName={node}"
 _NODE = b"system:node:"
@@ -43,7 +43,7 @@ class NodeHealth:
     """The state of a node in Kubernetes: why it is not ready ("" if it is), and whether it has been deleted.
 
     `pod_networks` are the prefixes that Kubernetes has assigned to its pods (`spec.podCIDRs`), as last seen.
-    `has_stale_proxy` means that `trouble` is about kube-proxy and ends with the fix, so add nothing from a log to it.
+    `has_stale_proxy` means that `trouble` is about kube-proxy and ends with the fix, so do not append log lines to it.
     """
 
     trouble: str = ""
@@ -55,8 +55,8 @@ class NodeHealth:
 class OwnNode:
     """This machine's node as Kubernetes sees it, with a cache that limits requests.
 
-    A node is not ready either while its kube-proxy misses new Services. `restart_proxy` is the command that restarts
-    kube-proxy on this node; the default suits the usual DaemonSet, and `{node}` stands for the node's name.
+    The node also counts as not ready while its kube-proxy misses new Services. `restart_proxy` is the command that
+    restarts kube-proxy here; the default suits the usual DaemonSet, and `{node}` is replaced by the node's name.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic, *, restart_proxy: str = _DELETE_POD) -> None:
@@ -64,7 +64,7 @@ class OwnNode:
         self.forget()
 
     def forget(self) -> None:
-        """Clear the cache, since the kubelet has ended or was replaced."""
+        """Clear the cache. Call this after the kubelet has exited or was replaced."""
         self._health, self._until = NodeHealth(), float("-inf")
         self._ready_at = float("-inf")
         self._is_known = False
@@ -94,7 +94,7 @@ class OwnNode:
         if status == 404:
             self._missing_since = self._clock() if missing_since is None else missing_since
             return self._missing(name, self._clock() - self._missing_since)
-        trouble = _trouble(name, status, text)
+        trouble = _not_ready_reason(name, status, text)
         self._is_known = self._is_known or status == 200
         self._ready_at = self._ready_at if trouble else self._clock()
         pod_networks = _pod_networks(text) if status == 200 else self._health.pod_networks
@@ -107,15 +107,15 @@ class OwnNode:
         if self._is_known:
             return NodeHealth(f"the node {name} was deleted from Kubernetes", is_deleted=True)
         if seconds >= REGISTRATION_TIMEOUT:
-            return NodeHealth(f"the node {name} was deleted from Kubernetes, or never got in", is_deleted=True)
+            return NodeHealth(f"the node {name} was deleted from Kubernetes, or never registered", is_deleted=True)
         return NodeHealth(f"Kubernetes has no node {name}")
 
 
 def node_name(credentials: Credentials) -> str:
-    """Return the name of the node whose kubelet has this certificate. Raises ValueError.
+    """Return the node name from a kubelet's client certificate. Raises ValueError.
 
-    The name is read out of the DER bytes, where the length of a string is the byte before it: a certificate parser
-    would cost each agent 10 MB.
+    The name is read directly from the DER bytes, where a length byte precedes each string, because a certificate parser
+    would add 10 MB to each agent.
     """
     certificate = ssl.PEM_cert_to_DER_cert(credentials.client.partition(_END)[0] + _END)
     start = certificate.find(_NODE)
@@ -131,7 +131,7 @@ def _pod_networks(text: str) -> tuple[str, ...]:
         return ()
 
 
-def _trouble(name: str, status: int, text: str) -> str:
+def _not_ready_reason(name: str, status: int, text: str) -> str:
     """Return why a node is not ready, by the API server's answer; "" when it is."""
     try:
         conditions = json.loads(text)["status"]["conditions"] if status == 200 else []
@@ -141,5 +141,5 @@ def _trouble(name: str, status: int, text: str) -> str:
         is_ready, why = False, ""
     if is_ready:
         return ""
-    reason = why or (f"status {status}" if status != 200 else "its kubelet has not said so")
-    return f"Kubernetes does not call the node {name} ready: {reason}"
+    reason = why or (f"status {status}" if status != 200 else "its kubelet has not reported Ready")
+    return f"the node {name} is not Ready in Kubernetes: {reason}"

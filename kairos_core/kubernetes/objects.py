@@ -1,7 +1,7 @@
-"""Lists, applies and deletes Kubernetes objects for a plugin, and leaves the objects of others alone.
+"""Lists, applies and deletes the Kubernetes objects that a plugin owns, without touching other objects.
 
-A label names the owner. Each write names the version that was read, so the API server refuses it if somebody has
-replaced the object in between.
+A label identifies the owner. Each write includes the resource version that was read, so the API server rejects it if
+the object has changed since.
 
 Source: kubernetes.io, reference/using-api/api-concepts; RFC 7386 (JSON merge patch).
 """
@@ -32,7 +32,7 @@ KINDS = {
 """The API version of each supported kind, and the name of its resource in paths."""
 
 MAX_REFUSAL = 300
-"""Characters of the API server's own words in an error."""
+"""Maximum length of the API server's message in an error."""
 
 
 class ClusterObjects:
@@ -80,7 +80,7 @@ class ClusterObjects:
         return True
 
     async def amend(self, present: Object, fields: Object) -> None:
-        """Update fields of an object that `get` has returned, whoever owns it; refused if it has changed since."""
+        """Update fields of an object from `get`, regardless of its owner. Fails if the object has changed since."""
         metadata = present["metadata"]
         path = path_of(present["kind"], metadata.get("namespace", ""), metadata["name"])
         await self._request("PATCH", path, {**fields, "metadata": {"resourceVersion": metadata["resourceVersion"]}})
@@ -110,7 +110,7 @@ class ClusterObjects:
             return None
         answer = _parse(text)
         if answer is None or status >= HTTPStatus.MULTIPLE_CHOICES:
-            why = str((answer or {}).get("message", "the answer is no object"))[:MAX_REFUSAL]
+            why = str((answer or {}).get("message", "the response is not a JSON object"))[:MAX_REFUSAL]
             raise EngineError(f"the API server answers {method} {path} with {status}: {why}")
         return answer
 
@@ -123,7 +123,7 @@ def path_of(kind: str, namespace: str = "", name: str = "") -> str:
 
 
 def has_fields(present: Any, wanted: Any) -> bool:
-    """Say whether an object has all wanted fields; those that the API server has added do not count."""
+    """Return True if an object has all the wanted fields. Fields that the API server has added are ignored."""
     if isinstance(wanted, Mapping):
         return isinstance(present, Mapping) and all(has_fields(present.get(key), wanted[key]) for key in wanted)
     if isinstance(wanted, list):

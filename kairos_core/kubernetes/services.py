@@ -44,7 +44,7 @@ class _Bookmark:
 
 
 class ServiceCheck:
-    """Checks that kube-proxy receives new Services. It knows only of Services that were created while it runs."""
+    """Checks that kube-proxy receives new Services. Only Services created after the first check are tracked."""
 
     def __init__(self, clock: Callable[[], float], unix_clock: Callable[[], float] = time.time) -> None:
         self._clock, self._unix_clock = clock, unix_clock
@@ -53,9 +53,9 @@ class ServiceCheck:
         self._is_stale, self._next = False, float("-inf")
 
     async def is_stale(self, credentials: Credentials) -> bool:
-        """Return whether kube-proxy has missed a Service; False if that cannot be told, as without a kube-proxy."""
+        """Return True if kube-proxy has missed a Service; False if that is unknown, as without a kube-proxy."""
         if self._clock() >= self._next:
-            with contextlib.suppress(OSError):  # a silent API server is reported by the caller
+            with contextlib.suppress(OSError):  # the caller reports an unreachable API server
                 await self._check(credentials)
             self._next = self._clock() + (RECHECK if self._is_stale else INTERVAL)
         return self._is_stale
@@ -93,7 +93,7 @@ class ServiceCheck:
 
 
 async def last_queued() -> float:
-    """Return when kube-proxy last received a change (unix seconds); 0 if it does not run, or does not say."""
+    """Return when kube-proxy last received a change (unix seconds); 0 if it is not running or has no such metric."""
     try:
         _, text = await ask_local(METRICS_PORT, "/metrics")
         return max(map(float, _QUEUED.findall(text)), default=0.0)  # one for each IP family

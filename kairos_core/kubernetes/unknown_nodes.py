@@ -1,4 +1,4 @@
-"""Deletes nodes that join after a revocation and belong to no member: a stolen join token may have made them."""
+"""Deletes nodes that join after a revocation and belong to no member: they may be using a stolen join token."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ NodeRestriction)."""
 
 
 class UnknownNodes:
-    """Finds strangers, and deletes one at the second look: the name of a new member may come later than its node."""
+    """Finds and deletes unknown nodes. A node must be seen twice, as a new member's name may arrive after its node."""
 
     def __init__(self) -> None:
         self._suspects: set[str] = set()
         self._deleted: set[str] = set()  # until their pods are gone too
 
     async def sweep(self, kubeconfig: str, members: Mapping[str, str], since: float) -> list[str]:
-        """Look at the nodes created after `since` (unix seconds); return the deleted ones. Raises EngineError.
+        """Check the nodes created after `since` (unix seconds); return the names of those deleted. Raises EngineError.
 
-        `members` are addresses by node name. A member without a node of its name may have set another in the
-        arguments of its engine, so it is recognised by its address.
+        `members` maps node names to addresses. A member that has no node of its name may have overridden the name in
+        its engine's arguments, so it is recognised by its address.
         """
         try:
             nodes = [item["metadata"] for item in (await _request(kubeconfig, "GET", accept=NAMES))["items"]]
@@ -41,7 +41,7 @@ class UnknownNodes:
             for name in due:
                 await _request(kubeconfig, "DELETE", name)
         except (OSError, ValueError, KeyError, TypeError) as error:
-            raise EngineError(f"cannot look for nodes of strangers: {silence(error)}") from None
+            raise EngineError(f"cannot check for unknown nodes: {silence(error)}") from None
         self._deleted |= set(due)
         self._deleted -= members.keys()
         for name in sorted(self._deleted):  # a node's pods outlive it, and with them its access to their Secrets

@@ -1,4 +1,4 @@
-"""Converges a service to its wanted files, and restarts it only where it runs from other ones."""
+"""Writes the desired files of a service, and restarts it only if it was started from different ones."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from kairos_core.service.supervisor import Supervisor
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WantedService:
-    """The wanted state of a service, with the fields for its record.
+    """The desired state of a service, with the fields for its record on disk.
 
-    The service reads the files in `read_at_start` only when it starts; changes of those in `read_later` need no
-    restart. `has_news` demands a restart although no file has changed. `compared`, if given, replaces `read_at_start`
-    when the running service is compared: the same files without parts that change by themselves.
+    The service reads the files in `read_at_start` only when it starts; changes to those in `read_later` need no
+    restart. `has_news` forces a restart even if no file has changed. `compared`, if given, is used instead of
+    `read_at_start` to decide on a restart: the same files, without the parts that vary on their own.
     """
 
     name: str
@@ -33,10 +33,10 @@ class WantedService:
 
 
 async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedService) -> None:
-    """Write the files of a service, and start or restart it if it does not run from them. Raises EngineError.
+    """Write the files of a service, and start or restart it unless it already runs from them. Raises EngineError.
 
-    The files of the running service are recorded after the start: a crash in between costs a second start, and never
-    leaves the service running from old files. A service of another name must have been stopped.
+    The digest of the files is recorded after the start, so a crash in between causes an extra restart but never leaves
+    the service running from old files. Stop a service of a different name first.
     """
     before = await asyncio.to_thread(disk.state)
     whole = _digest(wanted.read_at_start)
@@ -49,7 +49,7 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
         kubeconfig=wanted.kubeconfig,
         health_port=wanted.health_port,
     )
-    # Of all files, as long as nothing was left out of the comparison.
+    # A service that was started before `compared` was set has the digest of the complete files.
     if before.service == wanted.name and before.running in (digest, whole) and not wanted.has_news:
         await supervisor.start(wanted.name)
     else:

@@ -1,4 +1,4 @@
-"""A program's arguments as values: read as the program reads them, and merged flag by flag. Pure."""
+"""Parses command-line arguments the way an engine does, and merges them flag by flag. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """One flag by its long name, with its value if it has one; a word that is no flag has no name."""
+    """A flag with its long name and optional value. A positional argument has an empty name."""
 
     name: str
     value: str | None = None
@@ -17,18 +17,18 @@ class Argument:
     def __str__(self) -> str:
         if not self.name:
             return self.value or ""
-        dashes = "-" if len(self.name) == 1 else "--"  # a letter that is short for nothing stays one
+        dashes = "-" if len(self.name) == 1 else "--"  # a short flag with no long form keeps one dash
         return f"{dashes}{self.name}" if self.value is None else f"{dashes}{self.name}={self.value}"
 
 
 @dataclass(frozen=True, slots=True)
 class CommandLine:
-    """The rules for reading and merging a program's flags; a flag in no table takes one value.
+    """The rules for parsing and merging the flags of one executable. By default, a flag has one value.
 
-    `switches` take none (`--debug`, or `--debug=false`); flags in `adding` may be repeated, and their values add up.
-    `split` takes a word with dashes apart: the long name, `=` if a value follows in the same word, and that value. A
-    word that begins like one of `no_value` is never the value of the flag before it: so a switch that is not in the
-    table does not swallow what follows. Programs that take any word leave it empty.
+    `switches` have no value (`--debug`, or `--debug=false`). Flags in `adding` may be repeated, and their values
+    accumulate. `split` splits a flag into its long name, `=` if a value follows in the same word, and that value. A
+    word that starts with one of `no_value` is never the value of the preceding flag, so that an unlisted switch does
+    not consume the next flag. Leave it empty if the executable accepts any word as a value.
     """
 
     switches: frozenset[str]
@@ -37,7 +37,7 @@ class CommandLine:
     no_value: tuple[str, ...] = ()
 
     def parse(self, items: Iterable[str]) -> tuple[Argument, ...]:
-        """Read an operator's arguments: a flag with its value in one word or two, a switch, a word that is no flag.
+        """Parse user-supplied arguments: flags with a value in one or two words, switches, and positional arguments.
 
         Items are split into words as a shell does. Raises ValueError for an unclosed quote.
         """
@@ -58,7 +58,7 @@ class CommandLine:
         return tuple(arguments)
 
     def merge(self, ours: Sequence[Argument], theirs: Sequence[Argument]) -> tuple[Argument, ...]:
-        """Merge flag by flag: one that the operator gives replaces ours, except where the values add up."""
+        """Merge flag by flag: the user's flag (`theirs`) replaces the default (`ours`), except for list flags."""
         given = {argument.name for argument in theirs if argument.name not in self.adding}
         kept = [argument for argument in ours if argument.name not in given]
         return tuple(dict.fromkeys([*kept, *theirs]))

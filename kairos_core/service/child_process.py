@@ -1,10 +1,9 @@
-"""Supervises a service as a child process, where there is no init system: in containers and labs.
+"""Supervises a service as a child process, for containers and labs that have no init system.
 
 The service runs in its own session and outlives the agent: after a kill -9, the next agent finds it by its pid file and
-watches it again instead of starting a second one. A shell writes the pid file before it becomes the program, so the
-program never runs without the file. A crash leaves the file; a stop on purpose removes it. The file holds
-/proc/PID/stat, whose start time tells the process from a later one with the same number. Source: proc(5),
-pidfd_open(2).
+adopts it instead of starting a second one. A shell writes the pid file and then execs the binary, so the service never
+runs without the file. A crash leaves the file; a deliberate stop removes it. The file contains /proc/PID/stat, whose
+start time distinguishes the process from a later one with the same pid. Source: proc(5), pidfd_open(2).
 """
 
 from __future__ import annotations
@@ -28,23 +27,22 @@ from kairos_core.service.log_parser import START_MARK
 from kairos_core.service.supervisor import Supervisor, read_tail, tail_command
 
 BACK_OFF = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0)
-"""Seconds to wait before start number 2, 3, …; the last holds for all further ones.
+"""Seconds to wait before each successive restart; the last value applies to all further ones.
 
-Longer waits cost time after a fault that is mended, shorter ones a busy machine: Kubernetes starts with
-seconds of CPU.
+Longer waits delay recovery. Shorter ones load the machine, because each start of Kubernetes uses seconds of CPU.
 """
 
 STEADY = 60.0
-"""Seconds after which a start counts as good, and BACK_OFF begins anew."""
+"""Seconds of uptime after which the restart back-off is reset."""
 
 STOP_TIMEOUT = 30.0
-"""Seconds that a service has to end after SIGTERM before it is killed."""
+"""Seconds that a service has to exit after SIGTERM before it is killed."""
 
 PID_TIMEOUT = 5.0
-"""Seconds to wait for the pid of a service that another supervisor starts; then it counts as not started."""
+"""Seconds to wait for the pid of a service that another supervisor is starting, before treating it as not started."""
 
 _log = logging.getLogger(__name__)
-_ENTRANCE = 'read -r line < /proc/$$/stat && printf "%s\\n" "$line" > "$0" && exec "$@"'
+_WRAPPER = 'read -r line < /proc/$$/stat && printf "%s\\n" "$line" > "$0" && exec "$@"'
 _PASSED_ON = ("PATH", "HOME", "LANG")
 
 
@@ -81,7 +79,7 @@ class ChildProcess(Supervisor):
                 await watcher
         pid = self._pid(service)
         if pid is not None:
-            await _end(pid)
+            await _terminate(pid)
         self._children.pop(service, None)
         self._pid_file(service).unlink(missing_ok=True)
 
@@ -103,21 +101,21 @@ class ChildProcess(Supervisor):
         failures = 0
         while True:
             started = clock()
-            await self._ended(service, pid)
+            await self._wait_and_rotate_log(service, pid)
             self._children.pop(service, None)
             failures = 0 if clock() - started >= STEADY else failures
             await asyncio.sleep(self._back_off[min(failures, len(self._back_off) - 1)])
             failures += 1
-            await self._begun_elsewhere(service)
+            await self._wait_for_other_supervisor(service)
             if not self._pid_file(service).exists():
-                return  # stopped on purpose, through another supervisor of this machine
+                return  # stopped deliberately by another supervisor on this machine
             try:
                 pid = self._pid(service) or self._spawn(service)
             except EngineError as error:
                 _log.error("%s", error)
 
-    async def _begun_elsewhere(self, service: str) -> None:
-        """Wait while another supervisor starts the service, as `kairos engine restart` does beside an agent.
+    async def _wait_for_other_supervisor(self, service: str) -> None:
+        """Wait while another supervisor starts the service, as `kairos engine restart` does while an agent is running.
 
         The pid file is empty until the new process has written it: a second process started now would be unsupervised.
         """
@@ -127,10 +125,10 @@ class ChildProcess(Supervisor):
                 return
             await asyncio.sleep(pause)
 
-    async def _ended(self, service: str, pid: int) -> None:
-        """Wait for the end of a process, and limit the size of its log meanwhile."""
-        while not await _ends(pid, timeout=60.0):
-            await asyncio.to_thread(_shorten, self._log_file(service))
+    async def _wait_and_rotate_log(self, service: str, pid: int) -> None:
+        """Wait for a process to exit, and rotate its log meanwhile."""
+        while not await _wait_for_exit(pid, timeout=60.0):
+            await asyncio.to_thread(_rotate_log, self._log_file(service))
 
     def _spawn(self, service: str) -> int:
         """Start the process from the files of the service; return its pid. Raises EngineError."""
@@ -138,7 +136,7 @@ class ChildProcess(Supervisor):
         try:
             for file in (log, pid_file):
                 file.parent.mkdir(parents=True, exist_ok=True)
-            _shorten(log)
+            _rotate_log(log)
             pid_file.touch(mode=0o600)
             argv = json.loads(self._place(f"{self._home.state}/{service}.json").read_text())
             given = parse_environment(self._place(f"{self._home.settings}/{service}.env").read_text())
@@ -146,8 +144,8 @@ class ChildProcess(Supervisor):
             output = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
             try:
                 os.write(output, f"{START_MARK}{service} ---\n".encode())
-                os.truncate(pid_file, 0)  # another supervisor must not take the old pid for a service that is down
-                command = ["/bin/sh", "-c", _ENTRANCE, str(pid_file), *argv]
+                os.truncate(pid_file, 0)  # so that another supervisor does not see the old pid and start it too
+                command = ["/bin/sh", "-c", _WRAPPER, str(pid_file), *argv]
                 self._children[service] = spawn_in_session(command, kept | given, output)
             finally:
                 os.close(output)
@@ -158,7 +156,7 @@ class ChildProcess(Supervisor):
     def _pid(self, service: str) -> int | None:
         """Return the pid of the service if it runs."""
         child = self._children.get(service)
-        if child is not None:  # not yet reaped, so the number is still its own
+        if child is not None:  # not reaped yet, so the pid cannot have been reused
             return child if _identity(_text(Path(f"/proc/{child}/stat"))) else None
         saved = _identity(_text(self._pid_file(service)))
         current = _identity(_text(Path(f"/proc/{saved[0]}/stat"))) if saved else None
@@ -175,8 +173,8 @@ class ChildProcess(Supervisor):
 
 
 def _identity(stat: str) -> tuple[int, int] | None:
-    """Return (pid, start time) of a line of /proc/PID/stat; None for a process that has ended."""
-    head, _, tail = stat.rpartition(")")  # the name before it may hold blanks and brackets
+    """Return (pid, start time) from a line of /proc/PID/stat, or None if the process has exited."""
+    head, _, tail = stat.rpartition(")")  # the process name may contain spaces and parentheses
     fields = tail.split()
     pid = head.partition(" ")[0]
     if len(fields) < 20 or not pid.isdecimal() or not fields[19].isdecimal() or fields[0] in "ZX":
@@ -191,8 +189,8 @@ def _text(path: Path) -> str:
         return ""
 
 
-async def _ends(pid: int, timeout: float) -> bool:
-    """Wait for the end of a process, our child or not; False when it still runs after `timeout` seconds."""
+async def _wait_for_exit(pid: int, timeout: float) -> bool:
+    """Wait for any process to exit, even one that is not our child. Return False after `timeout` seconds."""
     try:
         descriptor = pidfd_open(pid)
     except ProcessLookupError:
@@ -217,18 +215,18 @@ def _reap(pid: int) -> None:
         os.waitpid(pid, os.WNOHANG)
 
 
-async def _end(pid: int) -> None:
-    """Send SIGTERM, then SIGKILL, to a process only: its containers go on, as with KillMode=process."""
-    for number, patience in ((signal.SIGTERM, STOP_TIMEOUT), (signal.SIGKILL, 5.0)):
+async def _terminate(pid: int) -> None:
+    """Send SIGTERM, then SIGKILL, to this process only. Its containers keep running, as with KillMode=process."""
+    for number, timeout in ((signal.SIGTERM, STOP_TIMEOUT), (signal.SIGKILL, 5.0)):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
-        if await _ends(pid, patience):
+        if await _wait_for_exit(pid, timeout):
             return
-    raise EngineError(f"process {pid} does not end even when killed: it waits in the kernel. Reboot.")
+    raise EngineError(f"process {pid} does not exit after SIGKILL: it is blocked in the kernel. Reboot.")
 
 
-def _shorten(log: Path) -> None:
-    """Move a long log to `.1` by copying, since the service holds the file open."""
+def _rotate_log(log: Path) -> None:
+    """Rotate a large log to `.1` by copying and truncating it, because the service keeps the file open."""
     with contextlib.suppress(FileNotFoundError):
         if log.stat().st_size > LOG_LIMIT:
             shutil.copyfile(log, log.with_name(f"{log.name}.1"))

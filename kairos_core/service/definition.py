@@ -11,14 +11,14 @@ MARK = "# Written by Kairos; changes are overwritten."
 """The first comment of each unit, script and environment file that Kairos keeps up to date."""
 
 LOG_LIMIT = 32 << 20
-"""Bytes after which a log file is moved to `.1`."""
+"""The size in bytes at which a log file is rotated to `.1`."""
 
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A file to write: absolute path, content (never shown), mode.
+    """A file to write: absolute path, content (hidden in reprs) and mode.
 
-    `restarts` is False for a file that belongs to a service which never reads it: a change needs no restart.
+    `restarts` is False for a file that the service itself never reads, so that changing it causes no restart.
     """
 
     path: str
@@ -29,10 +29,10 @@ class File:
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """A service for a supervisor, without the path of its program.
+    """A service for a supervisor to run, without the path of its executable.
 
-    `title`, `documentation` (a URL) and `block` (of the configuration, where the arguments come from) are for people
-    who read the files. A service that `notifies` tells systemd when it is ready (sd_notify(3)).
+    `title`, `documentation` (a URL) and `block` (the configuration block that sets the arguments) are written into the
+    service files for readers. A service that `notifies` reports its readiness to systemd (sd_notify(3)).
 
     The service inherits the agent's HTTP proxy, except for private addresses and for the addresses, networks and
     domains in `no_proxy`. With `no_proxy=None` it gets `environment` unchanged.
@@ -50,7 +50,7 @@ class Service:
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """The directories of an engine: `state` for our own files, `settings` for those of the program (environments)."""
+    """The directories of an engine: `state` for the files of Kairos, `settings` for the service's environment files."""
 
     state: str
     settings: str

@@ -29,7 +29,7 @@ _INSTALLED = {
 
 
 def running_init_system(root: Path) -> InitSystem | None:
-    """Return the init system that runs a machine; None when there is none, as in most containers."""
+    """Return the running init system of a machine, or None if there is none, as in most containers."""
     return next((system for place, system in _RUNNING.items() if (root / place).is_dir()), None)
 
 
@@ -49,7 +49,7 @@ def detect_supervisor(home: Home, root: Path = Path("/")) -> Supervisor:
 
 
 def _running_supervisor(home: Home, root: Path) -> Supervisor:
-    # An agent needs one of the three, so the others are not imported.
+    # Import lazily, because an agent needs only one of the three supervisors.
     match running_init_system(root):
         case InitSystem.SYSTEMD:
             from kairos_core.service.systemd import Systemd  # noqa: PLC0415

@@ -1,4 +1,4 @@
-"""The service of an engine for an operator: start it, stop it, and read its log without secrets."""
+"""Implements `kairos engine` for a supervised service: start, stop, and read the log with secrets redacted."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from kairos_core.service.installed_files import Disk
 from kairos_core.service.supervisor import Supervisor
 
 MAX_LINE = 1 << 20
-"""Bytes in one line of a log. Kubernetes' own are far shorter; raising it lets a broken log take more memory."""
+"""Maximum bytes in a log line. Kubernetes writes far shorter lines; the limit bounds memory on a corrupt log."""
 
 _PLAIN = frozenset(("NO_PROXY", "no_proxy"))
 
 Blot = Callable[[str, Sequence[str]], str]
-"""Redacts the given secrets in a line, and text that looks like a secret of the program."""
+"""A function that redacts the given secrets in a line, and any text that looks like a secret of the engine."""
 
 
 class SupervisedService(EngineService):
-    """The service that an engine has made, as the engine's record on the disk names it.
+    """The service that an engine has installed, identified by the engine's record on disk.
 
-    `plain` names variables of its environment that may be shown; any other could hold a secret, and is redacted.
+    `plain` lists the environment variables that may be shown. All others may contain a secret, and are redacted.
     """
 
     def __init__(self, supervisor: Supervisor, disk: Disk, blot: Blot, plain: Collection[str] = ()) -> None:
-        """Raises EngineError when the record is damaged."""
+        """Read the service name from the engine's record. Raises EngineError if the record is damaged."""
         self.name = disk.state().service
         self._supervisor, self._disk, self._blot = supervisor, disk, blot
         self._plain = _PLAIN.union(plain)
@@ -49,12 +49,12 @@ class SupervisedService(EngineService):
                 yield self._blot(line, secrets)
 
     def _secrets(self) -> list[str]:
-        """Return the values in the program's environment, which it may print in its log."""
+        """Return the environment values to redact, because the engine may print them in its log."""
         return [value for name, value in self._disk.environment().items() if name not in self._plain]
 
 
 async def _lines(argv: tuple[str, ...]) -> AsyncGenerator[str, None]:
-    """Yield the output of a program line by line; end the program when the caller stops reading. Raises EngineError."""
+    """Yield a command's output line by line, and kill it when the caller stops reading. Raises EngineError."""
     pipe = asyncio.subprocess.PIPE
     try:
         process = await asyncio.create_subprocess_exec(*argv, stdout=pipe, stderr=pipe, limit=MAX_LINE)
@@ -62,18 +62,18 @@ async def _lines(argv: tuple[str, ...]) -> AsyncGenerator[str, None]:
         raise EngineError(f"cannot run '{argv[0]}': {error.strerror}. Is it installed?") from None
     assert process.stdout is not None
     assert process.stderr is not None
-    saying = asyncio.create_task(process.stderr.read())
+    stderr = asyncio.create_task(process.stderr.read())
     try:
         while line := await process.stdout.readline():
             yield line.decode(errors="replace").rstrip("\n")
         if await process.wait() != 0:
-            said = (await saying).decode(errors="replace").strip()
-            raise EngineError(f"the log cannot be read: {said or 'it said nothing'}. Run as root.")
+            errors = (await stderr).decode(errors="replace").strip()
+            raise EngineError(f"the log cannot be read: {errors or 'no error output'}. Run as root.")
     except ValueError:
         raise EngineError(f"the log has a line of more than {MAX_LINE} bytes. Read it with: {' '.join(argv)}") from None
     finally:
-        saying.cancel()
-        await asyncio.gather(saying, return_exceptions=True)
+        stderr.cancel()
+        await asyncio.gather(stderr, return_exceptions=True)
         if process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()

@@ -1,7 +1,7 @@
-"""The environment file of a service, in a form that systemd, a shell and Kairos read alike. Pure.
+"""The environment file of a service, in a format that systemd, a shell and Kairos all read the same way. Pure.
 
-Every value stands in double quotes with `\\ " $ and the backquote escaped by a backslash, which is the common
-ground of POSIX shell quoting (2.2.3) and systemd.exec(5) EnvironmentFile=.
+Values are double-quoted, with `\\ " $ and the backquote escaped by a backslash. POSIX shell quoting (2.2.3) and
+EnvironmentFile= in systemd.exec(5) both accept this.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _ENTRY = re.compile(r'^([A-Za-z_][A-Za-z0-9_]*)="((?:[^\\"]|\\.)*)"$', re.MULTIL
 
 
 def format_environment(environment: Mapping[str, SecretStr]) -> str:
-    """Return the text of the file; it holds secrets in clear, so its mode must be 0600."""
+    """Return the text of an environment file. It contains secrets in clear text, so its mode must be 0600."""
     lines = [MARK]
     for name, secret in environment.items():
         quoted = _SPECIAL.sub(r"\\\1", secret.get_secret_value())
@@ -26,5 +26,5 @@ def format_environment(environment: Mapping[str, SecretStr]) -> str:
 
 
 def parse_environment(text: str) -> dict[str, str]:
-    """Read the text that `format_environment` has made."""
+    """Parse the output of `format_environment`."""
     return {name: re.sub(r"\\(.)", r"\1", value, flags=re.DOTALL) for name, value in _ENTRY.findall(text)}

@@ -1,7 +1,7 @@
-"""Writes the files of a service, and records them so that they can be changed and removed.
+"""Writes the files of an engine's service, and records them so that they can be updated and removed.
 
-The record is `state.json` in the engine's state directory. Foreign files in the place of ours are kept as
-`<name>.before-kairos`, and restored when ours are removed.
+The record is `state.json` in the engine's state directory. An existing file that Kairos replaces is backed up as
+`<name>.before-kairos`, and restored on removal.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _ASIDE = ".before-kairos"
 
 @dataclass(frozen=True, slots=True)
 class DiskState:
-    """The record of our files on this machine; `running` is the digest of those that the service was started with."""
+    """The record of the files that Kairos installed. `running` is the digest of those the service was started with."""
 
     service: str = ""
     running: str = ""
@@ -32,22 +32,22 @@ class DiskState:
     data_directory: str = ""
     kubeconfig: str = ""
     health_port: int = 0  # port of the kubelet's health check; 0: unknown
-    program: str = ""  # path of the program, if we installed it
-    images: str = ""  # archive of images that we copied for the program to import
+    program: str = ""  # path of the binary, if Kairos installed it
+    images: str = ""  # archive of images that Kairos copied for the engine to import
 
 
 class Disk:
-    """The file system under a root, as far as one engine writes it."""
+    """Manages the files of one engine under a root directory."""
 
     def __init__(self, home: Home, root: Path = Path("/")) -> None:
         self.root, self._home, self._record = root, home, f"{home.state}/state.json"
 
     def path(self, name: str) -> Path:
-        """Return an absolute path as it is under the root."""
+        """Resolve an absolute path under the root directory."""
         return under_root(self.root, name)
 
     def state(self) -> DiskState:
-        """Return the record; an empty one when there is none. Raises EngineError for a damaged one."""
+        """Return the record of installed files, empty if there is none. Raises EngineError if it is damaged."""
         file = self.path(self._record)
         try:
             saved = json.loads(file.read_text())
@@ -55,11 +55,11 @@ class Disk:
         except FileNotFoundError:
             return DiskState()
         except PermissionError:
-            raise EngineError(f"the record of what was installed, {file}, is for root alone. Run as root.") from None
+            raise EngineError(f"the installation record {file} is readable only by root. Run as root.") from None
         except (OSError, ValueError, TypeError, KeyError) as error:
             raise EngineError(
-                f"the record of what was installed, {file}, cannot be read ({type(error).__name__}). "
-                "Remove the file: what it names is then written again."
+                f"the installation record {file} cannot be read ({type(error).__name__}). "
+                "Remove the file: the files that it lists are then written again."
             ) from None
 
     def environment(self) -> dict[str, str]:
@@ -68,19 +68,16 @@ class Disk:
         return {name: value for text in texts for name, value in parse_environment(text).items()}
 
     def remember(self, **changes: Any) -> DiskState:
-        """Change fields of the record; it survives a crash. Raises TypeError for an unknown field."""
+        """Update fields of the record durably. Raises TypeError for an unknown field."""
         state = replace(self.state(), **changes)
         self.write(File(self._record, json.dumps(asdict(state), indent=1) + "\n", 0o600))
         return state
 
     def converge(self, files: Iterable[File]) -> None:
-        """Make these files, with this content and mode, and remove ours that are no longer wanted.
-
-        Raises EngineError.
-        """
+        """Write these files, and remove previously installed files that are not among them. Raises EngineError."""
         wanted = {file.path: file for file in files}
         ours = self.state().files
-        # The record comes first: after a crash in between it still lists all files of ours.
+        # Update the record first, so that it lists every installed file even after a crash.
         self.remember(files=tuple(dict.fromkeys([*ours, *wanted])))
         for name in ours:
             if name not in wanted:
@@ -93,7 +90,7 @@ class Disk:
         self.remember(files=tuple(wanted))
 
     def remove(self, name: str) -> None:
-        """Remove a file of ours, and restore the file that it replaced. Raises EngineError."""
+        """Remove an installed file, and restore the file that it replaced. Raises EngineError."""
         path = self.path(name)
         try:
             remove_and_restore(path)
@@ -101,14 +98,14 @@ class Disk:
             raise EngineError(f"cannot remove {path}: {error.strerror}.") from None
 
     def keep_aside(self, name: str) -> None:
-        """Keep a file under a second name until `remove` brings it back; it stays in its place. Raises OSError."""
+        """Back up a file as a hard link, which `remove` restores later. The original stays in place. Raises OSError."""
         path = self.path(name)
         aside = aside_path(path)
         aside.unlink(missing_ok=True)
         os.link(path, aside, follow_symlinks=False)
 
     def retire(self, name: str) -> Path | None:
-        """Rename an unused file or directory for good, with the time in its new name; return its new path.
+        """Permanently rename an unused file or directory by appending a timestamp; return its new path.
 
         Nothing happens when it does not exist. Raises EngineError.
         """
@@ -123,9 +120,9 @@ class Disk:
         return retired
 
     def forget(self) -> None:
-        """Remove the last of our files: the service's log, the record, and directories that are empty then.
+        """Remove the service's log, the record, and the engine's directories if they are then empty.
 
-        The files in the record must have been removed before. Raises EngineError.
+        Remove the files that the record lists first. Raises EngineError.
         """
         service = self.state().service
         for name in (log_file(service), f"{log_file(service)}.1") if service else ():
@@ -157,7 +154,7 @@ class Disk:
             path.rename(aside_path(path))
 
     def write(self, file: File) -> None:
-        """Replace a file atomically; it never exists with a wider mode, nor half written. Raises EngineError.
+        """Replace a file atomically, and never with a wider mode than requested. Raises EngineError.
 
         The record does not list the file, so the caller must remove it too.
         """
@@ -169,17 +166,17 @@ class Disk:
 
 
 def under_root(root: Path, name: str) -> Path:
-    """Return an absolute path as it is under the root of a machine or of an image."""
+    """Resolve an absolute path under the root directory of a machine or an image."""
     return root / name.lstrip("/")
 
 
 def aside_path(path: Path) -> Path:
-    """Return the name that a foreign file has while one of ours is in its place."""
+    """Return the backup path for a file that Kairos replaces."""
     return path.with_name(path.name + _ASIDE)
 
 
 def remove_and_restore(path: Path) -> bool:
-    """Remove a file, and restore the one that it replaced; say whether there was one. Raises OSError."""
+    """Remove a file and restore its backup; return True if there was a backup. Raises OSError."""
     path.unlink(missing_ok=True)
     if not aside_path(path).exists():
         return False
@@ -188,8 +185,8 @@ def remove_and_restore(path: Path) -> bool:
 
 
 def replace_file(path: Path, file: File) -> None:
-    """Write a file at `path` atomically; it never exists with a wider mode, nor half written. Raises OSError."""
-    with _draft_of(path) as draft:
+    """Write a file at `path` atomically, and never with a wider mode than requested. Raises OSError."""
+    with _temporary_for(path) as draft:
         descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, file.mode)
         with open(descriptor, "w") as output:
             os.fchmod(descriptor, file.mode)
@@ -200,14 +197,14 @@ def replace_file(path: Path, file: File) -> None:
 
 def replace_link(path: Path, target: str) -> None:
     """Make `path` a symbolic link atomically. Raises OSError."""
-    with _draft_of(path) as draft:
+    with _temporary_for(path) as draft:
         draft.unlink(missing_ok=True)
         draft.symlink_to(target)
 
 
 @contextlib.contextmanager
-def _draft_of(path: Path) -> Iterator[Path]:
-    """Yield a name beside `path`, and rename it to `path` afterwards; a failed draft is removed."""
+def _temporary_for(path: Path) -> Iterator[Path]:
+    """Yield a temporary path next to `path`, and rename it to `path` afterwards. On an OSError, delete it."""
     draft = path.with_name(f".{path.name}.new")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)

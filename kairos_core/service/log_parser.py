@@ -1,4 +1,4 @@
-"""Finds the error in a service's log. Pure: text in, one sentence without secrets out."""
+"""Extracts the relevant error from a service's log, as one line with secrets redacted. Pure."""
 
 from __future__ import annotations
 
@@ -9,28 +9,29 @@ from dataclasses import dataclass, field, replace
 from kairos_core.model import EngineState, EngineStatus
 
 START_MARK = "--- Kairos starts "
-"""The line that a supervisor without an init system writes into the log before it starts a program."""
+"""The line that the child process supervisor writes into the log before each start of a service."""
 
 MAX_SHOWN_MESSAGE = 500
-"""Characters of a message that are shown: a status is one line, and travels to every node."""
+"""Maximum length of a shown message. A status is one line, and is replicated to every node."""
 
 MIN_SECRET_LENGTH = 6
-"""Characters of the shortest secret that is removed by value; shorter ones would remove innocent words."""
+"""Minimum length of a secret that is redacted by value; shorter ones would match ordinary words."""
 
 _QUOTED = r'"((?:[^"\\]|\\.)*)"'
-# The text format of logrus, in which distributions of Kubernetes write their own part of the log.
+# The text format of logrus, which Kubernetes distributions use for their own log lines.
 _LOGRUS = re.compile(rf"level=(fatal|error|warning|info) msg={_QUOTED}(?: .*?\berror={_QUOTED})?")
-# A message with fields after it, as klog writes those of Kubernetes: "Failed to watch" err="apiserver not ready".
+# A klog message with fields, as Kubernetes writes them: "Failed to watch" err="apiserver not ready".
 _FIELDS = re.compile(rf"{_QUOTED}(?: .*?\berr={_QUOTED})?")
 _LOGIN = re.compile(r"://[^\s/@:]*:[^\s/@]*@")
 _RANKS = {"fatal": 2, "error": 1}
-# An IPv4 address, whose change matters, or a number, whose change does not: a port, a duration, a count.
+# Matches an IPv4 address, which matters when messages are compared, or another number (a port, a duration), which does
+# not.
 _NUMBER = re.compile(r"(\d+(?:\.\d+){3})|\d+")
 
 
 @dataclass(frozen=True, slots=True)
 class LogError:
-    """The last error that a program has logged; `is_hopeless` when waiting will not mend it."""
+    """The last error that a service has logged. `is_hopeless` means that it will not resolve by waiting."""
 
     message: str
     is_hopeless: bool
@@ -38,19 +39,18 @@ class LogError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogParser:
-    """The rules for reading the log of one program: its patterns, and the advice for its messages.
+    """The rules for parsing the log of one engine: its patterns, and advice for known errors.
 
-    `program` is its name in messages. Lines before the last one with our own mark, or with a match of `start`, are from
-    an earlier process and do not count. Nor do lines before a match of `is_up`, where that is set.
+    `program` is the engine's name in messages. Lines before the last START_MARK, or the last match of `start`, belong
+    to an earlier process and are ignored. So are lines before a match of `is_up`, if that is set.
 
-    Lines are read in logrus' format; `lines` has further ones: by their level (`fatal` or `error`), a pattern for the
-    whole line whose first group is the message. The first group of `last_words` in a message is why the program
-    ends, where it does not say so in a fatal line; `noise` matches harmless lines of level error. `foreign`
-    matches messages about workloads and clients, which count at no level and not by hopeless words either. The first
-    group of `retries` in a message of any level is an error: the reason why the program waits and tries again.
+    Lines are parsed in the logrus format. `lines` adds other formats: it maps a level (`fatal` or `error`) to a pattern
+    for the whole line, whose first group is the message. The first group of `last_words` is the reason for an exit that
+    is not logged as fatal. `noise` matches harmless errors. `foreign` matches messages about workloads and clients,
+    which are always ignored. The first group of `retries`, at any level, is an error: why the engine is retrying.
 
-    `hopeless` maps words in messages of any level, about faults that waiting does not mend, to advice for the operator.
-    `join_token` matches join tokens, which are redacted even if they are unknown here.
+    `hopeless` maps phrases that indicate a permanent failure, at any level, to advice for the administrator.
+    `join_token` matches join tokens, which are redacted even if their values are unknown here.
     """
 
     program: str
@@ -76,14 +76,14 @@ class LogParser:
             level, message = self._parsed(line)
             if self.is_up is not None and self.is_up.search(message):
                 found = None
-            # A fatal line is the last word; of errors, and of lines that are hopeless at any level, the latest counts.
+            # A fatal line has priority. Among errors and permanent failures at any level, the latest wins.
             rank = _RANKS.get(level, 1 if self._advice(message) else 0)
             if rank and (found is None or rank >= found[0]):
                 found = rank, message
-        return self._complaint(found[1], secrets) if found else None
+        return self._log_error(found[1], secrets) if found else None
 
     def repeated_end(self, log: str, secrets: Iterable[str] = ()) -> LogError | None:
-        """Return why the program ends repeatedly: twice for the same reason, without being up since; else None."""
+        """Return the cause of a crash loop (two exits for the same reason without coming up since), or None."""
         reasons: list[str] = []
         is_over = False
         for line in log.splitlines():
@@ -96,15 +96,15 @@ class LogParser:
                 reasons.append(message)
                 is_over = True
         repeats = len(reasons) > 1 and is_same_message(*reasons[-2:])
-        return self._complaint(reasons[-1], secrets) if repeats else None
+        return self._log_error(reasons[-1], secrets) if repeats else None
 
     def explained(self, status: EngineStatus, log: str, secrets: Iterable[str] = ()) -> EngineStatus:
-        """Return a status with the error in the log, if any; one that waiting does not mend makes it a failure."""
-        complaint = self.last_complaint(log, secrets)
-        if complaint is None:
+        """Add the log's last error, if any, to a status. A permanent error changes the state to FAILED."""
+        error = self.last_complaint(log, secrets)
+        if error is None:
             return status
-        state = EngineState.FAILED if complaint.is_hopeless else status.state
-        return replace(status, state=state, message=f"{status.message}; {complaint.message}")
+        state = EngineState.FAILED if error.is_hopeless else status.state
+        return replace(status, state=state, message=f"{status.message}; {error.message}")
 
     def blotted(self, text: str, secrets: Iterable[str]) -> str:
         """Redact these secrets in a text, and all text that looks like a join token or a login."""
@@ -141,7 +141,7 @@ class LogParser:
     def _advice(self, message: str) -> str:
         return next((advice for words, advice in self.hopeless.items() if words in message), "")
 
-    def _complaint(self, message: str, secrets: Iterable[str]) -> LogError:
+    def _log_error(self, message: str, secrets: Iterable[str]) -> LogError:
         message = self.blotted(message, secrets)
         shown = message if len(message) <= MAX_SHOWN_MESSAGE else f"{message[: MAX_SHOWN_MESSAGE - 1]}…"
         advice, says = self._advice(message), f"{self.program} says: {shown}"
@@ -149,15 +149,15 @@ class LogParser:
 
 
 def is_same_message(one: str, other: str) -> bool:
-    """Say whether two messages differ at most in numbers that always change, such as ports and durations."""
-    return _settled(one) == _settled(other)
+    """Return True if two messages differ only in numbers that always change, such as ports and durations."""
+    return _without_numbers(one) == _without_numbers(other)
 
 
-def _settled(message: str) -> str:
+def _without_numbers(message: str) -> str:
     return _NUMBER.sub(lambda match: match[1] or "0", message)
 
 
 def _joined(message: str, error: str | None) -> str:
-    """Return a message with the error that stands in a field of its own, both without the escapes of a quotation."""
+    """Join a message and its error field, and remove the quoting escapes from both."""
     whole = f"{message}: {error}" if error else message
     return whole.replace('\\"', '"').replace("\\\\", "\\")

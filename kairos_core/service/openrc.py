@@ -72,7 +72,7 @@ class Script:
 
     @property
     def boot_link(self) -> str:
-        """The link that puts the script into the default runlevel, as rc-update(8) makes it."""
+        """The link that adds the script to the default runlevel, as rc-update(8) creates it."""
         return f"/etc/runlevels/default/{self.service}"
 
     def log_rotation(self) -> File:
@@ -107,7 +107,7 @@ class Script:
 
 
 class OpenRc(Supervisor):
-    """Scripts in /etc/init.d, started in the default runlevel."""
+    """Supervises services with OpenRC scripts in /etc/init.d, started in the default runlevel."""
 
     def __init__(self, home: Home, root: Path = Path("/")) -> None:
         self._home, self._root = home, root

@@ -1,4 +1,4 @@
-"""Tells systemd that the service is ready, or stops. Does nothing without systemd."""
+"""Notifies systemd that the service is ready or stopping. Does nothing without systemd."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from contextlib import suppress
 
 SOCKET_VARIABLE = "NOTIFY_SOCKET"
 NOTIFY_TIMEOUT = 1.0
-"""Seconds that the service manager has to make room for a message. Raising it may hold up the agent for that long."""
+"""Seconds to wait for the service manager to accept a message. The agent may block for this long."""
 
 
 class Notifier:
-    """Sends messages to the service manager that started this process, a datagram each. Source: sd_notify(3).
+    """Sends datagrams to the service manager that started this process. Source: sd_notify(3).
 
-    It removes the address from the environment, so that programs that we start cannot send messages for us.
+    It removes the socket address from the environment, so that child processes cannot send notifications.
     """
 
     def __init__(self, environment: MutableMapping[str, str] = os.environ) -> None:
@@ -26,14 +26,14 @@ class Notifier:
         self._send(f"READY=1\nSTATUS={' '.join(status.split())}")
 
     def stopping(self) -> None:
-        """Report that the service stops."""
+        """Report that the service is stopping."""
         self._send("STOPPING=1")
 
     def _send(self, message: str) -> None:
         if not self._address.startswith(("/", "@")):  # none, or a socket of a virtual machine (AF_VSOCK)
             return
         address = "\0" + self._address[1:] if self._address[0] == "@" else self._address
-        # Nobody receives the message: the service manager reports that after its own timeout.
+        # Ignore errors: if the message is lost, the service manager reports its own timeout.
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender, suppress(OSError):
             sender.settimeout(NOTIFY_TIMEOUT)
             sender.connect(address)

@@ -13,7 +13,7 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\Z")
 
 
 def _as_text(value: Any) -> Any:
-    """Turn the scalars of YAML into the text that an environment holds."""
+    """Convert a YAML boolean or number to the string for an environment variable."""
     if isinstance(value, bool):
         return "true" if value else "false"
     return str(value) if isinstance(value, int | float) else value
@@ -22,9 +22,11 @@ def _as_text(value: Any) -> Any:
 def _named(value: dict[str, SecretStr]) -> dict[str, SecretStr]:
     for name, secret in value.items():
         if not _NAME.match(name):
-            raise ValueError(f"{name!r} is no name for a variable: letters, digits and _ only")
+            raise ValueError(f"{name!r} is not a valid variable name: use letters, digits and _ only")
         if "\0" in secret.get_secret_value():
-            raise ValueError(f"the value of {name} holds a zero byte, which no environment can hold")
+            raise ValueError(
+                f"the value of {name} contains a NUL byte, which is not allowed in an environment variable"
+            )
     return value
 
 
@@ -39,25 +41,25 @@ def _splittable(value: str) -> str:
 class ServiceSettings(Settings):
     """The configuration block of an engine's service; engines derive a class for each role from it.
 
-    Every value of `env` is taken for a secret. Each item of `args` can be split into words as a shell does.
+    Every value of `env` is treated as a secret. Each item of `args` is split into words as in a shell.
     """
 
     ROLE: ClassVar[Role | None] = None
-    """The role of a machine whose operator enables this block, where roles are not assigned automatically."""
+    """The role that a machine gets by enabling this block, if roles are not assigned automatically."""
 
     enabled: bool | None = setting(default=None, description="false: ignore this block")
     env: Annotated[dict[str, Annotated[SecretStr, Before(_as_text)]], After(_named)] = setting(
-        default_factory=dict, description="environment variables for Kubernetes; they win over ours"
+        default_factory=dict, description="environment variables for Kubernetes; they override those of Kairos"
     )
     args: tuple[Annotated[str, After(_splittable)], ...] = setting(
         default=(),
         repr=False,
-        description="further arguments; a flag given here wins over ours, those that are lists add up",
+        description="extra arguments; a flag given here overrides that of Kairos, and list flags are combined",
     )
-    replace_env: bool = setting(default=False, description="use `env` alone, none of our variables")
-    replace_args: bool = setting(default=False, description="use `args` alone, none of our arguments")
+    replace_env: bool = setting(default=False, description="use only `env`, without the variables of Kairos")
+    replace_args: bool = setting(default=False, description="use only `args`, without the arguments of Kairos")
 
     @property
     def in_force(self) -> ServiceSettings:
-        """These settings; where the operator disabled the block, empty ones."""
+        """These settings, or empty ones if the block is disabled."""
         return ServiceSettings() if self.enabled is False else self

@@ -13,14 +13,14 @@ from kairos_core.service.environment import format_environment
 from kairos_core.service.proxy import environment_with_proxy
 
 LOG_TAIL = 64 * 1024
-"""Bytes of log that are searched for an error; more finds older causes and costs time for each status."""
+"""Bytes at the end of a log that are searched for an error. More finds older causes, but slows each status."""
 
 
 class Supervisor(ABC):
-    """Starts a service, keeps it running over crashes and reboots, and stops it."""
+    """Starts a service, keeps it running across crashes and reboots, and stops it."""
 
     inherited: Mapping[str, str] = MappingProxyType({})
-    """The environment from which services take their HTTP proxy; `detect_supervisor` sets that of this process."""
+    """The environment from which services inherit their HTTP proxy; `detect_supervisor` sets it to os.environ."""
 
     @abstractmethod
     def files(self, service: Service, program: str) -> tuple[File, ...]:
@@ -32,22 +32,22 @@ class Supervisor(ABC):
 
     @abstractmethod
     async def start(self, service: str) -> None:
-        """Start the service, now and at each boot; a running one goes on unchanged. Raises EngineError."""
+        """Start the service and enable it at boot. A running service is left unchanged. Raises EngineError."""
 
     @abstractmethod
     async def restart(self, service: str) -> None:
-        """Start the service, or restart a running one, from its present files."""
+        """Start or restart the service from its current files."""
 
     @abstractmethod
     async def stop(self, service: str) -> None:
-        """Stop the service and start it no more; a missing service is no error. Raises EngineError."""
+        """Stop and disable the service. A missing service is not an error. Raises EngineError."""
 
     @abstractmethod
     async def is_running(self, service: str) -> bool:
-        """Say whether the service's process runs now; one that waits for a restart does not."""
+        """Return True if the service's process is running, and False while it is waiting for a restart."""
 
     async def is_stopped(self, service: str) -> bool:
-        """Say whether a service that does not run was stopped on purpose."""
+        """Return True if the service was stopped deliberately, as opposed to having crashed."""
         return False
 
     @abstractmethod
@@ -60,25 +60,25 @@ class Supervisor(ABC):
 
 
 async def run_program(*argv: str, accept: tuple[int, ...] = (0,), timeout: float = 60.0) -> tuple[int, str]:
-    """Run a program to its end; return its exit code and output. Raises EngineError."""
+    """Run a command to completion; return its exit code and output. Raises EngineError."""
     return await Command(argv, accept, timeout).run()
 
 
 async def complete_program(*argv: str, timeout: float) -> tuple[int, str, str]:
-    """Run a program to its end; return its exit code, stdout and stderr. Raises EngineError.
+    """Run a command to completion; return its exit code, stdout and stderr. Raises EngineError.
 
-    The program is killed after `timeout` seconds, and when the caller is cancelled.
+    The process is killed after `timeout` seconds, or when the caller is cancelled.
     """
     return await Command(argv, timeout=timeout).complete()
 
 
 def tail_command(path: Path, lines: int, *, follow: bool) -> tuple[str, ...]:
-    """Return the command that prints the last lines of a file; `-F` goes on when the file is made anew or shortened."""
+    """Return the command that prints the last lines of a file. `-F` keeps following a recreated or truncated file."""
     return ("tail", "-n", str(lines), *(["-F"] if follow else []), str(path))
 
 
 def read_tail(path: Path, limit: int = LOG_TAIL) -> str:
-    """Return the last bytes of a file as text, from the start of a line; nothing when there is none."""
+    """Return the last bytes of a file as text, from the start of a line; "" if the file does not exist."""
     try:
         with path.open("rb") as file:
             size = file.seek(0, 2)

@@ -69,11 +69,11 @@ class Unit:
 
     @property
     def boot_link(self) -> str:
-        """The link that enables the unit, as `systemctl enable` makes it. Source: systemd.unit(5), [Install]."""
+        """The link that enables the unit, as `systemctl enable` creates it. Source: systemd.unit(5), [Install]."""
         return f"/etc/systemd/system/multi-user.target.wants/{self}"
 
     def command(self, *words: str, accept: tuple[int, ...] = (0,)) -> Command:
-        """Return the call of systemctl with these words before the unit's name."""
+        """Return the systemctl command with these arguments, followed by the unit's name."""
         return Command(("systemctl", *words, str(self)), accept)
 
     def show(self, name: str) -> Command:
@@ -90,7 +90,7 @@ class Unit:
 
 
 class Systemd(Supervisor):
-    """Units in /etc/systemd/system; starts do not wait until the service is ready."""
+    """Supervises services with units in /etc/systemd/system. A start does not wait until the service is ready."""
 
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         unit = Unit(service.name).file
@@ -117,7 +117,7 @@ class Systemd(Supervisor):
         return output.strip() in ("running", "start", "start-pre", "start-post", "reload")
 
     async def is_stopped(self, service: str) -> bool:
-        # What has crashed is "activating" until Restart= starts it again, or "failed".
+        # A crashed unit is "activating" until Restart= starts it again, or "failed".
         _, output = await Unit(service).command("show", "-p", "ActiveState,UnitFileState").run()
         return not {"ActiveState=inactive", "UnitFileState=disabled"}.isdisjoint(output.splitlines())
 
@@ -135,18 +135,19 @@ class Systemd(Supervisor):
 
 
 def examine_drop_ins(services: Iterable[str], root: Path = Path("/")) -> Finding | None:
-    """Return the finding on drop-ins that replace the command of these services; None where there are none.
+    """Return a finding if drop-ins override the command of these services, otherwise None.
 
-    Kairos' own provider writes such an `override.conf`. Source: kairos-io/kairos-sdk, machine/systemd/unit.go.
+    The provider of upstream Kairos writes such an `override.conf`. Source: kairos-io/kairos-sdk,
+    machine/systemd/unit.go.
     """
-    effective: dict[tuple[str, str], Path] = {}  # of drop-ins with one name, the first directory's hides the others
+    effective: dict[tuple[str, str], Path] = {}  # among drop-ins of the same name, the first directory wins
     for place in (root / units / f"{service}.service.d" for service in services for units in _UNITS):
         for file in sorted(place.glob("*.conf")):
             effective.setdefault((place.name, file.name), file)
     files = [str(file) for file in effective.values() if _sets_command(file)]
     if not files:
         return None
-    message = f"{', '.join(files)}: replaces the command of Kubernetes, which does not run as Kairos says"
+    message = f"{', '.join(files)}: overrides the Kubernetes command, so the arguments from Kairos are ignored"
     remedy = f"sed -i '/^ *ExecStart *=/d' {shlex.join(files)}; systemctl daemon-reload; kairos engine restart"
     return Finding("Kubernetes service", Severity.WRONG, message, remedy)
 

@@ -28,7 +28,7 @@ def judged(message: str, remedy: str = "", *others: Finding) -> dict:
     ("headline", "between", "detail"),
     [
         ("c does not answer", "; ", "the other 4 are ready"),
-        ("a does not answer", ", ", "so the cluster has no master: what runs goes on"),
+        ("a does not answer", ", ", "so the cluster has no master: running pods continue"),
         ("node-2: k3s has ended", "", ""),
     ],
 )

@@ -1,4 +1,4 @@
-"""The commands against a real server: what they print, and how they fail."""
+"""The output and errors of the commands that talk to an agent, against a real API server."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _run(agent: ServedNode, command: click.Command, *arguments: str) -> Result:
 
 
 def _fail(agent: ServedNode, command: click.Command, *arguments: str) -> str:
-    """Return the sentence of a failure: the group prints it after "Error: " and exits with 1."""
+    """Return the error message of a failing command. The CLI prints it after "Error: " and exits with 1."""
     result = CliRunner().invoke(command, [*arguments, "--api", agent.unix])
     assert isinstance(result.exception, ControlError), result.output
     assert result.exit_code == 1
@@ -74,32 +74,32 @@ def test_status_shows_phase_guarantee_machines_drops_and_warnings(agent: ServedN
     assert lines[-1].split()[-4:] == ["no", "does", "not", "answer"]
 
 
-def test_what_a_silent_machine_said_of_itself_is_past() -> None:
+def test_status_marks_the_message_of_an_unresponsive_machine_as_its_last() -> None:
     said = {"name": "n1", "peer": TWO, "role": "master", "kind": "node", "address": "10.1.0.1", "engine": "ready"}
     view = {"me": {"peer": "other"}, "machines": [said | {"alive": False, "message": "k3s serves the cluster"}]}
     row = status.format_machines(view).splitlines()[-1]
-    assert "unknown  no     does not answer; said last: k3s serves the cluster" in row
+    assert "unknown  no     does not answer; last message: k3s serves the cluster" in row
 
 
-def test_a_machine_that_is_cut_off_says_so_and_knows_nothing_of_the_others(agent: ServedNode) -> None:
+def test_status_of_a_disconnected_machine_shows_the_others_as_unknown(agent: ServedNode) -> None:
     me, other = fake_machine(1), replace(fake_machine(2, Role.MASTER, alive=False), message="k3s serves the cluster")
-    alone = Finding(CABLE, Severity.WRONG, "this machine is cut off", "look at its cable")
+    alone = Finding(CABLE, Severity.WRONG, "this machine is cut off", "check its cable")
     agent.control.change(me=me, machines=(me, other), verdict=alone)
     lines = _run(agent, status.status).stdout.splitlines()
-    assert lines[1:3] == ["verdict     this machine is cut off", "to do       look at its cable"]
-    assert "phase       cut off: what runs here goes on" in lines
+    assert lines[1:3] == ["summary     this machine is cut off", "to do       check its cable"]
+    assert "phase       cut off: local workloads keep running" in lines
     assert lines[-2].split()[-4:] == ["unknown", "yes", "cut", "off"]
     assert "no" not in lines[-1].split()
-    assert lines[-1].endswith("said last: k3s serves the cluster")
+    assert lines[-1].endswith("last message: k3s serves the cluster")
 
 
-def test_status_as_json_is_the_whole_status(agent: ServedNode) -> None:
+def test_status_json_equals_the_api_response(agent: ServedNode) -> None:
     document = json.loads(_run(agent, status.status, "--json").stdout)
     assert document == agent.get("/api/v1/status")
     assert document["machines"][1]["peer"] == TWO
 
 
-def test_words_of_a_peer_cannot_steer_the_terminal(agent: ServedNode) -> None:
+def test_status_escapes_control_characters_in_peer_names(agent: ServedNode) -> None:
     agent.control.change(machines=(fake_machine(2, name="\x1b[2Jevil\r\u202e"),))
     output = _run(agent, status.status).stdout
     assert "\\x1b[2Jevil\\r\\u202e" in output
@@ -122,7 +122,7 @@ def test_status_watch_prints_again_when_something_changed_until_ctrl_c(
     assert [json.loads(line)["phase"] for line in lines] == ["ready", "failed"]
 
 
-def test_the_kubeconfig_is_printed_as_it_is(agent: ServedNode) -> None:
+def test_get_kubeconfig_prints_the_kubeconfig_unchanged(agent: ServedNode) -> None:
     agent.control.config = KUBECONFIG
     assert _run(agent, kubeconfig_command.get_kubeconfig).stdout == KUBECONFIG
     assert _run(agent, kubeconfig_command.get_kubeconfig, "--network-id", "kairos").stdout == KUBECONFIG
@@ -147,14 +147,14 @@ def test_the_kubeconfig_of_another_network_is_not_printed(agent: ServedNode) -> 
     )
 
 
-def test_roles_are_those_of_the_network_that_is_named(agent: ServedNode) -> None:
+def test_role_commands_fail_for_a_different_network_id(agent: ServedNode) -> None:
     roles = role_command.role.commands  # type: ignore[attr-defined]
     assert _run(agent, roles["list"], "--network-id", "kairos").stdout == _run(agent, roles["list"]).stdout
     assert "in network 'kairos', not 'Plant 7'" in _fail(agent, roles["list"], "--network-id", "Plant 7")
     assert "not 'other'" in _fail(agent, roles["set"], TWO, "worker", "--network-id", "other")
 
 
-def test_roles_are_listed_without_operators(agent: ServedNode) -> None:
+def test_role_list_omits_bridges(agent: ServedNode) -> None:
     rows = json.loads(_run(agent, role_command.role, "list", "--json").stdout)
     assert [(row["name"], row["role"]) for row in rows] == [
         ("node-1", "master"),
@@ -166,13 +166,13 @@ def test_roles_are_listed_without_operators(agent: ServedNode) -> None:
 
 
 def test_a_role_is_set_by_name(agent: ServedNode) -> None:
-    assert _run(agent, role_command.role, "set", "node-2", "master").stdout == f"{TWO} is to be master.\n"
+    assert _run(agent, role_command.role, "set", "node-2", "master").stdout == f"{TWO}: role set to master\n"
     assert list(agent.control.roles.values()) == [Role.MASTER]
     _run(agent, role_command.role, "set", TWO[-8:], "auto")
     assert list(agent.control.roles.values()) == [None]
 
 
-def test_a_role_for_nobody_or_for_two_fails(agent: ServedNode) -> None:
+def test_role_set_fails_for_an_unknown_or_ambiguous_node(agent: ServedNode) -> None:
     assert "no node is called 'x'" in _fail(agent, role_command.role, "set", "x", "worker")
     agent.control.change(machines=(fake_machine(1, name="twin"), fake_machine(2, name="twin")))
     assert "names 2 nodes" in _fail(agent, role_command.role, "set", "twin", "worker")
@@ -200,7 +200,7 @@ def test_uuid_is_read_from_the_state_directory_where_no_agent_runs(
     assert CliRunner().invoke(status.uuid, []).stdout.strip() == expected
 
 
-def test_uuid_fails_where_there_is_neither(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uuid_fails_without_an_agent_or_a_valid_identity_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(status, "STATE_DIRECTORY", tmp_path)
     monkeypatch.setenv("KAIROS_API", f"unix://{tmp_path}/none.sock")
     assert "no agent answers" in str(CliRunner().invoke(status.uuid, []).exception)
@@ -212,7 +212,7 @@ def test_uuid_fails_where_there_is_neither(tmp_path: Path, monkeypatch: pytest.M
     assert "short" not in str(broken)
 
 
-def test_an_entry_is_set_read_and_deleted(agent: ServedNode) -> None:
+def test_a_ledger_entry_is_set_read_and_deleted(agent: ServedNode) -> None:
     for text, value in (
         ('{"a": 1}', {"a": 1}),
         ("plain words", "plain words"),
@@ -241,13 +241,13 @@ def test_the_ledger_is_shown_whole_or_by_bucket(agent: ServedNode) -> None:
     assert "no bucket 'none'" in _fail(agent, ledger_command.ledger, "get", "none")
 
 
-def test_a_refused_write_fails(agent: ServedNode) -> None:
+def test_ledger_set_fails_when_the_agent_rejects_the_write(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("only its author writes here.")
     assert _fail(agent, ledger_command.ledger, "set", "b", "k", "1") == "only its author writes here."
     assert "means a delete" in _fail(agent, ledger_command.ledger, "set", "b", "k", "null")
 
 
-def test_watch_prints_each_change_until_ctrl_c(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ledger_watch_prints_each_change_until_ctrl_c(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     from kairos_core.api.client import ApiClient
 
     def changes(_self: Any, bucket: str | None = None) -> Any:
@@ -267,11 +267,11 @@ def test_columns_are_as_wide_as_their_widest_cell() -> None:
     )
 
 
-def test_control_characters_are_shown_and_letters_kept() -> None:
+def test_printable_escapes_control_characters_and_keeps_letters() -> None:
     assert printable("é\t\x9b中") == "é\\t\\x9b中"
 
 
-def test_the_doctor_prints_what_mends_and_fails_if_something_is_wrong(agent: ServedNode) -> None:
+def test_doctor_prints_the_fix_and_exits_with_1_on_a_problem(agent: ServedNode) -> None:
     well = _run(agent, doctor_command.doctor)
     assert well.stdout == "ok     clock: the clock is right\n"
     agent.control.findings = (Finding("one cluster", Severity.WRONG, "two", "kairos cluster adopt k-2"),)
@@ -282,14 +282,14 @@ def test_the_doctor_prints_what_mends_and_fails_if_something_is_wrong(agent: Ser
     assert (as_json.exit_code, json.loads(as_json.stdout)[0]["verdict"]) == (1, "wrong")
 
 
-def test_the_doctor_prints_a_fault_once_though_it_is_the_verdict_too(agent: ServedNode) -> None:
+def test_doctor_prints_a_problem_once_even_if_the_summary_repeats_it(agent: ServedNode) -> None:
     agent.control.findings = tuple(Finding(check, Severity.WRONG, "full", "delete") for check in ("network", "ledger"))
     said = CliRunner().invoke(doctor_command.doctor, ["--api", agent.unix])
     assert said.stdout.splitlines() == ["WRONG  ledger: full", "       -> delete"]
     assert len(json.loads(CliRunner().invoke(doctor_command.doctor, ["--json", "--api", agent.unix]).stdout)) == 2
 
 
-def test_a_new_generation_says_what_it_does_and_asks_first(agent: ServedNode) -> None:
+def test_new_generation_explains_the_consequences_and_asks_for_confirmation(agent: ServedNode) -> None:
     arguments = ["new-generation", "--api", agent.unix]
     no = CliRunner().invoke(cluster_command.cluster, arguments, input="n\n")
     assert isinstance(no.exception, ControlError)
@@ -297,7 +297,7 @@ def test_a_new_generation_says_what_it_does_and_asks_first(agent: ServedNode) ->
     assert "c1" in no.stderr
     assert agent.control.node.generation == 1
     yes = CliRunner().invoke(cluster_command.cluster, arguments, input="y\n")
-    assert yes.stdout.startswith("Generation 2 is asked for.")
+    assert yes.stdout.startswith("Generation 2 is requested.")
     agent.control.refusal = ControlError("the cluster lives")
     assert "lives" in _fail(agent, cluster_command.cluster, "new-generation", "--yes")
     assert json.loads(_run(agent, cluster_command.cluster, "new-generation", "--yes", "--force", "--json").stdout) == {
@@ -306,12 +306,12 @@ def test_a_new_generation_says_what_it_does_and_asks_first(agent: ServedNode) ->
     assert "c1 (generation 3)" in _run(agent, status.status).stdout
 
 
-def test_a_machine_adopts_a_cluster(agent: ServedNode) -> None:
+def test_cluster_adopt_sends_the_cluster_id_to_the_agent(agent: ServedNode) -> None:
     assert "joins k-2" in _run(agent, cluster_command.cluster, "adopt", "k-2").stdout
     assert agent.control.adopted == ["k-2"]
 
 
-def _ends_when_it_has_left(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def _exit_after_leaving(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     right = agent.control.leave
 
     async def end(*, at_once: bool) -> None:
@@ -321,44 +321,42 @@ def _ends_when_it_has_left(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(agent.control, "leave", end)
 
 
-def test_a_machine_has_left_when_its_agent_has_ended(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    _ends_when_it_has_left(agent, monkeypatch)
+def test_leave_returns_when_the_agent_has_exited(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    _exit_after_leaving(agent, monkeypatch)
     result = _run(agent, leave)
     assert "This machine has left." in result.stdout
     assert agent.control.left == [False]
 
 
-def test_a_machine_is_made_to_leave(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    _ends_when_it_has_left(agent, monkeypatch)
+def test_leave_force_asks_the_agent_to_leave_immediately(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    _exit_after_leaving(agent, monkeypatch)
     assert json.loads(_run(agent, leave, "--force", "--json").stdout)["peer"].startswith("12D3KooW")
     assert agent.control.left == [True]
 
 
-def test_a_machine_that_must_not_leave_says_why(agent: ServedNode) -> None:
+def test_leave_fails_with_the_reason_when_the_agent_refuses(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("this is the only master")
     assert "only master" in _fail(agent, leave)
 
 
-def test_leaving_tells_what_it_waits_for_and_gives_up_only_the_waiting(
-    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_leave_prints_its_progress_and_reports_a_timeout(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     async def begin(*, at_once: bool) -> None:
         me = replace(agent.control.node.me, message="leaving: the drain is blocked")
         agent.control.change(phase="leaving", me=me)
 
     monkeypatch.setattr(agent.control, "leave", begin)
-    clock = SimpleNamespace(monotonic=count(step=0.2).__next__, sleep=lambda _: None)  # the third look is too late
+    clock = SimpleNamespace(monotonic=count(step=0.2).__next__, sleep=lambda _: None)  # the third poll times out
     monkeypatch.setattr("kairos_core.cli.leave.time", clock)
     result = CliRunner().invoke(leave, ["--timeout", "0.5", "--api", agent.unix])
     assert isinstance(result.exception, ControlError)
-    assert "not out yet: leaving: the drain is blocked" in str(result.exception)
+    assert "not removed yet: leaving: the drain is blocked" in str(result.exception)
     assert result.stderr.count("the drain is blocked") == 1
 
 
-def test_a_machine_that_has_left_joins_again_and_one_that_has_not_is_told(tmp_path: Path) -> None:
+def test_join_succeeds_after_leave_and_fails_otherwise(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path)
     state.forget()
     state.release()
-    assert "takes part again" in CliRunner().invoke(join, ["--state", str(tmp_path)]).stdout
+    assert "can rejoin" in CliRunner().invoke(join, ["--state", str(tmp_path)]).stdout
     again = CliRunner().invoke(join, ["--state", str(tmp_path)])
     assert "has not left" in str(again.exception)

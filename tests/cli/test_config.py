@@ -1,4 +1,4 @@
-"""`kairos config` says what holds and who says so, and shows no secret."""
+"""`kairos config` shows the effective settings with their files, and redacts secrets."""
 
 from __future__ import annotations
 
@@ -32,37 +32,37 @@ kubevip: {eip: 192.0.2.3, config: {bgpPeers: "192.0.2.1:65000:hush-hush-6:false"
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     (tmp_path / "1.yaml").write_text(FIRST)
     (tmp_path / "2.yaml").write_text(SECOND)
     return tmp_path
 
 
-def test_each_setting_comes_with_its_file_and_line(folder: Path) -> None:
-    result = CliRunner().invoke(config, [str(folder), "--json"])
-    told = {
+def test_each_setting_comes_with_its_file_and_line(directory: Path) -> None:
+    result = CliRunner().invoke(config, [str(directory), "--json"])
+    shown = {
         each["setting"]: (each["value"], Path(each["file"]).name, each["line"]) for each in json.loads(result.stdout)
     }
-    assert told["p2p.network_token"] == ("***", "1.yaml", 3)
-    assert told["p2p.loglevel"] == ("debug", "2.yaml", 3)
-    assert told["p2p.role"] == ("worker", "2.yaml", 2)
-    assert told["p2p.vpn.mtu"] == (1300, "2.yaml", 3)
-    assert told["k3s.args[0]"] == ("--disable=traefik", "1.yaml", 7)
-    assert told["k3s.args[1]"] == ("--token *** --debug", "2.yaml", 5)
-    assert told["kubevip.config.enableBGP"][0] is True
-    assert "k3s.enabled" not in told
+    assert shown["p2p.network_token"] == ("***", "1.yaml", 3)
+    assert shown["p2p.loglevel"] == ("debug", "2.yaml", 3)
+    assert shown["p2p.role"] == ("worker", "2.yaml", 2)
+    assert shown["p2p.vpn.mtu"] == (1300, "2.yaml", 3)
+    assert shown["k3s.args[0]"] == ("--disable=traefik", "1.yaml", 7)
+    assert shown["k3s.args[1]"] == ("--token *** --debug", "2.yaml", 5)
+    assert shown["kubevip.config.enableBGP"][0] is True
+    assert "k3s.enabled" not in shown
 
 
 @pytest.mark.parametrize("options", [(), ("--json",), ("--all",), ("--all", "--json")])
-def test_no_secret_is_shown(folder: Path, options: tuple[str, ...]) -> None:
-    result = CliRunner().invoke(config, [str(folder), *options])
+def test_config_shows_no_secret(directory: Path, options: tuple[str, ...]) -> None:
+    result = CliRunner().invoke(config, [str(directory), *options])
     assert result.exit_code == 0
     assert "hush-hush" not in result.output
     assert TOKEN not in result.output
     assert ("k3s.enabled" in result.output) is ("--all" in options)
 
 
-def test_what_a_file_holds_cannot_steer_the_terminal(tmp_path: Path) -> None:
+def test_config_escapes_control_characters_in_files_and_their_names(tmp_path: Path) -> None:
     file = tmp_path / "a\x1b[2J.yaml"
     file.write_text("p2p: {network_token: " + TOKEN + ', vpn: {env: {"a\\e[2J": b}}}\nkubevip: {image: "x\\e[2J"}\n')
     result = CliRunner().invoke(config, [str(file)])

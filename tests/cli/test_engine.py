@@ -1,4 +1,4 @@
-"""`kairos engine`: the orders reach the service of the engine that the configuration names."""
+"""`kairos engine` controls the service of the configured engine."""
 
 from __future__ import annotations
 
@@ -61,16 +61,16 @@ def _running(config: str) -> object:
     return json.loads(run("status", "--json", "--config", config).stdout)["running"]
 
 
-def test_status_shows_the_service_and_its_program(service: FakeService, config: str) -> None:
-    assert run("status", "--config", config).stdout == "service  fake: running\nprogram  fake 1.0\n"
+def test_engine_status_shows_the_service_and_its_version(service: FakeService, config: str) -> None:
+    assert run("status", "--config", config).stdout == "service  fake: running\nversion  fake 1.0\n"
     service.runs = False
     shown = json.loads(run("status", "--json", "--config", config).stdout)
     assert shown == {"service": "fake", "running": False, "version": "fake 1.0"}
 
 
-def test_stop_start_and_restart_are_obeyed(service: FakeService, config: str) -> None:
+def test_engine_stop_start_and_restart_control_the_service(service: FakeService, config: str) -> None:
     stopped = run("stop", "--config", config)
-    assert stopped.stdout.startswith("stopped fake. It stays so until: kairos engine start")
+    assert stopped.stdout.startswith("stopped fake. It stays stopped until you run `kairos engine start`")
     assert _running(config) is False
     assert run("start", "--config", config).stdout == "started fake\n"
     assert _running(config) is True
@@ -79,26 +79,26 @@ def test_stop_start_and_restart_are_obeyed(service: FakeService, config: str) ->
     assert _running(config) is True
 
 
-def test_logs_are_printed_without_what_a_terminal_would_obey(service: FakeService, config: str) -> None:
+def test_engine_logs_escapes_control_characters(service: FakeService, config: str) -> None:
     assert run("logs", "-n", "2", "--config", config).stdout == "two\nthree\\x1b[2J\n"
     assert len(run("logs", "--follow", "--config", config).stdout.splitlines()) == 3
 
 
 @pytest.mark.parametrize("order", ["status", "logs", "start", "stop", "restart"])
-def test_without_a_service_every_order_says_so(order: str, service: FakeService, tmp_path: Path) -> None:
+def test_every_engine_command_fails_without_a_service(order: str, service: FakeService, tmp_path: Path) -> None:
     result = run(order, "--config", write_config(tmp_path, "bare"))
     assert result.exit_code == 1
     assert "there is no Kubernetes on this machine" in result.stderr
 
 
-def test_an_engine_that_is_not_installed_is_named(service: FakeService, tmp_path: Path) -> None:
+def test_the_error_names_an_engine_that_is_not_installed(service: FakeService, tmp_path: Path) -> None:
     result = run("stop", "--config", write_config(tmp_path, "microk8s"))
     assert result.exit_code == 1
     assert "no engine is called 'microk8s'" in result.stderr
 
 
-def test_a_broken_configuration_keeps_nobody_from_asking(service: FakeService, tmp_path: Path) -> None:
+def test_a_broken_configuration_falls_back_to_the_default_engine(service: FakeService, tmp_path: Path) -> None:
     file = tmp_path / "broken.yaml"
     file.write_text("p2p:\n  peer: 1\n")
     result = run("status", "--config", str(file))
-    assert "Warning: going on with the default engine, since" in result.stderr
+    assert "Warning: using the default engine, because" in result.stderr

@@ -1,4 +1,4 @@
-"""`kairos install` and `kairos uninstall`, into the directory of an image: as on a machine, but nothing is started."""
+"""`kairos install` and `kairos uninstall` on an image directory, where files are written but nothing is started."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def run(*arguments: str, answer: str = "") -> Result:
 
 @pytest.fixture
 def image(tmp_path: Path) -> Path:
-    """An image with systemd, with Kairos where it runs from here, and with a configuration."""
+    """An image with systemd, a configuration, and Kairos at the same path as on this machine."""
     root = tmp_path / "image"
     for path in (root / "usr/lib/systemd/systemd", root / PROGRAM.relative_to("/"), root / "etc/kairos/kairos.yaml"):
         path.parent.mkdir(parents=True)
@@ -34,7 +34,7 @@ def image(tmp_path: Path) -> Path:
     return root
 
 
-def made(root: Path) -> dict[str, Path]:
+def service_files(root: Path) -> dict[str, Path]:
     """Return the files of the service."""
     places = ("etc/systemd", "etc/kairos/agent.env", "etc/init.d", "etc/runlevels")
     found = [
@@ -45,7 +45,7 @@ def made(root: Path) -> dict[str, Path]:
     return {str(path.relative_to(root)): path for path in found if path.is_file() or path.is_symlink()}
 
 
-def test_the_service_is_written_enabled_and_said(image: Path) -> None:
+def test_install_writes_and_enables_the_service_and_lists_the_files(image: Path) -> None:
     result = run("install", "--root", str(image))
     assert result.exit_code == 0, result.output
     assert [line for line in result.stdout.splitlines() if line.startswith("wrote")] == [
@@ -57,20 +57,20 @@ def test_the_service_is_written_enabled_and_said(image: Path) -> None:
     assert f"ExecStart={PROGRAM} \\\n    start\n" in (image / UNIT).read_text()
 
 
-def test_openrc_gets_a_script(image: Path) -> None:
+def test_install_writes_an_init_script_for_openrc(image: Path) -> None:
     (image / "usr/lib/systemd/systemd").unlink()
     (image / "sbin").mkdir()
     (image / "sbin/openrc-run").touch()
     assert run("install", "--root", str(image)).exit_code == 0
-    assert set(made(image)) == {"etc/kairos/agent.env", "etc/init.d/kairos", "etc/runlevels/default/kairos"}
+    assert set(service_files(image)) == {"etc/kairos/agent.env", "etc/init.d/kairos", "etc/runlevels/default/kairos"}
     assert os.access(image / "etc/init.d/kairos", os.X_OK)
 
 
-def test_the_second_time_nothing_changes_and_other_options_converge(image: Path) -> None:
+def test_a_second_install_changes_nothing_unless_the_options_differ(image: Path) -> None:
     run("install", "--root", str(image))
-    before = {path: file.lstat().st_mtime_ns for path, file in made(image).items()}
+    before = {path: file.lstat().st_mtime_ns for path, file in service_files(image).items()}
     assert run("install", "--root", str(image)).stdout == "nothing to change\n"
-    assert {path: file.lstat().st_mtime_ns for path, file in made(image).items()} == before
+    assert {path: file.lstat().st_mtime_ns for path, file in service_files(image).items()} == before
     options = ("--config", "/etc/kairos/kairos.yaml", "--state", "/srv/kairos", "--api", "127.0.0.1:8080")
     result = run("install", "--root", str(image), *options)
     assert result.stdout.startswith(f"wrote {image}/{UNIT}\n")
@@ -79,21 +79,21 @@ def test_the_second_time_nothing_changes_and_other_options_converge(image: Path)
     assert (agent.configs, agent.state, agent.api) == (("/etc/kairos/kairos.yaml",), "/srv/kairos", "127.0.0.1:8080")
 
 
-def test_no_file_of_the_service_holds_the_token_and_only_units_may_be_read_by_all(image: Path) -> None:
+def test_no_service_file_contains_the_token_and_only_the_unit_is_world_readable(image: Path) -> None:
     run("install", "--root", str(image), "--config", "/etc/kairos/kairos.yaml")
-    for path, file in made(image).items():
+    for path, file in service_files(image).items():
         assert TOKEN not in file.read_text() if not file.is_symlink() else True
         assert file.is_symlink() or path == UNIT or file.stat().st_mode & 0o077 == 0
 
 
-def test_a_broken_configuration_is_refused_with_what_validate_says(image: Path) -> None:
+def test_install_rejects_a_broken_configuration_with_the_errors_of_validate(image: Path) -> None:
     file = image / "etc/kairos/kairos.yaml"
     file.write_text("p2p:\n  peer: 1\n  minimum_nodes: x\n")
     result = run("install", "--root", str(image))
     assert (result.exit_code, result.stdout) == (1, "")
     assert f"{file}, line 2: p2p.peer is an unknown key; did you mean peers?" in result.stderr
     assert result.stderr.removeprefix("Error: ") in run("validate", str(file)).stderr.replace("Error: ", "")
-    assert made(image) == {}
+    assert service_files(image) == {}
 
 
 @pytest.mark.parametrize(
@@ -106,26 +106,29 @@ def test_a_broken_configuration_is_refused_with_what_validate_says(image: Path) 
     ],
     ids=["no network", "address", "relative", "missing"],
 )
-def test_what_start_would_refuse_is_refused(image: Path, text: str, options: tuple[str, ...], reason: str) -> None:
+def test_install_rejects_a_configuration_that_start_would_reject(
+    image: Path, text: str, options: tuple[str, ...], reason: str
+) -> None:
     (image / "etc/kairos/kairos.yaml").write_text(text)
     result = run("install", "--root", str(image), *options)
     assert result.exit_code == 1
     assert reason in result.stderr
-    assert made(image) == {}
+    assert service_files(image) == {}
 
 
-def test_a_token_that_everybody_can_read_is_warned_of(image: Path) -> None:
+def test_install_warns_about_a_world_readable_token(image: Path) -> None:
     file = image / "etc/kairos/kairos.yaml"
     assert "every user can read" not in run("install", "--root", str(image)).stderr
     file.chmod(0o644)
     result = run("install", "--root", str(image))
     assert (
-        f"Warning: {file} holds p2p.network_token, and every user can read it. Set: chmod 600 {file}" in result.stderr
+        f"Warning: {file} holds p2p.network_token, and every user can read it. To fix it: chmod 600 {file}"
+        in result.stderr
     )
     assert TOKEN not in result.output
 
 
-def _said_by_doctor(file: Path, *checks: str) -> list[tuple[str, str]]:
+def _doctor_findings(file: Path, *checks: str) -> list[tuple[str, str]]:
     findings = json.loads(run("doctor", "--json", "--config", str(file)).stdout)
     return [(each["message"], each["remedy"]) for each in findings if each["check"] in checks]
 
@@ -139,35 +142,35 @@ def _said_by_doctor(file: Path, *checks: str) -> list[tuple[str, str]]:
         (0o644, "k3s: {env: {K3S_TOKEN: hush-hush}, args: ['--agent-token hush-hush-too']}\n", True),
     ],
 )
-def test_of_a_file_that_others_read_install_and_doctor_say_the_same(
+def test_install_and_doctor_give_the_same_warning_about_a_world_readable_file(
     image: Path, mode: int, more: str, is_warned: bool
 ) -> None:
     file = image / "etc/kairos/kairos.yaml"
     file.write_text(file.read_text() + more)
     file.chmod(mode)
-    [(message, remedy)] = _said_by_doctor(file, "secrecy")
+    [(message, remedy)] = _doctor_findings(file, "secrecy")
     stderr = run("install", "--root", str(image)).stderr
-    assert (f"Warning: {message}. Set: {remedy}\n" in stderr) is is_warned
+    assert (f"Warning: {message}. To fix it: {remedy}\n" in stderr) is is_warned
     assert ("Warning" in stderr) is is_warned
     assert "hush" not in message + stderr
 
 
-def test_of_warnings_and_errors_of_the_configuration_install_and_doctor_say_the_same(image: Path) -> None:
+def test_install_and_doctor_report_the_same_configuration_warnings_and_errors(image: Path) -> None:
     file = image / "etc/kairos/kairos.yaml"
     good = file.read_text()
     file.write_text(good + "k3s-agent: {embedded_registry: true}\n")
-    warnings = [message for message, _ in _said_by_doctor(file, "configuration")]
+    warnings = [message for message, _ in _doctor_findings(file, "configuration")]
     stderr = run("install", "--root", str(image)).stderr
     assert warnings
     assert [line.removeprefix("Warning: ") for line in stderr.splitlines()] == warnings
     file.write_text(good + "  unheard_of: 1\n  loglevel: loud\n")
-    errors = [message for message, _ in _said_by_doctor(file, "configuration")]
+    errors = [message for message, _ in _doctor_findings(file, "configuration")]
     assert len(errors) == 2
     stderr = run("install", "--root", str(image)).stderr
     assert [error for error in errors if error not in stderr] == []
 
 
-def test_what_an_image_of_kairos_does_to_the_agent_is_warned_of(image: Path) -> None:
+def test_install_warns_about_conflicts_with_an_upstream_kairos_image(image: Path) -> None:
     for path, text in {
         "run/overlay/etc/.overlay/upper/kairos/kairos.yaml": "",
         "system/providers/agent-provider-kairos": "",
@@ -178,29 +181,29 @@ def test_what_an_image_of_kairos_does_to_the_agent_is_warned_of(image: Path) -> 
     result = run("install", "--root", str(image))
     assert result.exit_code == 0
     warnings = result.stderr.splitlines()
-    assert [line.count("To mend it: ") for line in warnings] == [1, 1, 1]
+    assert [line.count("To fix it: ") for line in warnings] == [1, 1, 1]
     assert f"mv {image}/etc/kairos/kairos.yaml {image}/oem/" in warnings[0]
-    assert "agent-provider-kairos, acts on the same p2p block" in warnings[1]
-    assert f"{image}/etc/systemd/system/k3s.service.d/override.conf: replaces the command" in warnings[2]
+    assert "agent-provider-kairos, starts a second VPN" in warnings[1]
+    assert f"{image}/etc/systemd/system/k3s.service.d/override.conf: overrides the Kubernetes command" in warnings[2]
 
 
-def test_an_image_may_get_its_configuration_later(image: Path) -> None:
+def test_install_into_an_image_without_a_configuration_only_warns(image: Path) -> None:
     (image / "etc/kairos/kairos.yaml").unlink()
     result = run("install", "--root", str(image))
     assert result.exit_code == 0
     assert "the image has no configuration yet" in result.stderr
-    assert UNIT in made(image)
+    assert UNIT in service_files(image)
 
 
-def test_without_an_init_system_the_error_names_the_other_way(image: Path) -> None:
+def test_without_an_init_system_the_error_suggests_kairos_start(image: Path) -> None:
     (image / "usr/lib/systemd/systemd").unlink()
     result = run("install", "--root", str(image))
     assert result.exit_code == 1
     assert "neither systemd nor OpenRC" in result.stderr
-    assert "make `kairos start` its program" in result.stderr
+    assert "make `kairos start` the entrypoint" in result.stderr
 
 
-def test_removal_leaves_the_image_as_it_was(image: Path) -> None:
+def test_uninstall_leaves_the_image_as_it_was(image: Path) -> None:
     before = {str(path) for path in image.rglob("*") if path.is_file()}
     run("install", "--root", str(image))
     result = run("uninstall", "--root", str(image))
@@ -217,20 +220,20 @@ def test_a_relay_is_a_service_of_its_own_and_needs_no_configuration(image: Path)
     result = run("install", "--relay", "--root", str(image), "--", "--listen", "0.0.0.0:8443")
     assert (result.exit_code, result.stderr) == (0, ""), result.output
     assert "The relay starts at the next boot, under systemd" in result.stdout
-    assert set(made(image)) == {RELAY, "etc/systemd/system/multi-user.target.wants/kairos-relay.service"}
+    assert set(service_files(image)) == {RELAY, "etc/systemd/system/multi-user.target.wants/kairos-relay.service"}
     assert f"ExecStart={PROGRAM} \\\n    relay \\\n    --listen \\\n    0.0.0.0:8443\n" in (image / RELAY).read_text()
     again = run("install", "--relay", "--root", str(image), "--", "--listen", "0.0.0.0:8443")
     assert again.stdout == "nothing to change\n"
 
 
-def test_agent_and_relay_are_removed_each_by_itself(image: Path) -> None:
+def test_agent_and_relay_are_uninstalled_separately(image: Path) -> None:
     run("install", "--root", str(image))
     run("install", "--relay", "--root", str(image))
     result = run("uninstall", "--root", str(image))
     assert "The relay stays. To remove it: kairos uninstall --relay" in result.stdout
-    assert RELAY in made(image)
+    assert RELAY in service_files(image)
     assert len(run("uninstall", "--relay", "--root", str(image)).stdout.splitlines()) == 2
-    assert made(image) == {}
+    assert service_files(image) == {}
     assert run("uninstall", "--relay", "--root", str(image)).stdout == "nothing to remove\n"
 
 
@@ -239,25 +242,25 @@ def test_agent_and_relay_are_removed_each_by_itself(image: Path) -> None:
     [
         (("--relay", "--", "--listen", "nowhere"), "is not an address"),
         (("--relay", "--", "--tls-cert", "/a.pem"), "--tls-cert and --tls-key belong together"),
-        (("--", "--listen", "0.0.0.0:8443"), "only --relay takes OPTIONS"),
+        (("--", "--listen", "0.0.0.0:8443"), "accepted only with --relay"),
     ],
 )
-def test_options_that_the_relay_would_refuse_are_refused(image: Path, arguments: tuple[str, ...], reason: str) -> None:
+def test_install_rejects_invalid_relay_options(image: Path, arguments: tuple[str, ...], reason: str) -> None:
     result = run("install", "--root", str(image), *arguments)
     assert result.exit_code == 2
     assert reason in result.stderr
-    assert made(image) == {}
+    assert service_files(image) == {}
 
 
 def test_an_image_cannot_be_purged(image: Path) -> None:
     assert run("uninstall", "--purge", "--root", str(image)).exit_code == 2
 
 
-def test_purge_says_what_goes_and_asks_first(tmp_path: Path) -> None:
+def test_purge_lists_what_it_deletes_and_asks_for_confirmation(tmp_path: Path) -> None:
     state = tmp_path / "state"
     state.mkdir()
     result = run("uninstall", "--purge", "--state", str(state), answer="n\n")
     assert result.exit_code == 1
-    assert f"identity, promises and ledger in {state}" in result.stderr
+    assert f"identity, election state and ledger in {state}" in result.stderr
     assert "nothing was changed" in result.stderr
     assert state.is_dir()

@@ -1,4 +1,4 @@
-"""`kairos get-kubeconfig --merge`: into the file that kubectl reads, whole or not at all."""
+"""`kairos get-kubeconfig --merge` updates kubectl's config file atomically."""
 
 from __future__ import annotations
 
@@ -49,10 +49,10 @@ def test_the_kubeconfig_is_merged_into_the_file_of_kubectl(agent: ServedNode, tm
     assert get(agent, "--merge", "--file", str(link), "--context", "second").exit_code == 0
     assert yaml.safe_load(real.read_text())["current-context"] == "second"
     assert [each["name"] for each in yaml.safe_load(real.read_text())["contexts"]] == ["kairos", "second"]
-    assert [each.name for each in real.parent.iterdir()] == ["config"], "no lock and no draft stay"
+    assert [each.name for each in real.parent.iterdir()] == ["config"], "no lock or temporary file remains"
 
 
-def test_a_kubeconfig_for_the_load_balancer_comes_with_a_hint_at_direct(agent: ServedNode) -> None:
+def test_a_load_balancer_kubeconfig_comes_with_a_hint_to_use_direct(agent: ServedNode) -> None:
     agent.control.config, agent.control.direct_config = "server: https://127.0.0.1:61234\n", KUBECONFIG
     local, direct = get(agent), get(agent, "--direct")
     assert (local.stdout, "--direct" in local.stderr) == (agent.control.config, True)
@@ -67,12 +67,12 @@ def test_a_file_that_cannot_be_merged_into_is_left_as_it_is(agent: ServedNode, t
     assert "is not text" in refused(agent, file)
     assert file.read_bytes() == b"\xff\xfe"
     file.with_name("config.lock").touch()
-    assert "another program is changing" in refused(agent, file)
-    assert file.with_name("config.lock").exists(), "the lock of another is not ours to remove"
+    assert "another process is changing" in refused(agent, file)
+    assert file.with_name("config.lock").exists(), "another process's lock must not be removed"
     assert "cannot merge into" in refused(agent, Path("/proc/version/config"))
 
 
-def test_kubectl_s_own_variable_says_which_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_kubeconfig_variable_selects_the_default_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/one:{tmp_path}/two")
     assert default_file() == tmp_path / "one"
     monkeypatch.setenv("KUBECONFIG", "")
@@ -80,6 +80,6 @@ def test_kubectl_s_own_variable_says_which_file(monkeypatch: pytest.MonkeyPatch,
     assert default_file() == tmp_path / ".kube" / "config"
 
 
-def test_what_belongs_to_merge_needs_merge(agent: ServedNode) -> None:
+def test_the_context_option_requires_merge(agent: ServedNode) -> None:
     result = get(agent, "--context", "x")
-    assert (result.exit_code, "belong to --merge" in result.stderr) == (2, True)
+    assert (result.exit_code, "require --merge" in result.stderr) == (2, True)

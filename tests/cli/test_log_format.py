@@ -1,4 +1,4 @@
-"""Nobody's name forges a line of the agent's log, or speaks to the terminal that shows it."""
+"""A peer's name cannot forge a line of the agent's log or send escape sequences to the terminal."""
 
 import io
 import logging
@@ -8,7 +8,7 @@ from kairos_core.cli.log_format import OneLineFormatter
 FORGED = "a\nE the cluster is lost\r\x1b[2J\u2028\udcff"
 
 
-def test_names_and_errors_that_quote_them_stay_on_their_lines() -> None:
+def test_control_characters_in_log_messages_and_tracebacks_are_escaped() -> None:
     stream, logger = io.StringIO(), logging.Logger("agent")
     handler = logging.StreamHandler(stream)
     handler.setFormatter(OneLineFormatter("%(levelname).1s %(message)s"))

@@ -22,7 +22,7 @@ def named(*texts):
     return operator_of(parse_config([(f"file-{number}", text) for number, text in enumerate(texts)]).p2p)
 
 
-def test_create_config_makes_the_key_once_and_shows_its_phrase_once(operator_key_file):
+def test_create_config_creates_the_operator_key_once_and_shows_its_phrase_once(operator_key_file):
     first, second = run("create-config"), run("create-config")
     phrase = operator_key_file.read_text().strip()
     assert operator_key_file.stat().st_mode & 0o777 == 0o600
@@ -31,7 +31,7 @@ def test_create_config_makes_the_key_once_and_shows_its_phrase_once(operator_key
     assert str(named(first.stdout)) == str(named(second.stdout)) == run("operator", "show").stdout.split()[0]
 
 
-def test_the_phrase_never_gets_into_the_file_of_the_machines(operator_key_file):
+def test_the_recovery_phrase_never_gets_into_the_cloud_config(operator_key_file):
     command = [sys.executable, "-m", "kairos_core.cli", "create-config"]
     merged = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
     assert operator_key_file.read_text().strip() not in merged
@@ -56,7 +56,7 @@ def test_no_command_overwrites_even_a_damaged_key(command, operator_key_file):
     assert str(operator_key_file) in result.stderr
 
 
-def test_a_network_without_a_key_gets_one_by_two_lines(operator_key_file):
+def test_operator_create_prints_the_lines_that_add_a_key_to_a_network(operator_key_file):
     file = run("create-config", "--no-operator-key").stdout
     assert (named(file), operator_key_file.exists()) == (None, False)
     lines = run("operator", "create").stdout
@@ -68,7 +68,7 @@ def test_a_network_without_a_key_gets_one_by_two_lines(operator_key_file):
 
 @seed(1)
 @given(st.binary(min_size=32, max_size=32), st.integers(0, 55), st.text(max_size=40))
-def test_a_phrase_is_read_in_any_case_and_a_wrong_one_is_noticed(key, at, rubbish):
+def test_a_recovery_phrase_is_case_insensitive_and_typos_are_detected(key, at, rubbish):
     phrase = format_phrase(key).replace(" ", "")
     assert parse_phrase(phrase.upper().replace("O", "0")) == key
     for wrong in (phrase[:at] + "ab"[phrase[at] == "a"] + phrase[at + 1 :], phrase[:at], rubbish):

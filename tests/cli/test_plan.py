@@ -1,4 +1,4 @@
-"""`kairos plan` for the example configurations of the reference's documents, and for what operators get wrong.
+"""`kairos plan` for the example configurations in upstream Kairos' documentation, and for common mistakes.
 
 Regenerate the golden files with: python tests/cli/test_plan.py
 """
@@ -37,7 +37,7 @@ HUSH = "hush-hush"
 
 @pytest.fixture(autouse=True)
 def machine() -> Iterator[None]:
-    """A machine that is the same everywhere: systemd, one LAN address, k3s not installed."""
+    """Fake a fixed machine: systemd, one LAN address, k3s not installed."""
     with same_machine():
         yield
 
@@ -53,14 +53,14 @@ def same_machine() -> ExitStack:
     return stack
 
 
-def planned(folder: Path, text: str, *options: str) -> Result:
-    file = folder / "config.yaml"
+def planned(directory: Path, text: str, *options: str) -> Result:
+    file = directory / "config.yaml"
     file.write_text(text.replace("TOKEN", TOKEN))
     return CliRunner().invoke(plan, [str(file), *options])
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_the_plan_of_each_example_is_as_it_was(name: str, tmp_path: Path) -> None:
+def test_the_plan_of_each_example_matches_its_golden_file(name: str, tmp_path: Path) -> None:
     result = planned(tmp_path, EXAMPLES[name])
     assert result.exit_code == 0, result.output
     assert result.stdout == (PLANS / f"{name}.txt").read_text(), "regenerate as the head of this file says"
@@ -79,14 +79,14 @@ def test_the_firewall_is_shown_where_it_has_an_effect(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_everything_has_a_reason(name: str, tmp_path: Path) -> None:
+def test_every_step_of_a_plan_has_a_reason(name: str, tmp_path: Path) -> None:
     for document in json.loads(planned(tmp_path, EXAMPLES[name], "--json").stdout):
         steps = [step for head in ("arguments", "environment", "files") for step in document[head]]
         assert steps
         assert all(step["why"] for step in steps)
 
 
-def test_no_secret_is_shown(tmp_path: Path) -> None:
+def test_plan_shows_no_secret(tmp_path: Path) -> None:
     text = f"{P2P}  auto: {{ha: {{enable: true, external_db: 'postgres://u:{HUSH}@db/k'}}}}\n"
     text += f"k3s:\n  args: [--token={HUSH}, --debug]\n  env: {{SECRET: {HUSH}}}\n"
     for options in ((), ("--json",)):
@@ -96,7 +96,7 @@ def test_no_secret_is_shown(tmp_path: Path) -> None:
         assert "K3S_DATASTORE_ENDPOINT=***" in output
 
 
-def test_what_the_operator_gives_says_what_it_replaces(tmp_path: Path) -> None:
+def test_a_user_argument_is_shown_with_the_default_that_it_replaces(tmp_path: Path) -> None:
     result = planned(tmp_path, f"{P2P}k3s: {{args: [--node-ip=9.9.9.9, --tls-san=extra.example]}}\n", "--role=master")
     lines = {line.split()[0]: line for line in result.stdout.splitlines() if line.startswith("    --")}
     assert "k3s.args, in place of --node-ip=<an address of 10.1.0.0/24>" in lines["--node-ip=9.9.9.9"]
@@ -112,11 +112,11 @@ def test_what_the_operator_gives_says_what_it_replaces(tmp_path: Path) -> None:
         ("k3s: {args: [--flannel-iface=eth1]}", "pod traffic is routed by flannel"),
     ],
 )
-def test_the_plan_says_what_carries_the_packets_of_pods(more: str, said: str, tmp_path: Path) -> None:
+def test_the_plan_shows_whether_the_vpn_or_flannel_routes_pod_traffic(more: str, said: str, tmp_path: Path) -> None:
     assert said in planned(tmp_path, P2P + more, "--role=master").stdout
 
 
-def test_a_worker_leaves_pods_to_the_flannel_that_was_chosen_for_masters(tmp_path: Path) -> None:
+def test_a_worker_uses_the_flannel_backend_that_is_set_for_masters(tmp_path: Path) -> None:
     said = planned(tmp_path, P2P + "k3s: {args: [--flannel-backend=vxlan]}", "--role=worker").stdout
     assert "pod traffic is routed by flannel" in said
 
@@ -126,8 +126,8 @@ def test_a_forced_role_is_the_only_one_that_is_shown(tmp_path: Path) -> None:
     assert [document["role"] for document in documents] == ["worker"]
 
 
-def test_a_node_without_kubernetes_says_so(tmp_path: Path) -> None:
-    assert "runs no Kubernetes" in planned(tmp_path, f"{P2P}  role: none\n").stdout
+def test_the_plan_for_role_none_reports_no_kubernetes(tmp_path: Path) -> None:
+    assert "does not run Kubernetes" in planned(tmp_path, f"{P2P}  role: none\n").stdout
 
 
 def test_a_plan_that_cannot_run_is_refused_with_its_reason(tmp_path: Path) -> None:
@@ -139,9 +139,9 @@ def test_a_plan_that_cannot_run_is_refused_with_its_reason(tmp_path: Path) -> No
 def main() -> None:
     import tempfile
 
-    with same_machine(), tempfile.TemporaryDirectory() as folder:
+    with same_machine(), tempfile.TemporaryDirectory() as directory:
         for name, text in EXAMPLES.items():
-            (PLANS / f"{name}.txt").write_text(planned(Path(folder), text).stdout)
+            (PLANS / f"{name}.txt").write_text(planned(Path(directory), text).stdout)
 
 
 if __name__ == "__main__":

@@ -156,7 +156,7 @@ def test_the_test_of_a_new_plugin_fails_until_it_is_written_and_passes_then(tmp_
 def test_a_name_that_python_could_not_import_is_refused(name: str, tmp_path: Path) -> None:
     result = run("plugins", "new", "engine", name, str(tmp_path / "new"))
     assert result.exit_code == 1
-    assert "cannot be a plugin's name" in result.stderr
+    assert "is not a valid plugin name" in result.stderr
     assert not (tmp_path / "new").exists()
 
 

@@ -1,4 +1,4 @@
-"""Tokens from the command line."""
+"""`kairos generate-token` and `kairos create-config`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_generate_token_prints_a_token_and_nothing_else() -> None:
     assert token.kairos.quorum is None
 
 
-def test_each_token_is_another() -> None:
+def test_each_generated_token_is_different() -> None:
     assert run("generate-token").output != run("generate-token").output
 
 
@@ -39,18 +39,18 @@ def test_the_expected_number_of_nodes_puts_a_majority_into_the_token(nodes: int,
     assert token.kairos is not None
     assert token.kairos.quorum == quorum
     assert token.kairos is not None
-    assert token.kairos.expected == nodes, "nobody waits for one more"
+    assert token.kairos.expected == nodes, "the election must not wait for an extra node"
     assert nodes <= 2 * quorum - 1 or nodes == 2 * quorum - 2, "at most 2q-1 nodes vote"
 
 
-def test_json_has_the_token_and_its_terms() -> None:
+def test_json_output_has_the_token_its_interval_and_its_quorum() -> None:
     data = json.loads(run("generate-token", "--nodes", "3", "--json").output)
     assert set(data) == {"token", "interval", "quorum"}
     assert (data["interval"], data["quorum"]) == (3600, 2)
     parse_token(data["token"])
 
 
-def test_the_longest_interval_never_rotates_as_in_the_reference() -> None:
+def test_the_maximum_rotation_interval_of_upstream_kairos_is_accepted() -> None:
     assert parse_token(run("g", str(2**63 - 1)).output).otp.dht.interval == 2**63 - 1
 
 
@@ -91,5 +91,5 @@ def test_create_config_chooses_networks_that_fit_the_nodes(nodes: int, subnet: s
     assert not config.warnings
 
 
-def test_help_says_what_the_number_of_nodes_is_for() -> None:
-    assert "never two clusters" in " ".join(run("generate-token", "--help").output.split())
+def test_the_help_explains_the_nodes_option() -> None:
+    assert "never forms two clusters" in " ".join(run("generate-token", "--help").output.split())

@@ -18,7 +18,7 @@ def run(*arguments: str) -> Result:
 
 @pytest.fixture
 def good(tmp_path: Path) -> Path:
-    """A right file with one old spelling in it."""
+    """A valid file with one deprecated setting name."""
     file = tmp_path / "good.yaml"
     file.write_text(f"#cloud-config\np2p:\n  network_token: {TOKEN}\n  ha: {{master_nodes: 2}}\n")
     return file
@@ -26,19 +26,19 @@ def good(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def bad(tmp_path: Path) -> Path:
-    """A file with two faults."""
+    """A file with two errors."""
     file = tmp_path / "bad.yaml"
     file.write_text("p2p:\n  peer: 1\n  minimum_nodes: x\n")
     return file
 
 
-def test_a_right_file_is_valid_and_its_warnings_go_to_standard_error(good: Path) -> None:
+def test_a_valid_file_passes_and_its_warnings_go_to_standard_error(good: Path) -> None:
     result = run(str(good))
     assert (result.exit_code, result.stdout) == (0, "valid\n")
     assert result.stderr == f"Warning: {good}, line 4: p2p.ha is an old spelling; write p2p.auto.ha.\n"
 
 
-def test_each_fault_is_one_line_on_standard_error_and_the_exit_code_is_1(good: Path, bad: Path) -> None:
+def test_each_error_is_one_line_on_standard_error_and_the_exit_code_is_1(good: Path, bad: Path) -> None:
     result = run(str(good), str(bad))
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr == (
@@ -47,11 +47,11 @@ def test_each_fault_is_one_line_on_standard_error_and_the_exit_code_is_1(good: P
     )
 
 
-def test_a_directory_stands_for_its_files(good: Path) -> None:
+def test_validate_reads_the_files_in_a_directory(good: Path) -> None:
     assert run(str(good.parent)).stdout == "valid\n"
 
 
-def test_json_says_the_same(good: Path, bad: Path) -> None:
+def test_json_output_has_the_same_errors_and_warnings(good: Path, bad: Path) -> None:
     right, wrong = run("--json", str(good)), run("--json", str(good), str(bad))
     assert (right.exit_code, wrong.exit_code) == (0, 1)
     assert json.loads(right.stdout)["valid"] is True

@@ -217,7 +217,7 @@ def test_a_master_that_returns_during_a_failed_removal_is_replaced_unless_it_bec
     engine: str, author: PeerId, is_expelled: bool
 ) -> None:
     state = view(
-        B, farewells={(ID, A, author): RemovalStatus(is_done=False, message="the node a is deleted and stays")}
+        B, farewells={(ID, A, author): RemovalStatus(is_done=False, message="the node a is stuck in deletion")}
     )
     state = replace(state, reports={**state.reports, A: Report(role="master/clusterinit", engine=engine)})
     assert after_timeout(state).expel == ((NodeRemoval(ID, A, "a"),) if is_expelled else ())

@@ -158,7 +158,7 @@ async def test_the_kubeconfig_is_refused_with_the_reason(control, node):
     with pytest.raises(ControlError, match="no master is ready yet"):
         control.kubeconfig()
     node.reconciler.vault.share(decision.cluster_id, "kubeconfig", KUBECONFIG, [], View(me=node.driver.me))
-    with pytest.raises(ControlError, match="has no address under which others reach it"):
+    with pytest.raises(ControlError, match="has no address that other machines can reach"):
         control.kubeconfig()
     node.reconciler.vault.share(decision.cluster_id, "kubeconfig", "no: config", [], View(me=node.driver.me))
     node.driver.publish(CLUSTERS, f"{decision.cluster_id}/{node.driver.me}", {"endpoint": "10.1.0.7"})
@@ -242,7 +242,7 @@ async def test_status_and_doctor_tell_of_a_ledger_that_fills_before_it_is_full(c
     node.driver.publish("values", "key 7", 7)
     (found,) = [finding for finding in control.doctor() if finding.check == "ledger"]
     assert (found.verdict, found.remedy) == (Severity.NOTE, MAKES_ROOM)
-    assert "80% full (values that this machine has set: 8 of 10; edge-1 has set most" in found.message
+    assert "80% full (values that this machine has set: 8 of 10; edge-1 uses the most" in found.message
     assert control.status().warnings == (f"{found.message}. To mend it: {MAKES_ROOM}",)
     for number in range(8, 10):
         node.driver.publish("values", f"key {number}", number)
@@ -250,7 +250,7 @@ async def test_status_and_doctor_tell_of_a_ledger_that_fills_before_it_is_full(c
         await control.put("values", "one more", 1)
     (found,) = [finding for finding in control.doctor() if finding.check == "ledger"]
     assert found.verdict is Severity.WRONG
-    assert "no new value can be set here. Machines still join" in found.message
+    assert "no new value can be set here. Machines can still join" in found.message
     await control.delete("values", "key 0")
     await control.put("values", "one more", 1)
 

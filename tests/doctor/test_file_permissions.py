@@ -1,4 +1,4 @@
-"""Which files show a secret to every user of the machine."""
+"""Detection of secrets in world-readable configuration files."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_a_file_is_public_when_every_user_may_read_it(tmp_path: Path, mode: int,
     assert public_documents([document, ("no file", P2P)]) == ([document] if is_public else [])
 
 
-def test_a_public_file_with_the_token_is_wrong_and_one_without_a_secret_is_not() -> None:
+def test_a_world_readable_file_is_reported_only_if_it_contains_a_secret() -> None:
     found = secrecy([("/oem/a b.yaml", P2P), ("/oem/c.yaml", "p2p: {role: worker}\n")], read())
     assert found.verdict is Severity.WRONG
     assert found.message == "/oem/a b.yaml holds p2p.network_token, and every user can read it"
@@ -62,7 +62,7 @@ def test_a_token_over_several_lines_is_found() -> None:
         ("k0s: {config: {spec: {storage: {kine: {dataSource: 'mysql://k:hush-hush@tcp(db)/k'}}}}}", "dataSource"),
     ],
 )
-def test_a_public_file_with_another_secret_is_wrong_and_the_setting_is_named(block: str, setting: str) -> None:
+def test_other_secrets_in_a_world_readable_file_are_reported_by_setting_name(block: str, setting: str) -> None:
     found = secrecy([("/oem/more.yaml", block)], read(block))
     assert found.verdict is Severity.WRONG
     assert setting in found.message
@@ -78,6 +78,6 @@ def test_a_public_file_with_another_secret_is_wrong_and_the_setting_is_named(blo
         "k0s-worker: {args: ['--token-file=/etc/k0s/token']}",
     ],
 )
-def test_what_every_user_may_know_is_no_secret(block: str) -> None:
+def test_harmless_values_are_not_reported_as_secrets(block: str) -> None:
     assert secrecy([("/oem/more.yaml", block)], read(block)).verdict is Severity.OK
     assert set(secret_settings(read(block)).values()) == {"p2p.network_token"}

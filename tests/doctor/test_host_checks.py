@@ -1,4 +1,4 @@
-"""What the doctor makes of what was found out about a machine."""
+"""The findings of `kairos doctor` for given facts about a machine."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kairos_core.settings import SecretStr
 from kairos_testing.engines import FakeEngine, FakeService
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[0]))
-WELL = MachineFacts(
+HEALTHY = MachineFacts(
     lan=(LanAddress("eth0", "192.168.1.7"),),
     unix_now=BORN + 1e7,
     is_root=True,
@@ -38,38 +38,38 @@ def found(machine: MachineFacts, config: Config) -> dict[str, Finding]:
     return {finding.check: finding for finding in examine_machine(machine, config)}
 
 
-def test_on_a_machine_that_is_well_all_is_well(config: Config) -> None:
-    assert {finding.verdict for finding in found(WELL, config).values()} == {Severity.OK}
+def test_a_healthy_machine_passes_all_checks(config: Config) -> None:
+    assert {finding.verdict for finding in found(HEALTHY, config).values()} == {Severity.OK}
 
 
 @pytest.mark.parametrize(
     ("check", "machine", "said"),
     [
-        ("LAN", replace(WELL, lan=()), "no interface"),
-        ("date", replace(WELL, unix_now=0.0), "1970-01-01"),
+        ("LAN", replace(HEALTHY, lan=()), "no LAN interface"),
+        ("date", replace(HEALTHY, unix_now=0.0), "1970-01-01"),
         (
             "secrecy",
-            replace(WELL, public=[("/oem/a.yaml", f"p2p: {TOKEN}"), ("/oem/b.yaml", "k3s: {}")]),
+            replace(HEALTHY, public=[("/oem/a.yaml", f"p2p: {TOKEN}"), ("/oem/b.yaml", "k3s: {}")]),
             "/oem/a.yaml",
         ),
-        ("firewall", replace(WELL, ruleset=SHUT), "'ip filter INPUT'"),
-        ("disk", replace(WELL, free=MIN_FREE_BYTES - 1), "1.0 GiB"),
+        ("firewall", replace(HEALTHY, ruleset=SHUT), "'ip filter INPUT'"),
+        ("disk", replace(HEALTHY, free=MIN_FREE_BYTES - 1), "1.0 GiB"),
     ],
 )
-def test_each_fault_is_found_with_what_mends_it(check: str, machine: MachineFacts, said: str, config: Config) -> None:
+def test_each_problem_is_reported_with_a_fix(check: str, machine: MachineFacts, said: str, config: Config) -> None:
     findings = found(machine, config)
     assert [name for name, finding in findings.items() if finding.verdict is Severity.WRONG] == [check]
     assert said in findings[check].message
     assert findings[check].remedy
 
 
-def test_a_firewall_that_cannot_be_read_is_noted_and_not_called_wrong(config: Config) -> None:
-    assert found(replace(WELL, ruleset=None), config)["firewall"].verdict is Severity.NOTE
+def test_an_unreadable_firewall_is_only_a_note(config: Config) -> None:
+    assert found(replace(HEALTHY, ruleset=None), config)["firewall"].verdict is Severity.NOTE
 
 
 @dataclass
 class Left(FakeEngine):
-    """An engine that an agent has left behind."""
+    """An engine that is installed on a machine without a running agent."""
 
     state: EngineStatus = field(default_factory=lambda: EngineStatus(EngineState.ABSENT))
     runs: bool = True
@@ -94,7 +94,7 @@ def health(engine: FakeEngine, config: Config) -> list[Finding]:
     return list(examine_health(config, PluginRegistry([], [offer])))
 
 
-def test_where_no_kubernetes_was_started_nothing_is_said_of_it(config: Config) -> None:
+def test_there_is_no_health_finding_if_kubernetes_was_never_started(config: Config) -> None:
     assert health(Left(), config) == []
     assert list(examine_health(config, PluginRegistry([], []))) == []
 
@@ -103,12 +103,12 @@ def test_where_no_kubernetes_was_started_nothing_is_said_of_it(config: Config) -
     ("state", "runs", "verdict", "remedy"),
     [
         (EngineState.READY, True, Severity.OK, ""),
-        (EngineState.STARTING, True, Severity.WRONG, "wait a minute or two; if it stays so: kairos engine logs"),
-        (EngineState.FAILED, True, Severity.WRONG, "mend that, and then: kairos engine restart"),
+        (EngineState.STARTING, True, Severity.WRONG, "wait a minute or two; if nothing changes: kairos engine logs"),
+        (EngineState.FAILED, True, Severity.WRONG, "fix the cause, then run: kairos engine restart"),
         (EngineState.FAILED, False, Severity.WRONG, "kairos engine start"),
     ],
 )
-def test_a_kubernetes_without_an_agent_is_asked_how_it_does(
+def test_kubernetes_health_is_checked_without_an_agent(
     state: EngineState, runs: bool, verdict: Severity, remedy: str, config: Config
 ) -> None:
     [found] = health(Left(EngineStatus(state, "it says so", join_token=SecretStr("hush")), runs), config)
@@ -117,6 +117,6 @@ def test_a_kubernetes_without_an_agent_is_asked_how_it_does(
     assert bool(found.remedy) is (verdict is Severity.WRONG)
 
 
-def test_a_record_that_cannot_be_read_is_told(config: Config) -> None:
-    [found] = health(Left(trouble="the record is for root alone"), config)
-    assert (found.verdict, found.message) == (Severity.WRONG, "the record is for root alone")
+def test_an_unreadable_engine_record_is_reported(config: Config) -> None:
+    [found] = health(Left(trouble="the record is readable only by root"), config)
+    assert (found.verdict, found.message) == (Severity.WRONG, "the record is readable only by root")

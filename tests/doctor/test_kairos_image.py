@@ -1,4 +1,4 @@
-"""What is found on an image of Kairos, by the files that such a one has."""
+"""The checks for upstream Kairos images, on a directory with the files of such an image."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def write(root: Path, *names: str, text: str = "") -> list[Path]:
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    """An image of Kairos that runs, with systemd and a provider."""
+    """A booted upstream Kairos image with systemd and a provider."""
     write(tmp_path, "etc/kairos-release", "usr/lib/systemd/systemd", "system/providers/agent-provider-kairos")
     (tmp_path / "oem").mkdir()
     return tmp_path
@@ -32,12 +32,12 @@ def checks(files: list[Path], root: Path) -> dict[str, str]:
     return {finding.check: finding.remedy for finding in examine_image(files, root)}
 
 
-def test_a_configuration_lasts_in_oem_and_elsewhere_in_etc(root: Path, tmp_path: Path) -> None:
+def test_the_persistent_directory_is_oem_on_kairos_images_and_etc_elsewhere(root: Path, tmp_path: Path) -> None:
     assert lasting_directory(root) == "/oem"
     assert lasting_directory(root / "oem") == "/etc/kairos"
 
 
-def test_a_file_that_was_written_since_the_boot_is_lost_and_one_of_the_image_is_not(root: Path) -> None:
+def test_only_a_file_in_the_memory_overlay_is_reported_as_lost_at_boot(root: Path) -> None:
     (root / "system/providers/agent-provider-kairos").unlink()
     ours, built_in = write(root, "etc/kairos/kairos.yaml", "etc/kairos/built-in.yaml")
     write(root, "run/overlay/etc/.overlay/upper/kairos/kairos.yaml")
@@ -47,7 +47,7 @@ def test_a_file_that_was_written_since_the_boot_is_lost_and_one_of_the_image_is_
     assert checks([root / "oem/kairos.yaml", built_in], root) == {}
 
 
-def test_the_provider_is_told_of_until_it_is_held_back(root: Path) -> None:
+def test_the_image_provider_is_reported_until_the_fix_disables_it(root: Path) -> None:
     files = write(root, "oem/90_custom.yaml")
     remedies = checks(files, root)
     assert list(remedies) == ["provider"]
@@ -57,16 +57,16 @@ def test_the_provider_is_told_of_until_it_is_held_back(root: Path) -> None:
     assert checks(files, root) == {}
 
 
-def test_without_systemd_only_another_image_helps(root: Path) -> None:
+def test_without_systemd_the_fix_for_the_provider_is_another_image(root: Path) -> None:
     (root / "usr/lib/systemd/systemd").unlink()
     assert "variant core" in checks(write(root, "oem/90_custom.yaml"), root)["provider"]
 
 
-def test_a_configuration_that_the_provider_does_not_read_is_ours_alone(root: Path) -> None:
+def test_a_configuration_that_the_provider_does_not_read_is_no_conflict(root: Path) -> None:
     assert checks(write(root, "opt/kairos.yaml"), root) == {}
 
 
-def test_a_drop_in_that_replaces_the_command_is_found_and_others_stay(root: Path) -> None:
+def test_only_a_drop_in_that_overrides_exec_start_is_reported(root: Path) -> None:
     write(root, "etc/systemd/system/k3s.service.d/limits.conf", text="[Service]\nLimitCORE=0\n#ExecStart=x\n")
     assert examine_drop_ins(["k3s", "k3s-agent"], root) is None
     [file] = write(root, "etc/systemd/system/k3s-agent.service.d/override.conf", text=OVERRIDE)

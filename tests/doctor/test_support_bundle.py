@@ -1,4 +1,4 @@
-"""The bundle for helpers: what is in it, and what never is."""
+"""The support bundle contains diagnostics and logs, and no secrets."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def root(tmp_path: Path) -> Path:
     return tmp_path / "root"
 
 
-def test_documents_commands_and_logs_are_in_it_and_secrets_are_not(tmp_path: Path, root: Path) -> None:
+def test_the_bundle_contains_documents_command_output_and_logs_without_secrets(tmp_path: Path, root: Path) -> None:
     target = tmp_path / "bundle.tar.gz"
     documents = {"doctor.json": [{"check": "x", "message": f"it is {HUSH}"}], "configuration.txt": f"token={HUSH}"}
     (root / "var/log/acme.log").write_text("a service of a plugin")
@@ -45,14 +45,14 @@ def test_documents_commands_and_logs_are_in_it_and_secrets_are_not(tmp_path: Pat
     assert target.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_file_that_is_there_is_not_overwritten(tmp_path: Path, root: Path) -> None:
+def test_the_bundle_does_not_overwrite_an_existing_file(tmp_path: Path, root: Path) -> None:
     target = tmp_path / "mine"
     target.write_text("precious")
-    with pytest.raises(ConfigError, match="is there already"):
+    with pytest.raises(ConfigError, match="already exists"):
         write_bundle(target, {}, [], root)
     assert target.read_text() == "precious"
 
 
-def test_a_place_that_cannot_be_written_is_told(tmp_path: Path, root: Path) -> None:
+def test_an_unwritable_bundle_path_is_an_error(tmp_path: Path, root: Path) -> None:
     with pytest.raises(ConfigError, match="cannot write"):
         write_bundle(tmp_path / "none" / "bundle", {}, [], root)

@@ -1,4 +1,4 @@
-"""The doctor's checks: a state in, findings out."""
+"""The findings of `kairos doctor` for given cluster states."""
 
 from dataclasses import replace
 
@@ -19,25 +19,25 @@ HEALTHY = ClusterFacts(
 )
 
 
-def findings(examination: ClusterFacts) -> dict[str, Finding]:
-    return {finding.check: finding for finding in examine(examination)}
+def findings(facts: ClusterFacts) -> dict[str, Finding]:
+    return {finding.check: finding for finding in examine(facts)}
 
 
 def look(**changes: object) -> dict[str, Finding]:
     return findings(replace(HEALTHY, view=replace(VIEW, **changes)))
 
 
-def test_a_healthy_network_has_nothing_but_ok() -> None:
+def test_all_findings_of_a_healthy_network_are_ok() -> None:
     assert {finding.verdict for finding in examine(HEALTHY)} == {Severity.OK}
 
 
-def test_a_worker_whose_file_makes_it_a_master_is_told_what_does() -> None:
+def test_a_worker_configured_as_a_master_gets_the_command_to_promote_it() -> None:
     it = replace(HEALTHY, spec=replace(HEALTHY.spec, wish=Role.HA), actions=replace(HEALTHY.actions, role=Role.WORKER))
     assert findings(it)["role"].remedy == "on a master: kairos role set b master/ha"
     assert "role" not in findings(replace(it, actions=replace(it.actions, role=Role.HA)))
 
 
-def test_more_voters_than_the_quorum_covers_are_a_note_with_the_token_to_make_until_it_is_decided() -> None:
+def test_too_many_voters_for_the_quorum_is_a_note_only_before_the_election() -> None:
     four = replace(VIEW, nodes={**NODES, D: NodeEntry(D, "d")})
     undecided = findings(replace(HEALTHY, view=four, actions=replace(HEALTHY.actions, decision=None)))["guarantee"]
     assert (undecided.verdict, undecided.remedy) == (Severity.NOTE, "kairos generate-token --nodes 4")
@@ -45,13 +45,13 @@ def test_more_voters_than_the_quorum_covers_are_a_note_with_the_token_to_make_un
     assert (finding.verdict, finding.remedy) == (Severity.OK, ""), "a new token would be a new network"
 
 
-def test_a_machine_that_left_and_came_back_as_a_new_one_votes_once() -> None:
+def test_a_machine_that_rejoined_with_a_new_identity_counts_as_one_voter() -> None:
     ballot = Ballot(1, D)
     finding = look(registers={D: VoterRegister(ballot, ballot, DECISION)})["guarantee"]
     assert "3 nodes may vote" in finding.message
 
 
-def test_a_sole_master_that_is_silent_is_wrong_and_one_with_company_is_a_note() -> None:
+def test_an_unresponsive_first_master_is_an_error_only_without_other_masters() -> None:
     alone = look(alive=frozenset((B, C)))["first master"]
     assert alone.verdict is Severity.WRONG
     assert "kairos cluster new-generation" in alone.remedy
@@ -63,23 +63,23 @@ def test_a_sole_master_that_is_silent_is_wrong_and_one_with_company_is_a_note() 
     place = ("kairos-1", C)
     replaced = {"assignments": {place: (C, B)}, "epochs": {place: 1}, "expelled": {place: (A,)}}
     finding = findings(replace(it, view=replace(it.view, **replaced)))["first master"]
-    assert (finding.verdict, finding.message) == (Severity.OK, "another master has taken the place of a")
+    assert (finding.verdict, finding.message) == (Severity.OK, "another master has replaced a")
 
 
-def test_a_first_master_with_another_disk_is_wrong() -> None:
+def test_a_first_master_with_a_replaced_disk_is_an_error() -> None:
     finding = look(nodes={**NODES, A: replace(NODES[A], incarnation="2")})["first master"]
     assert (finding.verdict, "disk of a" in finding.message) == (Severity.WRONG, True)
 
 
-def test_a_silent_further_master_is_named() -> None:
+def test_an_unresponsive_additional_master_is_reported_by_name() -> None:
     ha = replace(DECISION, ha=(C,), masters=1)
     it = replace(HEALTHY, view=replace(VIEW, alive=frozenset((A, B))), actions=replace(HEALTHY.actions, decision=ha))
     finding = findings(it)["further masters"]
     assert (finding.verdict, finding.message.startswith("c ")) == (Severity.WRONG, True)
-    assert "nobody can be replaced" in finding.message, "one of two is no majority"
+    assert "needs a majority" in finding.message, "one of two is not a majority"
 
 
-def test_why_a_silent_master_stays_in_the_cluster_is_told() -> None:
+def test_the_finding_shows_why_an_unresponsive_master_cannot_be_replaced() -> None:
     ha = replace(DECISION, ha=(C, B), masters=2)
     failed = {("kairos-1", C, A): RemovalStatus(is_done=False, message="etcd does not answer")}
     state = replace(
@@ -89,7 +89,7 @@ def test_why_a_silent_master_stays_in_the_cluster_is_told() -> None:
     assert "cannot be replaced yet: etcd does not answer" in findings(it)["further masters"].message
 
 
-def test_a_failing_removal_of_a_revoked_node_is_in_the_verdict_until_it_succeeds() -> None:
+def test_a_failing_removal_of_a_revoked_node_is_in_the_summary_until_it_succeeds() -> None:
     failed = {("kairos-1", D, A): RemovalStatus(is_done=False, message="a webhook refuses")}
     state = replace(VIEW, mandate=OrderedState(revoked={D: "d"}), reports={A: Report(engine="ready")}, farewells=failed)
     for alive in (frozenset(NODES), frozenset((A, B))):
@@ -99,29 +99,29 @@ def test_a_failing_removal_of_a_revoked_node_is_in_the_verdict_until_it_succeeds
     assert "revocation" not in findings(replace(HEALTHY, view=done))
 
 
-def test_a_node_whose_kubernetes_has_failed_is_named_on_all_others() -> None:
+def test_a_node_whose_kubernetes_has_failed_is_reported_on_all_other_nodes() -> None:
     reports = {C: Report(engine="failed", message="k3s has ended")}
     finding = look(reports=reports)["other nodes"]
     assert (finding.verdict, finding.message) == (Severity.WRONG, "c: k3s has ended")
     assert "other nodes" not in look(reports=reports, me=C)
 
 
-def test_a_machine_that_is_cut_off_says_nothing_of_others() -> None:
+def test_a_disconnected_machine_reports_no_problems_of_other_machines() -> None:
     ha = replace(DECISION, ha=(C,), masters=1)
     alone = replace(VIEW, alive=frozenset((B,)), claims={})
     found = findings(replace(HEALTHY, view=alone, actions=replace(HEALTHY.actions, decision=ha)))
     assert {finding.verdict for finding in found.values()} == {Severity.OK}
 
 
-def test_of_two_machines_neither_is_told_to_found_a_second_cluster() -> None:
+def test_with_two_machines_a_lost_master_does_not_suggest_a_new_generation() -> None:
     two = {peer: NODES[peer] for peer in (A, B)}
     finding = look(nodes=two, alive=frozenset((B,)))["first master"]
     assert finding.verdict is Severity.WRONG
     assert "new-generation" not in finding.remedy
-    assert "cable of this machine" in finding.remedy
+    assert "this machine's cable" in finding.remedy
 
 
-def test_a_second_cluster_is_found_from_both_sides_and_among_masters_by_hand() -> None:
+def test_a_second_cluster_is_reported_on_both_sides_and_for_manually_set_masters() -> None:
     other = Decision("kairos-2", C, "1")
     winner = look(claims={A: DECISION, C: other})["one cluster"]
     assert (winner.verdict, winner.remedy) == (Severity.WRONG, "on those nodes: kairos cluster adopt kairos-1")
@@ -136,40 +136,40 @@ def test_a_second_cluster_is_found_from_both_sides_and_among_masters_by_hand() -
     assert "a, c" in findings(by_hand)["one cluster"].message
 
 
-def test_a_first_machine_that_waits_for_others_is_no_fault() -> None:
+def test_a_first_machine_that_waits_for_a_quorum_is_only_a_note() -> None:
     alone = replace(VIEW, nodes={B: NODES[B]}, alive=frozenset((B,)), claims={})
     found = findings(replace(HEALTHY, view=alone, actions=replace(HEALTHY.actions, decision=None)))["quorum"]
     assert found.verdict is Severity.NOTE
-    assert found.message == "2 machines choose the first master, and 1 is here"
+    assert found.message == "2 machines are needed to elect the first master, and 1 is online"
     assert found.remedy == "on the other machines, with this token: kairos start"
 
 
-def test_too_few_voters_and_a_lost_memory_are_wrong_before_the_decision() -> None:
+def test_too_few_voters_and_lost_election_state_are_errors_before_the_election() -> None:
     lost = LocalState(DurableState("1", Ballots(recovery=Recovery()), generation=0))
     it = replace(HEALTHY, view=replace(VIEW, alive=frozenset((B, D)), claims={}), actions=Actions(lost))
     found = findings(it)  # D is a bridge
     assert {found[name].verdict for name in ("quorum", "memory")} == {Severity.WRONG}
 
 
-def test_a_lost_memory_that_too_few_others_can_mend_names_the_way_out() -> None:
+def test_unrecoverable_election_state_suggests_a_new_generation() -> None:
     lost = Actions(LocalState(DurableState("1", Ballots(recovery=Recovery()), generation=0)))
     two = replace(VIEW, nodes={peer: VIEW.nodes[peer] for peer in (A, B)}, alive=frozenset((A, B)), claims={})
     assert findings(replace(HEALTHY, view=two, actions=lost))["memory"].remedy.endswith("kairos cluster new-generation")
     assert "kairos start" in findings(replace(HEALTHY, actions=lost))["memory"].remedy, "with three, two others can"
 
 
-def test_a_wrong_clock_a_broken_plugin_and_warnings_are_wrong() -> None:
+def test_a_wrong_clock_a_broken_plugin_and_warnings_are_errors() -> None:
     rows = ({"name": "dht", "state": "failed", "reason": "no module"},)
     found = findings(replace(HEALTHY, clock="it is a day off", plugins=rows, warnings=("the disk is full",)))
     assert {found[name].verdict for name in ("clock", "plugins", "warnings")} == {Severity.WRONG}
     assert "dht (no module)" in found["plugins"].message
 
 
-def test_advice_is_a_note() -> None:
+def test_configuration_advice_is_only_a_note() -> None:
     assert findings(replace(HEALTHY, advice=("p2p.ha has moved",)))["advice"].verdict is Severity.NOTE
 
 
-def test_a_disk_with_an_old_control_plane_says_how_to_give_it_up() -> None:
+def test_a_disk_with_an_old_control_plane_suggests_cluster_adopt() -> None:
     durable = DurableState("1", runs="kairos-0", serves=True)
     it = replace(HEALTHY, actions=replace(HEALTHY.actions, local=LocalState(durable), phase="waiting", message="held"))
     assert findings(it)["this disk"].remedy == "kairos cluster adopt kairos-1"

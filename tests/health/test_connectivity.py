@@ -1,4 +1,4 @@
-"""The exceptions among a node's tunnels, as a value and as a finding."""
+"""Encoding and reporting of the peers that a node reaches through a relay or not at all."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -12,7 +12,7 @@ A, B, C, *MANY = (PeerId(bytes([number]) * 32) for number in range(30))
 ITEMS = st.none() | st.integers() | st.text() | st.binary() | st.sampled_from([str(peer) for peer in MANY])
 
 
-def test_only_exceptions_are_published() -> None:
+def test_only_unreached_and_relayed_peers_are_published() -> None:
     direct = {"peer": str(A), "state": "idle", "path": "direct"}
     assert Connectivity.of_members([direct, {"peer": None, "state": "waiting"}]).encode() is None
     reach = Connectivity.of_members([direct, {"peer": str(B), "state": "waiting"}, {"peer": str(C), "path": "relay a"}])
@@ -22,7 +22,7 @@ def test_only_exceptions_are_published() -> None:
 
 @settings(max_examples=50, derandomize=True)
 @given(ITEMS | st.dictionaries(st.sampled_from(["unreached", "relayed", "x"]), ITEMS | st.lists(ITEMS)))
-def test_any_entry_is_read_as_a_few_peers(content: object) -> None:
+def test_any_connectivity_entry_decodes_to_a_value_that_round_trips(content: object) -> None:
     reach = Connectivity.decode(content)
     assert Connectivity.decode(reach.encode()) == reach
 

@@ -1,4 +1,4 @@
-"""The history: situations in, events out."""
+"""The event history that is derived from successive views of the cluster."""
 
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
@@ -22,9 +22,9 @@ def after(*situations: Situation) -> History:
     return history
 
 
-def test_the_life_of_a_machine_is_told_in_order() -> None:
+def test_the_events_of_a_machine_are_recorded_in_order() -> None:
     assert [(each.at, each.message) for each in after(ALONE, MET, WELL, WELL, SILENT, WELL, ALONE).events] == [
-        (1, "b is here"),
+        (1, "b is online"),
         (2, "a is the first master of cluster c1"),
         (2, "b is a worker"),
         (2, "b runs Kubernetes"),
@@ -34,11 +34,11 @@ def test_the_life_of_a_machine_is_told_in_order() -> None:
     ]
 
 
-def test_silence_has_a_time_only_where_this_agent_saw_it_begin_and_only_while_it_lasts() -> None:
+def test_silent_since_is_set_only_for_an_observed_outage_and_cleared_afterwards() -> None:
     assert after(WELL, SILENT, SILENT).silent_since == {B: 1}
     for story in ((ALONE, SILENT), (WELL, SILENT, WELL), (WELL, SILENT, ALONE)):
         assert after(*story).silent_since == {}
 
 
-def test_a_machine_that_comes_and_goes_does_not_fill_the_memory() -> None:
+def test_the_history_is_bounded_for_a_flapping_machine() -> None:
     assert len(after(*[WELL, SILENT] * MAX_EVENTS).events) == MAX_EVENTS

@@ -19,7 +19,7 @@ INSIDE, OUTSIDE = "192.168.5.2:7373", "203.0.113.5:7373"
         ("2001:db8::2", "cone", "cone", "direct: by IPv6"),
     ],
 )
-def test_a_path_is_punched_only_through_two_nats(host: str, ours: str, theirs: str, expected: str) -> None:
+def test_a_path_counts_as_hole_punched_only_between_two_nats(host: str, ours: str, theirs: str, expected: str) -> None:
     path = explain_path(PathFacts(Address(host, 4000), published=(INSIDE, OUTSIDE), ours=ours, theirs=theirs))
     assert f"{path.kind}: {path.reason}".startswith(expected)
 
@@ -28,19 +28,21 @@ def test_a_path_is_punched_only_through_two_nats(host: str, ours: str, theirs: s
     ("ours", "theirs", "reason"),
     [
         ("symmetric", "blocked", "UDP seems blocked for the peer"),
-        ("symmetric", "cone", "the NAT of this machine gives each destination another port"),
-        ("", "", "no DHT has told the external one of both"),
+        ("symmetric", "cone", "the NAT of this machine uses a different port for each destination"),
+        ("", "", "no DHT has reported the external address of both"),
         ("nat", "nat", "a NAT may be symmetric"),
         ("cone", "of a later version", "a firewall drops it"),
     ],
 )
-def test_a_relayed_path_names_the_greatest_obstacle_and_its_side(ours: str, theirs: str, reason: str) -> None:
+def test_the_reason_for_a_relayed_path_names_the_main_obstacle_and_its_side(
+    ours: str, theirs: str, reason: str
+) -> None:
     path = explain_path(PathFacts(relay="hub", ours=ours, theirs=theirs))
     assert (path.kind, path.relay) == ("relayed", "hub")
     assert reason in path.reason
 
 
-def test_the_doctor_has_one_line_for_peers_that_are_alike_and_a_remedy_for_the_relayed() -> None:
+def test_doctor_groups_peers_with_the_same_path_and_suggests_a_fix_for_relayed_ones() -> None:
     near, far = explain_path(PathFacts(Address.parse(INSIDE), is_near=True)), explain_path(PathFacts(relay="hub"))
     direct, relayed = examine_paths([("ship", far), ("new", PeerPath()), *((f"n{n}", near) for n in range(10))])
     assert direct.message.endswith("n7 and 2 more: direct; in the same network")

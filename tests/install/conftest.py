@@ -1,4 +1,4 @@
-"""A machine without an init system: its root is a directory, and its init system is a flag."""
+"""A fake init system for the installation tests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from kairos_core.install.init_system import SystemdInit
 
 
 class FakeInit(SystemdInit):
-    """systemd without systemctl: it remembers what it was told."""
+    """A fake systemd that records the commands it receives."""
 
     def __init__(self) -> None:
         self.running = False

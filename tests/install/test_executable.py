@@ -1,4 +1,4 @@
-"""Which program the service starts."""
+"""Selection of the executable that the installed service starts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_core.install.executable import foreign_owner, program_in, running_pr
 
 @pytest.fixture
 def venv(tmp_path: Path) -> Path:
-    """The directory of programs of a venv, with `kairos` in it."""
+    """The bin directory of a venv, with `kairos` in it."""
     programs = tmp_path / "opt/kairos/bin"
     programs.mkdir(parents=True)
     for name in ("kairos", "python"):
@@ -28,35 +28,35 @@ def test_a_link_is_followed_to_the_script_in_its_venv(venv: Path, tmp_path: Path
     assert running_program(str(link), "/usr/bin/python3") == (str(venv / "kairos"),)
 
 
-def test_links_among_the_directories_stay(venv: Path, tmp_path: Path) -> None:
+def test_symlinked_directories_are_not_resolved(venv: Path, tmp_path: Path) -> None:
     (tmp_path / "current").symlink_to(venv.parent)
     called = tmp_path / "current/bin/kairos"
     assert running_program(str(called), "/usr/bin/python3") == (str(called),)
 
 
-def test_called_as_a_module_it_is_the_script_beside_the_interpreter(venv: Path, tmp_path: Path) -> None:
+def test_when_run_as_a_module_the_script_next_to_the_interpreter_is_used(venv: Path, tmp_path: Path) -> None:
     module = tmp_path / "kairos_core/cli/__main__.py"
     assert running_program(str(module), str(venv / "python")) == (str(venv / "kairos"),)
 
 
-def test_without_a_script_it_is_the_interpreter_with_the_module(tmp_path: Path) -> None:
+def test_without_a_script_the_service_runs_python_with_the_module(tmp_path: Path) -> None:
     interpreter = str(tmp_path / "python")
     assert running_program("/x/__main__.py", interpreter) == (interpreter, "-P", "-m", "kairos_core.cli")
 
 
-def test_in_an_image_it_is_called_as_the_image_calls_it(venv: Path, tmp_path: Path) -> None:
+def test_the_executable_path_is_translated_to_the_path_inside_an_image(venv: Path, tmp_path: Path) -> None:
     inside = ("/opt/kairos/bin/kairos",)
     assert program_in(tmp_path, (str(venv / "kairos"),)) == inside
     assert program_in(tmp_path, inside) == inside
     assert program_in(Path("/"), (str(venv / "kairos"),)) == (str(venv / "kairos"),)
 
 
-def test_an_image_without_the_program_is_refused(tmp_path: Path) -> None:
+def test_an_image_without_the_executable_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ServiceError, match="has no /usr/bin/kairos"):
         program_in(tmp_path, ("/usr/bin/kairos",))
 
 
-def test_a_program_that_others_can_change_is_named(venv: Path) -> None:
+def test_an_executable_that_non_root_users_can_modify_is_reported(venv: Path) -> None:
     if os.geteuid() != 0:
         assert foreign_owner(str(venv / "kairos")) == str(venv / "kairos")
         return

@@ -1,4 +1,4 @@
-"""Which init system a machine has, and what is said when it has none."""
+"""Detection of the init system, and the error if there is none."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_core.install.init_system import OpenRcInit, SystemdInit, find_init, 
 @pytest.mark.parametrize(
     ("place", "kind"), [("run/systemd/system", SystemdInit), ("run/openrc", OpenRcInit)], ids=["systemd", "OpenRC"]
 )
-def test_what_runs_is_found_by_what_it_keeps(tmp_path: Path, place: str, kind: type) -> None:
+def test_the_running_init_system_is_detected_by_its_runtime_directory(tmp_path: Path, place: str, kind: type) -> None:
     (tmp_path / place).mkdir(parents=True)
     assert type(running_init(tmp_path)) is kind
     assert type(find_init(tmp_path, must_run=True)) is kind
@@ -24,7 +24,7 @@ def test_what_runs_is_found_by_what_it_keeps(tmp_path: Path, place: str, kind: t
     [("usr/lib/systemd/systemd", SystemdInit), ("sbin/openrc-run", OpenRcInit)],
     ids=["systemd", "OpenRC"],
 )
-def test_of_an_image_it_is_what_is_installed(tmp_path: Path, place: str, kind: type) -> None:
+def test_the_init_system_of_an_image_is_detected_by_its_binary(tmp_path: Path, place: str, kind: type) -> None:
     (tmp_path / place).parent.mkdir(parents=True)
     (tmp_path / place).touch()
     assert running_init(tmp_path) is None
@@ -33,12 +33,12 @@ def test_of_an_image_it_is_what_is_installed(tmp_path: Path, place: str, kind: t
 
 
 @pytest.mark.parametrize("must_run", [True, False])
-def test_without_any_the_error_says_what_to_do_instead(tmp_path: Path, must_run: bool) -> None:
+def test_without_an_init_system_the_error_suggests_kairos_start(tmp_path: Path, must_run: bool) -> None:
     with pytest.raises(ServiceError, match=r"neither systemd nor OpenRC.*run `kairos start`"):
         find_init(tmp_path, must_run=must_run)
 
 
-def test_one_that_is_installed_and_does_not_run_is_none_where_it_must(tmp_path: Path) -> None:
+def test_an_init_system_that_is_only_installed_is_rejected_if_it_must_run(tmp_path: Path) -> None:
     (tmp_path / "usr/lib/systemd").mkdir(parents=True)
     (tmp_path / "usr/lib/systemd/systemd").touch()
     with pytest.raises(ServiceError, match="no init system runs"):

@@ -1,4 +1,4 @@
-"""Installing and removing the agent's service: idempotent, convergent, and with respect for what others wrote."""
+"""Installing and removing the agent's service is idempotent, and preserves files that Kairos did not write."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def live(tmp_path: Path, init: Any) -> Installation:
 
 
 def files(root: Path) -> dict[str, tuple[int, str]]:
-    """Return all files under a root with their modes, and what they hold."""
+    """Return all files under a root, with their modes and contents."""
     return {
         str(path.relative_to(root)): (path.lstat().st_mode & 0o7777, path.read_text())
         for path in sorted(root.rglob("*"))
@@ -43,19 +43,17 @@ def test_the_first_installation_writes_enables_and_starts(live: Installation, tm
     assert live.installed() == SERVICE
 
 
-def test_a_second_one_changes_nothing(live: Installation, tmp_path: Path, init: Any) -> None:
+def test_a_second_installation_changes_nothing(live: Installation, tmp_path: Path, init: Any) -> None:
     live.install(SERVICE, now=True)
     before = files(tmp_path)
     init.told.clear()
     outcome = live.install(SERVICE, now=True)
     assert (outcome.written, outcome.started) == ((), "")
-    assert init.told == ["start"]  # which systemd answers at once, as it runs
+    assert init.told == ["start"]  # a no-op for a running unit
     assert files(tmp_path) == before
 
 
-def test_other_options_change_the_unit_alone_and_start_the_agent_afresh(
-    live: Installation, tmp_path: Path, init: Any
-) -> None:
+def test_new_options_change_only_the_unit_and_restart_the_agent(live: Installation, tmp_path: Path, init: Any) -> None:
     live.install(SERVICE, now=True)
     init.told.clear()
     outcome = live.install(OTHER, now=True)
@@ -65,7 +63,7 @@ def test_other_options_change_the_unit_alone_and_start_the_agent_afresh(
     assert not (tmp_path / OWED.format("kairos")[1:]).exists()
 
 
-def test_a_change_that_was_not_taken_is_owed_and_taken_the_next_time(live: Installation, init: Any) -> None:
+def test_a_change_without_now_leaves_a_pending_restart_for_the_next_install(live: Installation, init: Any) -> None:
     live.install(SERVICE, now=True)
     assert live.install(OTHER, now=False).owed
     init.told.clear()
@@ -74,7 +72,7 @@ def test_a_change_that_was_not_taken_is_owed_and_taken_the_next_time(live: Insta
     assert init.told == ["restart"]
 
 
-def test_a_start_that_fails_is_owed_still(live: Installation, init: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_restart_stays_pending(live: Installation, init: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*, afresh: bool) -> None:
         raise ServiceError("'systemctl restart kairos.service' failed")
 
@@ -96,7 +94,7 @@ def test_a_service_that_was_disabled_is_enabled_without_a_restart(
     assert init.told == ["reload", "start"]
 
 
-def test_a_link_that_systemctl_wrote_in_another_way_is_the_same(live: Installation, tmp_path: Path) -> None:
+def test_a_relative_boot_link_from_systemctl_counts_as_up_to_date(live: Installation, tmp_path: Path) -> None:
     live.install(SERVICE, now=True)
     (tmp_path / WANTED).unlink()
     (tmp_path / WANTED).symlink_to("../kairos.service")
@@ -105,9 +103,7 @@ def test_a_link_that_systemctl_wrote_in_another_way_is_the_same(live: Installati
     assert not (tmp_path / WANTED).is_symlink()
 
 
-def test_the_environment_file_is_for_root_alone_and_its_text_is_the_operators(
-    live: Installation, tmp_path: Path
-) -> None:
+def test_the_environment_file_is_private_and_keeps_the_users_content(live: Installation, tmp_path: Path) -> None:
     live.install(SERVICE, now=True)
     file = tmp_path / ENVIRONMENT
     assert file.stat().st_mode & 0o7777 == 0o600
@@ -122,7 +118,7 @@ def test_the_environment_file_is_for_root_alone_and_its_text_is_the_operators(
     assert not file.exists()
 
 
-def test_a_unit_by_another_hand_is_set_aside_and_comes_back(live: Installation, tmp_path: Path, init: Any) -> None:
+def test_a_user_written_unit_is_backed_up_and_restored(live: Installation, tmp_path: Path, init: Any) -> None:
     unit = tmp_path / UNIT
     unit.parent.mkdir(parents=True)
     unit.write_text("[Service]\nExecStart=/usr/local/bin/kairos start\n")
@@ -130,7 +126,7 @@ def test_a_unit_by_another_hand_is_set_aside_and_comes_back(live: Installation, 
     live.install(OTHER, now=True)
     assert live.installed() == OTHER
     done = live.uninstall(purge=False)
-    assert f"removed {unit}, and put back the one that was there before" in done
+    assert f"removed {unit}, and restored the previous file" in done
     assert unit.read_text().startswith("[Service]")
     init.running = True
     assert live.uninstall(purge=False) == []
@@ -139,7 +135,7 @@ def test_a_unit_by_another_hand_is_set_aside_and_comes_back(live: Installation, 
     assert unit.exists()
 
 
-def test_removal_stops_the_agent_and_leaves_no_file_and_a_second_one_does_nothing(
+def test_uninstall_stops_the_agent_removes_all_files_and_is_idempotent(
     live: Installation, tmp_path: Path, init: Any
 ) -> None:
     live.install(OTHER, now=True)
@@ -161,7 +157,7 @@ def test_an_image_gets_files_and_nothing_is_started(tmp_path: Path, init: Any) -
     assert init.told == []
 
 
-def test_what_cannot_be_written_is_said_with_the_way_out(tmp_path: Path, init: Any) -> None:
+def test_an_inaccessible_path_is_an_error_that_names_the_file(tmp_path: Path, init: Any) -> None:
     (tmp_path / "etc").write_text("no directory")
     with pytest.raises(ServiceError, match=r"cannot read .*kairos.agent.env: Not a directory"):
         Installation(init, tmp_path, is_live=True).install(SERVICE, now=True)

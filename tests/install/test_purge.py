@@ -20,7 +20,7 @@ from kairos_testing.engines import PLAN, FakeEngine
 
 @pytest.fixture
 def state(tmp_path: Path) -> Path:
-    """The state directory of an agent that has been."""
+    """A state directory that an agent has used."""
     directory = tmp_path / "state"
     agent = StateDirectory(directory)
     agent.identity()
@@ -32,7 +32,7 @@ def state(tmp_path: Path) -> Path:
     return directory
 
 
-def test_all_that_an_agent_made_goes_and_is_named(state: Path, tmp_path: Path) -> None:
+def test_purge_deletes_and_lists_all_files_of_the_agent(state: Path, tmp_path: Path) -> None:
     run = tmp_path / "run"
     run.mkdir()
     (run / "api.sock").touch()
@@ -45,7 +45,7 @@ def test_all_that_an_agent_made_goes_and_is_named(state: Path, tmp_path: Path) -
     assert purge(state, run, (log,)) == []
 
 
-def test_orders_drafts_and_plugin_files_are_deleted_but_similar_names_stay(state: Path, tmp_path: Path) -> None:
+def test_purge_deletes_order_temporary_and_plugin_files_but_keeps_similar_names(state: Path, tmp_path: Path) -> None:
     assert OrderFile(state, bytes(range(32)), PeerId(bytes(32))).save([b"an order"])
     ours = ("roll-00010203", ".orders-00010203.x1", "left", "firewall", "dht-nodes", "kubevip-manifest-ab.yaml")
     theirs = ["orders-2025.csv", "roll-call"]
@@ -55,7 +55,7 @@ def test_orders_drafts_and_plugin_files_are_deleted_but_similar_names_stay(state
     assert sorted(path.name for path in state.iterdir()) == theirs
 
 
-def test_files_of_others_stay(state: Path, tmp_path: Path) -> None:
+def test_purge_keeps_unrelated_files(state: Path, tmp_path: Path) -> None:
     run = tmp_path / "run"
     run.mkdir()
     (run / "bridge-1").mkdir()
@@ -63,10 +63,10 @@ def test_files_of_others_stay(state: Path, tmp_path: Path) -> None:
     done = purge(state, run)
     assert [path.name for path in state.iterdir()] == ["photos"]
     assert [path.name for path in run.iterdir()] == ["bridge-1"]
-    assert done[-1] == f"left {state}: it holds what no agent has made"
+    assert done[-1] == f"kept {state}: it contains files that Kairos did not create"
 
 
-def test_an_agent_that_runs_is_noticed(state: Path, tmp_path: Path) -> None:
+def test_the_state_directory_cannot_be_locked_while_an_agent_runs(state: Path, tmp_path: Path) -> None:
     running = StateDirectory(state)
     with pytest.raises(StoreError, match="in use by another agent"), without_agent(state):
         pass
@@ -87,7 +87,7 @@ class _Stuck(FakeEngine):
         await super().remove()
 
 
-async def test_of_all_that_install_and_start_made_nothing_is_left(state: Path, tmp_path: Path, init: Any) -> None:
+async def test_remove_all_removes_the_service_kubernetes_and_the_state(state: Path, tmp_path: Path, init: Any) -> None:
     root, run = tmp_path / "root", tmp_path / "run"
     installation, engine = Installation(init, root, is_live=True), FakeEngine()
     installation.install(AgentService(("/opt/kairos/bin/kairos",)), now=True)
@@ -104,7 +104,7 @@ async def test_of_all_that_install_and_start_made_nothing_is_left(state: Path, t
 
 
 class _Remembering(Network):
-    """A network that has left something in the state directory, and needs it to find that again."""
+    """A network that needs its file in the state directory in order to clean up."""
 
     removed = False
 
@@ -115,14 +115,14 @@ class _Remembering(Network):
         self.removed = (state_directory / "vpn-kairos0.sock").exists()
 
 
-async def test_what_a_network_has_left_goes_before_the_state_that_names_it(state: Path, tmp_path: Path) -> None:
+async def test_networks_are_removed_before_the_state_directory(state: Path, tmp_path: Path) -> None:
     network = _Remembering()
     await remove_all(Leftovers(None, None, state, tmp_path / "run", networks=(network,)))
     assert network.removed
     assert not state.exists()
 
 
-async def test_what_failed_can_be_done_again(state: Path, tmp_path: Path, init: Any) -> None:
+async def test_a_failed_purge_can_be_repeated(state: Path, tmp_path: Path, init: Any) -> None:
     engine = _Stuck()
     await engine.apply(PLAN)
     remains = Leftovers(Installation(init, tmp_path / "root", is_live=True), engine, state, tmp_path / "run")
@@ -133,7 +133,7 @@ async def test_what_failed_can_be_done_again(state: Path, tmp_path: Path, init: 
     assert not state.exists()
 
 
-async def test_kubernetes_stays_while_an_agent_that_is_no_service_runs(state: Path, tmp_path: Path) -> None:
+async def test_purge_keeps_kubernetes_while_a_manually_started_agent_runs(state: Path, tmp_path: Path) -> None:
     engine = FakeEngine()
     await engine.apply(PLAN)
     running = StateDirectory(state)

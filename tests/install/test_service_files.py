@@ -1,4 +1,4 @@
-"""The files that make the agent a service, against golden copies and the programs that read them.
+"""The agent's and the relay's service files, checked against golden copies, systemd and a shell.
 
 Regenerate with: python tests/install/test_service_files.py
 """
@@ -58,13 +58,13 @@ def _rendered() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", sorted(_rendered()))
-def test_files_are_as_they_were(name: str) -> None:
+def test_service_files_match_their_golden_copies(name: str) -> None:
     assert _rendered()[name] == (GOLDEN / name).read_text()
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
 @pytest.mark.parametrize("service", [PLAIN, TRICKY], ids=["plain", "options"])
-def test_systemd_takes_the_unit_without_a_word(service: AgentService, tmp_path: Path) -> None:
+def test_systemd_verifies_the_agent_unit_without_warnings(service: AgentService, tmp_path: Path) -> None:
     unit = tmp_path / "kairos.service"
     unit.write_text(format_unit(replace(service, program=("/bin/true",))))
     done = subprocess.run(
@@ -79,7 +79,7 @@ def test_systemd_takes_the_unit_without_a_word(service: AgentService, tmp_path: 
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
-def test_systemd_takes_the_relays_unit_without_a_word(tmp_path: Path) -> None:
+def test_systemd_verifies_the_relay_unit_without_warnings(tmp_path: Path) -> None:
     unit = tmp_path / "kairos-relay.service"
     definition = relay_systemd_parts(replace(RELAY, program=("/bin/true",)))[0]
     assert isinstance(definition, ServiceFile)
@@ -95,7 +95,7 @@ def test_systemd_takes_the_relays_unit_without_a_word(tmp_path: Path) -> None:
     assert "kairos-relay.service" not in done.stderr
 
 
-def test_a_shell_takes_the_init_script_and_gets_the_arguments_unchanged(tmp_path: Path) -> None:
+def test_the_init_script_is_valid_shell_and_passes_the_arguments_unchanged(tmp_path: Path) -> None:
     [script] = [
         part for part in openrc_parts(TRICKY) if isinstance(part, ServiceFile) and part.path.startswith("/etc/init.d")
     ]
@@ -109,21 +109,21 @@ def test_a_shell_takes_the_init_script_and_gets_the_arguments_unchanged(tmp_path
     assert tuple(done.stdout.splitlines()) == ("/opt/my kairos/bin/kairos", *WORDS)
 
 
-def test_what_is_as_start_has_it_by_itself_is_not_said() -> None:
+def test_the_service_command_omits_default_options() -> None:
     assert PLAIN.command() == ("/opt/kairos/bin/kairos", "start")
     assert TRICKY.command()[1:] == WORDS
 
 
 @pytest.mark.parametrize("service", [PLAIN, TRICKY], ids=["plain", "options"])
 @pytest.mark.parametrize("parts", [systemd_parts, openrc_parts])
-def test_a_service_says_what_it_was_made_from(service: AgentService, parts: object) -> None:
+def test_a_service_file_records_its_installation_options(service: AgentService, parts: object) -> None:
     assert callable(parts)
     definition = next(part for part in parts(service) if isinstance(part, ServiceFile) and not part.yours)
     assert read_record(definition.content) == service
 
 
 @pytest.mark.parametrize("text", ["", "[Unit]", "# Installed as: {", "# Installed as: {}", "# Installed as: [1]"])
-def test_what_is_not_ours_has_no_record(text: str) -> None:
+def test_a_foreign_or_damaged_service_file_has_no_record(text: str) -> None:
     assert read_record(text) is None
 
 

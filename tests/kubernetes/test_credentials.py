@@ -40,11 +40,11 @@ def test_the_administrators_certificate_and_the_server_are_read() -> None:
 @pytest.mark.parametrize(
     ("host", "server"), [("10.1.0.7", "https://10.1.0.7:6444"), ("fd00::7", "https://[fd00::7]:6444")]
 )
-def test_another_host_keeps_the_port(host: str, server: str) -> None:
+def test_changing_the_server_host_keeps_the_port(host: str, server: str) -> None:
     assert yaml.safe_load(with_server(TEXT, host))["clusters"][0]["cluster"]["server"] == server
 
 
 @pytest.mark.parametrize("text", ["", "a: [", "clusters: []", "clusters: [{cluster: {}}]", "[]"])
-def test_what_is_no_kubeconfig_is_refused(text: str) -> None:
+def test_an_invalid_kubeconfig_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="it "):
         parse_kubeconfig(text)

@@ -1,4 +1,4 @@
-"""When an elastic IP counts as one through which others can join."""
+"""The check that nodes can join through the elastic IP."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from kairos_core.kubernetes.health import ServerHealth
 KUBECONFIG = "clusters: [{cluster: {server: 'https://127.0.0.1:7443'}}]"
 
 
-async def test_an_address_must_lead_to_an_api_server_and_may_be_away_for_a_moment(
+async def test_an_unreachable_elastic_ip_is_reported_unless_it_answered_within_the_grace_period(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    now, answer, asked = 0.0, "the API server is silent (no route)", []
+    now, answer, asked = 0.0, "the API server is unreachable (no route)", []
 
     async def health(kubeconfig: str) -> ServerHealth:
         asked.append(kubeconfig)
@@ -22,15 +22,15 @@ async def test_an_address_must_lead_to_an_api_server_and_may_be_away_for_a_momen
 
     monkeypatch.setattr(elastic, "server_health", health)
     address = ElasticIp(lambda: now)
-    trouble = "nobody can join through the elastic IP 10.0.0.9: the API server is silent (no route)"
+    trouble = "no node can join through the elastic IP 10.0.0.9: the API server is unreachable (no route)"
     assert await address.trouble(KUBECONFIG, "10.0.0.9") == trouble
     assert "https://10.0.0.9:7443" in asked[0]
     answer = ""
     assert await address.trouble(KUBECONFIG, "10.0.0.9") == ""
-    answer = "the API server is silent (no route)"
+    answer = "the API server is unreachable (no route)"
     now += TRUSTED / 2
     assert await address.trouble(KUBECONFIG, "10.0.0.9") == ""
-    assert len(asked) == 2, "one that has just answered is not asked again"
+    assert len(asked) == 2, "a recent success is cached"
     now = GRACE - 1
     assert await address.trouble(KUBECONFIG, "10.0.0.9") == ""
     now = GRACE

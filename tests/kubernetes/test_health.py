@@ -1,4 +1,4 @@
-"""What is told of an API server: one of this process, with certificates as Kubernetes has them."""
+"""Health checks against an in-process API server with Kubernetes-style certificates."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 def _answering(answers: Answers) -> Serve:
-    """Return a server of HTTP that knows a few paths."""
+    """Return an HTTP handler with fixed responses for a few paths."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         path = (await reader.readuntil(b"\r\n\r\n")).split(b" ")[1].decode()
@@ -38,7 +38,7 @@ def _answering(answers: Answers) -> Serve:
 
 @pytest.fixture(scope="module")
 def pairs(tmp_path_factory: pytest.TempPathFactory) -> tuple[ssl.SSLContext, str]:
-    """Certificates of a server that wants one of its clients, and a kubeconfig without a port."""
+    """A server TLS context that requires client certificates, and a kubeconfig with a placeholder for the port."""
     directory: Path = tmp_path_factory.mktemp("tls")
     authority, clients = new_authority("server"), new_authority("client")
     issue(authority, "kube-apiserver", "k", ["127.0.0.1"]).save(directory, "server")
@@ -52,7 +52,7 @@ def pairs(tmp_path_factory: pytest.TempPathFactory) -> tuple[ssl.SSLContext, str
 
 @asynccontextmanager
 async def _listening(serve: Serve, pairs: tuple[ssl.SSLContext, str]) -> AsyncIterator[str]:
-    """Listen, and give the kubeconfig of whoever listens."""
+    """Start a server, and yield a kubeconfig for it."""
     context, kubeconfig = pairs
     async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
         yield kubeconfig.replace("{port}", str(server.sockets[0].getsockname()[1]))
@@ -70,7 +70,7 @@ async def _listening(serve: Serve, pairs: tuple[ssl.SSLContext, str]) -> AsyncIt
         (READY | {"/api/v1/nodes": (200, "no JSON")}, ServerHealth()),
     ],
 )
-async def test_a_server_tells_what_it_waits_for_and_then_its_nodes(
+async def test_server_health_reports_failing_checks_or_else_the_nodes(
     answers: Answers, told: ServerHealth | str, pairs: tuple[ssl.SSLContext, str]
 ) -> None:
     if isinstance(told, str):
@@ -80,7 +80,9 @@ async def test_a_server_tells_what_it_waits_for_and_then_its_nodes(
 
 
 @pytest.mark.thorough
-async def test_a_server_whose_etcd_has_no_majority_gets_the_time_to_say_so(pairs: tuple[ssl.SSLContext, str]) -> None:
+async def test_the_timeout_is_long_enough_for_a_server_to_report_lost_etcd_quorum(
+    pairs: tuple[ssl.SSLContext, str],
+) -> None:
     async def slowly(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await asyncio.sleep(2.1)  # its own check of etcd gives up after 2 s
         await _answering({"/readyz": (500, NOT_READY)})(reader, writer)
@@ -89,36 +91,36 @@ async def test_a_server_whose_etcd_has_no_majority_gets_the_time_to_say_so(pairs
         assert "waiting for etcd" in (await server_health(kubeconfig)).trouble
 
 
-async def test_what_is_no_http_is_silence(pairs: tuple[ssl.SSLContext, str]) -> None:
+async def test_a_response_that_is_not_http_counts_as_unreachable(pairs: tuple[ssl.SSLContext, str]) -> None:
     async def babble(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"good morning")
         writer.close()
 
     async with _listening(babble, pairs) as kubeconfig:
-        assert await server_health(kubeconfig) == ServerHealth("the API server is silent (the answer is not HTTP)")
+        assert await server_health(kubeconfig) == ServerHealth("the API server is unreachable (the answer is not HTTP)")
 
 
-async def test_a_server_that_never_answers_is_not_waited_for(
+async def test_a_server_that_never_answers_times_out(
     pairs: tuple[ssl.SSLContext, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "HEALTH_TIMEOUT", 0.2)
 
     async def wait(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.read()  # until the other side has enough
+        await reader.read()  # until the client disconnects
         writer.close()
 
     async with _listening(wait, pairs) as kubeconfig:
-        assert (await server_health(kubeconfig)).trouble == "the API server is silent (no answer within 0 s)"
+        assert (await server_health(kubeconfig)).trouble == "the API server is unreachable (no answer within 0 s)"
 
 
-async def test_nobody_there_and_a_damaged_kubeconfig_are_silence(pairs: tuple[ssl.SSLContext, str]) -> None:
+async def test_a_closed_port_and_a_damaged_kubeconfig_count_as_unreachable(pairs: tuple[ssl.SSLContext, str]) -> None:
     async with _listening(_answering(READY), pairs) as kubeconfig:
         pass
     assert "Connect call failed" in (await server_health(kubeconfig)).trouble
-    assert await server_health("a: [") == ServerHealth("the API server is silent (it is not YAML)")
+    assert await server_health("a: [") == ServerHealth("the API server is unreachable (it is not YAML)")
 
 
-async def test_a_server_of_another_authority_is_told_no_secret(pairs: tuple[ssl.SSLContext, str]) -> None:
+async def test_no_request_is_sent_to_a_server_with_an_untrusted_certificate(pairs: tuple[ssl.SSLContext, str]) -> None:
     asked = []
 
     async def note(reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
@@ -127,15 +129,15 @@ async def test_a_server_of_another_authority_is_told_no_secret(pairs: tuple[ssl.
     other = issue(new_authority("client"), "system:admin", "system:masters")
     async with _listening(note, pairs) as kubeconfig:
         port = kubeconfig.partition("https://127.0.0.1:")[2].partition("\n")[0]
-        stranger = format_kubeconfig(f"https://127.0.0.1:{port}", new_authority("server").certificate, other)
-        assert "CERTIFICATE_VERIFY_FAILED" in (await server_health(stranger)).trouble
+        untrusting = format_kubeconfig(f"https://127.0.0.1:{port}", new_authority("server").certificate, other)
+        assert "CERTIFICATE_VERIFY_FAILED" in (await server_health(untrusting)).trouble
     assert asked == []
 
 
 @pytest.mark.parametrize(
     ("answers", "is_well"), [({"/healthz": (200, "ok")}, True), ({"/healthz": (500, "no")}, False)]
 )
-async def test_the_kubelet_says_whether_it_is_well(answers: Answers, is_well: bool) -> None:
+async def test_the_kubelet_is_healthy_only_if_healthz_returns_200(answers: Answers, is_well: bool) -> None:
     async with await asyncio.start_server(_answering(answers), "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
         assert await ask_kubelet(port) is is_well

@@ -1,4 +1,4 @@
-"""What a kubelet needs of the kernel, found or missing on machines that are made of files."""
+"""The kernel checks for a kubelet, on directories that imitate /proc, /sys and /lib/modules."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LOADABLE = "kernel/net/bridge/br_netfilter.ko.xz: kernel/net/bridge/bridge.ko.xz
 
 
 def machine(root: Path, **files: str) -> Path:
-    """Write files, `__` in their names for a slash."""
+    """Write files under `root`; `__` in a name stands for a slash."""
     for name, text in files.items():
         file = root / name.replace("__", "/").replace("RELEASE", platform.release())
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -25,10 +25,10 @@ def machine(root: Path, **files: str) -> Path:
 
 
 def modules(root: Path, builtin: str, loadable: str) -> None:
-    folder = root / "lib/modules" / platform.release()
-    folder.mkdir(parents=True)
-    (folder / "modules.builtin").write_text(builtin)
-    (folder / "modules.dep").write_text(loadable)
+    directory = root / "lib/modules" / platform.release()
+    directory.mkdir(parents=True)
+    (directory / "modules.builtin").write_text(builtin)
+    (directory / "modules.dep").write_text(loadable)
 
 
 def wrong(root: Path) -> dict[str, str]:
@@ -40,16 +40,16 @@ def wrong(root: Path) -> dict[str, str]:
     "files",
     [{"proc__cgroups": V1.format(1)}, {"sys__fs__cgroup__cgroup.controllers": "cpuset cpu io memory pids\n"}],
 )
-def test_both_kinds_of_cgroups_are_seen(tmp_path: Path, files: dict[str, str]) -> None:
+def test_controllers_are_found_in_cgroup_v1_and_v2(tmp_path: Path, files: dict[str, str]) -> None:
     modules(tmp_path, BUILTIN, LOADABLE)
     assert wrong(machine(tmp_path, **files)) == {}
 
 
-def test_a_controller_that_is_switched_off_is_missing(tmp_path: Path) -> None:
+def test_a_disabled_cgroup_controller_is_reported_as_missing(tmp_path: Path) -> None:
     assert "memory" in wrong(machine(tmp_path, proc__cgroups=V1.format(0)))["cgroups"]
 
 
-def test_a_module_that_the_kernel_does_not_have_is_named_with_what_needs_it(tmp_path: Path) -> None:
+def test_a_missing_kernel_module_is_reported_with_its_purpose(tmp_path: Path) -> None:
     machine(tmp_path, proc__cgroups=V1.format(1), proc__modules="vxlan 1 0 - Live 0x0\n")
     modules(tmp_path, "kernel/fs/overlayfs/overlay.ko\n", "")
     assert wrong(tmp_path) == {
@@ -57,5 +57,5 @@ def test_a_module_that_the_kernel_does_not_have_is_named_with_what_needs_it(tmp_
     }
 
 
-def test_where_nothing_tells_of_modules_none_is_called_missing(tmp_path: Path) -> None:
+def test_without_module_information_no_module_is_reported_as_missing(tmp_path: Path) -> None:
     assert "kernel modules" not in wrong(machine(tmp_path, proc__cgroups=V1.format(1)))

@@ -32,7 +32,7 @@ users:
 """
 
 
-def test_the_kubeconfig_of_k3s_gets_its_server_and_its_names() -> None:
+def test_a_k3s_kubeconfig_gets_the_new_server_and_names() -> None:
     expected = K3S.replace("https://127.0.0.1:6443", SERVER)
     for field in ("name", "cluster", "user", "current-context"):
         expected = expected.replace(f"{field}: default", f"{field}: home")
@@ -63,13 +63,13 @@ def test_the_address_of_a_master_is_replaced_too() -> None:
     assert _server(rewrite_kubeconfig(text, SERVER, "home", masters=["10.1.0.8"])) == SERVER
 
 
-def test_a_second_rewriting_changes_nothing() -> None:
+def test_rewriting_a_kubeconfig_is_idempotent() -> None:
     once = rewrite_kubeconfig(K3S, SERVER, "home")
     assert rewrite_kubeconfig(once, SERVER, "home") == once
     assert rewrite_kubeconfig(once, "https://192.0.2.1:6443", "home") == once
 
 
-def test_the_name_default_stays_where_it_is_wanted() -> None:
+def test_rewriting_with_the_name_default_changes_only_the_server() -> None:
     assert rewrite_kubeconfig(K3S, SERVER, "default") == K3S.replace("https://127.0.0.1:6443", SERVER)
 
 
@@ -97,7 +97,7 @@ def test_without_a_port_in_the_address_the_port_of_the_kubeconfig_stays() -> Non
     assert _server(rewrite_kubeconfig(text, SERVER, "home")) == SERVER
 
 
-def test_further_clusters_users_and_fields_are_kept() -> None:
+def test_other_clusters_users_and_fields_are_kept() -> None:
     text = K3S.replace("clusters:\n", "clusters:\n- cluster: {server: https://other:1}\n  name: other\n")
     text = text.replace("preferences: {}", "extensions: [{name: x, extension: {y: 1}}]")
     config = yaml.safe_load(rewrite_kubeconfig(text, SERVER, "home"))
@@ -106,7 +106,7 @@ def test_further_clusters_users_and_fields_are_kept() -> None:
 
 
 @pytest.mark.parametrize("secret", ["12:30:45", "0123", "1e3", "on", "2024-01-01", "1_000", "0x1f", ".5"])
-def test_a_token_that_yaml_would_take_for_a_number_or_a_date_stays_text(secret: str) -> None:
+def test_a_token_that_looks_like_a_number_or_a_date_stays_a_string(secret: str) -> None:
     text = K3S.replace("client-key-data: S0VZ", f"token: {secret}\n    insecure: true")
     user = yaml.safe_load(rewrite_kubeconfig(text, SERVER, "home"))["users"][0]["user"]
     assert user["token"] == secret
@@ -134,12 +134,12 @@ def test_a_token_that_yaml_would_take_for_a_number_or_a_date_stays_text(secret: 
         (K3S.replace("users:\n", "users:\n- {name: home, user: {}}\n"), "users is already called 'home'"),
     ],
 )
-def test_what_is_no_kubeconfig_is_refused_with_the_reason(text: str, why: str) -> None:
+def test_an_invalid_kubeconfig_is_rejected_with_the_reason(text: str, why: str) -> None:
     with pytest.raises(EngineError, match=why):
         rewrite_kubeconfig(text, SERVER, "home")
 
 
-def test_a_refusal_shows_nothing_of_the_text() -> None:
+def test_a_parse_error_does_not_quote_the_kubeconfig() -> None:
     with pytest.raises(EngineError) as caught:
         rewrite_kubeconfig("client-key-data: TOPSECRET: [", SERVER, "home")
     assert "TOPSECRET" not in str(caught.value)
@@ -150,17 +150,17 @@ def test_a_refusal_shows_nothing_of_the_text() -> None:
 @pytest.mark.parametrize(
     "server", ["", "10.0.0.1", "http://10.0.0.1:6443", "https://", "https://a:99999", "https://a/x", "https://[::1"]
 )
-def test_an_address_that_is_none_is_refused(server: str) -> None:
+def test_an_invalid_server_address_is_rejected(server: str) -> None:
     with pytest.raises(ConfigError, match="write https://HOST:6443"):
         rewrite_kubeconfig(K3S, server, "home")
 
 
-def test_an_empty_name_is_refused() -> None:
+def test_an_empty_cluster_name_is_rejected() -> None:
     with pytest.raises(ConfigError, match="needs a name"):
         rewrite_kubeconfig(K3S, SERVER, "")
 
 
-def test_the_elastic_ip_comes_before_the_vpn_and_the_vpn_before_the_lan() -> None:
+def test_the_server_address_prefers_the_elastic_ip_then_the_vpn_then_the_lan() -> None:
     assert server_address("192.0.2.9", "10.1.0.7", "192.168.1.7") == "https://192.0.2.9:6443"
     assert server_address(None, "10.1.0.7", "192.168.1.7") == "https://10.1.0.7:6443"
     assert server_address(None, None, "fd00::7") == "https://[fd00::7]:6443"
@@ -170,7 +170,7 @@ def test_the_elastic_ip_comes_before_the_vpn_and_the_vpn_before_the_lan() -> Non
 
 
 @given(st.text(alphabet=st.characters(exclude_categories=["Cs", "Cc"]), min_size=1, max_size=40), st.ip_addresses())
-def test_any_name_and_address_come_back_from_the_rewritten_text(name: str, address: object) -> None:
+def test_any_name_and_address_survive_the_rewriting(name: str, address: object) -> None:
     server = server_address(str(address), None, None)
     config = yaml.safe_load(rewrite_kubeconfig(K3S, server, name))
     assert config["clusters"][0]["cluster"]["server"] == server
@@ -182,7 +182,7 @@ def test_any_name_and_address_come_back_from_the_rewritten_text(name: str, addre
 @given(st.text(max_size=300) | st.text(alphabet="kind: Cofglustersnamerv[]{}-\n&*!'\"|>", max_size=200))
 def test_any_text_is_rewritten_or_refused(text: str) -> None:
     for candidate in (text, "kind: Config\n" + text, K3S + text):
-        with contextlib.suppress(EngineError):  # the one way to refuse
+        with contextlib.suppress(EngineError):  # the only permitted exception
             assert SERVER in rewrite_kubeconfig(candidate, SERVER, "home") or "127.0.0.1" not in candidate
 
 

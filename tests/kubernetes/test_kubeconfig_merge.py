@@ -1,4 +1,4 @@
-"""A cluster put into somebody's kubeconfig: theirs is kept, and no cluster takes another's name."""
+"""Merging a cluster into a user's kubeconfig keeps the other entries and detects name conflicts."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def names(text: str, section: str) -> list[str]:
 
 
 @pytest.mark.parametrize("nothing", ["", "\n", "apiVersion: v1\nkind: Config\nclusters: null\n"])
-def test_into_nothing_it_is_the_cluster_alone(nothing: str) -> None:
+def test_merging_into_an_empty_file_gives_only_the_new_cluster(nothing: str) -> None:
     merged = yaml.safe_load(merge_kubeconfig(nothing, OURS, "edge"))
     assert merged["clusters"][0]["cluster"]["server"] == "https://10.1.0.7:6443"
     assert merged["users"] == [{"name": "edge", "user": {"client-key-data": "S0VZ"}}]
@@ -54,7 +54,7 @@ def test_into_nothing_it_is_the_cluster_alone(nothing: str) -> None:
     assert (merged["kind"], merged["current-context"]) == ("Config", "edge")
 
 
-def test_what_was_there_is_kept_and_ours_is_the_current_context() -> None:
+def test_existing_entries_are_kept_and_the_new_context_becomes_current() -> None:
     merged = yaml.safe_load(merge_kubeconfig(THEIRS, OURS, "kairos"))
     before = yaml.safe_load(THEIRS)
     for section in ("clusters", "users", "contexts"):
@@ -63,7 +63,7 @@ def test_what_was_there_is_kept_and_ours_is_the_current_context() -> None:
     assert (merged["preferences"], merged["current-context"]) == ({"colors": True}, "kairos")
 
 
-def test_the_same_cluster_is_replaced_in_place_of_its_old_address() -> None:
+def test_merging_the_same_cluster_again_updates_its_address() -> None:
     once = merge_kubeconfig(THEIRS, OURS, "kairos")
     assert merge_kubeconfig(once, OURS, "kairos") == once
     moved = merge_kubeconfig(once, OURS.replace("10.1.0.7", "10.1.0.9"), "kairos")
@@ -72,7 +72,7 @@ def test_the_same_cluster_is_replaced_in_place_of_its_old_address() -> None:
     assert "10.1.0.7" not in moved
 
 
-def test_another_cluster_of_the_name_is_kept_unless_it_shall_be_replaced() -> None:
+def test_a_different_cluster_of_the_same_name_is_overwritten_only_with_replace() -> None:
     with pytest.raises(ConfigError, match=r"another cluster is called 'work'.*--context NAME.*--replace"):
         merge_kubeconfig(THEIRS, OURS, "work")
     assert names(merge_kubeconfig(THEIRS, OURS, "work", replace=True), "clusters") == ["work"]
@@ -81,20 +81,20 @@ def test_another_cluster_of_the_name_is_kept_unless_it_shall_be_replaced() -> No
 @pytest.mark.parametrize(
     "text", ["[]", "kind: List", "kind: Config\nclusters: {a: b}", "a: b: c", "kind: Config\nusers: [1]"]
 )
-def test_what_is_no_kubeconfig_is_left_alone(text: str) -> None:
+def test_merging_into_an_invalid_kubeconfig_is_an_error(text: str) -> None:
     with pytest.raises(ConfigError, match="the file to merge into is not a kubeconfig"):
         merge_kubeconfig(text, OURS, "kairos")
 
 
-def test_an_answer_that_is_no_kubeconfig_is_the_engine_s_fault() -> None:
+def test_an_invalid_kubeconfig_from_the_engine_is_an_engine_error() -> None:
     for text in ("nonsense", THEIRS.replace("kind: Config", "kind: Other"), "kind: Config\nclusters: []\n"):
-        with pytest.raises(EngineError, match="the engine gave out"):
+        with pytest.raises(EngineError, match="the engine's output"):
             merge_kubeconfig(THEIRS, text, "kairos")
 
 
 @example(name="\x85", replace=False)
 @given(st.text(min_size=1).filter(lambda name: name not in ("work", "me")), st.booleans())
-def test_any_name_comes_back_and_nothing_else_changes(name: str, replace: bool) -> None:
+def test_any_context_name_survives_the_merge_and_nothing_else_changes(name: str, replace: bool) -> None:
     merged = yaml.safe_load(merge_kubeconfig(THEIRS, OURS, name, replace=replace))
     assert merged["current-context"] == name
     before = yaml.safe_load(THEIRS)

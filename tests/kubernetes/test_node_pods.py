@@ -27,6 +27,6 @@ async def test_all_secrets_of_the_pods_of_one_node_are_listed(tmp_path):
     assert pods.secrets == {f"default/{name}" for name in ("registry", "all", "one", "tls", "projected")}
 
 
-async def test_a_failure_is_not_taken_for_an_empty_list():
+async def test_a_failure_to_list_pods_is_an_error_not_an_empty_list():
     with pytest.raises(EngineError, match="cannot list the pods of node-7"):
         await NodePods("", "node-7").list()

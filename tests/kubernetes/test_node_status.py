@@ -1,4 +1,4 @@
-"""What is told of this machine's node: by an API server of this process, asked with a kubelet's certificate."""
+"""The readiness of this machine's node, read from a fake API server with a kubelet's certificate."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _answer(status: str, message: str = "") -> tuple[int, str]:
 
 
 class Watched:
-    """An own node whose clock and API server are those of a test."""
+    """An `OwnNode` with a fake clock and a fake API server."""
 
     def __init__(self, kubeconfig: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now, self.asked = 0.0, 0
@@ -72,7 +72,7 @@ def watched(kubeconfig: Path, monkeypatch: pytest.MonkeyPatch) -> Watched:
     return Watched(kubeconfig, monkeypatch)
 
 
-def test_a_kubelets_kubeconfig_names_files_and_its_certificate_the_node(kubeconfig: Path) -> None:
+def test_a_kubelet_kubeconfig_with_certificate_files_yields_the_node_name(kubeconfig: Path) -> None:
     credentials = read_kubeconfig(kubeconfig)
     assert (credentials.host, credentials.port) == ("127.0.0.1", 6444)
     assert ssl.PEM_cert_to_DER_cert(credentials.authority)
@@ -80,7 +80,7 @@ def test_a_kubelets_kubeconfig_names_files_and_its_certificate_the_node(kubeconf
     assert node_name(credentials) == NAME
 
 
-def test_another_certificate_is_that_of_no_node(tmp_path: Path) -> None:
+def test_a_certificate_without_a_node_name_is_rejected(tmp_path: Path) -> None:
     authority = new_authority("client")
     admin = issue(authority, "system:admin", "system:masters")
     KubeletIdentity(tmp_path).save("https://127.0.0.1:6444", authority.certificate, admin)
@@ -88,9 +88,9 @@ def test_another_certificate_is_that_of_no_node(tmp_path: Path) -> None:
         node_name(read_kubeconfig(tmp_path / "agent/kubelet.kubeconfig"))
 
 
-async def test_a_ready_node_is_trusted_for_a_while_and_another_asked_for_soon(watched: Watched) -> None:
+async def test_a_ready_node_is_cached_and_an_unready_one_is_polled(watched: Watched) -> None:
     watched.answer = _answer("False", "no network yet")
-    assert (await watched.after(0)).trouble == f"Kubernetes does not call the node {NAME} ready: no network yet"
+    assert (await watched.after(0)).trouble == f"the node {NAME} is not Ready in Kubernetes: no network yet"
     watched.answer = _answer("True")
     assert (await watched.after(POLL_INTERVAL / 2)).trouble
     assert await watched.after(POLL_INTERVAL) == NodeHealth()
@@ -100,21 +100,21 @@ async def test_a_ready_node_is_trusted_for_a_while_and_another_asked_for_soon(wa
     assert (await watched.after(TRUSTED)).trouble.endswith("Kubelet stopped posting node status.")
 
 
-async def test_a_node_that_was_there_and_is_not_was_deleted(watched: Watched) -> None:
+async def test_a_known_node_that_disappears_counts_as_deleted(watched: Watched) -> None:
     ready, watched.answer = watched.answer, (404, "")
     assert await watched.after(0) == NodeHealth(f"Kubernetes has no node {NAME}")
     watched.answer = ready
     assert await watched.after(TRUSTED) == NodeHealth()
     watched.answer = (404, "")
     assert await watched.after(TRUSTED) == NodeHealth(f"the node {NAME} was deleted from Kubernetes", is_deleted=True)
-    watched.forget()  # its kubelet is another one, which registers it anew
+    watched.forget()  # a new kubelet will register the node again
     assert not (await watched.after(0)).is_deleted
 
 
-async def test_a_node_that_was_never_seen_and_stays_away_counts_as_deleted(watched: Watched) -> None:
+async def test_a_node_that_never_registers_counts_as_deleted_after_a_timeout(watched: Watched) -> None:
     watched.answer = (404, "")
     await watched.after(0)
-    watched.answer = TimeoutError()  # nor can its kubelet register it meanwhile
+    watched.answer = TimeoutError()  # its kubelet cannot register during an outage either
     await watched.after(POLL_INTERVAL)
     watched.answer = (404, "")
     assert not (await watched.after(REGISTRATION_TIMEOUT)).is_deleted
@@ -122,14 +122,14 @@ async def test_a_node_that_was_never_seen_and_stays_away_counts_as_deleted(watch
     assert (await watched.after(POLL_INTERVAL)).is_deleted
 
 
-async def test_silence_of_the_api_servers_is_spared_for_as_long_as_kubernetes_spares_the_node(watched: Watched) -> None:
+async def test_a_ready_node_stays_ready_during_a_short_api_server_outage(watched: Watched) -> None:
     ready, watched.answer = watched.answer, TimeoutError()
     assert "no answer within" in (await watched.after(0)).trouble
     watched.answer = ready
     assert await watched.after(TRUSTED) == NodeHealth()
-    watched.answer = ConnectionRefusedError("nobody there")
+    watched.answer = ConnectionRefusedError("refused")
     assert await watched.after(GRACE - 1) == NodeHealth()
-    assert await watched.after(TRUSTED) == NodeHealth("the API server is silent (nobody there)")
+    assert await watched.after(TRUSTED) == NodeHealth("the API server is unreachable (refused)")
 
 
 async def test_a_node_whose_kube_proxy_misses_services_is_not_ready(watched: Watched) -> None:
@@ -147,6 +147,8 @@ async def test_without_a_kubeconfig_the_node_has_not_joined(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("answer", [(500, "no"), (200, "no JSON"), (200, "[]"), (200, '{"status": {}}')])
-async def test_an_answer_that_says_nothing_is_not_ready(answer: tuple[int, str], watched: Watched) -> None:
+async def test_a_response_without_a_ready_condition_counts_as_not_ready(
+    answer: tuple[int, str], watched: Watched
+) -> None:
     watched.answer = answer
-    assert (await watched.after(0)).trouble.startswith(f"Kubernetes does not call the node {NAME} ready: ")
+    assert (await watched.after(0)).trouble.startswith(f"the node {NAME} is not Ready in Kubernetes: ")

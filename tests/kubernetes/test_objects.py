@@ -1,4 +1,4 @@
-"""The client for Kubernetes objects, against the stand-in's API server."""
+"""The client for Kubernetes objects, against the fake engine's API server."""
 
 from __future__ import annotations
 
@@ -64,14 +64,14 @@ async def test_an_object_that_is_replaced_between_read_and_write_is_left_alone(k
     assert [found["data"] for found in await theirs.owned("ConfigMap")] == [{"x": "theirs"}]
 
 
-async def test_a_refusal_and_a_silent_server_are_errors_with_the_reason(tmp_path: Path) -> None:
+async def test_a_rejected_request_and_an_unreachable_server_are_errors_with_the_reason(tmp_path: Path) -> None:
     with api_server(tmp_path) as kubeconfig:
         ours = ClusterObjects(kubeconfig, "us")
         with pytest.raises(EngineError, match='namespaces "nowhere" not found'):
             await ours.apply(config_map("nowhere"))
-    with pytest.raises(EngineError, match="the API server is silent"):
+    with pytest.raises(EngineError, match="the API server is unreachable"):
         await ours.list("Service")
 
 
-def test_a_name_cannot_leave_its_place_in_the_request() -> None:
+def test_names_are_url_escaped_in_api_paths() -> None:
     assert path_of("Service", "a/b", "c d\r\n?") == "/api/v1/namespaces/a%2Fb/services/c%20d%0D%0A%3F"

@@ -15,7 +15,7 @@ METRIC = "kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds"
 
 
 class Cluster:
-    """An API server's history of Services, and a kube-proxy that receives it while it `hears`."""
+    """A fake API server with a history of Services, and a fake kube-proxy that receives them while `hears` is set."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now, self.epoch, self.hears = 0.0, 1.7e9, True

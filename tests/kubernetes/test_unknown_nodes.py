@@ -9,7 +9,7 @@ from kairos_testing.k3s.store import Heartbeat, Store
 MEMBERS = {"member": "10.1.0.1", "planned-name": "10.1.0.2"}
 
 
-async def test_only_a_new_worker_that_is_no_members_at_two_looks_is_deleted(tmp_path, monkeypatch):
+async def test_only_a_new_worker_that_is_unknown_in_two_sweeps_is_deleted(tmp_path, monkeypatch):
     monkeypatch.setattr(node_pods, "SETTLE", 0)
     store = Store(tmp_path / "state.json", shared=False)
     for beat in (
@@ -17,20 +17,20 @@ async def test_only_a_new_worker_that_is_no_members_at_two_looks_is_deleted(tmp_
         Heartbeat("renamed", "p", "10.1.0.2", (), ()),
         Heartbeat("late", "p", "10.1.0.3", (), ()),
         Heartbeat("master", "p", "10.1.0.4", ("control-plane",), ()),
-        Heartbeat("stranger", "p", "10.1.0.1", (), ()),
+        Heartbeat("unknown", "p", "10.1.0.1", (), ()),
     ):
         store.beat(beat, is_first=True)
-    strangers, later = UnknownNodes(), {**MEMBERS, "late": ""}
+    sweeper, later = UnknownNodes(), {**MEMBERS, "late": ""}
     with api_server(tmp_path) as kubeconfig:
         objects = ClusterObjects(kubeconfig, "test")
-        for name in ("member", "stranger"):
+        for name in ("member", "unknown"):
             await objects.apply(
                 {"kind": "Pod", "metadata": {"name": name, "namespace": "default"}, "spec": {"nodeName": name}}
             )
-        assert [await strangers.sweep(kubeconfig, {}, time.time() + 60) for _ in range(2)] == [[], []]
-        assert [await strangers.sweep(kubeconfig, each, 0) for each in (MEMBERS, later, later)] == [
+        assert [await sweeper.sweep(kubeconfig, {}, time.time() + 60) for _ in range(2)] == [[], []]
+        assert [await sweeper.sweep(kubeconfig, each, 0) for each in (MEMBERS, later, later)] == [
             [],
-            ["stranger"],
+            ["unknown"],
             [],
         ]
         assert [pod["metadata"]["name"] for pod in await objects.list("Pod")] == ["member"]

@@ -1,4 +1,4 @@
-"""When a service is started afresh, and when what runs is left alone. The init system is a fake."""
+"""When a service is restarted and when it keeps running, with a fake supervisor."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ def supervisor() -> FakeSupervisor:
     return FakeSupervisor()
 
 
-async def test_what_was_written_and_started_is_in_the_record(disk: Disk, supervisor: FakeSupervisor) -> None:
+async def test_the_record_lists_the_written_files_and_the_started_service(
+    disk: Disk, supervisor: FakeSupervisor
+) -> None:
     await converge_service(supervisor, disk, WANTED)
     assert supervisor.orders() == ["restart example"]
     assert (disk.read(UNIT.path), disk.read(TOKEN.path)) == ("run --all", "one")
@@ -51,7 +53,7 @@ async def test_what_was_written_and_started_is_in_the_record(disk: Disk, supervi
         (replace(WANTED, name="other"), "restart other"),
     ],
 )
-async def test_it_is_started_afresh_only_where_it_runs_from_other_files(
+async def test_a_service_is_restarted_only_if_its_startup_files_changed_or_on_request(
     disk: Disk, supervisor: FakeSupervisor, wanted: WantedService, order: str
 ) -> None:
     await converge_service(supervisor, disk, WANTED)
@@ -64,7 +66,7 @@ async def test_it_is_started_afresh_only_where_it_runs_from_other_files(
     assert supervisor.orders() == [f"start {wanted.name}"]
 
 
-async def test_what_is_left_out_of_the_comparison_is_written_and_starts_nothing(
+async def test_a_change_that_is_excluded_from_the_comparison_causes_no_restart(
     disk: Disk, supervisor: FakeSupervisor
 ) -> None:
     steady = (replace(UNIT, content="run"),)
@@ -78,7 +80,7 @@ async def test_what_is_left_out_of_the_comparison_is_written_and_starts_nothing(
     assert supervisor.orders() == ["restart example"]
 
 
-async def test_leaving_something_out_for_the_first_time_starts_nothing(disk: Disk, supervisor: FakeSupervisor) -> None:
+async def test_first_using_compared_files_causes_no_restart(disk: Disk, supervisor: FakeSupervisor) -> None:
     await converge_service(supervisor, disk, WANTED)
     supervisor.orders()
     steady = replace(WANTED, compared=(replace(UNIT, content="run"),))

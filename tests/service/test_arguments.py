@@ -1,4 +1,4 @@
-"""How the arguments of any program are read and merged; what each engine's program makes of them is its own test."""
+"""Parsing and merging of command-line arguments. Each engine tests its own flags."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_a_flag_has_its_value_in_one_word_or_two_and_a_switch_has_none(
     assert command_line.parse(items) == tuple(expected)
 
 
-def test_what_looks_like_a_flag_is_a_value_where_the_program_takes_it_for_one() -> None:
+def test_a_word_with_dashes_is_a_value_unless_no_value_excludes_it() -> None:
     assert STRICT.parse(["--name --other"]) == (Argument("name", "--other"),)
     assert WARY.parse(["--name --other"]) == (Argument("name"), Argument("other"))
 
@@ -47,7 +47,7 @@ def test_an_unclosed_quote_is_refused() -> None:
         STRICT.parse(["--name='a"])
 
 
-def test_a_flag_of_the_operator_replaces_ours_and_values_add_up_once() -> None:
+def test_user_flags_replace_defaults_and_list_flags_accumulate_without_duplicates() -> None:
     ours = STRICT.parse(["--name=a", "--label=x", "--debug"])
     theirs = STRICT.parse(["--label=y", "--label=x", "--name=b"])
     assert [str(argument) for argument in STRICT.merge(ours, theirs)] == [
@@ -58,12 +58,12 @@ def test_a_flag_of_the_operator_replaces_ours_and_values_add_up_once() -> None:
     ]
 
 
-def test_an_argument_is_written_as_the_program_reads_it() -> None:
+def test_arguments_are_formatted_as_long_flags_short_flags_or_positionals() -> None:
     arguments = [Argument("name", "a"), Argument("debug"), Argument("v", "3"), Argument("x"), Argument("", "word")]
     assert [str(argument) for argument in arguments] == ["--name=a", "--debug", "-v=3", "-x", "word"]
 
 
-def test_the_last_value_counts() -> None:
+def test_the_last_value_of_a_repeated_flag_wins() -> None:
     arguments = ["run", "--name=a", "--names=c", "--name=b=c"]
     assert argument_value(arguments, "name") == "b=c"
     assert argument_value(arguments, "nothing") is None

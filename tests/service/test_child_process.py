@@ -48,7 +48,7 @@ def _pid(root: Path) -> int:
 
 
 async def _until(root: Path, words: str, times: int = 1) -> str:
-    """Wait for words in the log. A log can only be asked again and again."""
+    """Poll the log until it contains these words."""
     async with asyncio.timeout(10):
         while (text := _log(root)).count(words) < times:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
@@ -70,20 +70,20 @@ async def test_the_environment_comes_from_the_file_and_the_output_goes_to_the_lo
     assert (tmp_path / "var/log/example.log").stat().st_mode & 0o777 == 0o600
 
 
-async def test_it_is_in_a_session_of_its_own(tmp_path: Path, child: ChildProcess) -> None:
+async def test_the_service_runs_in_its_own_session(tmp_path: Path, child: ChildProcess) -> None:
     _install(tmp_path, child, "echo up; exec sleep 60")
     await child.start("example")
     await _until(tmp_path, "up")
     assert os.getsid(_pid(tmp_path)) == _pid(tmp_path)
 
 
-async def test_what_ends_is_started_again(tmp_path: Path, child: ChildProcess) -> None:
+async def test_a_service_that_exits_is_restarted(tmp_path: Path, child: ChildProcess) -> None:
     _install(tmp_path, child, "echo came and went")
     await child.start("example")
     await _until(tmp_path, "came and went", times=3)
 
 
-async def test_to_start_twice_runs_one(tmp_path: Path, child: ChildProcess) -> None:
+async def test_starting_twice_runs_one_process(tmp_path: Path, child: ChildProcess) -> None:
     _install(tmp_path, child, "echo up; exec sleep 60")
     await child.start("example")
     log = await _until(tmp_path, "up")
@@ -92,7 +92,7 @@ async def test_to_start_twice_runs_one(tmp_path: Path, child: ChildProcess) -> N
     assert _log(tmp_path) == log
 
 
-async def test_to_stop_ends_it_and_starts_it_no_more(tmp_path: Path, child: ChildProcess) -> None:
+async def test_stop_terminates_the_service_without_a_restart(tmp_path: Path, child: ChildProcess) -> None:
     _install(tmp_path, child, "echo up; exec sleep 60")
     await child.start("example")
     await _until(tmp_path, "up")
@@ -105,7 +105,9 @@ async def test_to_stop_ends_it_and_starts_it_no_more(tmp_path: Path, child: Chil
     await child.stop("example")
 
 
-async def test_a_killed_agent_leaves_it_running_and_the_next_one_adopts_it(tmp_path: Path, child: ChildProcess) -> None:
+async def test_the_service_survives_a_killed_agent_and_the_next_agent_adopts_it(
+    tmp_path: Path, child: ChildProcess
+) -> None:
     _install(tmp_path, child, "echo up; exec sleep 60")
     agent = await asyncio.create_subprocess_exec(
         sys.executable, "-c", AGENT, str(tmp_path), stdout=asyncio.subprocess.PIPE
@@ -119,15 +121,13 @@ async def test_a_killed_agent_leaves_it_running_and_the_next_one_adopts_it(tmp_p
     assert await child.is_running("example")
     await child.start("example")
     assert _pid(tmp_path) == pid
-    # The one that was adopted is watched like a child: when it dies, it comes back.
+    # An adopted process is supervised like a child: it is restarted when it dies.
     os.kill(pid, signal.SIGKILL)
     await _until(tmp_path, "up", times=2)
     assert _pid(tmp_path) != pid
 
 
-async def test_two_supervisors_of_one_machine_run_one_and_a_stop_through_either_holds(
-    tmp_path: Path, child: ChildProcess
-) -> None:
+async def test_two_supervisors_share_one_process_and_either_can_stop_it(tmp_path: Path, child: ChildProcess) -> None:
     _install(tmp_path, child, "echo up; exec sleep 60")
     other = ChildProcess(HOME, tmp_path, back_off=(0.05,))
     await child.start("example")
@@ -143,7 +143,7 @@ async def test_two_supervisors_of_one_machine_run_one_and_a_stop_through_either_
     assert _log(tmp_path).count("--- Kairos starts") == 2
 
 
-async def test_what_another_supervisor_is_just_starting_is_adopted_and_not_started_twice(
+async def test_a_service_that_another_supervisor_is_starting_is_not_started_twice(
     tmp_path: Path, child: ChildProcess
 ) -> None:
     _install(tmp_path, child, "echo begins; exec sleep 60")
@@ -151,7 +151,7 @@ async def test_what_another_supervisor_is_just_starting_is_adopted_and_not_start
     await _until(tmp_path, "begins")
     file, other = tmp_path / "run/kairos/example.pid", ChildProcess(HOME, tmp_path)
     await other.stop("example")
-    file.touch()  # as a start does, before the process writes its number
+    file.touch()  # as a start does, before the process writes its pid
     await asyncio.sleep(0.5)
     assert _log(tmp_path).count("begins") == 1
     file.unlink()
@@ -161,7 +161,7 @@ async def test_what_another_supervisor_is_just_starting_is_adopted_and_not_start
     assert _log(tmp_path).count("begins") == 2
 
 
-async def test_two_supervisors_that_wake_together_after_a_crash_start_one(
+async def test_two_supervisors_that_notice_a_crash_together_start_one_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     both, gate = [ChildProcess(HOME, tmp_path, back_off=(0,)) for _ in range(2)], tmp_path / "gate"
@@ -171,8 +171,8 @@ async def test_two_supervisors_that_wake_together_after_a_crash_start_one(
             await each.start("example")
             await _until(tmp_path, "up")
         await asyncio.sleep(0)  # both watch the process now, and so wake in one turn of the event loop
-        held = f"until [ -e {gate} ]; do sleep 0.01; done; {child_module._ENTRANCE}"
-        monkeypatch.setattr(child_module, "_ENTRANCE", held)  # the new process writes its pid only after that turn
+        held = f"until [ -e {gate} ]; do sleep 0.01; done; {child_module._WRAPPER}"
+        monkeypatch.setattr(child_module, "_WRAPPER", held)  # the new process writes its pid only after that turn
         os.kill(_pid(tmp_path), signal.SIGKILL)
         await _until(tmp_path, "--- Kairos starts", times=2)
         gate.touch()
@@ -181,15 +181,15 @@ async def test_two_supervisors_that_wake_together_after_a_crash_start_one(
         await asyncio.gather(*(each.stop("example") for each in both))
 
 
-async def test_a_stop_holds_that_comes_while_another_supervisors_start_is_waited_for(tmp_path: Path) -> None:
+async def test_a_stop_takes_effect_while_waiting_for_another_supervisors_start(tmp_path: Path) -> None:
     one, other = ChildProcess(HOME, tmp_path, back_off=(0,)), ChildProcess(HOME, tmp_path)
     _install(tmp_path, one, "echo up; exec sleep 60")
     try:
         await one.start("example")
         await _until(tmp_path, "up")
         await other.stop("example")
-        (tmp_path / "run/kairos/example.pid").touch()  # as a start does, before the process writes its number
-        for _ in range(10):  # turns of the event loop in which the watcher begins to wait for the number
+        (tmp_path / "run/kairos/example.pid").touch()  # as a start does, before the process writes its pid
+        for _ in range(10):  # event loop iterations, so that the watcher starts waiting for the pid
             await asyncio.sleep(0)
         await other.stop("example")
         await asyncio.wait([one._watchers["example"]], timeout=10)
@@ -199,7 +199,7 @@ async def test_a_stop_holds_that_comes_while_another_supervisors_start_is_waited
         await one.stop("example")
 
 
-async def test_a_process_that_got_the_number_later_is_not_taken_for_it(tmp_path: Path, child: ChildProcess) -> None:
+async def test_a_reused_pid_is_not_mistaken_for_the_service(tmp_path: Path, child: ChildProcess) -> None:
     (tmp_path / "run/kairos").mkdir(parents=True)
     own = Path("/proc/self/stat").read_text()
     fields = own.split()

@@ -1,4 +1,4 @@
-"""A service in an operator's hands: whether there is one, and its log without secrets."""
+"""`SupervisedService` controls the recorded service and prints its log without secrets."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def _write(disk: Disk, *lines: str) -> None:
         file.writelines(f"{line}\n" for line in lines)
 
 
-async def test_it_is_known_by_the_record_and_handed_to_the_supervisor(disk: Disk) -> None:
+async def test_the_recorded_service_is_controlled_through_the_supervisor(disk: Disk) -> None:
     supervisor = FakeSupervisor()
     service = SupervisedService(supervisor, disk, blot)
     assert service.name == "example"
@@ -66,7 +66,7 @@ async def test_it_is_known_by_the_record_and_handed_to_the_supervisor(disk: Disk
         assert await service.is_running() is runs
 
 
-def test_where_nothing_was_started_it_has_no_name(tmp_path: Path) -> None:
+def test_the_service_name_is_empty_if_nothing_was_started(tmp_path: Path) -> None:
     assert SupervisedService(FakeSupervisor(), Disk(HOME, tmp_path), blot).name == ""
 
 
@@ -75,16 +75,14 @@ async def test_the_last_lines_of_the_log_are_printed(disk: Disk, service: Superv
     assert [line async for line in service.log(3)] == ["line 7", "line 8", "line 9"]
 
 
-async def test_what_it_was_given_is_blotted_out_but_for_what_may_be_seen(
+async def test_environment_values_are_redacted_in_the_log_except_plain_ones(
     disk: Disk, service: SupervisedService
 ) -> None:
     _write(disk, "joining https://10.1.0.2:6443 with my-own-secret, directly to 10.0.0.0/8")
     assert [line async for line in service.log(10)] == ["joining https://10.1.0.2:6443 with …, directly to 10.0.0.0/8"]
 
 
-async def test_a_log_that_is_followed_goes_on_and_ends_with_who_reads_it(
-    disk: Disk, service: SupervisedService
-) -> None:
+async def test_a_followed_log_yields_new_lines_until_the_reader_stops(disk: Disk, service: SupervisedService) -> None:
     _write(disk, "first")
     seen = []
     async with asyncio.timeout(30), aclosing(service.log(1, follow=True)) as log:
@@ -96,7 +94,7 @@ async def test_a_log_that_is_followed_goes_on_and_ends_with_who_reads_it(
     assert seen == ["first", "then …"]
 
 
-async def test_a_log_that_is_not_there_is_an_error(service: SupervisedService) -> None:
+async def test_a_missing_log_is_an_error(service: SupervisedService) -> None:
     with pytest.raises(EngineError, match=r"the log cannot be read: .*No such file"):
         [line async for line in service.log(3)]
 

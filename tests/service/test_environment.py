@@ -26,11 +26,11 @@ def _text(values: dict[str, str]) -> str:
 
 
 @given(st.dictionaries(NAMES, st.text(max_size=40), max_size=5))
-def test_what_is_written_is_read_back(values: dict[str, str]) -> None:
+def test_an_environment_file_round_trips(values: dict[str, str]) -> None:
     assert parse_environment(_text(values)) == values
 
 
-def test_a_shell_reads_the_same(tmp_path: Path) -> None:
+def test_a_shell_reads_the_same_values_from_an_environment_file(tmp_path: Path) -> None:
     file = tmp_path / "env"
     file.write_text(_text(HARD))
     for name, value in HARD.items():

@@ -10,7 +10,7 @@ UNIT = "/etc/systemd/system/example.service"
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")
 
 
-def test_files_are_written_with_their_mode_and_wide_ones_are_narrowed(tmp_path: Path) -> None:
+def test_files_are_written_with_their_mode_and_a_wider_mode_is_corrected(tmp_path: Path) -> None:
     disk, file = Disk(HOME, tmp_path), File(UNIT, "text", 0o600)
     disk.converge([file])
     written = disk.path(UNIT)
@@ -28,7 +28,7 @@ def test_equal_files_are_not_written_again(tmp_path: Path) -> None:
     assert disk.path(UNIT).stat().st_ino == before
 
 
-def test_what_was_there_before_comes_back(tmp_path: Path) -> None:
+def test_a_replaced_file_is_restored_on_removal(tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path)
     unit = disk.path(UNIT)
     unit.parent.mkdir(parents=True)
@@ -41,7 +41,7 @@ def test_what_was_there_before_comes_back(tmp_path: Path) -> None:
     assert disk.state().files == ()
 
 
-def test_what_is_forgotten_leaves_only_what_others_have(tmp_path: Path) -> None:
+def test_forget_removes_the_logs_and_the_record_but_keeps_unrelated_files(tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path)
     disk.remember(service="example")
     for name in ("/var/log/example.log", "/var/log/example.log.1", "/var/log/other.log", "/etc/example/theirs"):
@@ -61,11 +61,11 @@ def test_a_damaged_record_is_an_error_that_says_what_to_do(tmp_path: Path) -> No
             Disk(HOME, tmp_path).state()
 
 
-def test_a_disk_that_takes_no_writes_is_an_error_with_the_path(tmp_path: Path) -> None:
+def test_an_unwritable_path_is_an_error_that_names_the_file(tmp_path: Path) -> None:
     (tmp_path / "etc").write_text("a file where a directory should be")
     with pytest.raises(EngineError, match=r"cannot write .*example\.service"):
         Disk(HOME, tmp_path).converge([File(UNIT, "text")])
 
 
-def test_a_file_shows_no_content() -> None:
+def test_the_repr_of_a_file_hides_its_content() -> None:
     assert "hidden" not in repr(File(UNIT, "hidden"))

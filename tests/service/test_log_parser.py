@@ -1,4 +1,4 @@
-"""What is told of a program's log, by the example of one that writes as k3s and k0s do, and adds lines of its own."""
+"""Extraction of errors from an example log in the format of k3s and k0s, with some additional line formats."""
 
 from __future__ import annotations
 
@@ -41,18 +41,18 @@ HOPELESS = _line("info", "trying again: wrong token")
         f"{START}\n{HOPELESS}\n{_line('info', 'example is up')}",
     ],
 )
-def test_what_is_over_or_was_no_trouble_is_not_told(log: str) -> None:
+def test_warnings_and_errors_before_the_last_start_or_recovery_are_ignored(log: str) -> None:
     assert JOURNAL.last_complaint(log) is None
 
 
-def test_without_words_for_being_up_trouble_ends_with_the_next_start() -> None:
+def test_without_an_is_up_pattern_an_error_is_reported_until_the_next_start() -> None:
     program = LogParser(program="example", start=JOURNAL.start, hopeless={}, join_token=JOURNAL.join_token)
     log = f"{START}\n{ERROR}\n{_line('info', 'example is up')}"
     assert program.last_complaint(log) == LogError("example says: connection refused", is_hopeless=False)
     assert program.last_complaint(f"{log}\n{START}") is None
 
 
-def test_what_waiting_does_not_mend_is_told_with_advice_whatever_its_level() -> None:
+def test_a_permanent_failure_is_reported_with_advice_at_any_log_level() -> None:
     assert JOURNAL.last_complaint(f"{START}\n{HOPELESS}") == LogError(
         "give it the right one (example says: trying again: wrong token)", is_hopeless=True
     )
@@ -70,12 +70,12 @@ def test_what_waiting_does_not_mend_is_told_with_advice_whatever_its_level() -> 
         ([_line("error", r"a \"quoted\" C:\\path")], r'a "quoted" C:\path'),
     ],
 )
-def test_the_last_words_count_and_before_them_the_latest_error(lines: list[str], told: str | None) -> None:
+def test_a_fatal_line_wins_and_otherwise_the_latest_error(lines: list[str], told: str | None) -> None:
     complaint = JOURNAL.last_complaint("\n".join([START, *lines]))
     assert (complaint and complaint.message) == (told and f"example says: {told}")
 
 
-def test_secrets_are_blotted_out_of_what_is_told_and_short_ones_are_left_in_the_words() -> None:
+def test_secrets_are_redacted_in_log_errors_unless_they_are_very_short() -> None:
     text = "EX0123456789 postgres://user:pass@db my-own-secret"
     complaint = JOURNAL.last_complaint(_line("error", text), ["my-own-secret", "db"])
     assert complaint == LogError("example says: EX… postgres://…@db …", is_hopeless=False)
@@ -100,13 +100,13 @@ def test_a_status_is_explained_by_the_log(state: EngineState, log: str, explaine
     assert JOURNAL.explained(EngineStatus(state, "it starts"), log) == explained
 
 
-def test_a_status_that_no_waiting_mends_is_a_failure() -> None:
+def test_a_permanent_failure_in_the_log_makes_the_status_failed() -> None:
     status = JOURNAL.explained(EngineStatus(EngineState.STARTING, "it starts"), HOPELESS)
     assert status.state is EngineState.FAILED
     assert status.message.startswith("it starts; give it the right one (")
 
 
-def test_who_ends_twice_for_the_same_reason_ends_again_and_again_until_it_is_up() -> None:
+def test_two_exits_for_the_same_reason_are_a_crash_loop_until_the_service_is_up() -> None:
     first, second = (f"{START}\n{_line('fatal', f'port {port} is taken')}\npanic: more" for port in (41000, 41001))
     assert JOURNAL.repeated_end(first) is None
     assert JOURNAL.repeated_end(f"{first}\n{START}") is None
@@ -127,11 +127,13 @@ def test_who_ends_twice_for_the_same_reason_ends_again_and_again_until_it_is_up(
         ("no disk", "no route", False),
     ],
 )
-def test_only_numbers_that_always_change_are_no_news(one: str, other: str, is_same: bool) -> None:
+def test_messages_that_differ_only_in_ports_durations_or_counts_are_the_same(
+    one: str, other: str, is_same: bool
+) -> None:
     assert is_same_message(one, other) is is_same
 
 
 @given(st.text(max_size=400), st.text(st.characters(exclude_characters="…"), min_size=6, max_size=12))
-def test_any_log_is_read_and_no_secret_is_told(words: str, secret: str) -> None:
+def test_any_log_is_parsed_without_leaking_a_secret(words: str, secret: str) -> None:
     complaint = JOURNAL.last_complaint(f"{START}\noops: {words} {secret} {words}", [secret])
     assert complaint is None or secret not in complaint.message.removeprefix("example says: ")

@@ -41,7 +41,7 @@ def test_without_a_proxy_nothing_is_added() -> None:
     assert proxy_variables({"NO_PROXY": "a"}, {"no_proxy": "b"}, ["198.18.0.0/24"]) == {}
 
 
-def test_the_operators_variables_override_the_agents_in_either_case() -> None:
+def test_configured_proxy_variables_override_inherited_ones_in_upper_or_lower_case() -> None:
     inherited = {"HTTPS_PROXY": PROXY, "NO_PROXY": "agent.invalid"}
     found = proxy_variables({"https_proxy": "http://own", "no_proxy": "own.invalid, localhost"}, inherited, ())
     assert found["HTTPS_PROXY"] == "http://own"
@@ -50,7 +50,7 @@ def test_the_operators_variables_override_the_agents_in_either_case() -> None:
     assert proxy_variables({"HTTPS_PROXY": ""}, inherited, ()) == {}
 
 
-def test_a_new_private_address_changes_nothing_and_so_restarts_nothing() -> None:
+def test_a_new_private_address_does_not_change_no_proxy() -> None:
     inherited = {"HTTP_PROXY": PROXY}
     plain = proxy_variables({}, inherited, ())
     assert proxy_variables({}, inherited, ("10.1.0.0/24", "192.168.1.110", "fd42::/56")) == plain
@@ -65,6 +65,6 @@ def test_other_nodes_are_in_the_subnet_of_the_nodes_address_or_at_the_elastic_ip
 
 
 @pytest.mark.usefixtures("agent_proxy")
-async def test_a_program_that_an_engine_runs_reaches_private_addresses_directly() -> None:
+async def test_commands_run_by_an_engine_bypass_the_proxy_for_private_addresses() -> None:
     _, output = await run_program("printenv", "NO_PROXY")
     assert {".corp.invalid", "10.0.0.0/8"} <= set(output.split(","))

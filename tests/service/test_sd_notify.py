@@ -1,4 +1,4 @@
-"""Telling systemd, over the socket that it gives."""
+"""Notifications to systemd over NOTIFY_SOCKET."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_core.service.sd_notify import SOCKET_VARIABLE, Notifier
 
 @pytest.fixture(params=["path", "abstract"])
 def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, socket.socket]]:
-    """What systemd has: the socket's name in the environment, and its end of it."""
+    """A fake systemd: the value of NOTIFY_SOCKET, and the receiving socket."""
     name = (
         str(tmp_path / "notify") if request.param == "path" else f"@kairos-test-{tmp_path.name}-{tmp_path.parent.name}"
     )
@@ -23,7 +23,7 @@ def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[st
         yield name, receiver
 
 
-def test_it_says_ready_with_a_sentence_and_stopping(manager: tuple[str, socket.socket]) -> None:
+def test_the_notifier_sends_ready_with_a_status_and_then_stopping(manager: tuple[str, socket.socket]) -> None:
     name, receiver = manager
     notifier = Notifier({SOCKET_VARIABLE: name})
     notifier.ready("node 12D3\nREADY=0")
@@ -32,14 +32,14 @@ def test_it_says_ready_with_a_sentence_and_stopping(manager: tuple[str, socket.s
     assert receiver.recv(4096) == b"STOPPING=1"
 
 
-def test_the_programs_that_we_start_do_not_inherit_it() -> None:
+def test_child_processes_do_not_inherit_the_notify_socket() -> None:
     environment = {SOCKET_VARIABLE: "/run/systemd/notify", "PATH": "/bin"}
     Notifier(environment)
     assert environment == {"PATH": "/bin"}
 
 
 @pytest.mark.parametrize("address", ["", "vsock:2:1234", "/nowhere/at/all", "/" + 200 * "x"])
-def test_where_nobody_listens_nothing_happens(address: str) -> None:
+def test_notifying_without_a_listener_does_nothing(address: str) -> None:
     notifier = Notifier({SOCKET_VARIABLE: address} if address else {})
     notifier.ready("node")
     notifier.stopping()

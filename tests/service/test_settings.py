@@ -1,4 +1,4 @@
-"""What an operator may say about a service: refused where no service could hold it, and shown nowhere."""
+"""Validation of a service's `env` and `args`, whose values never appear in errors or reprs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Example(ServiceSettings):
     size: int = 1
 
 
-def test_values_of_an_environment_are_text_as_a_shell_would_write_it() -> None:
+def test_yaml_numbers_and_booleans_in_env_become_strings() -> None:
     settings = Example.checked({"env": {"A": 1, "B": True, "C": 1.5, "D": "text"}})
     assert {name: secret.get_secret_value() for name, secret in settings.env.items()} == {
         "A": "1",
@@ -29,15 +29,15 @@ def test_values_of_an_environment_are_text_as_a_shell_would_write_it() -> None:
 @pytest.mark.parametrize(
     ("given", "why"),
     [
-        ({"env": {"A-B": "hidden"}}, "'A-B' is no name for a variable"),
-        ({"env": {"A\n": "hidden"}}, "no name for a variable"),
-        ({"env": {"A": "hidden\0"}}, "the value of A holds a zero byte"),
+        ({"env": {"A-B": "hidden"}}, "'A-B' is not a valid variable name"),
+        ({"env": {"A\n": "hidden"}}, "not a valid variable name"),
+        ({"env": {"A": "hidden\0"}}, "the value of A contains a NUL byte"),
         ({"env": {"A": ["hidden"]}}, "env"),
         ({"args": ["--token='hidden"]}, "cannot be split into words: no closing quotation"),
         ({"arguments": ["hidden"]}, "arguments"),
     ],
 )
-def test_what_no_service_can_be_given_is_refused_and_not_shown(given: dict[str, Any], why: str) -> None:
+def test_invalid_service_settings_are_rejected_without_showing_their_values(given: dict[str, Any], why: str) -> None:
     with pytest.raises(ValidationError, match=why) as caught:
         Example.checked(given)
     assert "hidden" not in str(caught.value)

@@ -1,6 +1,6 @@
-"""What units and scripts hold: arguments and secrets as they were given, however odd.
+"""Units and init scripts pass on arguments and secrets unchanged, even with special characters.
 
-Golden copies hold the whole files: any change in them restarts Kubernetes on every machine whose agent is upgraded.
+The golden copies contain whole files: any change in them restarts Kubernetes on every machine whose agent is upgraded.
 Regenerate with: python tests/service/test_units.py
 """
 
@@ -40,14 +40,14 @@ def _written(supervisor: Supervisor) -> str:
 
 
 @pytest.mark.parametrize("kind", SUPERVISORS)
-def test_files_are_as_they_were(kind: str) -> None:
+def test_engine_service_files_match_their_golden_copies(kind: str) -> None:
     golden = (GOLDEN / f"{kind}.txt").read_text()
     assert _written(SUPERVISORS[kind]) == golden, "regenerate as the head of this file says, and read the difference"
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
 @pytest.mark.parametrize("notifies", [False, True])
-def test_systemd_takes_the_unit(tmp_path: Path, notifies: bool) -> None:
+def test_systemd_verifies_the_engine_unit_without_warnings(tmp_path: Path, notifies: bool) -> None:
     for file in Systemd().files(replace(SERVICE, notifies=notifies), "/bin/true"):
         (tmp_path / Path(file.path).name).write_text(file.content)
     done = subprocess.run(
@@ -61,7 +61,7 @@ def test_systemd_takes_the_unit(tmp_path: Path, notifies: bool) -> None:
     assert "example.service" not in done.stderr
 
 
-def test_each_file_says_whose_it_is_and_only_environments_hold_secrets() -> None:
+def test_each_file_is_marked_as_written_by_kairos_and_only_env_files_contain_secrets() -> None:
     for supervisor in SUPERVISORS.values():
         for file in supervisor.files(SERVICE, "/usr/local/bin/example"):
             assert ("tricky" in file.content) == file.path.endswith(".env")
@@ -70,13 +70,13 @@ def test_each_file_says_whose_it_is_and_only_environments_hold_secrets() -> None
                 assert file.mode == 0o600
 
 
-def test_a_service_that_tells_when_it_is_ready_is_waited_for() -> None:
+def test_a_notifying_service_gets_type_notify() -> None:
     told = Service("example", (), {}, notifies=True)
     assert "Type=notify" in Systemd().files(told, "/bin/example")[0].content
     assert "Type=exec" in Systemd().files(SERVICE, "/bin/example")[0].content
 
 
-def test_a_shell_takes_the_init_script_and_gets_the_arguments_unchanged(tmp_path: Path) -> None:
+def test_the_init_script_is_valid_shell_and_passes_the_arguments_unchanged(tmp_path: Path) -> None:
     script = tmp_path / "example"
     script.write_text(OpenRc(HOME).files(SERVICE, "/usr/local/bin/example")[0].content)
     subprocess.run(["sh", "-n", str(script)], check=True)
@@ -104,7 +104,7 @@ def test_a_command_line_is_quoted_for_systemd() -> None:
 @pytest.mark.parametrize(
     ("directory", "kind"), [("run/systemd/system", Systemd), ("run/openrc", OpenRc), ("run", ChildProcess)]
 )
-def test_the_supervisor_is_that_of_the_init_that_runs(tmp_path: Path, directory: str, kind: type) -> None:
+def test_the_supervisor_matches_the_running_init_system(tmp_path: Path, directory: str, kind: type) -> None:
     (tmp_path / directory).mkdir(parents=True)
     assert type(detect_supervisor(HOME, tmp_path)) is kind
 
@@ -124,7 +124,7 @@ def test_the_supervisor_is_that_of_the_init_that_runs(tmp_path: Path, directory:
         ("rc-service", OpenRc(HOME), {"exit 3": True, "exit 32": False}),
     ],
 )
-async def test_a_stop_on_purpose_is_told_from_a_crash(
+async def test_a_deliberate_stop_is_distinguished_from_a_crash(
     program: str, supervisor: Supervisor, answers: dict[str, bool], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")

@@ -130,7 +130,7 @@ async def test_a_kubernetes_that_an_agent_has_left_is_looked_after(lab: Lab) -> 
     await machine.run("sh", "-c", "kill -STOP $(cut -d' ' -f1 /run/kairos/k3s.pid)")
     found = await wrong(machine)
     assert set(found) == {"agent", "Kubernetes"}
-    assert "the API server is silent" in found["Kubernetes"]
+    assert "the API server is unreachable" in found["Kubernetes"]
     await machine.run("sh", "-c", "kill -CONT $(cut -d' ' -f1 /run/kairos/k3s.pid)")
     assert set(await wrong(machine)) == {"agent"}
     await machine.run("sh", "-c", "kill -KILL $(cut -d' ' -f1 /run/kairos/k3s.pid)")

@@ -94,7 +94,7 @@ async def test_a_machine_that_was_off_during_two_rotations_returns_with_its_read
     await away.stop()
     await together([here], "one machine is off")
     for _ in range(2):
-        assert "served on return: node-2" in await operate(here, "rotate", "--yes")
+        assert "updated on return: node-2" in await operate(here, "rotate", "--yes")
     # A directory of the machine's own stands for /oem, which cannot be made without touching the host.
     script = f"mkdir /run/oem && cp -p {CONFIG} /run/oem && mount -o bind,ro /run/oem /run/oem && ! touch /run/oem/x"
     await away.machine.run("sh", "-c", script)

@@ -112,7 +112,7 @@ async def leaves_and_comes_back(agents: list[Agent], leaving: Agent, master: Age
     assert len(leases) == len(rest), "its address was given back"
     # It stays away although its agent is started again, and comes back when it is told to.
     assert (await leaving.machine.run("kairos", "status", check=False)).code != 0
-    assert "takes part again" in (await leaving.machine.run("kairos", "join")).stdout
+    assert "can rejoin" in (await leaving.machine.run("kairos", "join")).stdout
     seen = await until(agents, all_ready, FORMED, "it is back")
     [now] = [status["me"] for agent, status in zip(agents, seen, strict=True) if agent is leaving]
     assert now["role"] in ("worker", "master/ha")
@@ -154,7 +154,7 @@ async def test_leaving_goes_on_after_the_agent_was_killed_in_the_middle(lab: Lab
     # Nobody can take it out while the master's agent is away: so it is certainly in the middle.
     await master.stop()
     asked = await worker.machine.run("kairos", "leave", "--timeout", "1", check=False)
-    assert "not out yet" in asked.stderr
+    assert "not removed yet" in asked.stderr
     await worker.stop()
     await master.start()
     await worker.start()

@@ -100,7 +100,9 @@ async def test_two_machines_with_one_identity_are_named_on_all_nodes(lab: Lab) -
     shutil.rmtree(machines[2].path("/var/lib/kairos/ledger"))
     machines[2].path("/var/lib/kairos/identity").unlink()
     agents = await launch(machines, network, role="none")
-    await until(agents, lambda seen: all("are one node to" in str(each["warnings"]) for each in seen), STEP, "a word")
+    await until(
+        agents, lambda seen: all("have the same identity" in str(each["warnings"]) for each in seen), STEP, "a word"
+    )
     answer = await machines[2].run("kairos", "doctor", check=False)
     assert "WRONG  identity: node-" in answer.stdout
     assert "-> on the copy: kairos uninstall --purge, then kairos install" in answer.stdout

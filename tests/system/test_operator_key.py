@@ -115,7 +115,7 @@ async def test_the_operator_orders_guests_routes_roles_and_a_new_generation(flee
     assert json.loads(await kairos(laptop, "cluster new-generation --yes --force --json")) == {"generation": 2}
     await until([worker, other], lambda seen: settled(seen) and seen[0]["me"]["role"] == "master", DEADLINE, "anew")
     await eventually(worker, "k3s kubectl get nodes", other.name)
-    assert f"begun by {worker.name}" in await kairos(laptop, f"cluster confirm {other.name}")
+    assert f"created by {worker.name}" in await kairos(laptop, f"cluster confirm {other.name}")
     await kairos(laptop, f"role set {other.name} none")
     await eventually(worker, "k3s kubectl get nodes", other.name, is_there=False)
 
@@ -138,7 +138,7 @@ async def test_a_revoked_worker_is_deleted_its_secrets_are_listed_and_it_erases_
     await eventually(stolen, "ls /var/lib/kairos", "identity", is_there=False)
     assert not stolen.machine.path("/var/lib/rancher/k3s/agent").exists()
     again = await kairos(laptop, f"revoke {stolen.name} --yes")
-    assert "for you to change: default/bank" in again
+    assert "which you should change: default/bank" in again
     assert "port 6443" in again
     for status in await until([master, fleet.worker, laptop], settled, DEADLINE, "the others"):
         assert {machine["name"] for machine in status["machines"]} == {master.name, fleet.worker.name, laptop.name}

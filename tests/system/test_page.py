@@ -144,12 +144,12 @@ async def watch_it_form(operator: Operator, network: Network, nodes: list[Machin
     requests: list[str] = []
     operator.page.on("request", lambda request: requests.append(request.url))
     await operator.page.goto(f"{URL}#token={operator.token}")
-    await operator.sees("^No machine is here yet$")
+    await operator.sees("^No machine has joined yet$")
     assert operator.page.url == URL, "the token does not stay in the address bar"
     assert await operator.page.locator("#todo button").all_inner_texts() == ["kairos start"]
     await operator.inspect("01-empty")
     await launch(nodes[:2], network)
-    await operator.sees("3 machines choose the first master, and 2 are here", "#todo")
+    await operator.sees("3 machines are needed to elect the first master, and 2 are online", "#todo")
     await operator.inspect("02-forming", "dark")
     await launch(nodes[2:], network)
     await operator.sees("^All 5 machines are ready$")
@@ -273,7 +273,7 @@ async def test_300_machines_with_hostile_names_stay_text_and_the_memory_stays_fl
     await page.get_by_label("Find a machine").fill("")
 
     os.kill(await crowd.pid(), signal.SIGUSR1)
-    await operator.sees("Look first at what they share", "#todo")
+    await operator.sees("First check what they share", "#todo")
     await operator.inspect("13-300-rack-off", "dark")
     await stays_flat(operator, crowd)
 
@@ -339,7 +339,7 @@ async def test_under_an_operators_key_the_page_shows_commands_that_work(lab: Lab
     await operator.click("Enter the token")
     assert await page.inner_text("#sheet .command") == f"sudo cat {TOKEN}"
     await operator.enter_token(operator.token)
-    await operator.sees("^Its one machine is ready$")
+    await operator.sees("^The only machine is ready$")
     await operator.sees("Tunnels1/1", "#layers")
 
     await operator.click("Add a phone", "Make the code", "Done: show the code")
@@ -368,7 +368,7 @@ async def test_a_bridge_without_root_shows_commands_that_work(lab: Lab, operator
     await laptop.start(*AS_NOBODY, *bridge, env={"KAIROS_TOKEN": network.token})
     await laptop.run("sh", "-c", "until [ -e /run/user/*/api.token ]; do sleep 0.2; done", timeout=DEADLINE)
     await page.goto(URL)
-    await operator.sees("^Its one machine is ready$")
+    await operator.sees("^The only machine is ready$")
 
     await operator.click("Add a phone")
     await operator.sees("Make the code|This bridge has no tunnel", "#sheet")

@@ -69,7 +69,7 @@ async def test_a_machine_finds_the_relay_on_the_page_that_the_relay_keeps(lab: L
     [untold] = await launch([ship], network, bootstrap=[relay])
     address, _ = await until_pings([told, untold], "the start")
     await ship.run("ping", "-c1", "-Mdo", f"-s{1420 - 28}", "-w30", address, timeout=DEADLINE)  # the tunnel's whole MTU
-    await until_paths(untold, shop="relayed: UDP gets out of both")
+    await until_paths(untold, shop="relayed: both can send UDP")
     for command in ("status", "doctor"):
         said = (await ship.run("kairos", command, check=False)).stdout
         assert f"relayed by {relay}" in said

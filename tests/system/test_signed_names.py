@@ -29,7 +29,7 @@ async def test_only_the_key_changes_a_signed_record(lab: Lab) -> None:
     await machine.run("kairos", "name", "add", "db", "10.1.0.50", env=KEY)
 
     for words in (("add", "db", "192.0.2.66"), ("remove", "db")):
-        assert "the operator's key" in (await machine.run("kairos", "name", *words, check=False)).stderr
+        assert "operator key" in (await machine.run("kairos", "name", *words, check=False)).stderr
     await machine.run("kairos", "ledger", "set", "values", "names/db", '["192.0.2.66"]')
     await machine.run("kairos", "name", "add", "unsigned", "10.1.0.51")
     await until_hosts("10.1.0.51", is_listed=True)

@@ -76,7 +76,7 @@ async def test_a_stuck_master_deletion_is_released_only_if_just_the_node_finaliz
     master = NODE | {"metadata": {"name": "a", "labels": {"node-role.kubernetes.io/control-plane": "true"}}}
     released = server.root / "released"
     server.answer(master, delete=f"test -e {released}")  # the patch's test fails: etcd's finalizer is still there
-    with pytest.raises(EngineError, match="is deleted and stays"):
+    with pytest.raises(EngineError, match="is stuck in deletion"):
         await K3sEngine(root=server.root).expel("a")
     server.answer(master, delete=f"test -e {released}", patch=f": >{released}")
     await K3sEngine(root=server.root).expel("a")
