@@ -11,10 +11,19 @@ from typing import Any
 from kairos_core.deprecation import MovedModuleFinder
 
 _EXPORTS = {
+    "agent.traffic": "Traffic",
     "api.client": "ApiClient",
+    "api.json_codec": "format_json",
+    "api.json_stream": "JsonStream json_table json_tables",
+    "api.route": "Call Refusal Route json_response read_body",
+    "api.schema": "machine_document",
+    "api.sse": "EventStream encode_event",
+    "cli.bridge": "joining_options",
     "cli.options": "api_option json_option",
     "cli.output": "format_columns print_json",
+    "cli.rootless_member": "RootlessMember",
     "cli.signing": "Signer",
+    "control.interface": "CORE_BUCKETS Control MachineStatus NodeStatus",
     "crypto.identity": "Identity",
     "crypto.keyring": "NetworkKey",
     "deprecation": "keep_old_names",
@@ -36,6 +45,7 @@ _EXPORTS = {
         "PeerLink RendezvousNames StoreBatch Stream Transport TransportHost"
     ),
     "interfaces.job": "Job JobHost Member",
+    "interfaces.peer_service": "PeerService",
     "kubernetes.credentials": "with_server",
     "kubernetes.drain": "ClusterNode Kubectl",
     "kubernetes.elastic_ip": "ElasticIp",
@@ -51,6 +61,7 @@ _EXPORTS = {
         "PeerId PodNetworks Preview Reachability Role Severity Step StepKind"
     ),
     "prefixes": "NEVER_ROUTED ConnectedNetwork Prefix Prefixes is_within read_prefixes",
+    "port_ranges": "PortRanges",
     "service.apply": "WantedService converge_service",
     "rate_limit": "RateLimiter",
     "service.arguments": "Argument CommandLine argument_value",

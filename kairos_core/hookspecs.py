@@ -21,7 +21,7 @@ offer is used is configuration, never call order.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Literal, Protocol, TypeAlias, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias, TypedDict, TypeVar, Unpack
 
 import pluggy
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
     from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
     from kairos_core.interfaces.job import Job
+    from kairos_core.interfaces.peer_service import PeerService
     from kairos_core.settings import Settings
 
     Model: TypeAlias = type[Settings] | type[BaseModel]
@@ -111,6 +112,16 @@ def register_engine(register: Register[Engine]) -> None:
 @hookspec
 def register_job(register: Register[Job]) -> None:
     """Offer work to do beside the node. Agents and bridges run any number; `p2p.plugins.jobs` narrows the choice."""
+
+
+@hookspec
+def register_peer_service(register: Register[PeerService]) -> None:
+    """Register services that other members reach by name. Agents and bridges serve all of them."""
+
+
+@hookspec
+def register_routes(register: Register[Sequence[Any]]) -> None:
+    """Register routes of the HTTP API; the factory returns a list of `Route`. Agents and bridges serve all of them."""
 
 
 @hookspec

@@ -49,14 +49,17 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
     monkeypatch.syspath_prepend(str(site))
     modules: list[str] = []
 
-    def add(distribution: str, source: str, *, value: str = "", version: str = "1.0") -> list[EntryPoint]:
+    def add(
+        distribution: str, source: str, *, value: str = "", version: str = "1.0", command: str = ""
+    ) -> list[EntryPoint]:
         module = distribution.replace("-", "_")
         modules.append(module)
         (site / f"{module}.py").write_text(dedent(source))
         meta = site / f"{module}-{version}.dist-info"
         meta.mkdir()
         (meta / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {distribution}\nVersion: {version}\n")
-        (meta / "entry_points.txt").write_text(f"[kairos.plugins]\n{module} = {value or module}\n")
+        declared = f"[kairos.commands]\n{command} = {module}\n" if command else ""
+        (meta / "entry_points.txt").write_text(f"[kairos.plugins]\n{module} = {value or module}\n{declared}")
         importlib.invalidate_caches()
         return [
             point

@@ -24,6 +24,8 @@ BUILT_IN = {
     Kind.NETWORK: "vpn",
     Kind.ENGINE: "k3s",
     Kind.JOB: "names",
+    Kind.PEER_SERVICE: "forward",
+    Kind.ROUTES: "dashboard",
     Kind.COMMANDS: "vpn",
 }
 

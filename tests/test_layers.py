@@ -39,13 +39,13 @@ LAYERS = [
     "kubernetes",
     "registry",
     "runtime",
-    "forward",
     "agent",
     "doctor",
     "install",
     "control",
     "api",
     "cli",
+    "builtin",
     "testing",
 ]
 """From the lowest to the highest. A package may import those before it; the other top-level modules are below all."""
@@ -197,6 +197,14 @@ def test_plugins_import_public_names_only_and_no_other_plugin(path: Path) -> Non
             )
         elif package.startswith("kairos_"):
             assert package == own, f"{relative(path)}:{line}: plugins meet as data, never as imports ({name})"
+
+
+@pytest.mark.parametrize("path", sorted(ROOT.glob("kairos_core/builtin/*/*.py")), ids=relative)
+def test_built_in_plugins_import_public_names_only_and_no_other_plugin(path: Path) -> None:
+    public = {f"kairos_core.{name}" for name in kairos_core.__all__}
+    for name, line in imports(path):
+        if name.startswith("kairos_") and not name.startswith(f"kairos_core.builtin.{path.parent.name}."):
+            assert name in public, f"{relative(path)}:{line}: {name} is not a public name of kairos_core"
 
 
 @pytest.mark.parametrize("path", [*CORE, *KIT, *PLUGINS], ids=relative)

@@ -53,7 +53,7 @@ def test_an_agent_that_has_read_its_configuration_and_made_its_parts_holds_no_py
     modules = loaded(AGENT.format(file=str(file), state=str(tmp_path / "state"), token=TOKEN))
     assert {"kairos_core.agent.agent", "kairos_transport_tls", "kairos_engine_k3s", "uvicorn"} <= modules
     assert not modules & set(FORGONE)
-    assert not modules & {"kairos_core.runtime.forward", "kairos_shares.sync"}
+    assert not modules & {"kairos_core.builtin.forward.server", "kairos_shares.sync"}
     assert not modules & {"kairos_net_vpn.records.sealing", "kairos_net_wireguard.node", "kairos_engine_k0s.engine"}
 
 

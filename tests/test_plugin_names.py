@@ -21,16 +21,15 @@ from kairos_testing.transports import token_for_test
 
 CORE = Path(__file__).parent.parent / "kairos_core"
 
-HOMES = ("config/", "registry/builtin_names.py")
+HOMES = ("builtin/", "config/", "registry/builtin_names.py")
 """The parser of the Kairos file, and the runtime's one list."""
 
 SAME_WORD = {
-    "api/edgevpn.py": {"shares"},  # a topic of the ledger
-    "api/overview.py": {"relay"},  # a kind of path
     "cli/bridge.py": {"dht", "vpn"},  # EdgeVPN's flags, written as a Kairos file
     "cli/demo.py": {"k3s", "kubeadm", "names", "vpn"},  # the demo's checks and its choice of Kubernetes
     "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
     "cli/version.py": {"sqlite"},  # the library
+    "overlay/entries.py": {"vpn"},  # a topic of the ledger
     "trust/approvals.py": {"vpn"},  # a topic of the ledger
     "health/connectivity.py": {"relay"},  # a kind of path
     "crypto/keyring.py": {"dht"},  # keys of EdgeVPN's token
@@ -58,7 +57,7 @@ def words_in(source: str, names: set[str]) -> set[str]:
 
 
 def test_no_other_module_of_the_core_holds_the_name_of_a_plugin(offers: list[Provider]) -> None:
-    names = {name for offer in offers for name in (offer.name, *offer.services)} - {"files"}  # too common a word
+    names = {name for offer in offers for name in (offer.name, *offer.services)} - {"files", "forward"}  # common words
     assert words_in('a.name == "dht" or p2p.vpn.use or get("p2p.mdns")', names) == {"dht", "vpn", "mdns"}
     files = (file for path in CORE.rglob("*.py") if not (file := str(path.relative_to(CORE))).startswith(HOMES))
     found = {file: words_in((CORE / file).read_text(), names) - SAME_WORD.get(file, set()) for file in files}

@@ -8,14 +8,17 @@ from pathlib import Path
 import click
 import pytest
 
-import kairos_core.api
+import kairos_core
 from kairos_core.agent.traffic import Traffic
-from kairos_core.api.app import OPERATIONS
+from kairos_core.api.app import route_table
 from kairos_core.api.metrics import NodeCollector
 from kairos_core.api.route import Route
 from kairos_core.cli import kairos
 from kairos_core.cli.command_table import COMMANDS
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.control import FakeControl
+
+OPERATIONS = [route for route in route_table(load_plugins()) if not route.is_static]
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
 API = (REFERENCE / "api.md").read_text()
@@ -45,7 +48,7 @@ def test_the_api_reference_names_no_route_that_is_not_there() -> None:
 
 
 def test_each_error_code_is_in_the_api_reference() -> None:
-    sources = Path(next(iter(kairos_core.api.__path__))).glob("*.py")
+    sources = (each for part in ("api", "builtin") for each in Path(kairos_core.__path__[0], part).rglob("*.py"))
     found = {code for each in sources for code in re.findall(r'Refusal\(\s*\d+, "(\w+)"', each.read_text())}
     assert len(found) > 10
     assert {code for code in found if f"`{code}`" not in API} == set()

@@ -17,12 +17,13 @@ import platform
 import random
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from functools import cached_property
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from kairos_core.agent import assembly
 from kairos_core.agent.clone_detection import CloneDetection
+from kairos_core.agent.firewall_job import PortFilterJob
 from kairos_core.agent.standalone import with_network
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.traffic import Meter, MeteredTransport
@@ -51,6 +52,7 @@ from kairos_core.runtime.leases import Leases
 from kairos_core.runtime.nat_traversal import GOSSIP, NatTraversal
 from kairos_core.runtime.networks import NetworkRunner
 from kairos_core.runtime.node_ip import wanted_addresses
+from kairos_core.runtime.peer_services import FORWARD_SERVICE, PeerServices
 from kairos_core.runtime.plugin_hosts import NodeCallbacks, NodeDiscoveryHost, NodeTransportHost, SharedResources
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 from kairos_core.runtime.remote_leave import obey_leave_requests
@@ -58,11 +60,8 @@ from kairos_core.runtime.sessions import Sessions
 from kairos_core.version import __version__
 
 if TYPE_CHECKING:
-    import socket
-
     from kairos_core.cluster.view import ApiServer
     from kairos_core.crypto.identity import Identity
-    from kairos_core.forward.server import ForwardServer
     from kairos_core.node.enrollment import TrustState
     from kairos_core.runtime.enrollment_driver import EnrollmentDriver
     from kairos_core.runtime.signed_orders_driver import OrderFile, SignedOrdersDriver
@@ -98,6 +97,8 @@ class Node:
         election = self._state.election(keyring.network, p2p.network_id)
         durable = election.load()
         self.parts = assembly.make_parts(config, plugins, self._state.ledger_directory(), kind)
+        if self.parts.engine is not None:
+            self.parts.jobs["p2p.vpn.firewall"] = PortFilterJob(config, plugins)
         self.meter = Meter(time.monotonic)
         self.parts.transport = MeteredTransport(self.parts.transport, self.meter)
         self._keyring = keyring
@@ -111,7 +112,7 @@ class Node:
         self.driver = self._make_driver(identity)
         self._pure = PureNode(self.driver.replica, spec, durable, sources, charter)
         self._flush: asyncio.Handle | None = None
-        self.sessions = Sessions(self.driver, self.parts.transport, self._serve_forward)
+        self.sessions = Sessions(self.driver, self.parts.transport, self._serve_stream)
         self._host = NodeTransportHost(self.driver, keyring, self._receive, self.sessions.accept)
         self.trust, self.doorkeeper = self._govern(orders, guards_routes=guards_routes)
         self.leases = self._make_leases()
@@ -123,8 +124,15 @@ class Node:
         self.twins = CloneDetection(self.driver, FingerprintFile(state), self._introduce)
         book = self.trust.book if self.trust else None
         self.job_host = NodeJobHost(
-            self.driver, self.reconciler, self._state.path, self._kubernetes_goes_on, book=book, leases=self.leases
+            self.driver,
+            self.reconciler,
+            self._state.path,
+            self._kubernetes_goes_on,
+            book=book,
+            leases=self.leases,
+            sessions=self.sessions,
         )
+        self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         self.failover = Failover(
             lambda: (self.reconciler.view, self.reconciler.actions.decision),
@@ -269,31 +277,17 @@ class Node:
         self._flush = None
         self.driver.flush()
 
-    async def _serve_forward(self, stream: Stream) -> None:
-        await self._forward_target.serve(stream)
+    async def _serve_stream(self, service: str, stream: Stream) -> None:
+        await self._services.serve(service, stream)
 
     def _find_forward(self, server: ApiServer) -> Forward | None:
         """Return a forward to an API server that is in the VPN, if this is a bridge without a tunnel; else None."""
-        if self.kind != "operator" or self.parts.networks:
+        run_client = getattr(self.parts.peer_services.get(FORWARD_SERVICE), "run_client", None)
+        if self.kind != "operator" or self.parts.networks or run_client is None:
             return None
         if not any(each.is_in_vpn and each.address == server.endpoint for each in self.job_host.members()):
             return None
-        from kairos_core.forward.client import ForwardClient  # noqa: PLC0415 - only bridges without root need it
-
-        async def forward(listener: socket.socket) -> None:
-            caller = ForwardClient(
-                Address(server.endpoint, server.port), self.driver, self.sessions, self.job_host.members
-            )
-            await caller.run(await caller.reach(None), listener)
-
-        return forward
-
-    @cached_property
-    def _forward_target(self) -> ForwardServer:
-        from kairos_core.forward.server import ForwardServer  # noqa: PLC0415 - most nodes are never dialled
-
-        ports = assembly.network_block(self.config).forwarded_ports
-        return ForwardServer(self.driver, lambda: me.address if (me := self.job_host.me).is_in_vpn else None, ports)
+        return partial(run_client, self.job_host, Address(server.endpoint, server.port))
 
     async def _has_kubernetes(self) -> bool:
         """Say whether a new identity would lose a Kubernetes here; True for an operator, and where unknown."""

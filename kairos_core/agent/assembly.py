@@ -22,6 +22,7 @@ from kairos_core.errors import ConfigError, PluginError
 from kairos_core.host.fingerprint import machine_id
 from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
 from kairos_core.interfaces.job import Job
+from kairos_core.interfaces.peer_service import PeerService
 from kairos_core.model import PeerId, Role
 from kairos_core.registry.builtin_names import (
     DEFAULT_OFFERS,
@@ -54,6 +55,7 @@ class Parts:
     chosen: dict[str, tuple[str, ...]] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     jobs: dict[str, Job] = field(default_factory=dict)
+    peer_services: dict[str, PeerService] = field(default_factory=dict, kw_only=True)
 
 
 def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, kind: str) -> Parts:
@@ -81,11 +83,10 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
         ],
         engine=one(Kind.ENGINE),
         jobs={offer.name: offer.create(config.settings) for offer in plugins.select(Kind.JOB, names[Kind.JOB])},
+        peer_services={
+            name: offer.create(config.settings) for name, offer in plugins.offers(Kind.PEER_SERVICE).items()
+        },
     )
-    if parts.engine is not None:
-        from kairos_core.agent.firewall_job import PortFilterJob  # noqa: PLC0415 - it imports this module
-
-        parts.jobs["p2p.vpn.firewall"] = PortFilterJob(config, plugins)
     names[Kind.DISCOVERY] = tuple(discoveries)
     parts.chosen = {each.value: chosen for each, chosen in names.items()}
     unused = _unused_engines(config, plugins, names[Kind.ENGINE]) if kind == "node" else []
@@ -151,7 +152,7 @@ def _discoveries(
 
 def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tuple[str, ...]]:
     p2p = network_block(config)
-    kinds: list[Kind] = [Kind.DISCOVERY, Kind.TRANSPORT, Kind.LEDGER_STORE, Kind.NETWORK, Kind.JOB]
+    kinds: list[Kind] = [each for each in Kind if each not in (Kind.ENGINE, Kind.COMMANDS)]
     if kind == "node":
         return {each: selected_names(each, config, p2p, plugins) for each in (*kinds, Kind.ENGINE)}
     # An operator takes part in the network, and runs no Kubernetes.

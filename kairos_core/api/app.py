@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from typing import NoReturn
 from urllib.parse import unquote
 
@@ -15,14 +16,15 @@ from starlette.responses import Response
 from starlette.routing import Route as StarletteRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from kairos_core.api import edgevpn, members, signed_orders, v1
+from kairos_core.api import members, signed_orders, v1
 from kairos_core.api.auth import MAX_REQUEST_BODY, Authenticator, AuthMiddleware, is_local, is_remote
 from kairos_core.api.concurrency import ConcurrencyLimit
-from kairos_core.api.dashboard import page_routes
 from kairos_core.api.openapi import openapi_operation
 from kairos_core.api.route import Call, Refusal, Route, error_response
 from kairos_core.control.interface import Control
-from kairos_core.errors import ControlError, KairosError
+from kairos_core.errors import ControlError, KairosError, PluginError
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import PluginRegistry, load_plugins
 
 log = logging.getLogger(__name__)
 
@@ -34,25 +36,46 @@ async def _metrics(call: Call) -> Response:
 
 
 _METRICS = Route("GET", "/metrics", _metrics, "Metrics for Prometheus", media="text/plain")
-_LISTED = (*v1.OPERATIONS, *signed_orders.OPERATIONS, *members.OPERATIONS, *edgevpn.OPERATIONS, _METRICS)
-OPERATIONS: tuple[Route, ...] = (*_LISTED, openapi_operation(_LISTED))
-"""The route table."""
+OPERATIONS: tuple[Route, ...] = (*v1.OPERATIONS, *signed_orders.OPERATIONS, *members.OPERATIONS, _METRICS)
+"""The routes of the core, except openapi.json."""
 
 SLOW_WRITER = 10.0
 """Seconds in which a request body must arrive. Raising it lets slow clients hold connections for longer."""
 
 
-def build_app(control: Control, guard: Authenticator, stopping: asyncio.Event) -> ASGIApp:
-    """Build the application. `stopping`, once set, ends the event streams."""
+def route_table(plugins: PluginRegistry, settings: Mapping[str, object] | None = None) -> list[Route]:
+    """Return the routes of the core and of all plugins. Raises PluginError, ConfigError.
+
+    A plugin's route is ignored, with a warning, if the core or another plugin has the same method and path.
+    """
+    added = [(name, route) for name, offer in plugins.offers(Kind.ROUTES).items() for route in offer.create(settings)]
+    for name, route in added:
+        if not (isinstance(route, Route) and route.path.startswith("/")):
+            raise PluginError(f"the route list {name!r} contains {route!r}; expected a Route whose path starts with /")
+    listed = list(OPERATIONS)
+    openapi = openapi_operation(listed)
+    uses = Counter((route.method, route.path) for route in (*OPERATIONS, openapi, *(route for _, route in added)))
+    for name, route in added:
+        if uses[route.method, route.path] == 1:
+            listed.append(route)
+        else:
+            log.warning("ignoring %s %s of the plugin %s: the route is defined twice", route.method, route.path, name)
+    return [openapi, *listed]
+
+
+def build_app(
+    control: Control, guard: Authenticator, stopping: asyncio.Event, table: Sequence[Route] | None = None
+) -> ASGIApp:
+    """Build the application; by default with the routes of all installed plugins. `stopping` ends event streams."""
     by_path: dict[str, dict[str, Route]] = {}
-    for operation in OPERATIONS:
+    for operation in route_table(load_plugins()) if table is None else table:
         by_path.setdefault(operation.path, {})[operation.method] = operation
     limit = ConcurrencyLimit()
     routes = [
         StarletteRoute(path, _Endpoint(control, guard, stopping, limit, methods), methods=list(methods))
         for path, methods in by_path.items()
     ]
-    app = Starlette(routes=[*routes, *page_routes()], exception_handlers={HTTPException: _no_route})
+    app = Starlette(routes=routes, exception_handlers={HTTPException: _no_route})
     app.router.redirect_slashes = False  # it would send clients to whatever the Host header says
     return AuthMiddleware(app, guard)
 

@@ -24,7 +24,6 @@ from starlette.datastructures import Headers
 from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from kairos_core.api.dashboard import INDEX
 from kairos_core.api.route import Refusal, Route, error_response
 from kairos_core.model import Address
 
@@ -72,7 +71,7 @@ class Authenticator:
 
     def check_token(self, operation: Route, headers: Headers) -> None:
         """Demand the bearer token where the operation needs it. Raises Refusal (401)."""
-        if self.open_reads and not operation.needs_token:
+        if (self.open_reads or operation.is_static) and not operation.needs_token:
             return
         scheme, _, token = headers.get("authorization", "").partition(" ")
         # compare_digest takes no longer for a better guess, and wants bytes for what is not ASCII
@@ -108,7 +107,7 @@ class AuthMiddleware:
             _check_size(scope)
             if not is_local(scope):
                 headers = Headers(scope=scope)
-                is_visit = scope["path"] == INDEX and headers.get("sec-fetch-dest") == "document"
+                is_visit = scope["path"] == "/" and headers.get("sec-fetch-dest") == "document"
                 self._guard.check_origin(headers, is_visit=is_visit and scope["method"] == "GET")
         except Refusal as refusal:
             await error_response(refusal)(scope, receive, send_marked)

@@ -15,6 +15,7 @@ from typing import Any
 from starlette.types import Receive, Scope, Send
 
 from kairos_core.api.json_codec import format_json
+from kairos_core.deprecation import keep_old_names
 
 CHUNK_SIZE = 64 * 1024
 """Characters in a chunk, formatted in about a millisecond. Raising it makes other requests, and peers, wait."""
@@ -48,16 +49,16 @@ class JsonStream:
                 await left
 
 
-def tables(rows: Iterable[Row], write: Callable[[Any], str] = format_json) -> Iterator[str]:
+def json_tables(rows: Iterable[Row], write: Callable[[Any], str] = format_json) -> Iterator[str]:
     """Yield the JSON text of `{bucket: {key: value}}`; rows of one bucket follow each other."""
     yield "{"
     for number, (bucket, group) in enumerate(groupby(rows, key=lambda row: row[0])):
         yield f"{',' if number else ''}{format_json(bucket)}:"
-        yield from table(group, write)
+        yield from json_table(group, write)
     yield "}"
 
 
-def table(rows: Iterable[Row], write: Callable[[Any], str] = format_json) -> Iterator[str]:
+def json_table(rows: Iterable[Row], write: Callable[[Any], str] = format_json) -> Iterator[str]:
     """Yield the JSON text of `{key: value}`."""
     yield "{"
     for number, (_, key, value) in enumerate(rows):
@@ -80,3 +81,6 @@ def _pieces(parts: Iterable[str]) -> Iterator[bytes]:
 async def _left(receive: Receive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
+
+
+keep_old_names(__name__)

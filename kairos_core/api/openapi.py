@@ -76,10 +76,10 @@ def _name(operation: Route) -> str:
 
 
 def openapi_operation(operations: Sequence[Route]) -> Route:
-    """Return the operation that serves the document of all these operations and of itself."""
+    """Return the route of openapi.json. It describes itself, and what `operations` contains at each request."""
 
     async def serve(_call: Call) -> Response:
-        return json_response(describe([*operations, itself]))
+        return json_response(describe([*(each for each in operations if not each.is_static), itself]))
 
     itself = Route("GET", "/api/v1/openapi.json", serve, "This API as an OpenAPI document", dict[str, Any])
     return itself

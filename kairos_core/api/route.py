@@ -13,7 +13,7 @@ from typing import Any
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
-from kairos_core.api.json_codec import format_json
+from kairos_core.api.json_codec import format_json, parse_json
 from kairos_core.control.interface import Control
 
 
@@ -60,6 +60,7 @@ class Route:
     body: Any = None
     is_secret: bool = False
     media: str = "application/json"
+    is_static: bool = field(default=False, kw_only=True)  # a file of a web page: needs no token, not in openapi.json
 
     @property
     def takes_body(self) -> bool:
@@ -68,6 +69,14 @@ class Route:
     @property
     def needs_token(self) -> bool:
         return self.is_secret or self.method != "GET"
+
+
+def read_body(call: Call) -> Any:
+    """Return the body as JSON. Raises Refusal."""
+    try:
+        return parse_json(call.body)
+    except ValueError as error:
+        raise Refusal(400, "bad_body", f"the body is not a JSON value: {error}") from None
 
 
 def json_response(value: Any, status: int = 200) -> Response:

@@ -1,7 +1,4 @@
-"""The shapes of what the API answers: one source for the answers and for openapi.json.
-
-First those of /api/v1, then EdgeVPN's, whose names are PascalCase.
-"""
+"""The shapes of the requests and responses of /api/v1. The responses and openapi.json are both built from them."""
 
 from __future__ import annotations
 
@@ -10,6 +7,7 @@ from dataclasses import dataclass, fields
 from typing import Any, Literal, TypeVar, cast, dataclass_transform
 
 from kairos_core.control.interface import MachineStatus, NodeStatus
+from kairos_core.deprecation import keep_old_names
 from kairos_core.model import Finding, Role
 
 Shape = TypeVar("Shape")
@@ -148,95 +146,6 @@ class ErrorShape:
     error: ErrorDetail
 
 
-@shape()
-class Summary:
-    """Counts, and this node's peer id."""
-
-    Files: int
-    Machines: int
-    Users: int
-    Services: int
-    BlockChain: int
-    OnChainNodes: int
-    Peers: int
-    NodeID: str
-
-
-@shape()
-class MachineRow:
-    """A node of the network."""
-
-    PeerID: str
-    Hostname: str
-    OS: str
-    Arch: str
-    Address: str
-    Version: str
-    Connected: bool
-    OnChain: bool
-    Online: bool
-
-
-@shape()
-class PeerRow:
-    """A peer id, and whether it answers."""
-
-    ID: str
-    Online: bool
-
-
-@shape()
-class UserRow:
-    """An entry of the bucket users."""
-
-    PeerID: str
-    Timestamp: str
-
-
-@shape()
-class ServiceRow:
-    """An entry of the bucket services or files."""
-
-    PeerID: str
-    Name: str
-
-
-@shape()
-class DnsRow:
-    """Records for the names that a regular expression matches."""
-
-    Regex: str
-    Records: dict[str, str]
-
-
-@shape()
-class Block:
-    """The ledger in the form of a block."""
-
-    Index: int
-    Timestamp: str
-    Storage: dict[str, dict[str, str]]
-    Hash: str
-    PrevHash: str
-
-
-@shape()
-class Bandwidth:
-    """Bytes carried, and bytes per second of late."""
-
-    TotalIn: int
-    TotalOut: int
-    RateIn: float
-    RateOut: float
-
-
-@shape()
-class Announced:
-    """The answer of EdgeVPN's API to a write."""
-
-    State: str
-
-
 def machine_document(machine: MachineStatus) -> dict[str, Any]:
     """Return a machine as JSON types."""
     return {**_fields_of(machine, MachineShape), "peer": str(machine.peer), "reach": machine.reach.encode() or {}}
@@ -263,3 +172,6 @@ def finding_document(finding: Finding) -> dict[str, Any]:
 
 def _fields_of(value: object, described: Any) -> dict[str, Any]:
     return {field.name: getattr(value, field.name) for field in fields(described)}
+
+
+keep_old_names(__name__)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +20,7 @@ from kairos_core.api.app import build_app
 from kairos_core.api.auth import MAX_HEAD, make_guard
 from kairos_core.api.connection import Connection
 from kairos_core.api.listener import inherited_listener, remove_socket, tcp_listener, unix_listener
+from kairos_core.api.route import Route
 from kairos_core.control.interface import Control
 from kairos_core.errors import ControlError
 
@@ -51,7 +52,7 @@ class Served:
 
 
 @asynccontextmanager
-async def serving(control: Control, listen: Listen) -> AsyncIterator[Served]:
+async def serving(control: Control, listen: Listen, table: Sequence[Route] | None = None) -> AsyncIterator[Served]:
     """Serve the API while the context lasts. Raises ControlError when it cannot listen.
 
     On the way out event streams end, running requests get `GOODBYE` seconds, and socket and token file are removed.
@@ -64,7 +65,7 @@ async def serving(control: Control, listen: Listen) -> AsyncIterator[Served]:
             _write_token(listen.token_file, guard.token)
             stack.callback(listen.token_file.unlink, missing_ok=True)
         stopping = asyncio.Event()
-        server = _Server(build_app(control, guard, stopping), stopping)
+        server = _Server(build_app(control, guard, stopping, table), stopping)
         # A task of its own: the server must not end when the body of the context is cancelled.
         running = asyncio.create_task(server.serve(sockets=sockets), name="api")
         try:

@@ -7,9 +7,9 @@ from typing import Any
 
 from starlette.responses import Response
 
-from kairos_core.api.route import Call, Refusal, Route, json_response
+from kairos_core.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_core.api.schema import GenerationWish, shape
-from kairos_core.api.v1 import find_peer, read_body
+from kairos_core.api.v1 import find_peer
 
 
 @shape(title="Order")

@@ -10,9 +10,8 @@ from typing import Any
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
-from kairos_core.api.json_codec import parse_json
-from kairos_core.api.json_stream import JsonStream, table, tables
-from kairos_core.api.route import Call, Refusal, Route, json_response
+from kairos_core.api.json_stream import JsonStream, json_table, json_tables
+from kairos_core.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_core.api.schema import (
     ClusterWish,
     EntryShape,
@@ -46,7 +45,7 @@ async def _plugins(call: Call) -> Response:
 
 
 async def _ledger(call: Call) -> ASGIApp:
-    return JsonStream(tables(call.control.entries()))
+    return JsonStream(json_tables(call.control.entries()))
 
 
 async def _bucket(call: Call) -> ASGIApp:
@@ -55,7 +54,7 @@ async def _bucket(call: Call) -> ASGIApp:
     first = next(rows, None)
     if first is None:
         raise Refusal(404, "no_bucket", f"the ledger has no bucket {name!r}", "kairos ledger get lists them")
-    return JsonStream(table(chain([first], rows)))
+    return JsonStream(json_table(chain([first], rows)))
 
 
 async def _entry(call: Call) -> Response:
@@ -82,12 +81,6 @@ async def _delete(call: Call) -> Response:
 
 async def _events(call: Call) -> ASGIApp:
     return EventStream(ledger_events(call.control.watch(), call.query.get("bucket")), call.stopping)
-
-
-async def _overview(call: Call) -> ASGIApp:
-    from kairos_core.api.overview_feed import overview_events  # noqa: PLC0415 - most agents never show their page
-
-    return EventStream(overview_events(call.control), call.stopping)
 
 
 async def _history(call: Call) -> Response:
@@ -170,14 +163,6 @@ async def _leave(call: Call) -> Response:
     return json_response({"peer": str(call.control.status().me.peer)})
 
 
-def read_body(call: Call) -> Any:
-    """Return the body as JSON. Raises Refusal."""
-    try:
-        return parse_json(call.body)
-    except ValueError as error:
-        raise Refusal(400, "bad_body", f"the body is not a JSON value: {error}") from None
-
-
 def find_peer(machines: Sequence[MachineStatus], text: str) -> PeerId:
     """Find the node that an operator names: by peer id, by its short form (the last eight characters), or by name.
 
@@ -206,7 +191,6 @@ OPERATIONS = (
     Route("GET", "/api/v1/machines", _machines, "The nodes of the network", list[MachineShape]),
     Route("POST", "/api/v1/machines/{node}/leave", _ask_to_leave, "Ask a machine to leave", dict[str, str]),
     Route("GET", "/api/v1/history", _history, "Recent events of the cluster", list[EventShape]),
-    Route("GET", "/api/v1/overview", _overview, "The page's content", dict[str, Any], media="text/event-stream"),
     Route("GET", "/api/v1/plugins", _plugins, "The plugins of this node", list[dict[str, str]]),
     Route("GET", "/api/v1/ledger", _ledger, "All buckets", dict[str, dict[str, Any]]),
     Route("GET", "/api/v1/ledger/{bucket}", _bucket, "The entries of a bucket", dict[str, Any]),

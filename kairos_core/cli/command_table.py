@@ -38,10 +38,6 @@ COMMANDS: dict[str, Builtin] = {
     "bridge": Builtin(
         "kairos_core.cli.bridge:bridge", "Join the network as an operator: reach every node, and get the kubeconfig."
     ),
-    "forward": Builtin(
-        "kairos_core.cli.forward:forward",
-        "Carry a local TCP port to a port of a node, without root and without a tunnel.",
-    ),
     "status": Builtin("kairos_core.cli.status:status", "Show the status of this node and its network."),
     "doctor": Builtin("kairos_core.cli.doctor:doctor", "Check this node and its network, and suggest fixes."),
     "get-kubeconfig": Builtin("kairos_core.cli.kubeconfig:get_kubeconfig", "Print the kubeconfig of the cluster."),

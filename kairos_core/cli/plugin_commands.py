@@ -1,11 +1,14 @@
-"""Finds the commands of plugins, without importing plugins that have none."""
+"""Finds the commands of plugins, and imports as few plugins as possible.
+
+A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - One line of help." = "module"`.
+The module implements `register_commands`, and is imported only when the command runs.
+"""
 
 from __future__ import annotations
 
-import ast
 from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder
-from importlib.metadata import EntryPoint, entry_points
+from importlib.metadata import EntryPoint, EntryPoints, entry_points
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,52 +18,38 @@ if TYPE_CHECKING:
     from kairos_core.registry.providers import Provider
 
 
-@cache
-def undeclared_commands() -> dict[str, Provider]:
-    """Return the commands of plugins without a declaration, by name. Plugins cannot replace built-in commands."""
-    return _load(tuple(point for point in _points() if declared_commands(point) is None))
-
-
 def plugin_command_names() -> dict[str, str | None]:
-    """Return the sorted names of all plugin commands, with their help where the plugin declares it."""
-    declared = {name: help for point in _points() for name, help in (declared_commands(point) or {}).items()}
-    found: dict[str, str | None] = dict.fromkeys(undeclared_commands())
-    return dict(sorted({**found, **declared}.items()))
+    """Return the sorted names of all plugin commands, with their help if the plugin declares it."""
+    declared = dict(point.name.partition(" - ")[::2] for point in _declared())
+    found = sorted({**dict.fromkeys(undeclared_commands()), **declared}.items())
+    return {name: text or None for name, text in found if name not in COMMANDS and name not in ALIASES}
 
 
 def find_plugin_command(name: str) -> Provider | None:
-    """Return the offer of a command. Imports the plugins that declare it, and those without a declaration."""
-    points = [point for point in _points() if name in (declared_commands(point) or {})]
-    if not points:
-        return undeclared_commands().get(name)
-    return _load((*points, *(point for point in _points() if declared_commands(point) is None))).get(name)
+    """Return the provider of a command. Imports the plugins that declare it, and those that declare nothing."""
+    declaring = (point for point in _declared() if point.name.partition(" - ")[0] == name)
+    return _load((*declaring, *_undeclared())).get(name)
 
 
-def declared_commands(point: EntryPoint) -> dict[str, str] | None:
-    """Return the commands that a plugin's module declares, with their help, without importing it.
-
-    The declaration is a line `COMMANDS = {"name": "Help."}`, a literal. None: there is none, so import the module.
-    """
-    try:
-        spec = _spec(point.module)
-        body = ast.parse(Path(spec.origin).read_bytes()).body if spec and spec.origin else []
-        values = [each.value for each in body if isinstance(each, ast.Assign | ast.AnnAssign) and _is_table(each)]
-        said = ast.literal_eval(values[0]) if values and values[0] else None
-    except Exception:  # whatever is wrong with the plugin, its loading will tell
-        return None
-    if not isinstance(said, dict) or not all(isinstance(text, str) for pair in said.items() for text in pair):
-        return None
-    return {name: help for name, help in said.items() if name not in COMMANDS and name not in ALIASES}
-
-
-def _is_table(assignment: ast.Assign | ast.AnnAssign) -> bool:
-    targets = assignment.targets if isinstance(assignment, ast.Assign) else [assignment.target]
-    return any(isinstance(target, ast.Name) and target.id == "COMMANDS" for target in targets)
+def undeclared_commands() -> dict[str, Provider]:
+    """Return the commands of plugins that have no entry point in `kairos.commands`, by name."""
+    return _load(_undeclared())
 
 
 @cache
-def _points() -> tuple[EntryPoint, ...]:
-    return tuple(point for point in entry_points(group="kairos.plugins") if may_offer_commands(point))
+def _installed() -> EntryPoints:
+    return entry_points()  # type: ignore[return-value]  # before Python 3.12 a different class, with the same `select`
+
+
+def _declared() -> EntryPoints:
+    return _installed().select(group="kairos.commands")
+
+
+@cache
+def _undeclared() -> tuple[EntryPoint, ...]:
+    declared = {point.value for point in _declared()}
+    plugins = _installed().select(group="kairos.plugins")
+    return tuple(point for point in plugins if point.value not in declared and may_offer_commands(point))
 
 
 @cache
@@ -69,37 +58,29 @@ def _load(points: tuple[EntryPoint, ...]) -> dict[str, Provider]:
         return {}
     from kairos_core.registry.registry import load_plugins
 
-    offers = load_plugins(found=points).offers("commands")
-    return {name: offer for name, offer in offers.items() if name not in COMMANDS and name not in ALIASES}
+    return load_plugins(found=points).offers("commands")
 
 
 def forget_commands() -> None:
-    """Clear the caches, for tests that install plugins: a process of the command line runs one command only."""
-    for cached in (undeclared_commands, _points, _load):
+    """Clear the caches, for tests that install plugins."""
+    for cached in (_installed, _undeclared, _load):
         cached.cache_clear()
 
 
 def may_offer_commands(point: EntryPoint) -> bool:
-    """Say whether a plugin could implement `register_commands`, by reading its source; True when in doubt.
+    """Return False if a plugin's module cannot implement `register_commands`, because its text lacks that name.
 
-    A module can only have the hook if its source names it or imports everything from elsewhere. Reading takes
-    microseconds, where importing a network library would cost each `kairos --help` a quarter of a second.
+    Reading the file takes microseconds; importing every plugin would add a quarter of a second to `kairos --help`.
     """
     try:
-        spec = _spec(point.module)
-        if spec is None or spec.origin is None or point.attr:
+        spec: ModuleSpec | None = None
+        for part in point.module.split("."):  # importlib.util.find_spec would import the parent packages
+            spec = PathFinder.find_spec(part, list(spec.submodule_search_locations or ()) if spec else None)
+            if spec is None:
+                return True
+        if spec is None or not (spec.origin or "").endswith(".py") or point.attr:
             return True
-        source = Path(spec.origin).read_bytes()
-    except Exception:  # whatever is wrong with the plugin, its loading will tell
+        source = Path(str(spec.origin)).read_bytes()
+    except Exception:  # loading the plugin will report the error
         return True
-    return b"register_commands" in source or b"import *" in source or not spec.origin.endswith(".py")
-
-
-def _spec(module: str) -> ModuleSpec | None:
-    """Find a module by its dotted name, as importlib.util.find_spec does, without importing its packages."""
-    top, *parts = module.split(".")
-    name, spec = top, PathFinder.find_spec(top)
-    for part in parts:
-        name = f"{name}.{part}"
-        spec = PathFinder.find_spec(name, spec.submodule_search_locations) if spec else None
-    return spec
+    return b"register_commands" in source or b"import *" in source

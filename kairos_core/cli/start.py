@@ -56,9 +56,6 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
 
         plugins = load_plugins()
         config = read_config(lambda: read_documents(paths), plugins)
-    disabled = config.p2p.plugins.disabled if config.p2p else ()
-    if disabled:
-        plugins = load_plugins(disabled)
     run_node(config, plugins, state, "node", Listening(run_dir, api))
 
 
@@ -75,7 +72,8 @@ def read_config(documents: Callable[[], Documents], plugins: PluginRegistry) -> 
         return parse_config(documents(), plugins.sections())
 
     reading = ForkCall(read)
-    import kairos_core.agent.agent  # noqa: F401
+    import kairos_core.agent.agent
+    import kairos_core.api.server  # noqa: F401
 
     return reading.result()
 
@@ -100,15 +98,20 @@ class Listening:
 def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, listening: Listening) -> None:
     """Run a node or an operator until it is told to end. Raises KairosError."""
     from kairos_core.agent.agent import Node
+    from kairos_core.api.app import route_table
     from kairos_core.api.server import Listen, serving
     from kairos_core.control.agent_control import AgentControl
+    from kairos_core.registry.registry import load_plugins
     from kairos_core.service.sd_notify import Notifier
 
+    if config.p2p and config.p2p.plugins.disabled:
+        plugins = load_plugins(config.p2p.plugins.disabled)
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
     _stay_away(state, notifier)
     for warning in config.warnings:
         logging.getLogger("kairos").warning("%s", warning)
+    routes = route_table(plugins, config.settings)
     node = Node(config, plugins, state, kind, operator_keys(config) if kind == "operator" else ())
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
     listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
@@ -117,9 +120,10 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         stop = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        async with serving(AgentControl(running), listen) as served, asyncio.TaskGroup() as tasks:
+        async with serving(AgentControl(running), listen, routes) as served, asyncio.TaskGroup() as tasks:
             failover = tasks.create_task(running.failover.run())  # not part of `Node.run`: `kairos forward` needs none
-            _show_page(served.endpoints[-1], listen.token_file)
+            if any(route.path == "/" for route in routes):
+                _show_page(served.endpoints[-1], listen.token_file)
             logging.getLogger("kairos").info("%s is running as %s", kind, running.driver.me)
             notifier.ready(f"{kind} {running.driver.me}; see: kairos status")
             await stop.wait()

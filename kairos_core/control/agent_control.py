@@ -31,7 +31,7 @@ from kairos_core.health.ledger_usage import quota_warning
 from kairos_core.health.peer_paths import examine_paths
 from kairos_core.health.summary import judge
 from kairos_core.host.lan_addresses import is_linked
-from kairos_core.interfaces import Discovery, Network
+from kairos_core.interfaces import Discovery, Network, Stream
 from kairos_core.interfaces.job import Job
 from kairos_core.kubernetes.kubeconfig import rewrite_kubeconfig, server_address
 from kairos_core.ledger.buckets import CARRIED, ROLES, Policy, policy_of
@@ -120,6 +120,9 @@ class AgentControl(Control):
             used = ", ".join(self._networks) or "none"
             raise ControlError(f"this node has no network {name!r}; it has: {used}. See: kairos plugins list")
         return network
+
+    async def open_stream(self, peer: PeerId, service: str) -> Stream:
+        return await self._node.job_host.open_stream(peer, service)
 
     def history(self) -> Sequence[Event]:
         return tuple(self._reconciler.history.events)

@@ -12,6 +12,8 @@ from kairos_core.errors import ControlError
 from kairos_core.health.connectivity import Connectivity
 from kairos_core.health.events import Event
 from kairos_core.health.summary import MachineState
+from kairos_core.interfaces import Stream
+from kairos_core.ledger import buckets
 from kairos_core.model import Finding, PeerId, Role, Severity
 
 if TYPE_CHECKING:
@@ -19,6 +21,11 @@ if TYPE_CHECKING:
     from kairos_core.trust.signed_orders import OrderBook
 
 NO_KEY = "this network names no operator's key, so it takes no orders. To add one: kairos operator create"
+
+CORE_BUCKETS = frozenset(
+    {"claims", *(text for name, text in vars(buckets).items() if name.isupper() and isinstance(text, str))}
+)
+"""The names of the ledger buckets that the core defines, whether or not they have entries."""
 
 NO_VERDICT = Finding("network", Severity.OK, "")
 """The verdict of a node that makes none."""
@@ -137,6 +144,10 @@ class Control(ABC):
     async def ask_to_leave(self, peer: PeerId) -> None:
         """Ask a machine to leave the cluster and the network for good; return when saved. Raises ControlError."""
         raise ControlError(f"this node cannot ask {peer} to leave. On that machine: kairos leave")
+
+    async def open_stream(self, peer: PeerId, service: str) -> Stream:
+        """Open a stream to a service of another member; see `JobHost.open_stream`. Raises KairosError."""
+        raise ControlError(f"this node cannot open streams, so it cannot reach the service {service!r}")
 
     def history(self) -> Sequence[Event]:
         """Return the recent events of the cluster, oldest first."""

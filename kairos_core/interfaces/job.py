@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kairos_core.errors import TransportError
+from kairos_core.interfaces.transport import Stream
 from kairos_core.model import Finding, PeerId, Role
 from kairos_core.settings import SecretStr
 
@@ -72,6 +74,24 @@ class JobHost(ABC):
     @abstractmethod
     def changes(self) -> AsyncIterator[None]:
         """Yield immediately, then whenever this host's data may have changed. Several changes may yield once."""
+
+    async def open_stream(self, peer: PeerId, service: str) -> Stream:
+        """Open a stream to a `PeerService` of another member; the caller closes it.
+
+        Raises TransportError with the reason, within 30 s: the peer is unreachable, too old, or lacks the service.
+        """
+        raise TransportError(f"this host cannot open streams, so it cannot reach the service {service!r}")
+
+    def is_member(self, peer: PeerId) -> bool:
+        """Return True if the peer is a member now: known, and not revoked or blocked. Faster than `members`."""
+        return any(each.peer == peer for each in self.members())
+
+    def is_alive(self, peer: PeerId) -> bool:
+        """Return True if the peer answers probes. Faster than `members`."""
+        return any(each.peer == peer and each.alive for each in self.members())
+
+    def dropped(self, name: str) -> None:  # noqa: B027 - optional
+        """Count a refused request under a name, for the status and the metrics."""
 
 
 class Job(ABC):

@@ -15,6 +15,7 @@ from kairos_core.errors import ConfigError, KairosError, PluginError
 from kairos_core.hookspecs import Feature, Traits
 from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
 from kairos_core.interfaces.job import Job
+from kairos_core.interfaces.peer_service import PeerService
 from kairos_core.settings import Settings, joined, settings_fields
 
 if TYPE_CHECKING:
@@ -37,6 +38,8 @@ class Kind(StrEnum):
     NETWORK = "network"
     ENGINE = "engine"
     JOB = "job"
+    PEER_SERVICE = "peer_service"
+    ROUTES = "routes"
     COMMANDS = "commands"
 
     @property
@@ -46,12 +49,13 @@ class Kind(StrEnum):
     @property
     def noun(self) -> str:
         """The noun for one provider of this kind in messages."""
-        return "command" if self is Kind.COMMANDS else self.value.replace("_", " ")
+        return {"commands": "command", "routes": "route list"}.get(self.value, self.value.replace("_", " "))
 
     @property
     def setting(self) -> str:
         """The setting that names the offers of this kind that a node uses."""
         keys = {"ledger_store": "store", "network": "networks", "job": "jobs"}
+        keys |= {"peer_service": "disabled", "routes": "disabled"}
         return "p2p.plugins." + keys.get(self.value, self.value)
 
 
@@ -62,6 +66,8 @@ _MADE: Mapping[Kind, type] = {
     Kind.NETWORK: Network,
     Kind.ENGINE: Engine,
     Kind.JOB: Job,
+    Kind.PEER_SERVICE: PeerService,
+    Kind.ROUTES: Sequence,
     Kind.COMMANDS: click.Command,
 }
 
@@ -117,14 +123,14 @@ class Provider:
         if missing := _required(model):
             raise ConfigError(
                 f"the {self.kind.noun} {self.name!r} needs {section}.{missing[0]}, which is not configured. "
-                f"Set it, or name only others in {self.kind.setting}."
+                f"Set it, or turn the provider off in {self.kind.setting}."
             )
         try:
             return model()
         except ValueError as error:
             raise ConfigError(
                 f"the {self.kind.noun} {self.name!r} cannot do without {section}: {sentence(error)}. "
-                f"Set it, or name only others in {self.kind.setting}."
+                f"Set it, or turn the provider off in {self.kind.setting}."
             ) from None
 
 

@@ -24,7 +24,7 @@ def selected_names(kind: Kind, config: Config, p2p: P2P, plugins: PluginRegistry
         return _networks(config, p2p, plugins)
     if kind is Kind.JOB:
         return tuple(offer.name for offer in plugins.select(kind, p2p.plugins.jobs))
-    if kind is Kind.COMMANDS:
+    if kind in (Kind.PEER_SERVICE, Kind.ROUTES, Kind.COMMANDS):
         return tuple(plugins.offers(kind))
     named = {
         Kind.TRANSPORT: p2p.plugins.transport,

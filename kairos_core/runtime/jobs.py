@@ -12,14 +12,17 @@ from typing import Any
 
 from kairos_core.cluster.view_builder import MAX_NAME
 from kairos_core.errors import KairosError
+from kairos_core.interfaces import Stream
 from kairos_core.interfaces.job import Job, JobHost, Member
 from kairos_core.ledger.buckets import LEASES, PEERS, REPORTS, VALUES
 from kairos_core.model import EngineState, PeerId, Role
 from kairos_core.node.reconciler import RESTS
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.leases import Leases
+from kairos_core.runtime.peer_services import is_admitted
 from kairos_core.runtime.plugin_hosts import publish_topic, read_topic
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
+from kairos_core.runtime.sessions import Sessions
 from kairos_core.settings import SecretStr
 from kairos_core.trust.signed_orders import OrderBook
 
@@ -38,7 +41,7 @@ _ROLES = {role.value: role for role in Role}
 class NodeJobHost(JobHost):
     """The `JobHost` of a running node."""
 
-    def __init__(  # noqa: PLR0913 - the last two are optional
+    def __init__(  # noqa: PLR0913 - the last three are optional
         self,
         driver: GossipDriver,
         reconciler: ReconcilerDriver,
@@ -47,8 +50,9 @@ class NodeJobHost(JobHost):
         *,
         book: OrderBook | None = None,
         leases: Leases | None = None,
+        sessions: Sessions | None = None,
     ) -> None:
-        self._leases = leases or Leases(driver)
+        self._leases, self._sessions = leases or Leases(driver), sessions
         self.state_directory, self._book = state, book
         self._driver, self._reconciler, self._kubernetes_keeps_running = driver, reconciler, goes_on
 
@@ -93,6 +97,20 @@ class NodeJobHost(JobHost):
             yield
             await asyncio.sleep(min(max(SHORTEST_REST, RESTS * (time.thread_time() - began)), LONGEST_REST))
 
+    async def open_stream(self, peer: PeerId, service: str) -> Stream:
+        return await (
+            self._sessions.open_service(peer, service) if self._sessions else super().open_stream(peer, service)
+        )
+
+    def is_member(self, peer: PeerId) -> bool:
+        return is_admitted(self._driver, peer)
+
+    def is_alive(self, peer: PeerId) -> bool:
+        return peer in self._driver.gossip.membership.alive_peers
+
+    def dropped(self, name: str) -> None:
+        self._driver.gossip.drops[name] += 1
+
     def _member(self, peer: PeerId, lease: str | None) -> Member:
         return Member(
             peer,
@@ -100,7 +118,7 @@ class NodeJobHost(JobHost):
             cluster=self._text(PEERS, peer, "network_id"),
             address=lease or _valid_address(self._text(REPORTS, peer, "address")),
             role=_ROLES.get(self._text(REPORTS, peer, "role")),
-            alive=peer in self._driver.gossip.membership.alive_peers,
+            alive=self.is_alive(peer),
             is_in_vpn=lease is not None,
         )
 

@@ -6,17 +6,20 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+from contextlib import AsyncExitStack
 from typing import Any
 
 from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError, TransportError
-from kairos_core.gossip.wire import DIAL, Message, Want, decode_message, encode_message
+from kairos_core.gossip.wire import Message, Want, decode_message, encode_message
+from kairos_core.host.memory import expect_large_buffers
 from kairos_core.interfaces import Stream, Transport, TransportHost
 from kairos_core.ledger.entry import SHORT_ID
 from kairos_core.model import Address, PeerId
 from kairos_core.node.dialer import WHOLE, Dial, SyncRequest, remember
 from kairos_core.node.session import SyncSession
 from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.runtime.peer_services import request_service, requested_service
 
 logger = logging.getLogger(__name__)
 
@@ -58,10 +61,10 @@ class Sessions:
         self,
         driver: GossipDriver,
         transport: Transport,
-        serve_forward: Callable[[Stream], Awaitable[None]] = lambda stream: stream.close(),
+        serve: Callable[[str, Stream], Awaitable[None]] = lambda _, stream: stream.close(),
     ) -> None:
-        """`serve_forward` serves a stream after its DIAL, for as long as it lasts."""
-        self._driver, self._transport, self._serve_forward = driver, transport, serve_forward
+        """`serve` gets the name of a requested peer service and the stream, and serves it until it ends."""
+        self._driver, self._transport, self._serve = driver, transport, serve
         self._dialler, self._port = driver.replica.dialler, 0
         self._is_running = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -150,6 +153,20 @@ class Sessions:
             raise
         return stream
 
+    async def open_service(self, peer: PeerId, name: str) -> Stream:
+        """Open a stream to a service of a member; the caller closes it. Raises TransportError."""
+        expect_large_buffers()
+        try:
+            async with asyncio.timeout(SESSION_TIME), AsyncExitStack() as on_error:
+                stream = await self.open(peer)
+                on_error.push_async_callback(stream.close)
+                await request_service(stream, name)
+                on_error.pop_all()
+        except (ProtocolError, TimeoutError) as error:
+            reason = str(error) or f"no answer within {SESSION_TIME:.0f} s"
+            raise TransportError(f"cannot open the service {name!r} of {peer.short}: {reason}") from None
+        return stream
+
     async def close(self) -> None:
         """Cancel all sessions."""
         self._is_running = False
@@ -189,15 +206,15 @@ class Sessions:
         finally:
             self._inbound -= 1
 
-    async def _run(self, stream: Stream, work: Coroutine[Any, Any, bool | None]) -> None:
-        """Run one session, and then a forward if it returns True; what the peer does wrong ends it and is counted."""
+    async def _run(self, stream: Stream, work: Coroutine[Any, Any, str | None]) -> None:
+        """Run one session, then the peer service whose name it returns. Protocol errors and timeouts are counted."""
         drops = self._driver.gossip.drops
         self._open.add(stream)
         try:
             async with asyncio.timeout(SESSION_TIME):
-                is_dialled = await work
-            if is_dialled:
-                await self._forward(stream)
+                service = await work
+            if service is not None:
+                await self._run_service(service, stream)
         except ProtocolError as error:
             drops[error.drop] += 1
         except TimeoutError:
@@ -208,10 +225,11 @@ class Sessions:
             self._open.discard(stream)
             await stream.close()
 
-    async def _forward(self, stream: Stream) -> None:
-        self._inbound -= 1  # forwards last for days and have a limit of their own: they must not crowd out sessions
+    async def _run_service(self, name: str, stream: Stream) -> None:
+        expect_large_buffers()
+        self._inbound -= 1  # service streams can last for days and have their own limit, so they use no session slot
         try:
-            await self._serve_forward(stream)
+            await self._serve(name, stream)
         finally:
             self._inbound += 1
 
@@ -251,17 +269,18 @@ class Sessions:
         finally:
             self._offering.release()
 
-    async def _respond(self, stream: Stream) -> bool:
-        """Answer a session; return True where the peer asks for a forward instead."""
+    async def _respond(self, stream: Stream) -> str | None:
+        """Answer a session; if the peer requests a service instead, return its name."""
         conversation = await self._greet(stream)
-        if (first := await stream.receive()) == DIAL:
-            return True
+        first = await stream.receive()
+        if (service := requested_service(first)) is not None:
+            return service
         try:
             await self._converse(stream, conversation, first)
         finally:
             if self._joining is stream:
                 self._joining = None
-        return False
+        return None
 
     def _bounded(self, said: Message, stream: Stream) -> Message:
         """Want much from one peer at a time; the digests will tell what is missing then."""

@@ -14,6 +14,7 @@ from starlette.datastructures import Headers
 from kairos_core.api import app, connection
 from kairos_core.api.auth import MAX_REQUEST_BODY, Authenticator, host_name, make_guard
 from kairos_core.api.route import Refusal, Route
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.served import ServedNode, served_node
 
 
@@ -58,7 +59,7 @@ def test_a_page_of_our_own_is_taken(shared_agent: ServedNode) -> None:
     assert shared_agent.ask("GET", "/api/v1/status", tcp=True, headers=headers).status == 200
 
 
-WRITES = [(each.method, each.path) for each in app.OPERATIONS if each.method != "GET"]
+WRITES = [(each.method, each.path) for each in app.route_table(load_plugins()) if each.method != "GET"]
 
 
 @pytest.mark.parametrize(("method", "path"), [*WRITES, ("GET", "/api/v1/kubeconfig"), ("HEAD", "/api/v1/kubeconfig")])

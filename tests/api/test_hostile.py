@@ -8,9 +8,12 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kairos_core.api.app import OPERATIONS
+from kairos_core.api.app import route_table
 from kairos_core.api.json_codec import format_json, parse_json
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.served import ServedNode
+
+OPERATIONS = [route for route in route_table(load_plugins()) if not route.is_static]
 
 SETTINGS = settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 SEGMENT = st.text(alphabet=st.characters(min_codepoint=33, max_codepoint=126, exclude_characters="#?"), max_size=20)

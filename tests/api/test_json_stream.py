@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from kairos_core.api import concurrency, connection
-from kairos_core.api.json_stream import CHUNK_SIZE, table, tables
+from kairos_core.api.json_stream import CHUNK_SIZE, json_table, json_tables
 from kairos_testing.served import ServedNode
 
 LEDGER = b"GET /api/v1/ledger HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -49,8 +49,8 @@ def received(client: socket.socket) -> int:
 
 def test_the_text_is_json_whatever_is_in_it() -> None:
     rows = [("a", "k", 1), ("a", '"', [None, float("nan")]), ("\n", "k", {"x": "\x00"})]
-    assert json.loads("".join(tables(rows))) == {"a": {"k": 1, '"': [None, None]}, "\n": {"k": {"x": "\x00"}}}
-    assert json.loads("".join(tables([]))) == json.loads("".join(table([]))) == {}
+    assert json.loads("".join(json_tables(rows))) == {"a": {"k": 1, '"': [None, None]}, "\n": {"k": {"x": "\x00"}}}
+    assert json.loads("".join(json_tables([]))) == json.loads("".join(json_table([]))) == {}
 
 
 @pytest.mark.parametrize("tcp", [False, True])

@@ -8,15 +8,18 @@ from typing import Any
 import pytest
 
 from kairos_core.agent.traffic import Traffic
-from kairos_core.api.app import OPERATIONS, build_app
+from kairos_core.api.app import build_app, route_table
 from kairos_core.api.auth import make_guard
 from kairos_core.api.json_codec import MAX_DEPTH
 from kairos_core.api.schema import MachineShape, StatusShape
 from kairos_core.control.interface import MachineStatus, NodeStatus
 from kairos_core.errors import ControlError, StoreError
 from kairos_core.model import Finding, PeerId, Role, Severity
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.served import ServedNode
+
+OPERATIONS = [route for route in route_table(load_plugins()) if not route.is_static]
 
 TWO = str(fake_machine(2).peer)
 

@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 from importlib import import_module
-from importlib.metadata import EntryPoint
+from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from textwrap import dedent
 from typing import Any
@@ -19,7 +19,7 @@ from click.testing import CliRunner, Result
 
 from kairos_core.cli import kairos
 from kairos_core.cli.command_table import ALIASES, COMMANDS
-from kairos_core.cli.plugin_commands import declared_commands, forget_commands, may_offer_commands
+from kairos_core.cli.plugin_commands import find_plugin_command, forget_commands, may_offer_commands
 from kairos_core.errors import ConfigError
 
 COMMAND = """
@@ -157,19 +157,26 @@ def test_a_broken_plugin_command_does_not_spoil_help(install: Any) -> None:
 
 
 def test_a_plugin_that_declares_its_commands_is_not_imported_for_help(install: Any) -> None:
-    source = 'COMMANDS = {"scan": "Scan the sky.", "version": "Not ours."}\n' + dedent(COMMAND.format(name="scan"))
-    (point,) = install("acme-scan", source)
-    assert declared_commands(point) == {"scan": "Scan the sky."}
-    install("acme-lazy", 'COMMANDS = {"look": "Look up."}\nraise SystemExit("imported")  # register_commands')
+    install("acme-scan", COMMAND.format(name="scan"), command="scan - Scan the sky.")
+    install("acme-lazy", 'raise SystemExit("imported")  # register_commands', command="look - Look up.")
+    install("acme-rude", COMMAND.format(name="version"), command="version - Not ours.")
     result = run("--help")
     assert re.search(r"  look +Look up\.(\n.*)*\n  scan +Scan the sky\.", result.output)
+    assert "Not ours" not in result.output
+    assert "acme_scan" not in sys.modules
     assert run("scan").output == "scanned\n"
 
 
-@pytest.mark.parametrize("said", ["COMMANDS = names()", "COMMANDS = {1: 2}", "COMMANDS = 5", "COMMANDS = {", "x = 1"])
-def test_what_is_no_declaration_is_none(install: Any, said: str) -> None:
-    (point,) = install("acme-x", f"{said}\n# register_commands")
-    assert declared_commands(point) is None
+def test_a_released_plugin_with_only_a_commands_constant_still_works(install: Any) -> None:
+    install("acme-scan", 'COMMANDS = {"scan": "Scan the sky."}\n' + dedent(COMMAND.format(name="scan")))
+    assert re.search(r"  scan +Scan the sky\.", run("--help").output)
+    assert run("scan").output == "scanned\n"
+
+
+@pytest.mark.parametrize("point", entry_points(group="kairos.commands"), ids=lambda point: point.name.split()[0])
+def test_each_declared_command_exists_and_has_the_declared_help(point: EntryPoint) -> None:
+    name, _, text = point.name.partition(" - ")
+    assert find_plugin_command(name).create().get_short_help_str(200) == text
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,7 @@ def test_a_configuration_that_is_wrong_is_an_error() -> None:
 
 
 def test_every_kind_of_plugin_can_be_begun() -> None:
-    assert set(KINDS) == {kind.value for kind in Kind} == {*PATTERNS, "commands"}
+    assert set(KINDS) == set(Kind) - {Kind.PEER_SERVICE, Kind.ROUTES} == {*PATTERNS, "commands"}
 
 
 @pytest.mark.parametrize("kind", KINDS)

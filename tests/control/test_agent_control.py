@@ -4,8 +4,8 @@ import json
 import pytest
 
 from kairos_core.agent.agent import Node
-from kairos_core.api.edgevpn import OPERATIONS
 from kairos_core.api.route import Call
+from kairos_core.builtin.edgevpn_api.routes import OPERATIONS
 from kairos_core.cluster.controller import Actions, LocalState
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View

@@ -107,4 +107,4 @@ async def test_a_connection_survives_a_rotation_and_ends_when_its_forward_is_lef
     await says(idle, "ConnectionResetError")
     await forward.kill(signal.SIGTERM)
     again = await laptop.run(*command, "--wait=10", env=environment, check=False, timeout=90)
-    assert "does not let this token in" in again.stderr
+    assert "this token is not enough" in again.stderr

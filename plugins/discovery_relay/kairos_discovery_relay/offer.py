@@ -11,10 +11,6 @@ if TYPE_CHECKING:
     import click
 
 
-COMMANDS = {"relay": "Run a relay for machines that reach each other by nothing else."}
-"""Read by `kairos --help`, which imports none of this."""
-
-
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("relay", lambda: import_module("kairos_discovery_relay.commands").relay)

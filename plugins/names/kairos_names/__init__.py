@@ -12,9 +12,6 @@ from kairos_names.settings import NamesSettings, Switch
 if TYPE_CHECKING:
     import click
 
-COMMANDS = {"name": "List, add and remove names below .kairos."}
-"""Read by `kairos --help`, which imports none of this."""
-
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:

@@ -11,10 +11,6 @@ if TYPE_CHECKING:
     import click
 
 
-COMMANDS = {"vpn": "Show the VPN, and admit stock WireGuard peers."}
-"""Read by `kairos --help`, which imports none of this."""
-
-
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("vpn", lambda: import_module("kairos_net_vpn.commands").vpn)

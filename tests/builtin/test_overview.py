@@ -8,8 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core.api import overview_feed
-from kairos_core.api.overview import overview
+from kairos_core.builtin.dashboard import overview_feed
+from kairos_core.builtin.dashboard.overview import CABLE, WATCH, overview
+from kairos_core.health import summary
 from kairos_core.model import Finding, Severity
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.served import ServedNode
@@ -94,3 +95,7 @@ def test_another_site_can_neither_watch_nor_let_a_machine_leave(agent: ServedNod
     assert agent.ask("POST", leave, tcp=True).code == "token_needed"
     with_token = {**foreign, "Authorization": f"Bearer {agent.token}"}
     assert agent.ask("POST", leave, headers=with_token, tcp=True).code == "cross_site"
+
+
+def test_the_dashboard_recognizes_the_check_and_the_remedy_that_the_core_reports() -> None:
+    assert (CABLE, WATCH) == (summary.CABLE, summary.WATCH)

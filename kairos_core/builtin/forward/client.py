@@ -6,25 +6,21 @@ import asyncio
 import logging
 import socket
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import count
 
-from kairos_core.drops import Drop
-from kairos_core.errors import ProtocolError, TransportError
-from kairos_core.forward.channel import refuse
-from kairos_core.forward.multiplexer import MAX_CHANNELS, Multiplexer
-from kairos_core.forward.wire import Frame, FrameKind, Reason, decode_frame, encode_control
-from kairos_core.gossip.wire import DIAL
-from kairos_core.interfaces import Stream
-from kairos_core.interfaces.job import Member
-from kairos_core.model import Address, PeerId
-from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.runtime.sessions import SESSION_TIME, Sessions
+from kairos_core import Address, Drop, JobHost, Member, PeerId, ProtocolError, Stream, TransportError
+from kairos_core.builtin.forward.channel import refuse
+from kairos_core.builtin.forward.multiplexer import MAX_CHANNELS, Multiplexer
+from kairos_core.builtin.forward.wire import DIAL, Frame, FrameKind, Reason, decode_frame, encode_control
 
 logger = logging.getLogger(__name__)
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
 """The bounds, in seconds, of the growing pause between attempts to reach the peer."""
+
+DIAL_TIMEOUT = 30.0
+"""Seconds that one attempt to reach the peer may take."""
 
 WARN_AGAIN = 10.0
 """Seconds until a warning is repeated. Stops a program that retries in a loop from filling the log."""
@@ -38,7 +34,7 @@ _REFUSALS: dict[int, str] = {
     Reason.NO_VPN: "the machine has no VPN address, and a forward reaches no other. See kairos status there",
     Reason.BUSY: "too many forwarded connections are open. Close some, or use the VPN: kairos bridge",
     Reason.NOT_ADMITTED: "the machine does not count this one as a member. See kairos status there",
-    Reason.DISABLED: "the machine accepts no forwards. Set p2p.incoming_forwards there, or use the VPN",
+    Reason.DISABLED: "the machine accepts no forwards. Set p2p.incoming_forwards there and enable its plugin 'forward'",
     Reason.PORT_NOT_ALLOWED: "the machine accepts no forwards to this port. Add it to p2p.incoming_forwards there",
 }
 
@@ -71,10 +67,8 @@ class ForwardClient:
     The first machine that answers is used permanently: any member can take its name while it is away.
     """
 
-    def __init__(
-        self, remote: Address, driver: GossipDriver, sessions: Sessions, members: Callable[[], Sequence[Member]]
-    ) -> None:
-        self._remote, self._driver, self._sessions, self._members = remote, driver, sessions, members
+    def __init__(self, remote: Address, host: JobHost) -> None:
+        self._remote, self._host = remote, host
         self._peer: PeerId | None = None
         self._multiplexer: Multiplexer | None = None
         self._trouble = "the machine does not answer"
@@ -104,10 +98,10 @@ class ForwardClient:
 
     async def _try_dial(self) -> Stream | None:
         try:
-            async with asyncio.timeout(SESSION_TIME):
-                stream = await self._sessions.open(self._find_peer())
+            async with asyncio.timeout(DIAL_TIMEOUT):
+                stream = await self._host.open_stream(self._find_peer(), "forward")
                 try:
-                    await _dial(stream)
+                    await _read_answer(stream)
                 except BaseException:
                     await stream.close()
                     raise
@@ -118,7 +112,7 @@ class ForwardClient:
         return stream
 
     def _find_peer(self) -> PeerId:
-        members = self._members()
+        members = self._host.members()
         if self._peer is None:
             return find_machine(self._remote.host, members)
         if not any(each.peer == self._peer and each.alive for each in members):
@@ -128,7 +122,7 @@ class ForwardClient:
         return find_machine(str(self._peer), members)
 
     async def _carry(self, stream: Stream) -> None:
-        self._multiplexer = Multiplexer(stream, self._driver, set())
+        self._multiplexer = Multiplexer(stream, self._host, set())
         try:
             await self._multiplexer.run(self._notice)
         except (TransportError, ProtocolError) as error:
@@ -171,9 +165,8 @@ class ForwardClient:
             logger.warning("cannot forward to %s: %s", self._remote, trouble)
 
 
-async def _dial(stream: Stream) -> None:
-    """Turn a greeted stream into one of frames. Raises TransportError or ProtocolError."""
-    await stream.send(DIAL)
+async def _read_answer(stream: Stream) -> None:
+    """Read the peer's answer to DIAL. Raises TransportError or ProtocolError."""
     try:
         answer = await stream.receive()
     except TransportError:

@@ -8,13 +8,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from kairos_core.api.schema import machine_document
-from kairos_core.control.interface import Control, MachineStatus, NodeStatus
-from kairos_core.health.connectivity import members_of, way_to
-from kairos_core.health.summary import CABLE, WATCH, MachineState
-from kairos_core.model import Finding, Severity
+from kairos_core import Control, Finding, MachineStatus, NodeStatus, Severity, machine_document
 
 Document = dict[str, Any]
+
+CABLE = "cable"  # the check that fails when this machine reaches no other
+WATCH = "kairos status --watch"
 
 _MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"}
 
@@ -25,7 +24,8 @@ _COMMAND = re.compile(r"(?:^|(?<=: ))(?:kairos|kubectl|timedatectl|journalctl|sy
 def overview(control: Control) -> Document:
     """Return all that the page shows, as JSON types."""
     status = control.status()
-    members = [member for name in status.networks for member in members_of(control.network(name))]
+    lists = (control.network(name).get("members") for name in status.networks)
+    members = [member for each in lists if isinstance(each, list) for member in each if isinstance(member, Mapping)]
     tunnels = {str(member.get("peer")): member for member in members}
     nodes = [machine for machine in status.machines if machine.kind == "node"]
     names = Counter(node.name for node in nodes)
@@ -91,7 +91,8 @@ def _machine(node: MachineStatus, names: Mapping[str, int], member: Mapping[str,
     is_clear = node.name.strip() and names[node.name] == 1
     tunnel = None
     if member is not None and node.alive:
-        way = way_to(member)
+        way = "relayed" if str(member.get("path")).startswith("relay") else "direct"
+        way = "waiting" if member.get("state") == "waiting" else way
         relay = str(member["path"]).removeprefix("relay ") if way == "relayed" else None
         tunnel = {"way": way, "relay": relay, "mtu": member.get("path_mtu")}
     label = node.name if is_clear else f"{node.name} ({node.peer.short})".strip()
@@ -99,20 +100,20 @@ def _machine(node: MachineStatus, names: Mapping[str, int], member: Mapping[str,
 
 
 def _counts(status: NodeStatus, nodes: Sequence[MachineStatus], tunnels: Sequence[Document]) -> Document:
-    states, ways = Counter(node.state for node in nodes), Counter(tunnel["way"] for tunnel in tunnels)
+    states, ways = Counter(str(node.state) for node in nodes), Counter(tunnel["way"] for tunnel in tunnels)
     machines = len(nodes) if status.cluster_id else max(len(nodes), status.expected, status.quorum)
     return {
         "machines": machines,
         "here": sum(node.alive for node in nodes),
-        "silent": states[MachineState.SILENT],
+        "silent": states["silent"],
         "votes": sum(node.has_voted for node in nodes),
         "quorum": status.quorum,
         "tunnels": len(tunnels),
         "tunnels_up": len(tunnels) - ways["waiting"],
         "relayed": ways["relayed"],
-        "engines": machines - states[MachineState.IDLE],
-        "ready": states[MachineState.READY],
-        "failed": states[MachineState.FAILED],
+        "engines": machines - states["idle"],
+        "ready": states["ready"],
+        "failed": states["failed"],
     }
 
 

@@ -8,15 +8,9 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from kairos_core.drops import Drop
-from kairos_core.errors import ProtocolError, TransportError
-from kairos_core.forward.channel import Channel
-from kairos_core.forward.wire import Frame, FrameKind, decode_frame, window_among
-from kairos_core.host.memory import expect_large_buffers
-from kairos_core.interfaces import Stream
-from kairos_core.ledger.buckets import PEERS
-from kairos_core.model import PeerId
-from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core import Drop, JobHost, ProtocolError, Stream, TransportError
+from kairos_core.builtin.forward.channel import Channel
+from kairos_core.builtin.forward.wire import Frame, FrameKind, decode_frame, window_among
 
 MAX_CHANNELS = 256
 """Connections on one stream. Stops one caller from taking all places of a target."""
@@ -34,19 +28,13 @@ DEAD_GRACE = 10.0
 """Seconds that connections wait for a peer that gossip holds dead. Raising it lets them survive longer outages."""
 
 
-def is_admitted(driver: GossipDriver, peer: PeerId) -> bool:
-    """Say whether a peer counts as a member now; a stream proves only that it had a key when it connected."""
-    is_barred = driver.is_shunned(peer) or peer in driver.screen.hidden
-    return not is_barred and driver.get(PEERS, str(peer)) is not None
-
-
 class Multiplexer:
     """One end of a stream after DIAL. `everywhere` holds the channels of all streams, which share memory."""
 
-    def __init__(self, stream: Stream, driver: GossipDriver, everywhere: set[Channel]) -> None:
+    def __init__(self, stream: Stream, host: JobHost, everywhere: set[Channel]) -> None:
         self.peer = stream.peer
         self.channels: dict[int, Channel] = {}
-        self._stream, self._driver, self._everywhere = stream, driver, everywhere
+        self._stream, self._host, self._everywhere = stream, host, everywhere
         self._queue: deque[bytes | Channel] = deque()
         self._has_work = asyncio.Event()
 
@@ -55,7 +43,6 @@ class Multiplexer:
 
         Raises TransportError or ProtocolError. The caller closes the stream.
         """
-        expect_large_buffers()
         tasks = [asyncio.create_task(work) for work in (self._receive(notice), self._send(), self._watch())]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -111,8 +98,8 @@ class Multiplexer:
 
     async def _watch(self) -> None:
         alive_at = time.monotonic()
-        while is_admitted(self._driver, self.peer):
-            if self.peer in self._driver.gossip.membership.alive_peers:
+        while self._host.is_member(self.peer):
+            if self._host.is_alive(self.peer):
                 alive_at = time.monotonic()
             elif time.monotonic() - alive_at > DEAD_GRACE:
                 raise TransportError(f"{self.peer.short} does not answer")

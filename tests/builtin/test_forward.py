@@ -8,24 +8,42 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
+from kairos_core.builtin.forward import access_log, multiplexer, server
+from kairos_core.builtin.forward import client as caller
+from kairos_core.builtin.forward.channel import refuse
+from kairos_core.builtin.forward.client import ForwardClient, find_machine
+from kairos_core.builtin.forward.wire import HEADER, MAX_WINDOW, FrameKind, Reason, encode_control
 from kairos_core.errors import TransportError
-from kairos_core.forward import access_log, multiplexer, server
-from kairos_core.forward import client as caller
-from kairos_core.forward.channel import refuse
-from kairos_core.forward.client import ForwardClient, find_machine
-from kairos_core.forward.wire import HEADER, MAX_WINDOW, FrameKind, Reason, encode_control
 from kairos_core.gossip.wire import DIAL
 from kairos_core.interfaces.job import Member
 from kairos_core.model import Address, PeerId
-from kairos_core.port_ranges import PortRanges
+from kairos_core.port_ranges import ALL_PORTS, PortRanges
 from kairos_core.runtime import sessions
+from kairos_core.runtime.jobs import NodeJobHost
+from kairos_core.runtime.peer_services import PeerServices
 
 VPN = "127.0.0.2"
 NODE = Member(PeerId(b"\1" * 32), "Node", "kairos", VPN, is_in_vpn=True)
 TWIN = replace(NODE, peer=PeerId(b"\2" * 32), address="127.0.0.3")
+
+
+class RigHost(NodeJobHost):
+    """The real host of a peer without a reconciler; the rig supplies the VPN address and the members."""
+
+    def __init__(self, peer, rig: Rig) -> None:
+        super().__init__(peer.driver, None, Path(), bool, sessions=peer.sessions)
+        self._rig = rig
+
+    @property
+    def me(self) -> Member:
+        return replace(NODE, address=self._rig.address)
+
+    def members(self) -> list[Member]:
+        return self._rig.members
 
 
 class Rig:
@@ -36,10 +54,10 @@ class Rig:
         self.address: str | None = VPN
         self.service, self.listener = (self.own(socket.create_server((host, 0))) for host in (VPN, "127.0.0.1"))
         self.port = self.service.getsockname()[1]
-        self.target = server.ForwardServer(node.driver, lambda: self.address)
-        node.sessions._serve_forward = self.target.serve
+        self.target = server.ForwardServer(RigHost(node, self), ALL_PORTS)
+        node.sessions._serve = lambda _, stream: self.target.serve(stream)
         self.members = [replace(NODE, peer=node.id)]
-        self.caller = ForwardClient(Address("node", self.port), laptop.driver, laptop.sessions, lambda: self.members)
+        self.caller = ForwardClient(Address("node", self.port), RigHost(laptop, self))
 
     def own(self, new: socket.socket) -> socket.socket:
         new.setblocking(False)
@@ -214,9 +232,17 @@ async def test_forwards_have_a_limit_of_their_own_and_take_no_place_of_a_session
 
 
 async def test_a_version_that_does_not_know_dial_is_named_as_the_cause(rig, monkeypatch):
-    monkeypatch.setattr(sessions, "DIAL", None)
+    monkeypatch.setattr(sessions, "requested_service", lambda _: None)
     await expect_refusal(rig, r"older versions of Kairos do\. Upgrade it")
     assert rig.node.drops["unknown_kind"]
+
+
+async def test_a_node_without_the_plugin_refuses_with_the_released_frame(rig):
+    rig.node.sessions._serve = PeerServices({}, RigHost(rig.node, rig)).serve
+    await expect_refusal(rig, "accepts no forwards.*enable its plugin")
+    stream = await rig.laptop.sessions.open(rig.node.id)
+    await stream.send(DIAL)
+    assert await stream.receive() == encode_control(FrameKind.RESET, 0, Reason.DISABLED)
 
 
 async def test_the_connections_of_a_revoked_peer_end(rig):

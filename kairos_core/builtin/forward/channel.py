@@ -8,9 +8,8 @@ import socket
 import struct
 from typing import Protocol
 
-from kairos_core.drops import Drop
-from kairos_core.errors import ProtocolError
-from kairos_core.forward.wire import HEADER, MAX_WINDOW, Frame, FrameKind, Reason, encode_control
+from kairos_core import Drop, ProtocolError
+from kairos_core.builtin.forward.wire import HEADER, MAX_WINDOW, Frame, FrameKind, Reason, encode_control
 
 SYN_RETRIES = 2
 """Retransmitted SYNs until a port counts as unreachable: 7 s. Each one more doubles that time."""

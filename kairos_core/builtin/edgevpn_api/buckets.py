@@ -12,17 +12,16 @@ from itertools import chain
 from typing import Any
 from urllib.parse import quote, unquote
 
-from kairos_core.api.json_stream import Row
-from kairos_core.control.interface import Control
-from kairos_core.ledger import buckets
-from kairos_core.ledger.buckets import VALUES, Policy, policy_of
+from kairos_core import CORE_BUCKETS, Control
 
-DNS = "dns"
+Row = tuple[str, str, Any]  # bucket, key and value
+
+DNS, VALUES = "dns", "values"
 
 HEALTHCHECK = "healthcheck"
 """The bucket in which EdgeVPN's clients look for living nodes. Made on request: liveness is not in our ledger."""
 
-_RESERVED = {HEALTHCHECK, *(text for name, text in vars(buckets).items() if name.isupper() and isinstance(text, str))}
+_RESERVED = {HEALTHCHECK, *CORE_BUCKETS}
 """The core's buckets, which no client gets even while they are empty."""
 
 
@@ -53,7 +52,7 @@ def place_of(control: Control, bucket: str, key: str = "") -> tuple[str, str]:
     """Return our bucket and key for an entry of EdgeVPN; without `key`, the prefix of all keys of the bucket."""
     if bucket == DNS:
         return VALUES, f"{DNS}/{key}"
-    if bucket in _RESERVED or policy_of(bucket) is not Policy.OWN or any(control.entries(bucket)):
+    if bucket in _RESERVED or any(control.entries(bucket)):
         return bucket, key
     return VALUES, f"buckets/{quote(bucket, safe='')}/{key}"
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-import kairos_core.api.dashboard
+import kairos_core.builtin.dashboard.routes
 from kairos_testing.served import ServedNode
 
-WEB = Path(kairos_core.api.dashboard.__file__).with_name("web")
+WEB = Path(kairos_core.builtin.dashboard.routes.__file__).with_name("web")
 VISIT = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Dest": "document", "Sec-Fetch-Mode": "navigate"}
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
+from kairos_core.builtin.forward.wire import HEADER, FrameKind, decode_frame, encode_control, window_among
 from kairos_core.errors import ProtocolError
-from kairos_core.forward.wire import HEADER, FrameKind, decode_frame, encode_control, window_among
 
 
 @seed(1)

@@ -7,12 +7,7 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
-import yaml
-
-from kairos_core.config import P2P
-from kairos_core.errors import ConfigError
-from kairos_core.kubernetes.manifests import format_manifest
-from kairos_core.model import Address
+from kairos_core import Address, ConfigError, format_manifest
 
 POD_PORT = 7400
 """The port on which the pod listens: above 1023, whatever the Service's port is."""
@@ -43,9 +38,9 @@ class ForwardingPod:
                 "from deploy/Containerfile, and name it with --image"
             )
 
-    def manifest(self, p2p: P2P) -> str:
-        """Return the three objects as YAML. The text holds the token."""
-        config, labels = _cloud_config(p2p), {"kairos.io/forward": self.name}
+    def manifest(self, config: str) -> str:
+        """Return the three objects as YAML. The Secret contains `config`, a cloud-config with the token."""
+        labels = {"kairos.io/forward": self.name}
         # Kubernetes replaces a pod when its template changes, and not when its Secret does.
         annotations = {"kairos.io/config": hashlib.sha256(config.encode()).hexdigest()[:16]}
         template = {"metadata": {"labels": {**labels}, "annotations": annotations}, "spec": self._pod()}
@@ -87,16 +82,3 @@ class ForwardingPod:
             "containers": [container],
             "volumes": [{"name": "config", "secret": {"secretName": self._own_name, "defaultMode": 0o440}}],
         }
-
-
-def _cloud_config(p2p: P2P) -> str:
-    """Return the settings that find the network, and no other secret of the nodes' file."""
-    ways = {name: [str(each) for each in getattr(p2p, name) or ()] for name in ("peers", "relays", "bootstrap")}
-    block = {
-        "network_token": p2p.network_token.get_secret_value(),
-        "network_id": p2p.network_id,
-        "disable_dht": p2p.disable_dht,
-        **({"operator": str(p2p.operator)} if p2p.operator else {}),
-        **{name: addresses for name, addresses in ways.items() if addresses},
-    }
-    return "#cloud-config\n" + yaml.safe_dump({"p2p": block})

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from kairos_core.forward.wire import Reason
-from kairos_core.model import PeerId
+from kairos_core import PeerId
+from kairos_core.builtin.forward.wire import Reason
 
 logger = logging.getLogger(__name__)
 

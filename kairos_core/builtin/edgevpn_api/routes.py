@@ -17,12 +17,22 @@ from typing import Any, TypeVar
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
-from kairos_core.agent.traffic import Traffic, total
-from kairos_core.api.edgevpn_buckets import DNS, all_entries, entries_of, place_of
-from kairos_core.api.json_codec import format_json
-from kairos_core.api.json_stream import JsonStream, table, tables
-from kairos_core.api.route import Call, Refusal, Route, json_response
-from kairos_core.api.schema import (
+from kairos_core import (
+    Call,
+    Control,
+    JsonStream,
+    MachineStatus,
+    Refusal,
+    Route,
+    Traffic,
+    format_json,
+    json_response,
+    json_table,
+    json_tables,
+    read_body,
+)
+from kairos_core.builtin.edgevpn_api.buckets import DNS, all_entries, entries_of, place_of
+from kairos_core.builtin.edgevpn_api.schema import (
     Announced,
     Bandwidth,
     Block,
@@ -33,8 +43,6 @@ from kairos_core.api.schema import (
     Summary,
     UserRow,
 )
-from kairos_core.api.v1 import read_body
-from kairos_core.control.interface import Control, MachineStatus
 
 _Counted = TypeVar("_Counted")
 
@@ -155,20 +163,20 @@ def _block(control: Control) -> Iterator[str]:
     before, after = format_json(asdict(head)).split("{}")
     digest = hashlib.sha256()
     yield before
-    for part in tables(all_entries(control), _text):
+    for part in json_tables(all_entries(control), _text):
         digest.update(part.encode())
         yield part
     yield after.replace('"Hash":""', f'"Hash":"{digest.hexdigest()}"', 1)
 
 
 async def _ledger(call: Call) -> ASGIApp:
-    return JsonStream(tables(all_entries(call.control), _text))
+    return JsonStream(json_tables(all_entries(call.control), _text))
 
 
 async def _bucket(call: Call) -> ASGIApp:
     rows = entries_of(call.control, call.parameters["bucket"])
     first = next(rows, None)
-    return json_response(None) if first is None else JsonStream(table(chain([first], rows), _text))
+    return json_response(None) if first is None else JsonStream(json_table(chain([first], rows), _text))
 
 
 def _place(call: Call) -> tuple[str, str]:
@@ -199,7 +207,7 @@ async def _delete_bucket(call: Call) -> Response:
 
 
 async def _metrics(call: Call) -> Response:
-    return json_response(asdict(_bandwidth(total(_counted(call.control.traffic_by_lane()).values()))))
+    return json_response(asdict(_bandwidth(*_counted(call.control.traffic_by_lane()).values())))
 
 
 async def _metrics_by_peer(call: Call) -> Response:
@@ -224,12 +232,12 @@ def _counted(traffic: _Counted | None) -> _Counted:
     return traffic
 
 
-def _bandwidth(traffic: Traffic) -> Bandwidth:
+def _bandwidth(*parts: Traffic) -> Bandwidth:
     return Bandwidth(
-        TotalIn=traffic.received,
-        TotalOut=traffic.sent,
-        RateIn=traffic.receive_rate,
-        RateOut=traffic.send_rate,
+        TotalIn=sum(part.received for part in parts),
+        TotalOut=sum(part.sent for part in parts),
+        RateIn=sum(part.receive_rate for part in parts),
+        RateOut=sum(part.send_rate for part in parts),
     )
 
 

@@ -10,9 +10,8 @@ import time
 from collections.abc import AsyncIterator
 from weakref import WeakValueDictionary
 
-from kairos_core.api.overview import Document, difference, overview
-from kairos_core.api.sse import encode_event
-from kairos_core.control.interface import Control
+from kairos_core import Control, encode_event
+from kairos_core.builtin.dashboard.overview import Document, difference, overview
 
 SAMPLE_INTERVAL = 0.25
 """Least seconds between two samples. Raising it shows a change later, and costs less."""

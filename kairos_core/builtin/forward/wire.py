@@ -18,9 +18,9 @@ import struct
 from enum import IntEnum
 from typing import NamedTuple
 
-from kairos_core.drops import Drop
-from kairos_core.errors import ProtocolError
+from kairos_core import Drop, ProtocolError
 
+DIAL = b"\x91\x06"  # the MessagePack array [6]
 HEADER = struct.Struct("!BI")
 _CONTROL = struct.Struct("!BII")
 

@@ -1,0 +1,48 @@
+"""The routes of the dashboard: static files that read the API like any other client, and their event stream.
+
+The files contain no data and no secret, so they need no token. The data comes from untrusted machines: the scripts
+treat all of it as text, and the content security policy blocks any other script or resource.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from starlette.responses import Response
+
+from kairos_core import Call, EventStream, Route
+
+_FILES = Path(__file__).with_name("web")
+_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
+
+POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; connect-src 'self'; base-uri 'none'; "
+    "form-action 'none'; frame-ancestors 'none'"
+)
+
+
+def page_routes() -> list[Route]:
+    """Return the route of the event stream, and a route for each file."""
+    files = {"/" if file.name == "index.html" else f"/{file.name}": file for file in sorted(_FILES.iterdir())}
+    return [
+        Route("GET", "/api/v1/overview", _overview, "The dashboard's data", dict[str, Any], media="text/event-stream"),
+        *(
+            Route("GET", path, partial(_send_file, file), file.name, is_static=True)
+            for path, file in files.items()
+            if file.suffix in _TYPES
+        ),
+    ]
+
+
+async def _overview(call: Call) -> EventStream:
+    from kairos_core.builtin.dashboard.overview_feed import overview_events  # noqa: PLC0415 - unused on most agents
+
+    return EventStream(overview_events(call.control), call.stopping)
+
+
+async def _send_file(file: Path, _call: Call) -> Response:
+    content = file.read_bytes()  # noqa: ASYNC240 - about 13 kB at most: faster than using a thread
+    headers = {"Content-Security-Policy": POLICY, "Referrer-Policy": "no-referrer"}
+    return Response(content, media_type=_TYPES[file.suffix], headers=headers)

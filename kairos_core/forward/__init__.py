@@ -1,1 +1,0 @@
-"""TCP port forwarding between peers."""
