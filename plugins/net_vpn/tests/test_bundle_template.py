@@ -9,9 +9,8 @@ from kairos_net_vpn.records.bundle import unbundle
 from kairos_net_vpn.records.bundle_template import MAX_FRAMES, prepare, with_frames
 from kairos_net_vpn.records.datagrams import HEADER_SIZE, TAG
 from kairos_net_vpn.records.drops import Refused
-from kairos_net_vpn.records.small_cipher import OpenSSL
 
-CIPHER = OpenSSL(AESGCM(bytes(32)))
+DECRYPT = AESGCM(bytes(32)).decrypt_into
 FRAME = bytes(10) + b"\x45\0\0\x28\0\1\x40\0\x40\6\0\0" + bytes([10, 1, 0, 1, 10, 1, 0, 2]) + bytes(20)
 
 
@@ -35,9 +34,9 @@ def test_the_views_lie_where_the_datagram_has_its_parts() -> None:
     octets = datagram(FRAME, FRAME)
     octets[:HEADER_SIZE] = bytes(range(HEADER_SIZE))
     to = opened(octets)
-    template = with_frames(prepare(octets, to, CIPHER), frames_of(octets, to))
+    template = with_frames(prepare(octets, to, DECRYPT), frames_of(octets, to))
     assert template is not None
-    nonce, sealed, _ = template.arguments
+    nonce, sealed, _, _ = template.arguments
     assert nonce.tobytes() == bytes(range(4, HEADER_SIZE))
     assert sealed.tobytes() == octets[HEADER_SIZE:].tobytes()
     assert template.plain.tobytes() == octets[HEADER_SIZE:-TAG].tobytes()
@@ -58,7 +57,7 @@ def test_frames_whose_admission_depends_on_other_fields_get_no_template() -> Non
         datagram(),
     ):
         to = opened(octets)
-        assert with_frames(prepare(octets, to, CIPHER), frames_of(octets, to)) is None
+        assert with_frames(prepare(octets, to, DECRYPT), frames_of(octets, to)) is None
 
 
 SIZES = st.lists(st.integers(0, 9), min_size=1, max_size=MAX_FRAMES)
@@ -71,7 +70,7 @@ def test_a_datagram_that_matches_has_its_frames_where_the_template_has_them(
     frames = [FRAME + bytes(size) for size in sizes]
     octets = datagram(*frames)
     to = opened(octets)
-    template = with_frames(prepare(octets, to, CIPHER), frames_of(octets, to))
+    template = with_frames(prepare(octets, to, DECRYPT), frames_of(octets, to))
     assert template is not None
     other = datagram(*[FRAME + bytes(size) for size in data.draw(st.sampled_from((sizes, others)))])
     if len(other) != len(octets):

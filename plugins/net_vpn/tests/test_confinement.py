@@ -112,4 +112,4 @@ def test_what_is_refused_is_said_and_stops_nothing() -> None:
     done = subprocess.run(
         [*plain, sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=30
     )
-    assert done.stdout == "the bounding set stays: Operation not permitted\n"
+    assert done.stdout == "cannot drop the capability bounding set: Operation not permitted\n"

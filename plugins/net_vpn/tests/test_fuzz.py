@@ -11,7 +11,9 @@ from hypothesis import strategies as st
 from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.dataplane.messages import Ask, Configure, DataPlaneReady, ForgetPeer, PeerStats, SetPeer, Stats
 from kairos_net_vpn.records.drops import VpnDrop
-from kairos_net_vpn.wireguard import rate_limit, spec
+from kairos_net_vpn.wireguard import spec
+
+from kairos_core.rate_limit import MAX_BUCKETS
 
 ONE_OF_EACH = [
     Configure(bytes(32), bytes(32), "10.1.0.7", "10.1.0.0/24", 1420),
@@ -65,7 +67,7 @@ def test_a_million_handshakes_of_strangers_leave_nothing_behind(wire: Any, pair:
         bob.tunnel.receive(initiation, (f"203.0.{number % 250}.{number % 249}", 1), wire.now + number / 1e5)
     assert not bob.tunnel.take_outbox()
     assert (len(table), len(table.sessions), len(table.pending)) == before
-    assert len(checker._host_limits) <= rate_limit.MAX_HOST_BUCKETS
+    assert len(checker._host_limits._buckets) <= MAX_BUCKETS
     assert set(bob.tunnel.drops) == {VpnDrop.BAD_MAC}
 
 
@@ -102,5 +104,5 @@ def test_a_control_message_with_another_value_is_a_message_or_a_value_error(mess
     ],
 )
 def test_a_control_message_of_a_wrong_type_is_a_value_error(line: bytes) -> None:
-    with pytest.raises(ValueError, match="is not a message"):
+    with pytest.raises(ValueError, match="invalid message"):
         messages.decode(line)

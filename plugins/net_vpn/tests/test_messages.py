@@ -45,7 +45,7 @@ def test_every_message_survives_the_way_on_one_line(message: Message) -> None:
 def test_nonsense_is_a_value_error_that_shows_none_of_it(line: bytes) -> None:
     with pytest.raises(ValueError) as error:
         messages.decode(line)
-    assert str(error.value) == "a line between the plugin and its data plane is not a message"
+    assert str(error.value) == "invalid message between the agent and the VPN's data plane"
 
 
 @pytest.mark.parametrize("line", [b"[]", b'{"v":1}', b'{"v":1,"kind":"set"}', b'{"v":1,"kind":"ask","more":1}'])

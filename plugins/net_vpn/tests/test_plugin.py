@@ -29,12 +29,12 @@ def test_the_entry_point_offers_the_network_vpn() -> None:
     assert offers == [("vpn", VpnNetwork, {"settings": VpnSettings, "section": "p2p.vpn", "feature": "overlay"})]
 
 
-def test_the_data_plane_imports_no_event_loop_and_only_the_prefix_table_of_the_core() -> None:
-    source = "import sys, kairos_net_vpn.dataplane.loop; print(*sys.modules)"
-    loaded = subprocess.run([sys.executable, "-c", source], check=True, capture_output=True, text=True).stdout
-    assert not {"pydantic", "asyncio", "logging"} & set(loaded.split())
-    core = {name for name in loaded.split() if name.startswith("kairos_core.")}
-    assert core == {"kairos_core.deprecation", "kairos_core.prefixes"}
+def test_the_data_plane_imports_no_event_loop_and_only_three_small_modules_of_the_core() -> None:
+    source = "import sys, kairos_net_vpn.dataplane.__main__; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", source], check=True, capture_output=True, text=True).stdout.split()
+    assert not {"pydantic", "asyncio", "logging"} & set(loaded)
+    core = {name for name in loaded if name.startswith("kairos_core.")}
+    assert core == {"kairos_core.deprecation", "kairos_core.prefixes", "kairos_core.rate_limit"}
 
 
 @pytest.mark.parametrize(

@@ -1,33 +1,37 @@
-"""What a relay passes on, and how much of it."""
+"""Limits on relayed traffic and on amplification."""
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+from typing import Any
+
 import pytest
-from kairos_net_vpn.peers import relaying
-from kairos_net_vpn.peers.relaying import MAX_PAIRS, RELAY_RATE, RelayQuota
+from kairos_net_vpn.peers.relaying import RELAY_BURST, RELAY_RATE, Relaying
 from kairos_net_vpn.records import control_frames
+from kairos_net_vpn.records.control_frames import RELAY, RelayFrame, encode_relay_frame
 from kairos_net_vpn.records.drops import Refused
 
 
-def test_a_pair_has_its_share_of_a_relay_and_no_more() -> None:
-    quota, passed = RelayQuota(), 0
-    while quota.take((b"a", b"b"), 60000, 5.0):
-        passed += 60000
-    assert RELAY_RATE * relaying.RELAY_BURST <= passed <= RELAY_RATE * relaying.RELAY_BURST + 120000
-    assert quota.take((b"b", b"a"), 60000, 5.0)
-    assert quota.take((b"a", b"b"), 60000, 6.0)
+def test_each_pair_of_peers_has_its_own_relay_quota() -> None:
+    one, other = bytes(32), bytes([1]) * 32
+    peers = {key: SimpleNamespace(remote=SimpleNamespace(public=key), current=object()) for key in (one, other)}
+    table: Any = SimpleNamespace(find=peers.get)
+    relaying = Relaying(table, can_relay=lambda peer, now: True)
+
+    def forward(origin: bytes, target: bytes, now: float) -> None:
+        session: Any = SimpleNamespace(peer=peers[origin])
+        frame = encode_relay_frame(RELAY, RelayFrame(target, 1400, bytes(60000 - control_frames.RELAY_HEADER)))
+        relaying.forward(session, frame, ("192.0.2.1", 1), now)
+
+    for _ in range(int(RELAY_RATE * RELAY_BURST) // 60000):
+        forward(one, other, 5.0)
+    with pytest.raises(Refused, match="relay_flood"):
+        forward(one, other, 5.0)
+    forward(other, one, 5.0)
+    forward(one, other, 6.0)
 
 
-def test_the_pairs_that_a_relay_counts_are_bounded_and_forgotten() -> None:
-    quota = RelayQuota()
-    assert all(quota.take((bytes([n >> 8]), bytes([n & 255])), 1000, 0.0) for n in range(MAX_PAIRS))
-    assert not quota.take((b"one", b"more"), 1000, 0.0)
-    assert len(quota) == MAX_PAIRS
-    assert quota.take((b"one", b"more"), 1000, 1.0)
-    assert len(quota) == 1
-
-
-def test_no_answer_is_larger_than_its_question() -> None:
+def test_a_pong_is_never_larger_than_its_ping() -> None:
     assert len(control_frames.encode_pong(bytes(8), "x" * 1000)) <= len(control_frames.encode_ping(bytes(8)))
     with pytest.raises(Refused):
         control_frames.token_of(b"\1" + bytes(20))

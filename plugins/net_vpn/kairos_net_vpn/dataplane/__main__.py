@@ -13,7 +13,7 @@ from kairos_net_vpn.dataplane.loop import DataPlane, warn
 
 def main(arguments: list[str]) -> int:
     """Run with inherited file descriptors: control socket, TUN device, UDP socket, handover socket (optional)."""
-    # Ctrl-C in the agent's terminal reaches this process too. The agent handles it, and ends this process in order.
+    # Ctrl-C in the agent's terminal reaches this process too. The agent handles it, and shuts this process down.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     warn(give_up_privileges())
     control, tun, udp, *handover_socket = (int(text) for text in arguments)

@@ -28,13 +28,13 @@ from kairos_net_vpn.records.vnet import (
 )
 
 MAX_ADMITTED_HEADERS = 256
-"""Headers in the cache of a peer, 0.4 KB each. Raising it helps a peer that sends many sizes to many addresses."""
+"""Maximum cached headers for one peer, 0.4 KB each. Raising it helps a peer that sends many sizes to many addresses."""
 _HEADER_FIELDS = struct.Struct("<11s8xs2x8s")
-"""Of an IPv4 frame: virtio header, version and header length, protocol, both addresses."""
+"""The cache key of an IPv4 frame: virtio header, version and header length, protocol, both addresses."""
 _MIN_FRAME = _HEADER_FIELDS.size
 _TCP_AT = VNET_HEADER + IPV4_HEADER
 _MIN_TCP_FRAME = _TCP_AT + TCP_HEADER + 1
-"""Bytes in a TCP super-packet at least. The length of its TCP header, in that header's 13th byte, may require more."""
+"""Minimum bytes of a TCP super-packet. A longer TCP header (see its 13th byte) requires more."""
 
 
 class Admission:
@@ -66,7 +66,7 @@ class Admission:
             return None
 
     def _check_and_cache(self, frame: memoryview, peer: Peer) -> memoryview:
-        """Check a frame and return it without its padding. Cache its headers if they decide alone. Raises Refused."""
+        """Check a frame and return it without padding. Cache its headers if nothing else matters. Raises Refused."""
         frame = self._check_frame(frame, peer)
         if frame[VNET_HEADER] == PLAIN_IPV4 and not peer.has_subnets and not self._inside.routes:
             if len(peer.admitted) >= MAX_ADMITTED_HEADERS:
@@ -98,7 +98,7 @@ class Admission:
 
 
 def _min_length(frame: memoryview) -> int:
-    """Return how many bytes a frame with the headers of an admitted one needs to be admitted too."""
+    """Return the minimum length for admitting another frame with the same headers as this admitted one."""
     flags, kind, _, _, start, offset = VNET_FIELDS.unpack_from(frame)
     if kind == GSO_NONE:
         return max(_TCP_AT, VNET_HEADER + start + offset + 2) if flags & NEEDS_CSUM else _TCP_AT

@@ -1,8 +1,8 @@
 """Busy polling: the data plane polls for a while before it sleeps, since the next packet often comes soon.
 
-To wake a process takes longer than to handle a packet. In a virtual machine it takes even longer, since an idle virtual
-processor is handed back to the host. The kernel (net.core.busy_poll) and hypervisors (KVM's halt_poll_ns) poll for the
-same reason. Between two polls the data plane yields the processor to other processes. A budget limits the time that it
+Waking a process takes longer than handling a packet. In a virtual machine it takes even longer, since an idle virtual
+CPU is handed back to the host. The kernel (net.core.busy_poll) and hypervisors (KVM's halt_poll_ns) poll for the
+same reason. Between two polls the data plane yields the CPU to other processes. A budget limits the time that it
 spends on polling.
 """
 
@@ -13,24 +13,25 @@ import time
 from collections.abc import Callable
 
 REPLY_POLL_TIME = 300e-6
-"""Seconds to poll for a reply. Raising it catches the replies of slower peers, and costs that much processor time for
+"""Seconds to poll for a reply. Raising it catches the replies of slower peers, and costs that much CPU time for
 each packet without a reply. Two machines on a LAN, both asleep, answer in 200 to 300 us."""
 MAX_SINGLE_WORK = 150e-6
-"""Seconds of work after the last wait, above which no reply is expected: there was more to do than one packet."""
+"""If the work since the last wait took more seconds than this, it was more than one packet, and no reply is expected.
+"""
 REPLY_SHARE = 0.05
 """The share of all time that may be spent on polling for replies. The time spent on single packets is added to the
 budget."""
 MAX_BUDGET = 0.01
-"""Seconds of polling that a budget can save up."""
+"""Maximum seconds of polling that a budget can accumulate."""
 
 STREAM_POLL_TIME = 100e-6
 """Seconds to poll for the next datagrams of a stream. Raising it stays awake for slower streams."""
 STREAM_SHARE = 0.01
-"""The share of all time that may be spent on polling for a stream in vain. The time of successful polling is added to
-the budget. Raising it costs slower streams that much more; lowering it notices a fast stream later."""
+"""The fraction of time that may be spent on unsuccessful polling for a stream. Successful polling is added to the
+budget. Raising it costs more CPU time for slow streams; lowering it detects a fast stream later."""
 MIN_YIELD_TIME = 20e-6
-"""If a yield takes at least these seconds, another process wants the processor. Lowering it mistakes interrupts for
-one; raising it polls while others could work."""
+"""If sched_yield takes at least this many seconds, another process needs the CPU. Lowering it mistakes interrupts for
+other processes; raising it polls while others could run."""
 STREAM_TIMEOUT = 1
 """Milliseconds without a datagram after which a stream may be over: the shortest timeout of poll."""
 
@@ -44,7 +45,7 @@ class BusyPoll:
     """Waits for events with `poll` (as select.poll, with milliseconds), but polls actively where a packet is likely.
 
     That is after a single packet, which may get a reply, and in a fast inbound stream. There each wake-up costs
-    processor time, the sender's if it is on this machine. If other processes want the processor, it sleeps: the
+    CPU time, the sender's if it is on this machine. If other processes want the CPU, it sleeps: the
     datagrams that arrive meanwhile are then handled together.
     """
 
@@ -59,9 +60,9 @@ class BusyPoll:
         """When the last wait ended."""
         self._worked = 0.0
         self._reply_budget, self._reply_budget_at = MAX_BUDGET, self.woke
-        """The budget for replies: seconds that may be spent on polling, and when they were computed."""
+        """The polling budget for replies in seconds, and when it was computed."""
         self._stream_budget, self._stream_budget_at = MAX_BUDGET, self.woke
-        """The budget for streams, likewise."""
+        """The polling budget for streams in seconds, and when it was computed."""
         self._source = NO_SOURCE
         self._events: Events = []
         """The events of the last wait. The wait before it ended at `_woke_before`."""
@@ -76,14 +77,14 @@ class BusyPoll:
     def wait_outbound(self) -> Events:
         """Wait for the next packets of an outbound stream, at most STREAM_TIMEOUT milliseconds.
 
-        Without polling, since the process that writes the stream is on this machine and needs the processor.
+        Without polling, since the process that writes the stream is on this machine and needs the CPU.
         """
         events = self._poll(STREAM_TIMEOUT)
         self.woke, self._events = self._clock(), []
         return events
 
     def wait(self, timeout: float) -> Events:
-        """Wait for events, at most `timeout` seconds (below 0: for ever); return them."""
+        """Wait for events for at most `timeout` seconds (negative: no limit), and return them."""
         events = self._poll_reply(timeout) if self._was_single() else None
         if not events:
             events = self._poll(timeout * 1000)
@@ -91,7 +92,7 @@ class BusyPoll:
         return events
 
     def _poll_stream(self) -> Events:
-        """Poll for the next datagrams of a stream, while no other process wants the processor and the budget lasts."""
+        """Poll for the next datagrams of a stream, while no other process wants the CPU and the budget lasts."""
         began = now = self._clock()
         budget = min(MAX_BUDGET, self._stream_budget + (began - self._stream_budget_at) * STREAM_SHARE)
         events: Events = []
@@ -112,7 +113,7 @@ class BusyPoll:
         return events
 
     def _was_single(self) -> bool:
-        """Say whether the last wait brought a single packet, after which a reply may come.
+        """Return True if the last wait brought a single packet, after which a reply may come.
 
         Called before the next wait: at the end of the last one it would have delayed that packet.
         """
@@ -121,7 +122,7 @@ class BusyPoll:
         return self._source != NO_SOURCE and is_other
 
     def _poll_reply(self, timeout: float) -> Events | None:
-        """Poll until there is an event, or the time or the budget is used up. Return None at once after much work."""
+        """Poll until an event arrives, or the time or budget runs out. Return None after more than one packet."""
         began = self._clock()
         worked = began - self.woke
         if worked >= MAX_SINGLE_WORK:

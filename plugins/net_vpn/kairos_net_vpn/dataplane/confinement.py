@@ -1,10 +1,10 @@
-"""Confinement: the data plane drops all privileges that it does not need, since it parses strangers' datagrams.
+"""Confinement: the data plane drops all privileges that it does not need, since it parses untrusted datagrams.
 
-The agent has opened its descriptors. So it needs no capability: neither to send, nor for the ioctls of the TUN device.
-It keeps its user, by which it recognises the next agent at the handover socket. Landlock, where the kernel has it,
-takes away most of what the user root could still do: to write, read, run and truncate files, to signal processes, to
-use TCP. It does not cover the mode and owner of files. There is no limit on memory (RLIMIT_AS): a Python program fails
-anywhere without memory, and the number of peers (`table.MAX_PEERS`) bounds what this one needs.
+The agent has already opened its file descriptors, so it needs no capability to send or for the ioctls of the TUN
+device. It keeps its user ID, to authenticate the next agent on the handover socket. Landlock, if available, removes
+most of what root could still do: read, write, execute and truncate files, signal processes, and use TCP. It does not
+cover file modes and owners. Memory is not limited (RLIMIT_AS): Python can fail anywhere when out of memory, and
+`table.MAX_PEERS` bounds the usage.
 
 Sources: capabilities(7), capset(2), prctl(2), landlock(7), core(5).
 """
@@ -23,7 +23,7 @@ _PR_SET_DUMPABLE, _PR_CAPBSET_DROP, _PR_SET_NO_NEW_PRIVS = 4, 24, 38
 _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
 _CAPABILITY_VERSION_3 = 0x20080522
 _MAX_CAPABILITIES = 64
-# system calls with one number on all architectures
+# These system calls have the same number on all architectures.
 _PIDFD_OPEN = 434
 _LANDLOCK_CREATE_RULESET, _LANDLOCK_ADD_RULE, _LANDLOCK_RESTRICT_SELF = 444, 445, 446
 _PATH_BENEATH, _READ_FILE, _READ_DIRECTORY = 1, 1 << 2, 1 << 3
@@ -33,41 +33,41 @@ _FILES = {1: (1 << 13) - 1, 2: 1 << 13, 3: 1 << 14, 5: 1 << 15}
 (2), to truncate (3), ioctls of devices that are opened later (5). Source: linux/landlock.h; Linux 5.13, 5.19, 6.2 and
 6.10."""
 _TCP = {4: 1 | 2}  # to bind and to connect: Linux 6.7
-_SCOPES = {6: 1 | 2}  # abstract Unix sockets and signals reach nobody outside: Linux 6.12
+_SCOPES = {6: 1 | 2}  # no abstract Unix sockets or signals to other processes: Linux 6.12
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def give_up_privileges() -> list[str]:
-    """Drop all capabilities for good, and keep the keys out of core files and away from other processes.
+    """Drop all capabilities permanently, and protect the keys from core dumps and other processes.
 
-    Returns a sentence for each step that the kernel refused. The data plane then goes on without it.
+    Returns a message for each step that the kernel refused. The data plane continues without that step.
     """
     steps: dict[str, Callable[[], None]] = {
-        "the bounding set stays": _drop_bounding_set,
-        "ambient capabilities stay": lambda: _prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL),
-        "capabilities stay": _drop_capabilities,
-        "a program it starts may gain privileges": lambda: _prctl(_PR_SET_NO_NEW_PRIVS, 1),
-        "its memory may be read by its user": lambda: _prctl(_PR_SET_DUMPABLE, 0),
-        "its memory may be dumped": lambda: resource.setrlimit(resource.RLIMIT_CORE, (0, 0)),
+        "cannot drop the capability bounding set": _drop_bounding_set,
+        "cannot drop ambient capabilities": lambda: _prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL),
+        "cannot drop capabilities": _drop_capabilities,
+        "cannot set no_new_privs": lambda: _prctl(_PR_SET_NO_NEW_PRIVS, 1),
+        "cannot protect its memory from other processes": lambda: _prctl(_PR_SET_DUMPABLE, 0),
+        "cannot disable core dumps": lambda: resource.setrlimit(resource.RLIMIT_CORE, (0, 0)),
     }
     return [refusal for what, step in steps.items() if (refusal := _refusal_of(what, step))]
 
 
 def shut_files(sources: Sequence[str] = ()) -> list[str]:
-    """Give up the rights to open, create, remove and run files, except to read in the directories `sources`.
+    """Drop all file access with Landlock, except reading from the directories `sources`.
 
-    These are the directories of Python's modules, since it imports some of them, like codecs, only when it needs them.
-    Returns a sentence if the kernel refused, and nothing where it has no Landlock.
+    These hold Python's modules, some of which (such as codecs) are imported on demand. Returns a message if the kernel
+    refused, and nothing if it has no Landlock.
     """
-    refusal = _refusal_of("files stay open to it", lambda: _restrict_files(sources))
+    refusal = _refusal_of("cannot restrict file access with Landlock", lambda: _restrict_files(sources))
     return [refusal] if refusal else []
 
 
 def open_own_pidfd() -> int:
     """Return a pidfd of this process; this works after confinement too. Raises OSError before Linux 5.3.
 
-    Some Pythons lack the call, and this process does not import `kairos_core`, which has the fallback.
+    Some Python builds lack `os.pidfd_open`, and this process avoids importing the fallback in `kairos_core`.
     """
     descriptor: int = _libc.syscall(_PIDFD_OPEN, os.getpid(), 0)
     _check(descriptor)
@@ -104,7 +104,7 @@ def _restrict_files(sources: Sequence[str]) -> None:
         return
     _check(version)
     rights = [sum(value for since, value in each.items() if since <= version) for each in (_FILES, _TCP, _SCOPES)]
-    attributes = struct.pack("=3Q", *rights)  # a kernel with a shorter structure accepts zeros behind it
+    attributes = struct.pack("=3Q", *rights)  # a kernel with a shorter structure accepts trailing zeros
     ruleset = _libc.syscall(_LANDLOCK_CREATE_RULESET, attributes, ctypes.c_size_t(len(attributes)), 0)
     _check(ruleset)
     try:

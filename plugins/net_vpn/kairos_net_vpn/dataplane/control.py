@@ -4,14 +4,14 @@
     Configure     ->                  over the socket pair that it was started with
                   <-  DataPlaneReady
     SetPeer, ForgetPeer, Ask  ->      in any order; each Ask gets one Stats
-    Leave         ->                  the data plane ends at once
-    Linger        ->                  sets how long the data plane goes on without an agent
-    (end of file)                     the agent has ended: the data plane goes on
+    Leave         ->                  the data plane exits immediately
+    Linger        ->                  sets how long the data plane keeps running without an agent
+    (end of file)                     the agent has exited: the data plane keeps running
     HandoverClaim ->                  from the next agent, over the handover socket: a named one, for the same user only
                   <-  DataPlaneReady  with descriptors of the TUN device, the UDP and handover sockets, this process
 
-An agent with another configuration or version needs a new data plane. So the running one frees the device and ends.
-Bytes that are no message are counted and change nothing.
+An agent with another configuration or version needs a new data plane. So the running one frees the device and exits.
+Invalid messages are counted and ignored.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class LineBuffer:
         """Add received bytes, and return the lines that are complete now. Raises ValueError for one above `limit`."""
         *lines, self._rest = (self._rest + received).split(b"\n")
         if len(self._rest) > self._limit or any(len(line) > self._limit for line in lines):
-            raise ValueError("a line without an end")
+            raise ValueError(f"a control message is longer than {self._limit} bytes")
         return lines
 
 
@@ -65,7 +65,7 @@ class LineBuffer:
 class Handover:
     """The handover to the next agent: the descriptors of the TUN device and the UDP socket.
 
-    `digest` is that of the configuration, `code` the digest of the program.
+    `digest` is that of the configuration, `code` that of the source code.
     """
 
     tun: int
@@ -79,14 +79,14 @@ class ControlChannel:
 
     def __init__(self, connection: socket.socket, handover_socket: socket.socket | None) -> None:
         self.is_over = False
-        """Whether the data plane must end now."""
+        """Whether the data plane must exit now."""
         self.ends_at = NEVER
-        """When the data plane ends unless a new agent claims it, in monotonic seconds."""
+        """When the data plane exits unless a new agent takes it over, in monotonic seconds."""
         self.early_messages: list[Message] = []
         """Messages that arrived together with the configuration."""
         self.poller = select.poll()
-        """The poll of the data plane's loop. Not epoll: on some paths the kernel would wake it 44 times for each
-        super-packet that the process sends, while it works (docs/decisions/poll-not-epoll.md)."""
+        """The poll object of the main loop. Not epoll: on some paths the kernel would trigger 44 wake-ups for each
+        super-packet that the process sends (docs/decisions/poll-not-epoll.md)."""
         self.drops: Counter[VpnDrop] = Counter()
         self._agent: socket.socket | None = connection
         self._handover_socket = handover_socket
@@ -98,7 +98,7 @@ class ControlChannel:
         self._register(connection)
 
     def configuration(self) -> Configure | None:
-        """Wait for the Configure message; return None if the agent ends before. Raises ValueError for another one."""
+        """Wait for the Configure message; return None if the agent exits first. Raises ValueError for any other."""
         lines: list[bytes] = []
         while not lines:
             self.poller.poll()
@@ -114,7 +114,7 @@ class ControlChannel:
         return configure
 
     def accept_claims(self, handover: Handover, linger: float) -> None:
-        """Accept claims from now on. The data plane will end `linger` seconds after its agent unless one succeeds."""
+        """Start accepting handover claims. Without one, the data plane exits `linger` seconds after its agent."""
         self._handover, self._linger = handover, linger
         if self._handover_socket is not None:
             self._register(self._handover_socket)
@@ -139,10 +139,10 @@ class ControlChannel:
         if self._agent is not None and len(self._unsent) > messages.MAX_LINE:
             self.drops[VpnDrop.BAD_MESSAGE] += 1
             self._unsent = b""
-            self._agent.shutdown(socket.SHUT_RDWR)  # the read side sees the end
+            self._agent.shutdown(socket.SHUT_RDWR)  # the next read returns EOF
 
     def close(self) -> None:
-        """Close all sockets. By this the agent knows that the device is free, so the device must be closed before."""
+        """Close all sockets. This signals to the agent that the TUN device is free, so close the device first."""
         for each in (self._claimant, self._handover_socket, self._agent):
             if each is not None:
                 each.close()
@@ -194,17 +194,17 @@ class ControlChannel:
         except BlockingIOError:
             pass
         except ConnectionError:
-            return  # the read side sees the end
+            return  # the next read returns EOF
         self.poller.modify(self._agent.fileno(), select.POLLIN | (select.POLLOUT if self._unsent else 0))
 
     # -- the handover socket
 
     def _accept_claimant(self) -> None:
-        """Accept a client of our own user. It replaces an earlier client, which may have hung."""
+        """Accept a handover client that runs as our user. It replaces an earlier client, which may be stuck."""
         assert self._handover_socket is not None
         try:
             claimant, _ = self._handover_socket.accept()
-        except OSError:  # the client is gone again, or there is no free descriptor
+        except OSError:  # the client has disconnected, or no file descriptor is free
             return
         if _user_of(claimant) != os.geteuid():
             claimant.close()
@@ -243,7 +243,7 @@ class ControlChannel:
             self._disconnect_claimant()
 
     def _end_for_claimant(self) -> None:
-        """End this data plane, so that the claiming agent can start its own. While an agent is connected, refuse."""
+        """Exit, so that the claiming agent can start its own data plane. Refuse while another agent is connected."""
         if self._agent is None:
             self.is_over = True
         else:
@@ -258,12 +258,12 @@ class ControlChannel:
         assert self._claimant is not None
         assert self._handover_socket is not None
         ready = messages.encode(DataPlaneReady(handover.code))
-        with suppress(OSError):  # somebody deleted the device
+        with suppress(OSError):  # the device was deleted
             fcntl.ioctl(handover.tun, _TUNSETPERSIST, 0)
         try:
             with open(open_own_pidfd(), "rb", buffering=0) as process:
-                lent = [handover.tun, handover.udp, self._handover_socket.fileno(), process.fileno()]
-                socket.send_fds(self._claimant, [ready], lent)
+                descriptors = [handover.tun, handover.udp, self._handover_socket.fileno(), process.fileno()]
+                socket.send_fds(self._claimant, [ready], descriptors)
         except OSError:  # the client is gone, or Linux is older than 5.3
             self._disconnect_claimant()
             return
@@ -288,7 +288,7 @@ class ControlChannel:
 
 
 def _receive(source: socket.socket) -> bytes | None:
-    """Return received bytes, empty bytes at the end of the stream, or None when nothing waits."""
+    """Return the received bytes, empty bytes at EOF, or None if no data is available."""
     try:
         return source.recv(1 << 16)
     except BlockingIOError:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from kairos_net_vpn.dataplane.outbound import OutboundPipeline
 from kairos_net_vpn.dataplane.tunnel import Tunnel
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Session
 from kairos_net_vpn.records import control_frames
 from kairos_net_vpn.records.drops import Refused
 from kairos_net_vpn.records.opening import Opener
@@ -34,7 +34,7 @@ class Feedback:
             self.send_requests(session, opener, now)
 
     def handle_timer(self, now: float) -> None:
-        """Repeat retransmit requests, and write held super-packets that have waited too long. Sets `wake` anew."""
+        """Repeat retransmit requests, write held super-packets that have timed out, and update `wake`."""
         sessions, self._sessions_to_check, self.wake = self._sessions_to_check, set(), NEVER
         for session in sessions:
             opener = session.opener

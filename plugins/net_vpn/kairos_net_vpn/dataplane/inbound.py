@@ -10,8 +10,7 @@ from kairos_net_vpn.dataplane.relay_socket import RelaySocket
 from kairos_net_vpn.dataplane.tun import Tun
 from kairos_net_vpn.dataplane.tunnel import Tunnel
 from kairos_net_vpn.peers.flow_cache import BundleFlow, InboundFlow
-from kairos_net_vpn.peers.peer import Endpoint
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Endpoint, Session
 from kairos_net_vpn.records import control_frames
 from kairos_net_vpn.records.bundle import unbundle
 from kairos_net_vpn.records.bundle_template import BundleTemplate, prepare
@@ -24,10 +23,10 @@ from kairos_net_vpn.records.reassembly import SINGLE_CONTROL, SINGLE_PACKETS, Sp
 from kairos_net_vpn.records.vnet import GSO_NONE, GSO_UDP_L4
 
 MAX_SINGLE_RECEIVES = 32
-"""Receives of a single datagram before the outbound path has its turn. After a receive of many it has its turn at once.
-Raising it saves a call of poll in a flood, and delays the outbound path by 15 us for each."""
+"""Maximum single-datagram receive calls before the outbound path runs. After a call that returns many datagrams, it
+runs immediately. Raising it saves a poll call in a flood, and delays the outbound path by 15 us for each."""
 _INDEX, _KIND, _MEMBERS = slice(0, 4), slice(4, 7), 5
-"""Where the fields of a record's header are: the session index; kind, members and member together; members."""
+"""The positions of fields in a record header: the session index; kind, members and member together; members."""
 _MIN_DATAGRAM = HEADER_SIZE + TAG
 """Bytes of a datagram with an empty group."""
 _RETRANSMIT = bytes([control_frames.RETRANSMIT])
@@ -36,7 +35,7 @@ _UNORDERED = frozenset({GSO_NONE, GSO_UDP_L4})
 
 
 class InboundPipeline:
-    """Receives and opens datagrams, and writes the frames that their peers may send to us."""
+    """Receives and decrypts datagrams, and writes the admitted frames to the TUN device."""
 
     def __init__(self, tunnel: Tunnel, tun: Tun, underlay: RelaySocket, outbound: OutboundPipeline) -> None:
         self._tunnel, self._tun, self._underlay, self._outbound = tunnel, tun, underlay, outbound
@@ -46,14 +45,14 @@ class InboundPipeline:
         self._inbound_flows, self._bundle_flows = tunnel.flows.inbound, tunnel.flows.bundles
         self._expected, self._read_at = 1, 0.0
         self.is_streaming = False
-        """Whether the last read received several datagrams at once, so that a stream is coming in."""
+        """Whether the last read returned several datagrams, which indicates an inbound stream."""
         self.feedback = Feedback(tunnel, outbound, tun.write)
 
     def read(self, now: float) -> None:
-        """Receive the datagrams that wait at the socket, up to a limit. Raises OSError when the device is gone.
+        """Receive the datagrams queued at the socket, up to a limit. Raises OSError if the device was deleted.
 
-        The limit depends on how many were found before, as in OutboundPipeline.read. After a single datagram the TUN
-        device is read at once: the kernel answers a ping within our write, and to be woken for that would take longer.
+        The limit adapts as in OutboundPipeline.read. After a single datagram the TUN device is read immediately: the
+        kernel answers a ping during our write, and waiting for a wake-up would take longer.
         """
         self.is_streaming = False
         has_paused, self._read_at = now - self._read_at > IDLE_TIME, now
@@ -78,7 +77,7 @@ class InboundPipeline:
             self._expected = min(MAX_SINGLE_RECEIVES, 4 * self._expected)
 
     def _receive_single(self, length: int, source: Endpoint, now: float) -> None:
-        """Handle a receive of a single datagram of `length` bytes."""
+        """Handle a single received datagram of `length` bytes."""
         wire = self._wire
         flow = self._bundle_flows.get(wire.words[0]) if length >= _MIN_DATAGRAM else None
         if flow is not None and now < flow.until:
@@ -109,9 +108,9 @@ class InboundPipeline:
             self._receive_records(session, wire, Span(0, 1, length), source, now)
 
     def _receive_on_bundle_flow(self, flow: BundleFlow, length: int, source: Endpoint, now: float) -> None:
-        """Open a single datagram with a bundle by a cached flow, and write its frames."""
-        session, opener, peer, _, cipher, templates = flow
-        template = templates.get(length) or prepare(self._octets[:length], opener.buffers.opened, cipher)
+        """Decrypt a single datagram with a bundle, using a cached flow, and write its frames."""
+        session, opener, peer, _, decrypt, templates = flow
+        template = templates.get(length) or prepare(self._octets[:length], opener.buffers.opened, decrypt)
         if not opener.open_by_bundle_template(self._wire, template):
             return
         tunnel = self._tunnel
@@ -141,7 +140,7 @@ class InboundPipeline:
             self._tunnel.flows.cache_template(flow, template, length, frames)
 
     def _receive_on_flow(self, flow: InboundFlow, length: int, source: Endpoint, now: float) -> bool:
-        """Open a receive by a cached flow, and write its frame. Return False if the receive does not match the flow."""
+        """Decrypt a super-packet using a cached flow, and write it. Return False if it does not match the flow."""
         session, opener, peer, until, views, decrypt, traits, admitted = flow
         if now >= until:
             return False
@@ -168,7 +167,7 @@ class InboundPipeline:
         return True
 
     def _receive_fragment(self, session: Session, wire: ReceiveBuffer, source: Endpoint, now: float) -> bool:
-        """Store a receive that has some datagrams of a super-packet. Return False if it matches no template."""
+        """Store the received part of a super-packet. Return False if it matches no header template."""
         fragments = session.opener.store_fragment(wire)
         if fragments is None:
             return False
@@ -178,7 +177,7 @@ class InboundPipeline:
     def _open_if_complete(
         self, session: Session, fragments: FragmentBuffer, size: int, source: Endpoint, now: float
     ) -> None:
-        """Open a super-packet if the `size` bytes that were just received have completed it."""
+        """Decrypt and write a super-packet if the `size` bytes just received have completed it."""
         opener = session.opener
         if fragments.is_over:
             buffer = opener.buffers.take()
@@ -198,7 +197,7 @@ class InboundPipeline:
             self.feedback.send(session, opener, now)
 
     def _receive_each(self, wire: ReceiveBuffer, source: Endpoint, now: float) -> None:
-        """Handle the datagrams of a receive, which may belong to several sessions and to WireGuard."""
+        """Handle the datagrams of one receive call, which may belong to several sessions or be WireGuard messages."""
         whole = wire.count - (wire.tail < HEADER_SIZE)
         at = 0
         while at < wire.count:
@@ -219,7 +218,7 @@ class InboundPipeline:
             at = end
 
     def _receive_many(self, wire: ReceiveBuffer, source: Endpoint, now: float) -> None:
-        """Handle a receive of many datagrams: by a header template if they are one super-packet, else one by one."""
+        """Handle many received datagrams: with a header template if they are one super-packet, otherwise one by one."""
         session = self._tunnel.peek_session(int.from_bytes(wire.octets[_INDEX], "little"), now)
         is_fragment = wire.count < wire.octets[_MEMBERS]
         opened = session.opener.open_by_known_template(wire) if session is not None and not is_fragment else None
@@ -240,7 +239,7 @@ class InboundPipeline:
     ) -> Session | None:
         """Open a range of datagrams with a PACKETS group each, and write their frames.
 
-        Return their session, if at least one was authentic.
+        Return their session, if at least one was authenticated.
         """
         index, span = index_and_span
         session = self._tunnel.find_session(index, now)
@@ -272,7 +271,7 @@ class InboundPipeline:
         return admitted is frame
 
     def _write_in_order(self, frame: memoryview, opener: Opener, now: float, buffer: Buffer | None) -> None:
-        """Write an admitted frame. A TCP super-packet behind an awaited group is held in the reorder buffer."""
+        """Write an admitted frame. A TCP super-packet that follows a missing group is held in the reorder buffer."""
         held = opener.held
         if (opener.waiting or held) and frame[1] not in _UNORDERED:
             before = opener.first_awaited(now)

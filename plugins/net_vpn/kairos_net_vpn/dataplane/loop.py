@@ -1,7 +1,7 @@
-"""The loop of the data plane: one thread with one poll, which blocks nowhere else.
+"""The main loop of the data plane: one thread that blocks only in poll.
 
-The agent has opened the descriptors and keeps them too. So the device and its routes outlive this process. This process
-in turn outlives an agent that was killed, and the next agent takes it over: see `control`.
+The agent opens the file descriptors and keeps copies, so the device and its routes outlive this process. This process
+in turn outlives a killed agent, and the next agent takes it over: see `control`.
 """
 
 from __future__ import annotations
@@ -46,13 +46,12 @@ from kairos_net_vpn.peers.endpoints import Endpoints
 from kairos_net_vpn.peers.handshakes import Environment
 from kairos_net_vpn.peers.path_selection import UnderlayFacts
 from kairos_net_vpn.peers.peer import Endpoint, Peer, PeerState
-from kairos_net_vpn.records import small_cipher
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.timers import NEVER
 from kairos_net_vpn.wireguard.noise import LocalKeys
 
 _now = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
-"""Returns monotonic seconds. This clock goes on while the machine sleeps, so sessions age as they do for the peers."""
+"""Returns monotonic seconds. This clock also counts suspend time, so sessions age as they do for the peers."""
 
 DEVICE_GONE = 3
 """The exit code after the TUN device was deleted."""
@@ -70,7 +69,7 @@ class DataPlane:
             os.set_blocking(source, False)
 
     def run(self) -> int:
-        """Carry packets until the agent leaves, or has been gone for too long. Return the exit code."""
+        """Forward packets until the agent requests an exit, or has been absent for too long. Return the exit code."""
         code = name_of_program()
         configure = self._control.configuration()
         if configure is None:
@@ -83,7 +82,6 @@ class DataPlane:
         self._inbound = InboundPipeline(self._tunnel, self._device, self._underlay, self._outbound)
         self._poller.register(self._tun, select.POLLIN)
         self._poller.register(self._udp.fileno(), select.POLLIN)
-        small_cipher.load()
         warn(shut_files(sys.path))
         handover = Handover(self._tun, self._udp.fileno(), configure.digest(), code)
         self._control.accept_claims(handover, configure.timing.linger)
@@ -101,7 +99,7 @@ class DataPlane:
         return 0
 
     def _leave(self) -> None:
-        """Close all descriptors, the control socket last: by its end the agent knows that the device is free."""
+        """Close all descriptors. The control socket is last, since its EOF signals that the device is free."""
         os.close(self._tun)
         self._udp.close()
         self._control.close()
@@ -126,7 +124,7 @@ class DataPlane:
         )
 
     def _loops(self, endpoint: Endpoint) -> bool:
-        """Say whether a datagram to this endpoint would enter the tunnel, since it is the address of a node or pod."""
+        """Return True if a datagram to this endpoint would enter the tunnel: it is a node's or pod's address."""
         address = self._endpoints.address_of(endpoint)
         return self._tunnel.table.inside.holds(address) or self._tunnel.table.find_pod(address) is not None
 
@@ -145,7 +143,7 @@ class DataPlane:
         )
 
     def _serve(self) -> None:
-        """Handle packets, messages and timers until it is time to end. Raises OSError when the device is gone."""
+        """Handle packets, messages and timers until it is time to exit. Raises OSError if the device was deleted."""
         tunnel, control, polling = self._tunnel, self._control, self._polling
         inbound, outbound, feedback = self._inbound, self._outbound, self._inbound.feedback
         wait_inbound, wait_outbound, wait = polling.wait_inbound, polling.wait_outbound, polling.wait
@@ -164,8 +162,8 @@ class DataPlane:
                 if source == udp:
                     inbound.read(polling.woke)
                 elif source == tun:
-                    # While a stream comes in, these frames are its acknowledgements, and two in a datagram cost little
-                    # more than one. So they wait once, while the datagrams that have arrived are read.
+                    # During an inbound stream these frames are its acknowledgements, and two in a datagram cost little
+                    # more than one. So skip them once, and read the queued datagrams first.
                     has_waited = inbound.is_streaming and len(events) > 1 and not has_waited
                     if has_waited:
                         continue
@@ -201,7 +199,7 @@ class DataPlane:
                 self._tunnel.announce_move(_now())
             elif isinstance(message, Ask):
                 self._control.reply(self._stats(_now()))
-        except ValueError:  # a message, but with an address or a key that is none
+        except ValueError:  # the message contains an invalid address or key
             self._tunnel.drops[VpnDrop.BAD_MESSAGE] += 1
 
     def _set_peer(self, message: SetPeer) -> None:
@@ -256,4 +254,4 @@ def _prefixes(texts: tuple[str, ...]) -> tuple[Prefix, ...]:
 def warn(refusals: list[str]) -> None:
     """Write to standard error which privileges the kernel refused to drop."""
     if refusals:
-        sys.stderr.write(f"the VPN's data plane could not give up all it should: {'; '.join(refusals)}\n")
+        sys.stderr.write(f"the VPN's data plane could not drop all privileges: {'; '.join(refusals)}\n")

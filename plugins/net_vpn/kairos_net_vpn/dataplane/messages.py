@@ -1,6 +1,6 @@
-"""The messages between the agent and the data plane: a JSON object in each line, over a socket pair.
+"""The messages between the agent and the data plane: one JSON object per line, over a socket pair.
 
-Only these messages carry the keys. Other processes could read arguments and the environment.
+Keys are passed only in these messages, because other processes could read arguments and the environment.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from kairos_net_vpn.wireguard.spec import Timing
 
 VERSION = 1
 MAX_LINE = 4 << 20
-"""Bytes in one line; the statistics of 4096 peers fit."""
+"""Maximum bytes in one line; enough for the statistics of 4096 peers."""
 
 
 class OtherVersion(ValueError):
-    """A message has another version of this format."""
+    """A message uses a different version of the protocol between agent and data plane."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class SetPeer:
     """Add a peer, or replace its configuration: public key, possible endpoints, inner addresses.
 
     Packets for `routes` and `pods` go to the peer; packets from `standby` are accepted from it. `eager` asks for a
-    session without waiting for a packet. `records` says that the peer opens records. `psk` is a pre-shared key for this
+    session without waiting for a packet. `records` marks a peer that supports records. `psk` is a pre-shared key for this
     peer instead of the network's. `keepalive` is the interval of persistent keepalives in seconds (0: none).
     """
 
@@ -86,36 +86,36 @@ class SetPods:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """This machine has new underlay addresses: the data plane sends keepalives, by which the peers learn them."""
+    """This machine's underlay addresses changed. The data plane sends keepalives, so that peers learn the new ones."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Ask for a Stats message. Each Ask gets one, in order."""
+    """Request a Stats message. Each request gets one reply, in order."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """The agent ends in order: the data plane must end at once."""
+    """The agent is shutting down cleanly: the data plane must exit immediately."""
 
 
 @dataclass(frozen=True, slots=True)
 class Linger:
-    """Set how many seconds the data plane goes on without an agent. Replaces `linger` of the configured Timing."""
+    """Set how many seconds the data plane keeps running without an agent. Overrides `Timing.linger`."""
 
     seconds: float
 
 
 @dataclass(frozen=True, slots=True)
 class HandoverClaim:
-    """A new agent wants to take over the running data plane. `digest` is that of the agent's own configuration."""
+    """A new agent's request to take over the running data plane. `digest` is that of the agent's configuration."""
 
     digest: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class DataPlaneReady:
-    """The data plane is configured and carries packets. `code` is the digest of its program (program.py)."""
+    """The data plane is configured and forwards packets. `code` is the digest of its source code (program.py)."""
 
     code: str = ""
 
@@ -193,9 +193,9 @@ def decode(line: bytes) -> Message:
             message: Message = _typed(kind, document)
             return message
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        raise ValueError("a line between the plugin and its data plane is not a message") from None
-    shown = version if type(version) is int else "something else"
-    raise OtherVersion(f"the data plane speaks version {VERSION}, the other end {shown}: restart the agent")
+        raise ValueError("invalid message between the agent and the VPN's data plane") from None
+    shown = version if type(version) is int else "an invalid version"
+    raise OtherVersion(f"expected data plane protocol version {VERSION}, got {shown}: restart the agent")
 
 
 def _plain(value: object) -> Any:
@@ -216,7 +216,7 @@ def _typed(kind: type[Any], document: Mapping[str, Any]) -> Any:
 
 
 def _fits(value: Any, hint: Any) -> bool:
-    """Say whether a value has the type of its field's annotation."""
+    """Return True if a value has the type of its field's annotation."""
     origin, inner = get_origin(hint), get_args(hint)
     if origin is UnionType:
         return any(_fits(value, each) for each in inner)

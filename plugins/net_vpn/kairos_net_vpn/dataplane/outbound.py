@@ -1,4 +1,4 @@
-"""The outbound path: reads frames from the TUN device, seals them and sends their datagrams. It never waits."""
+"""The outbound path: reads frames from the TUN device, encrypts them and sends the datagrams. It never blocks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kairos_net_vpn.dataplane.tunnel import Tunnel
 from kairos_net_vpn.dataplane.underlay import Underlay
 from kairos_net_vpn.peers.flow_cache import HOST_FIELDS, MIN_HOST_FRAME, FlowKey, OutboundFlow, flow_key
 from kairos_net_vpn.peers.path_mtu import MAX_PATH_MTU
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Session
 from kairos_net_vpn.records.bundle import FlowRun, bundle, bundle_tcp, find_runs, merge, split_bulk
 from kairos_net_vpn.records.control_frames import RetransmitRequest, encode_retransmit
 from kairos_net_vpn.records.datagrams import HEADER_SIZE, MAX_DATAGRAMS, TAG, Buffer, allocate
@@ -23,28 +23,28 @@ from kairos_net_vpn.records.send_buffer import SendBuffer
 from kairos_net_vpn.records.vnet import MAX_FRAME, PLAIN_IPV4, TCP, VNET_HEADER, segment
 
 MAX_FRAMES = 64
-"""Small frames read before any is sent. Raising it fills datagrams better in a burst, and delays the first packet of
-the burst by 3 us for each."""
+"""Maximum small frames read before sending. Raising it fills datagrams better in a burst, and delays the first packet
+of the burst by 3 us for each."""
 FEW_FRAMES = 4
-"""Small frames for which a bundle of TCP acknowledgements is tried first. Raising it delays bursts of UDP, for which
-the attempt is in vain."""
+"""Up to this many small frames, the fast path for TCP acknowledgements is tried first. Raising it delays UDP bursts,
+for which that attempt always fails."""
 MAX_SUPER_PACKETS = 8
-"""Super-packets read before the inbound path has its turn. Raising it saves some system calls, and delays
+"""Maximum super-packets read before the inbound path runs. Raising it saves some system calls, and delays
 acknowledgements by 50 us for each."""
 IDLE_TIME = 0.001
-"""Seconds without a packet after which the next one is expected alone. Lowering it saves a read in vain behind each
-packet of a slow conversation. But after a shorter pause, the reads of a flood begin with one packet again."""
+"""After this many idle seconds, only one packet is read. Lowering it saves an empty read after each packet of slow
+traffic, but makes the batches of a flood restart at one packet after shorter pauses."""
 _SLICES_BUFFER_SIZE = 1 << 18
 """Bytes in a record of several groups. UDP packets that fill half of each datagram need twice their payload."""
 _FRAME_BUFFER_SIZE = MAX_FRAME + (1 << 16)
-"""Bytes of a frame buffer. Sealer.seal_slices writes behind the frame."""
+"""Bytes of a frame buffer. Sealer.seal_slices writes past the end of the frame."""
 _FRAME_BUFFER_STRIDE = (_FRAME_BUFFER_SIZE // 64 + 1) * 64
 """Bytes from one frame buffer to the next: each begins at a cache line."""
 _GSO_TYPE = 1
 _PROTOCOL4, _PROTOCOL6 = VNET_HEADER + 9, VNET_HEADER + 6
-"""Offsets of the protocol in a frame. Without this test, small UDP packets pass for SYNs by their payload."""
+"""Offsets of the protocol in a frame. Without checking it, the payload of a small UDP packet could look like a SYN."""
 _FLAGS4, _FLAGS6, _SYN = VNET_HEADER + 33, VNET_HEADER + 53, 2
-"""Where a frame has the flags of TCP, behind IPv4 without options and behind IPv6; and the flag of a SYN."""
+"""Offsets of the TCP flags in a frame, for IPv4 without options and for IPv6; and the SYN flag."""
 
 
 class OutboundPipeline:
@@ -55,29 +55,29 @@ class OutboundPipeline:
     ) -> None:
         self._tunnel, self._tun, self._underlay = tunnel, tun, underlay
         self._yield_processor = yield_processor
-        """Yields the processor after each super-packet of a UDP burst. In a flood the kernel then drops packets before
-        they are sealed, where a drop costs least, and a receiver on this machine gets time to read. There, half as much
-        again arrives."""
+        """Yields the CPU after each super-packet of a UDP burst. In a flood the kernel then drops packets before
+        encryption, where a drop costs least, and a receiver on this machine gets time to read. In that case 50 % more
+        data arrives."""
         self._frame_buffers = _frame_buffers()
         self._merge_buffer = allocate(_FRAME_BUFFER_SIZE)
         self._send_buffer, self._slices_buffer = SendBuffer(), Buffer(_SLICES_BUFFER_SIZE)
         self._bundle_buffer = Buffer(MAX_DATAGRAMS * MAX_PATH_MTU)
         self._expected_frames = 1
-        """Small frames to read at once."""
+        """How many small frames to read in the next batch."""
         self._expected_supers = 1
-        """Super-packets to read at once."""
+        """How many super-packets to read in the next batch."""
         self._read_at = 0.0
         """The time of the last read."""
         self.is_streaming = False
-        """Whether the last read found a super-packet, so that a stream is going out."""
+        """Whether the last read returned a super-packet, which indicates an outbound stream."""
         self._retransmits = RetransmitBuffer(SendBuffer)
         self._outbound_flows, self._hosts = tunnel.flows.outbound, tunnel.flows.hosts
 
     def read(self, now: float) -> None:
-        """Send the frames that wait at the device, up to a limit. Raises OSError when the device is gone.
+        """Send the frames queued at the TUN device, up to a limit. Raises OSError if the device was deleted.
 
-        A read that finds nothing takes as long as one that finds a packet, and delays the packets found before. So
-        after a single packet, or a pause, the limit is one packet. It grows as long as each read finds that many.
+        An empty read takes as long as a successful one, and delays the packets read before it. So after a single
+        packet, or a pause, the limit is one packet. It grows as long as each batch reaches the limit.
         """
         buffers, read = self._frame_buffers, self._tun.read
         supers_left, most = self._expected_supers, self._expected_frames
@@ -128,7 +128,7 @@ class OutboundPipeline:
     def _send_super(self, buffer: memoryview, length: int, now: float) -> None:
         """Send the super-packet of `length` bytes in a frame buffer, which is overwritten.
 
-        A Kairos node gets it as one record. The record is stored for retransmits if the peer has lost datagrams lately.
+        A Kairos node gets it as one record. The record is stored for retransmits if the peer lost datagrams recently.
         """
         key = flow_key(buffer, length)
         flow = self._outbound_flows.get(key)
@@ -168,7 +168,7 @@ class OutboundPipeline:
     def _find_flow(self, frame: memoryview, key: FlowKey, now: float) -> OutboundFlow | None:
         """Find the session and layout of a super-packet without a cached flow, and cache them.
 
-        Returns None if the super-packet was dropped or queued, or has been sent to a stock WireGuard peer.
+        Returns None if the super-packet was dropped or queued, or has been sent to a standard WireGuard peer.
         """
         session = self._tunnel.find_outbound_session(frame, now)
         if session is None:
@@ -274,7 +274,7 @@ class OutboundPipeline:
         self._tunnel.count_sent(session, self._underlay.send_datagrams(datagrams, peer.endpoint), now)
 
     def _send_wireguard(self, session: Session, frame: memoryview, now: float) -> None:
-        """Send a frame to a stock WireGuard peer: each packet in a transport datagram of its own."""
+        """Send a frame to a standard WireGuard peer: each packet in a transport datagram of its own."""
         try:
             for packet in segment(frame):
                 datagram = session.seal(bytes(packet))

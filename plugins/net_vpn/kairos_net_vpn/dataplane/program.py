@@ -1,4 +1,4 @@
-"""A digest of the program that a data plane runs, by which an agent sees that the package was upgraded meanwhile."""
+"""A digest of the data plane's source code, with which an agent detects that the package was upgraded."""
 
 from __future__ import annotations
 

@@ -10,14 +10,13 @@ from kairos_net_vpn.dataplane.underlay import Underlay
 from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.peers.path import Via
 from kairos_net_vpn.peers.path_selection import MtuProbe
-from kairos_net_vpn.peers.peer import Endpoint
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Endpoint, Session
 from kairos_net_vpn.records.control_frames import RelayFrame
 from kairos_net_vpn.records.drops import Refused
 
 MAX_PROBE_FRAME = 256
-"""Bytes up to which a relayed frame may be a mere PING or handshake. Such a frame does not start a check of the path
-that carries it: that check would send further PINGs through relays, and so spread to all nodes of a slow network."""
+"""A relayed frame up to this many bytes may be just a PING or a handshake, so it does not start a check of its path.
+Such a check would send more PINGs through relays, and so spread to all nodes of a slow network."""
 
 
 class RelaySocket(Underlay):
@@ -51,7 +50,7 @@ class RelaySocket(Underlay):
                 tunnel.wake = min(tunnel.wake, peer.wake)
 
     def forward(self, session: Session, plain: bytes, source: Endpoint) -> None:
-        """Pass on the datagrams of a RELAY frame, or count the drop."""
+        """Forward the datagrams of a RELAY frame, or count the drop."""
         now = self._clock()
         try:
             target, frame = self._tunnel.relaying.forward(session, plain, source, now)
@@ -61,7 +60,7 @@ class RelaySocket(Underlay):
         self._send_control_frame(target, frame, now)
 
     def unwrap(self, session: Session, plain: bytes, source: Endpoint) -> tuple[RelayFrame, Via] | None:
-        """Return the datagrams of a RELAYED frame and the path to their origin; None, and count it, if refused."""
+        """Return the datagrams of a RELAYED frame and the path to their origin. None (and a drop) if rejected."""
         try:
             return self._tunnel.relaying.unwrap(session, plain, source)
         except Refused as refused:

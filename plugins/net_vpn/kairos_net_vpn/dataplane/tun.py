@@ -35,12 +35,12 @@ class Tun:
         self.uso = self.tso and allowed.uso and _offload(descriptor, _TSO | _USO)
         self._readinto = FileIO(descriptor, closefd=False).readinto
         self.read: Callable[[memoryview], int | None] = self._read_packet
-        """Reads a frame into a buffer and returns its length, None without one. Raises OSError if the device is
-        gone."""
+        """Reads a frame into a buffer; returns its length, or None if none is queued. Raises OSError if the device was
+        deleted."""
         if self.vnet:  # bound directly, which saves a call
             self.read = self._readinto
         self.write: Callable[[memoryview], None] = self._write if self.uso else self._write_supported
-        """Writes a frame to the device. Raises OSError if the device is gone."""
+        """Writes a frame to the device. Raises OSError if the device was deleted."""
         if self.vnet and not self.tso:  # an earlier data plane may have switched offloads on
             _offload(descriptor, 0)
 
@@ -71,7 +71,7 @@ class Tun:
             self._drops[refused.drop] += 1
 
     def write_packet(self, packet: bytes | memoryview) -> None:
-        """Write a packet that has no virtio header. Raises OSError if the device is gone."""
+        """Write a packet that has no virtio header. Raises OSError if the device was deleted."""
         try:
             os.writev(self._descriptor, (NO_OFFLOADS, packet) if self.vnet else (packet,))
         except OSError as error:
@@ -89,7 +89,7 @@ def _has_vnet_header(descriptor: int) -> bool:
         if not struct.unpack_from("16xH", answer)[0] & IFF_VNET_HDR:
             return False
         fcntl.ioctl(descriptor, TUNSETVNETLE, struct.pack("i", 1))
-    except OSError:  # no TUN device: a test's pipe
+    except OSError:  # not a TUN device: tests use a pipe
         return False
     return True
 

@@ -14,9 +14,8 @@ from kairos_net_vpn.peers.flow_cache import HOST_FIELDS, MIN_HOST_FRAME, HostFlo
 from kairos_net_vpn.peers.handshakes import Environment, Handshakes
 from kairos_net_vpn.peers.path import Via
 from kairos_net_vpn.peers.path_selection import PathSelection, UnderlayFacts
-from kairos_net_vpn.peers.peer import Endpoint, Peer, PeerState
+from kairos_net_vpn.peers.peer import Endpoint, Peer, PeerState, Session
 from kairos_net_vpn.peers.relaying import Relaying
-from kairos_net_vpn.peers.session import Session
 from kairos_net_vpn.peers.table import MAX_PEERS, Table
 from kairos_net_vpn.records import control_frames
 from kairos_net_vpn.records.drops import Refused, VpnDrop
@@ -40,7 +39,7 @@ class Tunnel:
     `chacha` chooses ChaCha20-Poly1305 for the records that we seal, instead of AES-256-GCM.
     """
 
-    def __init__(  # noqa: PLR0913 - each part is named at the call
+    def __init__(  # noqa: PLR0913 - all but one are keyword-only
         self,
         local: LocalKeys,
         *,
@@ -57,7 +56,7 @@ class Tunnel:
         self.flows = self.table.flows
         self._hosts = self.flows.hosts
         self.wake = NEVER
-        """When to call `handle_timer` next; never later than needed."""
+        """The earliest time at which `handle_timer` must be called."""
         self._handshakes = Handshakes(local, self.table, timing, environment)
         self._admission = Admission(inside, mtu, self.drops)
         self.admit = self._admission.admit
@@ -111,7 +110,7 @@ class Tunnel:
         self.paths.forget(public)
 
     def announce_move(self, now: float) -> None:
-        """Send keepalives to all peers with a session, by which they learn this machine's new address."""
+        """Send keepalives to all peers with a session, so that they learn this machine's new address."""
         for peer in self.table:
             for _ in range(MOVE_KEEPALIVES):
                 self._send_keepalive(peer, now)
@@ -215,7 +214,7 @@ class Tunnel:
             raise Refused(VpnDrop.UNKNOWN_KIND)
 
     def _begin_session(self, peer: Peer, now: float) -> None:
-        """Search the best path for a new session, and send the queued packet, which starts the timers of any data."""
+        """Search for the best path of a new session, and send the queued packet, which starts the usual data timers."""
         has_data = peer.queued_packet is not None
         self.paths.start_search(peer, now)
         self._handshakes.send_queued(peer, now)
@@ -253,7 +252,7 @@ class Tunnel:
         """Return until when an inbound flow of a session may be cached: then its initiator begins a new handshake."""
         return session.born + self._refresh_after
 
-    def count_received(  # noqa: PLR0913 - the facts about received datagrams
+    def count_received(  # noqa: PLR0913 - the two flags are keyword-only
         self,
         session: Session,
         size: int,
@@ -263,7 +262,7 @@ class Tunnel:
         is_data: bool = True,
         is_probe: bool = False,
     ) -> bool:
-        """Count authentic datagrams of a session, and update its peer's endpoint and timers.
+        """Count verified datagrams of a session, and update its peer's endpoint and timers.
 
         Returns False if their content must be dropped. A probe (`is_probe`) does not change the endpoint.
         """
@@ -280,7 +279,7 @@ class Tunnel:
     def count_received_on_flow(
         self, peer: Peer, size: int, source: Endpoint, now: float, *, is_data: bool = True
     ) -> bool:
-        """Count authentic datagrams of a peer's current session that change neither its endpoint nor a path check.
+        """Count verified datagrams of a peer's current session that change neither its endpoint nor a path check.
 
         Returns False, and counts nothing, for others: those need `count_received`. The caller has checked that no rekey
         is due.
@@ -297,7 +296,7 @@ class Tunnel:
         return True
 
     def _start_silence_timer(self, peer: Peer, now: float) -> None:
-        """Start the timers for data to a peer that gets no answer: a check of the path, and a new handshake."""
+        """Start the timers that check the path and begin a new handshake if a peer does not answer our data."""
         peer.has_silence_timer = True
         peer.wake = min(peer.wake, now + self._timing.silence)
         if peer.uses_records:
@@ -310,7 +309,7 @@ class Tunnel:
         peer.wake = min(peer.wake, now + self._timing.keepalive)
         self._wake_for(peer)
 
-    def _count_received(  # noqa: PLR0913 - as above
+    def _count_received(  # noqa: PLR0913 - the two flags are keyword-only
         self, session: Session, size: int, source: Endpoint, now: float, *, is_data: bool, is_probe: bool = False
     ) -> None:
         peer = session.peer
@@ -343,7 +342,7 @@ class Tunnel:
         self._wake_for(session.peer)
 
     def _follow(self, peer: Peer, source: Endpoint, now: float) -> None:
-        """Make the source of an authentic datagram the peer's endpoint, if `PathSelection` agrees."""
+        """Make the source of an authenticated datagram the peer's endpoint, if `PathSelection` agrees."""
         if source != peer.endpoint:
             self.paths.follow(peer, source, now)
         self._wake_for(peer)
@@ -360,7 +359,7 @@ class Tunnel:
     # -- time
 
     def handle_timer(self, now: float) -> None:
-        """Handle the timers that are due, and set `wake` anew. Looks at each peer, so call it only at `wake`."""
+        """Handle the timers that are due, and update `wake`. Visits every peer, so call it only at `wake`."""
         for peer in self.table:
             if peer.wake <= now:
                 self._handle_peer(peer, now)

@@ -1,4 +1,4 @@
-"""The underlay: sends and receives datagrams over the UDP socket, many at once where the kernel supports it.
+"""The underlay: sends and receives datagrams over the UDP socket, in batches if the kernel supports it.
 
 Sources: linux/udp.h, udp(7).
 """
@@ -25,7 +25,7 @@ _TOO_LARGE = frozenset({errno.EINVAL, errno.EMSGSIZE})
 """The errors of a send with UDP_SEGMENT whose datagrams are larger than the path MTU; newer kernels give the second. A
 single datagram of that size may be fragmented."""
 _UNSUPPORTED = _TOO_LARGE | {errno.EIO, errno.EOPNOTSUPP, errno.ENOPROTOOPT}
-"""These errors, and those of a device without support for UDP_SEGMENT: EIO means that it has no checksum offload."""
+"""Errors that mean UDP_SEGMENT cannot be used. EIO means that the device has no checksum offload."""
 
 _DISCOVER = ((socket.IPPROTO_IP, 10), (socket.IPPROTO_IPV6, 23))  # IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
 _PMTUDISC_DONT, _PMTUDISC_PROBE = 0, 3  # linux/in.h
@@ -51,7 +51,7 @@ class Underlay:
     def receive(self, buffers: list[memoryview]) -> tuple[int, int, Endpoint] | None:
         """Receive datagrams into buffers; return their total size, the size of each, and their source.
 
-        Returns None when nothing waits.
+        Returns None if no datagram is queued.
         """
         while True:
             try:
@@ -76,7 +76,7 @@ class Underlay:
             self._drops[_DROPS.get(error.errno or 0, VpnDrop.UNREACHABLE)] += 1
 
     def _send_indirect(self, datagrams: Sequence[bytes | memoryview], endpoint: Endpoint | None) -> int:
-        """Send datagrams of one size (the last may be shorter) to an endpoint that is no socket address.
+        """Send datagrams of one size (the last may be shorter) to an endpoint that is not a socket address.
 
         Returns how many bytes were sent. This class has no such endpoints: it counts the datagrams as unreachable.
         """
@@ -164,7 +164,7 @@ class Underlay:
 
 
 def _let_fragment(udp: socket.socket) -> None:
-    """Allow routers to fragment datagrams that are too large for the path, as host/device.py does at first."""
+    """Allow routers to fragment datagrams that are too large for the path, the default that host/device.py sets."""
     for level, option in _DISCOVER:
         _set(udp, option, _PMTUDISC_DONT, level)
 

@@ -1,1 +1,1 @@
-"""The peers as the data plane knows them: addresses, sessions, handshakes, and the path to each of them. Pure."""
+"""The data plane's state for each peer: addresses, sessions, handshakes and network path. Pure."""

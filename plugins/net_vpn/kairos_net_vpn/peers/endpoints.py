@@ -1,6 +1,6 @@
 """Endpoints: converts socket addresses of the underlay between the ledger's text and the form of Python's sockets.
 
-The socket is IPv6 and takes IPv4 too (as `::ffff:10.0.0.1`). Where the kernel has no IPv6, the socket is IPv4.
+The socket is IPv6 and also accepts IPv4 (as `::ffff:10.0.0.1`). Where the kernel has no IPv6, the socket is IPv4.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from kairos_net_vpn.peers.path import MAX_CANDIDATES
 from kairos_net_vpn.peers.peer import Endpoint
 
 _MAPPED = "::ffff:"
-_DETOURS = "127.77."  # kairos_core.Address.is_detour; this process does not import the core
+_DETOURS = "127.77."  # as in kairos_core.Address.is_detour, which is too slow to import here
 
 
 class Endpoints:
@@ -48,7 +48,7 @@ class Endpoints:
         return f"[{host}]:{endpoint[1]}" if ":" in host else f"{host}:{endpoint[1]}"
 
     def host_of(self, endpoint: Endpoint) -> bytes:
-        """Return the key of an endpoint's host for rate limits: the IPv4 address, or the first 64 bits for IPv6."""
+        """Return the rate limit key of an endpoint's host: the IPv4 address, or the first 64 bits for IPv6."""
         return self.address_of(endpoint)[:8]
 
     def address_of(self, endpoint: Endpoint) -> bytes:
@@ -59,7 +59,7 @@ class Endpoints:
         return socket.inet_aton(host)
 
     def is_detour(self, endpoint: Endpoint) -> bool:
-        """Say whether an endpoint of this machine leads to a peer through a relay."""
+        """Return True if an endpoint is a relayed address: a loopback address that leads to a peer through a relay."""
         return _unmapped(endpoint).startswith(_DETOURS)
 
     def header_size(self, endpoint: Endpoint) -> int:

@@ -1,7 +1,7 @@
 """The flow cache: for packets of a known flow, one look-up replaces routing, session choice and admission. Pure.
 
 Cached flows depend on routes, sessions and admitted headers. `table.py` clears the cache when one of these changes. The
-packet path compares at each use what changes without notice: time, endpoints, and the sizes of datagrams and groups.
+packet path checks everything else at each use: time, endpoints, and the sizes of datagrams and groups.
 """
 
 from __future__ import annotations
@@ -10,8 +10,7 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
 
-from kairos_net_vpn.peers.peer import Peer
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Peer, Session
 from kairos_net_vpn.records.bundle_template import BundleTemplate, with_frames
 from kairos_net_vpn.records.ciphers import Decrypt
 from kairos_net_vpn.records.datagrams import WORD, ReceiveBuffer
@@ -19,15 +18,14 @@ from kairos_net_vpn.records.header_template import HeaderTemplate, TemplateViews
 from kairos_net_vpn.records.layout import RecordLayout
 from kairos_net_vpn.records.opening import Opener
 from kairos_net_vpn.records.sealing import Sealer
-from kairos_net_vpn.records.small_cipher import SmallCipher
 from kairos_net_vpn.records.vnet import GSO_ECN, GSO_TCPV4, GSO_UDP_L4, PLAIN_IPV4, VNET_HEADER
 
 MAX_FLOWS = 64
-"""Outbound flows, and inbound flows, in the cache; 1 KB each. Raising it helps where many streams have many sizes."""
+"""Maximum cached flows in each direction; 1 KB each. Raising it helps when many streams have many packet sizes."""
 MAX_BUNDLE_TEMPLATES = 8
-"""Templates of a bundle flow, one for each length of datagram; 2 KB each. Raising it helps where lengths vary."""
+"""Maximum templates of a bundle flow, one for each datagram length; 2 KB each. Raising it helps when lengths vary."""
 HOST_FIELDS = struct.Struct("<10xc15x4s")
-"""Of an IPv4 frame: version and header length, and the destination."""
+"""The fields of an IPv4 frame that identify its host: version and header length, and the destination."""
 MIN_HOST_FRAME = HOST_FIELDS.size
 TCP_FLOW_FIELDS = struct.Struct("<11s8xB6x4s12xB")
 UDP_FLOW_FIELDS = struct.Struct("<11s8xB6x4s13x")
@@ -65,9 +63,9 @@ class OutboundFlow(NamedTuple):
 
 
 class InboundFlow(NamedTuple):
-    """The session and header template for receives with one first word and length.
+    """The cached session and header template for single-group super-packets with the same first word and length.
 
-    Each is a super-packet of one group. A frame whose `traits` equal `admitted` needs no further check.
+    A frame whose header fields `traits` equal `admitted` needs no further check.
     """
 
     session: Session
@@ -80,20 +78,21 @@ class InboundFlow(NamedTuple):
     admitted: tuple[bytes | int, ...]
 
     def admits(self, session: Session, frame: memoryview) -> bool:
-        """Say whether a frame needs no further check, since an equal one of this session was admitted."""
+        """Return True if a frame needs no further check, since an equal one of this session was admitted."""
         return session is self.session and self.traits.unpack_from(frame) == self.admitted
 
 
 class BundleFlow(NamedTuple):
-    """The session of datagrams with one first word: each has one bundle, the first group of its record."""
+    """The cached session for datagrams that start with the same word and hold one bundle, the first group of its
+    record."""
 
     session: Session
     opener: Opener
     peer: Peer
     until: float
-    cipher: SmallCipher
+    decrypt: Decrypt
     templates: dict[int, BundleTemplate | None]
-    """Templates by the length of the datagram; None for a length that came once."""
+    """Templates by datagram length; None for a length that was seen only once."""
 
 
 class FlowCache:
@@ -103,8 +102,7 @@ class FlowCache:
 
     def __init__(self, *, has_routes: bool) -> None:
         self.has_routes = has_routes
-        """Whether networks are behind this node. Then no inbound flow is cached, since the MSS of each packet is
-        clamped."""
+        """Whether this node routes subnets. Then no inbound flow is cached, since each packet needs MSS clamping."""
         self.hosts: dict[tuple[bytes, ...], HostFlow] = {}
         self.outbound: dict[FlowKey, OutboundFlow] = {}
         self.inbound: dict[tuple[int, int, int], InboundFlow] = {}
@@ -135,12 +133,12 @@ class FlowCache:
             if len(self.bundles) >= MAX_FLOWS:
                 self.bundles.clear()
             opener = session.opener
-            self.bundles[wire.words[0]] = BundleFlow(session, opener, peer, until, opener.small_cipher_of(kind), {})
+            self.bundles[wire.words[0]] = BundleFlow(session, opener, peer, until, opener.decrypt_of(kind), {})
 
     def cache_template(
         self, flow: BundleFlow, template: BundleTemplate, length: int, frames: Sequence[memoryview]
     ) -> None:
-        """Cache the template of a datagram whose frames were all admitted, once its length comes again."""
+        """Cache the template of a datagram whose frames were all admitted, the second time its length is seen."""
         templates = flow.templates
         if length in templates:
             is_simple = not (flow.peer.has_subnets or self.has_routes)
@@ -180,7 +178,7 @@ class FlowCache:
 
 
 def is_plain(frame: memoryview) -> bool:
-    """Say whether a frame is a TCP or UDP super-packet over IPv4 without options: the flow fields cover only those."""
+    """Return True if a frame is a TCP or UDP super-packet over IPv4 without options, as the flow fields require."""
     return len(frame) >= TCP_ADMISSION_FIELDS.size and frame[1] in _KINDS and frame[VNET_HEADER] == PLAIN_IPV4
 
 

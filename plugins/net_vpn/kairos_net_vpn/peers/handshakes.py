@@ -8,8 +8,7 @@ from typing import TypeVar
 
 from kairos_net_vpn.peers.path import Via
 from kairos_net_vpn.peers.path_selection import check_relay_target
-from kairos_net_vpn.peers.peer import Endpoint, Peer, PendingHandshake
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Endpoint, Peer, PendingHandshake, Session
 from kairos_net_vpn.peers.table import Table
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.timers import NEVER
@@ -19,20 +18,20 @@ from kairos_net_vpn.wireguard.noise import LocalKeys, SessionKeys
 from kairos_net_vpn.wireguard.spec import Timing
 
 RELAY_AFTER_ATTEMPTS = 2
-"""Initiations without a response after which they go through relays too. The second is 0.25 s after the first, the
-third 0.5 s later: so this is after 0.75 s."""
+"""After this many unanswered handshake initiations, relays are tried too. The second is sent 0.25 s after the first and
+the third 0.5 s later, so this is after 0.75 s."""
 
 FEW_PEERS, UNUSED_RELAY_AFTER_ATTEMPTS = 8, 7
-"""With more than FEW_PEERS, a tunnel within the LAN that no packet waits for tries relays only after 20 s. When many
-machines start together, responses are late and not blocked, and relaying would multiply the load."""
+"""With more than FEW_PEERS peers, a LAN tunnel without a queued packet tries relays only after 20 s. When many machines
+start together, responses are delayed rather than blocked, and relaying would multiply the load."""
 
 RECENT_INITIATIONS = 256
-"""Initiations that are remembered in each direction: to time a late response, and so that copies on other paths cost no
-key exchange."""
+"""Handshake initiations remembered in each direction, to time a late response, and to avoid a key exchange for
+duplicates that arrive over other paths."""
 
 PEER_HOSTS_LIFETIME = 1.0
-"""Seconds between two updates of the peers' hosts in the cookie checker. A peer that is added in a flood waits so long
-for its cookies."""
+"""Seconds between updates of the peers' hosts in the cookie checker. A peer that is added during a flood may wait this
+long for a cookie."""
 
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
@@ -51,12 +50,12 @@ class Environment:
 
 
 class Handshakes:
-    """Makes sessions with peers, and replaces them in time."""
+    """Establishes sessions with peers, and renews them before they expire."""
 
     def __init__(self, local: LocalKeys, table: Table, timing: Timing, environment: Environment) -> None:
         self.local = local
         self.outbox: list[tuple[bytes, Endpoint]] = []
-        """Datagrams to send, a few for each peer at most. The caller takes them after each call."""
+        """Datagrams to send, at most a few for each peer. The caller empties this list after each call."""
         self._table = table
         self._timing = timing
         self._environment = environment
@@ -66,7 +65,7 @@ class Handshakes:
         self._accepted: dict[bytes, Peer] = {}  # recent initiations, without mac2
         self._hosts_expire_at = float("-inf")
         self.relays: Callable[[Peer, int, float], list[Endpoint]] = lambda peer, turn, now: []
-        """Returns a few paths to a peer through relays, other ones each turn."""
+        """Returns a few relayed paths to a peer, different ones for each attempt."""
 
     # -- initiations to peers
 
@@ -78,9 +77,9 @@ class Handshakes:
             self.initiate(peer, now)
 
     def initiate(self, peer: Peer, now: float) -> VpnDrop | None:
-        """Send an initiation and set the time of the next one.
+        """Send a handshake initiation and schedule the next one.
 
-        After Timing.attempt seconds the waiting packet is given up: then returns the reason for its drop.
+        After Timing.attempt seconds, drops the queued packet and returns the drop reason.
         """
         if peer.trying_since == NEVER:
             peer.trying_since, peer.attempts = now, 0
@@ -98,9 +97,9 @@ class Handshakes:
         return lost
 
     def ensure_session(self, peer: Peer, now: float) -> None:
-        """Make sure that an eager peer gets a session.
+        """Schedule a handshake if the peer should always have a session (`is_eager`) and has none.
 
-        The node with the lower public key initiates at once, the other one after Timing.yield_first.
+        The node with the lower public key initiates immediately, the other one after Timing.yield_first.
         """
         is_waiting = peer.trying_since != NEVER or peer.initiate_at != NEVER
         if peer.is_eager and not is_waiting and not self.has_session(peer, now):
@@ -161,7 +160,7 @@ class Handshakes:
     # -- handshake messages from peers
 
     def is_flooded(self, initiation: bytes, source: Endpoint, now: float) -> bool:
-        """Say whether to drop an initiation unread, since too many arrive."""
+        """Return True to drop an initiation unread, since too many arrive."""
         if not self._cookie_checker.is_exhausted(initiation, now):
             return False
         self._update_peer_hosts(now)
@@ -172,7 +171,7 @@ class Handshakes:
         if now >= self._hosts_expire_at:
             self._hosts_expire_at = now + PEER_HOSTS_LIFETIME
             places = (place for peer in self._table for place in (peer.endpoint, *peer.candidates) if place)
-            # A relay is a host too, by its public key: only a peer with a session relays.
+            # Relays are rate-limited by their public key. Only a peer with a session can relay.
             self._cookie_checker.peer_hosts = {
                 *map(self._host_of, places),
                 *(peer.remote.public for peer in self._table),
@@ -215,11 +214,11 @@ class Handshakes:
         return peer
 
     def _refuse_stale(self, peer: Peer, now: float) -> Peer:
-        """Refuse an authentic initiation whose timestamp is no newer than an earlier one.
+        """Reject an authenticated initiation whose timestamp is not newer than an earlier one.
 
-        Soon after the earlier one it is a copy, since a peer sends an initiation to several endpoints. Later it is a
-        replay, or the peer restarted with its clock set back. Then we initiate, which gives a restarted peer a session
-        at once. A replay can cause one such handshake in `rekey_timeout`.
+        Soon after the earlier one it is a duplicate, since a peer sends each initiation to several endpoints. Later it
+        is a replay, or the peer restarted with its clock set back. Then we initiate, so that a restarted peer gets a
+        session immediately. A replay can cause one such handshake per `rekey_timeout`.
         """
         peer.drops[VpnDrop.STALE_TIMESTAMP] += 1
         is_near = now < peer.last_initiation_at + self._timing.rekey_timeout
@@ -228,7 +227,7 @@ class Handshakes:
         return peer
 
     def receive_response(self, message: bytes, source: Endpoint, now: float) -> Peer:
-        """Finish a handshake that we initiated. Raises Refused, and then goes on waiting for an authentic response."""
+        """Finish a handshake that we initiated. Raises Refused for an invalid response; the handshake stays open."""
         noise.check(self.local, message, spec.RESPONSE_SIZE)
         pending = self._table.pending.get(noise.receiver_of(message))
         if pending is None:
@@ -287,7 +286,7 @@ class Handshakes:
         peer.last_handshake = now
 
     def send_queued(self, peer: Peer, now: float) -> None:
-        """Send the packet that waits for the session. Without one, an initiator confirms the session by a keepalive."""
+        """Send the packet queued for the session. If there is none, an initiator sends a confirming keepalive."""
         session, packet = peer.current, peer.queued_packet
         if session is None or peer.endpoint is None:
             return
@@ -298,7 +297,7 @@ class Handshakes:
             peer.count_sent(len(datagram), data_at=now if packet else None)
 
     def _schedule_forgetting(self, peer: Peer, now: float) -> None:
-        """Set the timer that forgets all keys when no session can be used any more (paper, section 6.3)."""
+        """Set the timer that erases all keys once no session is usable (WireGuard paper, section 6.3)."""
         peer.forget_at = now + 3 * self._timing.reject_after
         peer.wake = min(peer.wake, peer.forget_at)
 

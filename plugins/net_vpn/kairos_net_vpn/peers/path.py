@@ -1,26 +1,26 @@
-"""The state of the underlay path to one peer. `path_selection.py` decides."""
+"""The state of the underlay path to one peer. The logic is in `path_selection.py`."""
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from kairos_core import RateLimiter
 from kairos_net_vpn.peers.path_mtu import PathMtuSearch
 from kairos_net_vpn.records.timers import NEVER
-from kairos_net_vpn.wireguard.rate_limit import TokenBucket
 
 MAX_CANDIDATES = 8
 """Endpoints tried for one peer. Bounds the datagrams that a peer's ledger entry can make us send to third parties."""
 PING_RATE = 200.0
-"""PINGs of one peer that are answered in a second: enough for four searches of the path MTU at once."""
+"""Maximum PINGs per second that are answered for one peer: enough for four concurrent path MTU searches."""
 CHECK_AFTER = 1.5
-"""Seconds without a datagram from a peer that we sent data to, after which its path is checked. Lowering it finds a
-dead path earlier, and costs PINGs where one end only receives."""
+"""Seconds without a reply to our data, after which the path to a peer is checked. Lowering it detects a dead path
+earlier, and costs PINGs when traffic flows in only one direction."""
 MAX_PINGS = 64
-"""PINGs to one peer whose PONG is still accepted; above this the oldest is forgotten. Bounds memory."""
+"""Maximum outstanding PINGs to one peer, to bound memory. Above this, the oldest is discarded."""
 
 
 class Via(NamedTuple):
-    """A path through a relay, in the place of an endpoint. `relay` and `target` are public keys of peers."""
+    """A path through a relaying peer, used instead of an endpoint. `relay` and `target` are public keys."""
 
     relay: bytes
     target: bytes
@@ -53,7 +53,7 @@ class Path:
 
     def __init__(self) -> None:
         self.pings: dict[bytes, SentPing] = {}
-        self.answers = TokenBucket(PING_RATE)
+        self.answers = RateLimiter(PING_RATE, PING_RATE)
         self.ping_source: tuple[Any, ...] | None = None  # the source of the peer's last PING that came without a relay
         self.rounds = 0  # rounds of PINGs without a PONG
         self.rtt: float | None = None  # round trip of the endpoint in use, in seconds

@@ -1,7 +1,7 @@
 """Path MTU discovery: finds the largest datagram that a path carries, by probes that may not be fragmented. Pure.
 
 It needs no ICMP messages, and trusts none: a size works if its probe is acknowledged, and does not if the probe is lost
-twice (RFC 8899). Data goes on meanwhile in datagrams that may be fragmented. So a path whose MTU shrinks is slow until
+twice (RFC 8899). Meanwhile, data is sent in datagrams that may be fragmented. So a path whose MTU shrinks is slow until
 the next search, but not dead.
 """
 
@@ -10,12 +10,12 @@ from __future__ import annotations
 from kairos_net_vpn.records.timers import NEVER
 
 MIN_PATH_MTU, MAX_PATH_MTU = 1280, 9000
-"""The range of the search: the least MTU of IPv6 (RFC 8200, section 5), and the largest common one of Ethernet."""
+"""The range of the search: the minimum MTU of IPv6 (RFC 8200, section 5), and the usual size of jumbo frames."""
 COMMON_MTUS = (1280, 1320, 1340, 1360, 1380, 1400, 1420, 1440, 1460, 1480, 1492, 1500, 1508, 9000)
-"""Path MTUs probed in the first round: those of Ethernet, PPPoE and nested tunnels. 1508 tells a path with 1500 from
-any wider one. These are 29 KB, and 10 KB more for the second probe of the last two."""
+"""Path MTUs probed in the first round: those of Ethernet, PPPoE and nested tunnels. 1508 distinguishes an MTU of 1500
+from larger ones. These probes total 29 KB, plus 10 KB to repeat the last two."""
 PRECISION = 128
-"""The search ends when the uncertainty is below the 128th part of the size, 0.8 %."""
+"""The search ends when the uncertainty is below 1/128 of the size (0.8 %)."""
 PROBES_PER_ROUND = 8
 """Sizes probed in each further round."""
 PROBE_TIMEOUT = 0.75
@@ -24,11 +24,11 @@ round."""
 RAISE_INTERVAL = 600.0
 """Seconds until the next search, since the path may carry larger datagrams by then (RFC 8899, PMTU_RAISE_TIMER)."""
 MIN_SEARCH_INTERVAL = 10.0
-"""The least seconds between two searches, whatever the reason."""
+"""Minimum seconds between two path MTU searches."""
 
 
 class PathMtuSearch:
-    """The search on one path. All sizes are path MTUs: they include the IP header."""
+    """The path MTU search on one path. All sizes include the IP header."""
 
     __slots__ = ("_high", "_low", "_probes_of_round", "_started", "_unacknowledged", "due", "found", "is_idle")
 
@@ -54,11 +54,11 @@ class PathMtuSearch:
         self._unacknowledged, self._probes_of_round = set(), 0
 
     def forget(self) -> None:
-        """Forget the result, since the path has changed."""
+        """Discard the path MTU, since the path has changed."""
         self.due, self.found, self._started, self.is_idle = NEVER, None, -NEVER, True
 
     def stop(self) -> None:
-        """Stop until data flows again. `found` stays."""
+        """Pause the search until data flows again. `found` is kept."""
         self.due, self._started, self.is_idle = NEVER, -NEVER, True
 
     def acknowledge(self, size: int) -> None:
@@ -77,7 +77,7 @@ class PathMtuSearch:
             self.due = now + PROBE_TIMEOUT
             return tuple(sorted(lost))
         if self._probes_of_round:
-            if self._low < MIN_PATH_MTU:  # no probe arrived: the path is dead, which says nothing about its MTU
+            if self._low < MIN_PATH_MTU:  # no probe arrived: the path is down, so its MTU is unknown
                 self.due, self._unacknowledged, self._probes_of_round = now + MIN_SEARCH_INTERVAL, set(), 0
                 return ()
             self._high = min(lost, default=self._high)
@@ -93,7 +93,7 @@ class PathMtuSearch:
 
 
 def _between(low: int, high: int) -> tuple[int, ...]:
-    """Return up to PROBES_PER_ROUND sizes at equal distances between two sizes."""
+    """Return up to PROBES_PER_ROUND evenly spaced sizes between two sizes."""
     return tuple(
         dict.fromkeys(
             low + (high - low) * i // (PROBES_PER_ROUND + 1) for i in range(1, PROBES_PER_ROUND + 1) if high - low > i

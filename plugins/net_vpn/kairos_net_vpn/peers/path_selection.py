@@ -1,14 +1,14 @@
 """Path selection: chooses a peer's fastest endpoint or a relay, and sets its datagram size by the path MTU. Sans IO.
 
 A PING within the session proves that a path works in both directions. PINGs are sent when data gets no answer, when a
-session is new, and every two seconds while a relay is in use. A direct endpoint that answers replaces a relay at once.
+session is new, and every two seconds while a relay is in use. A direct endpoint that answers always replaces a relay.
 It replaces another direct endpoint if it is clearly faster, or if the other one does not answer.
 
 When data arrives from another source than the endpoint in use, that source becomes the endpoint, as in WireGuard. But a
 relay does so only if our own path has not been proven for PROOF_LIFETIME: late datagrams must not undo a change.
 
-There are two kinds of relays: another peer (Via), and one outside the network, which a detour leads to. A detour is an
-endpoint of this machine, so its round trip says nothing to compare. It is used when no direct endpoint answers.
+There are two kinds of relays: another peer (Via), and a relay server, reached at a relayed address (`is_detour`). That
+is a loopback address, so its round-trip time is not comparable. It is used when no direct endpoint answers.
 
 `path_mtu.py` searches the path MTU; `kairos_core.VpnSettings.inner_mtu` chooses the MTU of the interface.
 """
@@ -20,8 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from kairos_net_vpn.peers.path import CHECK_AFTER, SentPing, Via
-from kairos_net_vpn.peers.peer import Endpoint, Peer
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Endpoint, Peer, Session
 from kairos_net_vpn.peers.table import Table
 from kairos_net_vpn.records import control_frames
 from kairos_net_vpn.records.datagrams import HEADER_SIZE, TAG, WORD
@@ -32,25 +31,25 @@ from kairos_net_vpn.wireguard.spec import OVERHEAD
 CHECK_INTERVAL = 0.5
 """Seconds between rounds of PINGs while a path does not answer."""
 QUICK_ROUNDS, MAX_CHECK_INTERVAL = 3, 4.0
-"""After QUICK_ROUNDS the interval doubles with each round, up to these seconds, and it is never below twice the last
-round trip. A peer that answers on no path is down or overloaded, and more PINGs from all its peers keep it so."""
+"""After QUICK_ROUNDS rounds of PINGs the interval doubles each round, up to these seconds, and is at least twice the
+last round trip. A peer that answers on no path is down or overloaded, and more PINGs would make that worse."""
 MAX_ROUNDS = 6
 """Rounds without an answer after which the PINGs stop, until there is new data or a new handshake."""
 PROBE_INTERVAL = 2.0
 """Seconds between PINGs to the direct endpoints of a peer that is reached through a relay."""
 IDLE_AFTER, IDLE_PROBE_INTERVAL = 60.0, 15.0
-"""After IDLE_AFTER seconds without data, these PINGs have IDLE_PROBE_INTERVAL seconds between them."""
+"""After IDLE_AFTER seconds without data, direct endpoints are probed only every IDLE_PROBE_INTERVAL seconds."""
 PROOF_LIFETIME = 3.0
 """Seconds for which a PONG proves that a path works."""
 MAX_RTT_SHARE = 0.7
-"""A direct endpoint replaces another one if its round trip is below this share of the other's."""
+"""A direct endpoint replaces another one if its round-trip time is below this fraction of the other's."""
 MAX_RTT_SHARE_LEANER = 1.4
-"""The share for an endpoint with smaller headers, IPv4 instead of IPv6, since it carries more data in a datagram. It is
-below 1 / MAX_RTT_SHARE, so that two endpoints do not replace each other in turns."""
+"""Replaces MAX_RTT_SHARE for an endpoint with smaller headers (IPv4 instead of IPv6), which carries more data per
+datagram. It is below 1 / MAX_RTT_SHARE, so that the choice does not flap between two endpoints."""
 MAX_REFLEXIVE = 2
-"""Endpoints of this node, as peers see them, that the ledger gets at most."""
+"""Maximum external endpoints of this node (as peers see it) that are published in the ledger."""
 MAX_RELAYS = 3
-"""Relays tried at once, the lowest keys first; the next round tries the next ones."""
+"""Relays tried in one round, the lowest keys first; the next round tries the next ones."""
 
 
 class MtuProbe(bytes):
@@ -62,7 +61,7 @@ class UnderlayFacts:
     """Functions of an endpoint that depend on the machine.
 
     `headers` returns the bytes of IP and UDP headers, `describe` the endpoint as text. `loops` says whether a datagram
-    to the endpoint would enter the tunnel, `is_detour` whether the endpoint is a detour.
+    to the endpoint would enter the tunnel, `is_detour` whether the endpoint is a relayed address.
     """
 
     headers: Callable[[Endpoint], int] = lambda endpoint: 48
@@ -72,7 +71,7 @@ class UnderlayFacts:
 
 
 class PathSelection:
-    """Chooses the endpoint of each peer that opens records. For a stock WireGuard peer it is the source of its data."""
+    """Chooses the endpoint of each Kairos peer. A standard WireGuard peer is reached at the source of its data."""
 
     def __init__(
         self,
@@ -83,8 +82,7 @@ class PathSelection:
     ) -> None:
         self.outbox: list[tuple[bytes, Endpoint]] = []
         self.reflexive: dict[bytes, str] = {}
-        """The source from which each peer receives our datagrams, by its public key; only for directly reached
-        peers."""
+        """This node's endpoint as each directly connected peer sees it, by the peer's public key."""
         self._table = table
         self._facts = facts
         self._entropy = entropy
@@ -103,10 +101,10 @@ class PathSelection:
             peer.wake = now
 
     def note_received(self, peer: Peer, source: Endpoint, now: float) -> None:
-        """Note an authentic datagram of a peer: its path needs no check.
+        """Record an authenticated datagram from a peer, which makes a path check unnecessary.
 
-        After unanswered PINGs only a PONG ends the check, since the other direction may be dead. A datagram from
-        another source says nothing about the endpoint in use.
+        After unanswered PINGs only a PONG ends the check, since the other direction may be down. A datagram from
+        another source proves nothing about the endpoint in use.
         """
         path = peer.path
         if source == peer.endpoint:
@@ -129,13 +127,13 @@ class PathSelection:
     def _follows_relay(self, peer: Peer, source: Endpoint, now: float) -> bool:
         current, path = peer.endpoint, peer.path
         if type(current) is Via and type(source) is Via and source.relay < current.relay:
-            return True  # each node uses another relay: both take the one with the lower key
+            return True  # the nodes use different relays: both switch to the one with the lower key
         if self._is_relayed(current):
             return now >= path.received_at + PROOF_LIFETIME
         return current is None or now >= path.proven_at + PROOF_LIFETIME
 
     def _is_relayed(self, endpoint: Endpoint | None) -> bool:
-        """Say whether an endpoint is a relay of either kind."""
+        """Return True if an endpoint goes through a relaying peer or a relay server."""
         return type(endpoint) is Via or (endpoint is not None and self._facts.is_detour(endpoint))
 
     def start_search(self, peer: Peer, now: float) -> None:
@@ -161,19 +159,18 @@ class PathSelection:
             peer.wake = min(peer.wake, peer.path.mtu.due)
 
     def relays(self, peer: Peer, turn: int, now: float) -> list[Endpoint]:
-        """Return a few paths to a peer through relays that we reach directly, other ones each turn."""
+        """Return a few paths to a peer through directly connected relays, different ones for each `turn`."""
         able = sorted(other.remote.public for other in self._table if other is not peer and self.can_relay(other, now))
         first = turn * MAX_RELAYS % len(able) if able else 0
         chosen = (able[first:] + able[:first])[:MAX_RELAYS]
         return [Via(relay, peer.remote.public) for relay in chosen]
 
     def can_relay(self, peer: Peer, now: float) -> bool:
-        """Say whether a peer can relay: a Kairos node with a session, which we reach directly."""
+        """Return True if a peer can relay: a Kairos node with a session, which we reach directly."""
         is_direct = peer.endpoint is not None and type(peer.endpoint) is not Via
         return peer.uses_records and is_direct and self._usable(peer, now)
 
     def forget(self, public: bytes) -> None:
-        """Forget a peer that was removed."""
         self.reflexive.pop(public, None)
 
     def reflexive_endpoints(self) -> tuple[str, ...]:
@@ -193,7 +190,7 @@ class PathSelection:
         """Send a PONG to the source of a PING. Raises Refused (malformed, probe_flood, looped, relay_forged)."""
         token, peer = control_frames.token_of(plain), session.peer
         check_relay_target(source, peer)
-        if not peer.path.answers.take(now):
+        if not peer.path.answers.allow(None, now):
             raise Refused(VpnDrop.PROBE_FLOOD)
         is_direct = not self._is_relayed(source)
         if is_direct and self._facts.loops(source):
@@ -236,12 +233,12 @@ class PathSelection:
                 return
             self._use(peer, endpoint, now)
         if path.rounds == 1 and rtt < CHECK_INTERVAL and type(endpoint) is not Via:
-            self.search_mtu(peer, now)  # a small PING got a prompt answer and the data none: it may be too large
+            self.search_mtu(peer, now)  # a small PING was answered but the data was not: it may be too large
         path.rtt, path.proven_at, path.received_at = rtt, now, now
         path.check_at, path.rounds = None, 0
 
     def _has_smaller_headers(self, endpoint: Endpoint, current: Endpoint | None) -> bool:
-        """Say whether a direct endpoint has smaller headers than the direct one in use."""
+        """Return True if a direct endpoint has smaller headers than the direct one in use."""
         if current is None or type(current) is Via:
             return False
         return self._facts.headers(endpoint) < self._facts.headers(current)

@@ -1,4 +1,4 @@
-"""The state of one peer: its addresses, its sessions, its timers. `Handshakes` and `PathSelection` decide.
+"""The state of one peer: addresses, sessions and timers. The logic is in `Handshakes` and `PathSelection`.
 
 A peer has up to three sessions, as in the kernel's WireGuard. A session is `next` from our response on, `current` once
 the peer has used it, and `previous` as long as datagrams may arrive that were sealed before the change.
@@ -6,25 +6,36 @@ the peer has used it, and `previous` as long as datagrams may arrive that were s
 
 from __future__ import annotations
 
+import struct
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+
 from kairos_core import Prefix, Prefixes
 from kairos_net_vpn.peers.path import CHECK_AFTER, MAX_CANDIDATES, Path, Via
-from kairos_net_vpn.peers.session import Session
 from kairos_net_vpn.records.datagrams import WORD
-from kairos_net_vpn.records.drops import VpnDrop
+from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.fragment_buffer import BufferPool
+from kairos_net_vpn.records.headers import MAX_COUNTER
 from kairos_net_vpn.records.loss import LossEstimate
+from kairos_net_vpn.records.opening import Opener
+from kairos_net_vpn.records.replay_window import ReplayWindow
+from kairos_net_vpn.records.sealing import Sealer
 from kairos_net_vpn.records.timers import NEVER
 from kairos_net_vpn.wireguard import spec
 from kairos_net_vpn.wireguard.cookies import CookieJar
-from kairos_net_vpn.wireguard.noise import HandshakeState, RemoteKeys
+from kairos_net_vpn.wireguard.noise import HandshakeState, RemoteKeys, SessionKeys
 from kairos_net_vpn.wireguard.spec import Timing
 
+_HEADER = struct.Struct("<IIQ")
+_ZEROS = bytes(spec.PADDING)
+_NONCE_HEAD = bytes(4)
+
 Endpoint: TypeAlias = tuple[Any, ...]
-"""A socket address of the underlay, as the socket module has it, or a Via. Only `Endpoints` looks into it."""
+"""A socket address of the underlay in the form of the socket module, or a Via. Only `Endpoints` inspects it."""
 
 
 @dataclass(slots=True)
@@ -40,8 +51,8 @@ class PendingHandshake:
 class PeerState:
     """The configuration of a peer, from a SetPeer message.
 
-    With `is_eager` the tunnel makes a session without waiting for a packet. Packets for `routes` and `pods` go to the
-    peer; packets from `standby` are accepted from it. `psk` None takes the network's. Every `keepalive` seconds we send
+    With `is_eager` the tunnel opens a session without waiting for a packet. Packets for `routes` and `pods` go to the
+    peer; packets from `standby` are accepted from it. `psk` None means the network's. Every `keepalive` seconds we send
     the peer an empty packet (0: only when WireGuard's timers ask for one).
     """
 
@@ -52,7 +63,7 @@ class PeerState:
     routes: tuple[Prefix, ...] = ()
     standby: tuple[Prefix, ...] = ()
     records: bool = False
-    """Whether the peer opens records: then we send it records instead of WireGuard's transport datagrams."""
+    """Whether the peer supports Kairos records. Otherwise it gets WireGuard's transport datagrams."""
     psk: bytes | None = field(default=None, repr=False)
     keepalive: float = 0.0
     pods: tuple[Prefix, ...] = ()
@@ -111,25 +122,25 @@ class Peer:
         self.cookie_jar = CookieJar(remote.public)
         self.mtu = mtu
         self.addresses: frozenset[bytes] = frozenset()
-        self.routes: tuple[Prefix, ...] = ()  # networks behind the peer to which it has the route
+        self.routes: tuple[Prefix, ...] = ()  # subnets that are routed to this peer
         self.pods: tuple[Prefix, ...] = ()  # networks of the peer's pods
-        self.allowed_prefixes: Prefixes[bool] | None = None  # networks behind the peer, from which it may send
+        self.allowed_prefixes: Prefixes[bool] | None = None  # subnets from which the peer may send
         self.has_subnets = False  # whether networks other than pods are behind the peer: then the MSS is clamped
         self.admitted: dict[tuple[bytes, ...], int] = {}  # headers that were admitted; see dataplane/admission.py
         self.candidates: tuple[Endpoint, ...] = ()
-        self.endpoint: Endpoint | None = None  # the endpoint in use: the source of its last authentic datagram
+        self.endpoint: Endpoint | None = None  # the endpoint in use: source of the last authenticated datagram
         self.persistent_keepalive = 0.0  # seconds between two persistent keepalives; 0: none
         self.min_retry_pause = 0.0  # seconds between initiations, while its responses come late
-        self.is_eager = False  # whether to make a session without waiting for a packet
+        self.is_eager = False  # whether to open a session without waiting for a packet
         # records
-        self.uses_records = False  # whether the peer is a Kairos node, which opens records
+        self.uses_records = False  # whether the peer is a Kairos node, which supports records
         self.chacha = False  # whether we seal its records with ChaCha20-Poly1305
         # bytes in a datagram of a record, for this path
         self.datagram_size = (mtu + spec.TRANSPORT_OVERHEAD) // WORD * WORD
         self.loss = LossEstimate()
         self.path = Path()
-        self.drops: Counter[VpnDrop] = Counter()  # the tunnel's
-        self.buffers = BufferPool()  # the tunnel's
+        self.drops: Counter[VpnDrop] = Counter()  # shared with the tunnel
+        self.buffers = BufferPool()  # shared with the tunnel
         # sessions
         self.current: Session | None = None
         self.previous: Session | None = None
@@ -144,13 +155,13 @@ class Peer:
         self.last_handshake: float | None = None
         # timers
         self.initiate_at = NEVER  # when to send the next initiation
-        self.forget_at = NEVER  # when to forget all sessions and their keys
+        self.forget_at = NEVER  # when to erase all sessions and their keys
         self.persistent_keepalive_at = NEVER  # when to send the next persistent keepalive
-        self.wake = NEVER  # when to look at this peer again: the earliest of all its timers
-        # two times from which timers follow: to store them costs the packet path less than to set timers
+        self.wake = NEVER  # the earliest of all timers of this peer
+        # Timers are derived from these two times: on the packet path, storing a time is cheaper than setting a timer.
         self.owes_answer_since: float | None = None  # when the peer sent data, if we have sent nothing since
         self.awaits_answer_since: float | None = None  # when we sent data, if the peer has sent nothing since
-        # whether `wake` covers the timers that follow from these two
+        # whether `wake` includes the timers derived from these two times
         self.has_keepalive_timer = self.has_silence_timer = False
         # bytes on the wire
         self.sent = 0
@@ -161,7 +172,7 @@ class Peer:
         return f"Peer({self.remote.public.hex()[:8]}, {len(self.addresses)} addresses)"
 
     def owns(self, source: bytes) -> bool:
-        """Say whether this peer may send packets from a packed address (4 or 16 bytes): its own, or one behind it."""
+        """Return True if this peer may send from a packed address (4 or 16 bytes): its own, or one in its subnets."""
         return source in self.addresses or (
             self.allowed_prefixes is not None and self.allowed_prefixes.find(source) is True
         )
@@ -188,7 +199,7 @@ class Peer:
             self.wake = self.wake if self.has_silence_timer else min(self.wake, data_at)
 
     def count_received(self, size: int, *, data_at: float | None = None) -> None:
-        """Count an authentic datagram of the peer. `data_at` is the time if it carries data."""
+        """Count an authenticated datagram from the peer. `data_at` is the time if it carries data."""
         self.received += size
         self.awaits_answer_since = None
         if data_at is not None and self.owes_answer_since is None:
@@ -234,3 +245,99 @@ class Peer:
         silences = self.keepalive_at(timing), self.silence_at(timing), self.check_at
         others = self.initiate_at, self.forget_at, self.persistent_keepalive_at, self.path.probe_at, self.path.mtu.due
         self.wake = min(*silences, *others)
+
+
+class Session:
+    """The keys of one handshake, with the send counter and the replay window. `repr` shows no key.
+
+    `seal` and `open` handle WireGuard's transport datagrams (type 4). `sealer` and `opener` handle the records between
+    Kairos nodes, with derived keys.
+    """
+
+    __slots__ = (
+        "_keys",
+        "_mtu",
+        "_open",
+        "_opener",
+        "_seal",
+        "_sealer",
+        "_window",
+        "born",
+        "index",
+        "is_initiator",
+        "peer",
+        "remote_index",
+        "sent",
+    )
+
+    def __init__(self, peer: Peer, keys: SessionKeys, *, index: int, is_initiator: bool, now: float) -> None:
+        self.peer = peer
+        self._mtu = peer.mtu
+        self.index = index
+        self.remote_index = keys.remote_index
+        self.is_initiator = is_initiator
+        self.born = now
+        self.sent = 0
+        self._keys = keys
+        self._seal = ChaCha20Poly1305(keys.send)
+        self._open = ChaCha20Poly1305(keys.receive)
+        self._window = ReplayWindow()
+        self._sealer: Sealer | None = None
+        self._opener: Opener | None = None
+
+    def __repr__(self) -> str:
+        return f"Session({self.index:08x} -> {self.remote_index:08x}, sent={self.sent})"
+
+    @property
+    def sealer(self) -> Sealer:
+        """The encryptor of records, created on first use."""
+        if self._sealer is None:
+            self._sealer = Sealer(self._keys.send, self.remote_index, chacha=self.peer.chacha)
+        return self._sealer
+
+    @property
+    def opener(self) -> Opener:
+        """The decryptor of records, created on first use."""
+        if self._opener is None:
+            self._opener = Opener(self._keys.receive, self.peer.drops, self.peer.buffers)
+        return self._opener
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether all counters are used up, so that the session can send nothing more."""
+        counter = self._sealer.counter if self._sealer is not None else 0
+        return self.sent >= spec.REJECT_AFTER_MESSAGES or counter >= MAX_COUNTER
+
+    @property
+    def is_nearly_spent(self) -> bool:
+        """Whether more than half of the counters are used. Packets then bypass the flow cache, which does not check
+        `is_spent`."""
+        counter = self._sealer.counter if self._sealer is not None else 0
+        return self.sent >= spec.REKEY_AFTER_MESSAGES // 2 or counter >= MAX_COUNTER // 2
+
+    def seal(self, packet: bytes) -> bytes:
+        """Seal a packet as a transport datagram; an empty packet is a keepalive.
+
+        The packet is padded to a multiple of 16 bytes, which hides its exact length, but not above the MTU (paper,
+        5.4.6). The caller has checked the age of the session, and that `sent` is below REJECT_AFTER_MESSAGES.
+        """
+        header = _HEADER.pack(spec.TRANSPORT, self.remote_index, self.sent)
+        self.sent += 1
+        padding = -len(packet) % spec.PADDING
+        plaintext = packet + _ZEROS[:padding] if len(packet) + padding <= self._mtu else packet
+        return header + self._seal.encrypt(_NONCE_HEAD + header[8:], plaintext, None)
+
+    def open(self, datagram: bytes) -> bytes:
+        """Return the padded packet of a transport datagram. Raises Refused (replayed, unseal).
+
+        The caller has checked the datagram's size and the session's age.
+        """
+        counter = int.from_bytes(datagram[8:16], "little")
+        if counter >= spec.REJECT_AFTER_MESSAGES or not self._window.is_fresh(counter):
+            raise Refused(VpnDrop.REPLAYED)
+        try:
+            plaintext = self._open.decrypt(_NONCE_HEAD + datagram[8:16], datagram[16:], None)
+        except InvalidTag:
+            raise Refused(VpnDrop.UNSEAL) from None
+        self._window.accept(counter)
+        return plaintext

@@ -1,4 +1,4 @@
-"""Relaying: sends datagrams to a peer through another peer, and passes on datagrams between two peers. Pure.
+"""Relaying: sends datagrams to a peer through another peer, and forwards datagrams between two peers. Pure.
 
 A relayed datagram is sealed end to end. Between a node and the relay it is sealed once more, as a control frame in
 their session. So only members can use a relay, only the relay can forge the origin, and an observer sees only traffic
@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
+from kairos_core import RateLimiter
 from kairos_net_vpn.peers.path import Via
-from kairos_net_vpn.peers.peer import Endpoint, Peer
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Endpoint, Peer, Session
 from kairos_net_vpn.peers.table import Table
 from kairos_net_vpn.records import control_frames
 from kairos_net_vpn.records.control_frames import RelayFrame
@@ -20,35 +20,10 @@ from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.fragment_buffer import MAX_GROUP
 
 RELAY_RATE = 64e6
-"""Bytes in a second that we relay from one peer to another: half a gigabit. Raising it lets a pair of peers take more
-of this machine's bandwidth and processor time."""
+"""Maximum bytes per second relayed from one peer to another (about 500 Mbit/s). Raising it lets a pair of peers use
+more of this machine's bandwidth and CPU time."""
 RELAY_BURST = 1.0
-"""Seconds of RELAY_RATE that may come at once."""
-MAX_PAIRS = 1024
-"""Pairs of peers with a token bucket at a time. Bounds the memory that members can make us hold. A pair is forgotten
-after RELAY_BURST seconds without a datagram."""
-
-
-class RelayQuota:
-    """A token bucket of bytes for each pair of peers, stored as the time at which the bucket is full again."""
-
-    def __init__(self) -> None:
-        self._full_at: dict[tuple[bytes, bytes], float] = {}
-
-    def __len__(self) -> int:
-        return len(self._full_at)
-
-    def take(self, pair: tuple[bytes, bytes], size: int, now: float) -> bool:
-        """Take `size` bytes from the bucket of a pair; return False when it is empty, or there are too many pairs."""
-        begin = max(self._full_at.get(pair, now), now)
-        if begin - now > RELAY_BURST:
-            return False
-        if pair not in self._full_at and len(self._full_at) >= MAX_PAIRS:
-            self._full_at = {other: at for other, at in self._full_at.items() if at > now}
-            if len(self._full_at) >= MAX_PAIRS:
-                return False
-        self._full_at[pair] = begin + size / RELAY_RATE
-        return True
+"""The burst size of a pair of peers, in seconds of RELAY_RATE."""
 
 
 class Relaying:
@@ -64,7 +39,7 @@ class Relaying:
         self._connect = connect
         self._table = table
         self._can_relay = can_relay
-        self._quota = RelayQuota()
+        self._quota = RateLimiter(RELAY_RATE, RELAY_RATE * RELAY_BURST)
 
     def wrap(self, wire: Sequence[bytes | memoryview], via: Via, now: float) -> tuple[Session, list[bytes]]:
         """Return our session with the relay, and the RELAY frames for datagrams of one size (the last may be shorter).
@@ -91,7 +66,7 @@ class Relaying:
     def forward(self, session: Session, plain: bytes, source: Endpoint, now: float) -> tuple[Session, bytes]:
         """Return the session with the target of a RELAY, and the RELAYED frame to send in it.
 
-        Both frames have one size, so a relay amplifies nothing. Raises Refused (malformed, relay_loop, relay_refused,
+        Both have the same size, so traffic is not amplified. Raises Refused (malformed, relay_loop, relay_refused,
         relay_flood).
         """
         relayed = control_frames.decode_relay_frame(plain)
@@ -104,7 +79,7 @@ class Relaying:
             self._connect(target, now)
             raise Refused(VpnDrop.RELAY_REFUSED)
         origin = session.peer.remote.public
-        if not self._quota.take((origin, relayed.key), len(plain), now):
+        if not self._quota.allow((origin, relayed.key), now, len(plain)):
             raise Refused(VpnDrop.RELAY_FLOOD)
         return target.current, control_frames.encode_relay_frame(control_frames.RELAYED, relayed._replace(key=origin))
 

@@ -10,25 +10,22 @@ from collections.abc import Callable, Iterator
 from kairos_core import Prefix, Prefixes
 from kairos_net_vpn.host.prefixes import Inside
 from kairos_net_vpn.peers.flow_cache import FlowCache, HostFlow
-from kairos_net_vpn.peers.peer import Peer, PendingHandshake
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Peer, PendingHandshake, Session
 from kairos_net_vpn.records.headers import MIN_INDEX
 
 MAX_PEERS = 4096
-"""Peers in the table, more than in any address pool in use. Bounds the memory that a flood of ledger entries can
-take."""
+"""Maximum peers in the table, more than any address pool in use has. Bounds the memory that a flood of ledger entries
+can use."""
 MAX_HOST_FLOWS = 2 * MAX_PEERS
-"""Hosts with a cached flow, 0.3 KB each. Bounds the memory that a scan of all pods' addresses can take."""
+"""Maximum hosts with a cached flow, 0.3 KB each. Bounds the memory that a scan of all pod addresses can use."""
 
 
 class Table:
-    """The lookup tables of a tunnel."""
-
     def __init__(self, entropy: Callable[[int], bytes], inside: Inside) -> None:
         self.inside = inside
         self._addresses: dict[bytes, Peer] = {}
         self._holders: dict[Prefix, Peer] = {}
-        self._prefixes: Prefixes[Peer] | None = None  # None: no prefix leads anywhere, which is the usual case
+        self._prefixes: Prefixes[Peer] | None = None  # None in the usual case, when no subnet is routed
         self._pod_holders: dict[Prefix, Peer] = {}
         self._pods: Prefixes[Peer] | None = None
         self.sessions: dict[int, Session] = {}
@@ -51,7 +48,7 @@ class Table:
         self._peers[peer.remote.public] = peer
 
     def remove(self, public: bytes) -> None:
-        """Forget a peer with its sessions and routes. An unknown peer is no error."""
+        """Remove a peer with its sessions and routes. An unknown peer is ignored."""
         peer = self._peers.pop(public, None)
         if peer is None:
             return
@@ -72,11 +69,11 @@ class Table:
         return self._prefixes.find(destination)
 
     def find_host(self, address: bytes) -> Peer | None:
-        """Return the peer whose own address is this packed one."""
+        """Return the peer that has this packed VPN address."""
         return self._addresses.get(address)
 
     def find_pod(self, address: bytes) -> Peer | None:
-        """Return the peer whose pods' network has this packed address."""
+        """Return the peer whose pod network contains this packed address."""
         return self._pods.find(address) if self._pods is not None else None
 
     def cache_host(self, host: tuple[bytes, bytes], host_flow: HostFlow) -> None:
@@ -160,7 +157,7 @@ class Table:
     def confirm(self, session: Session) -> None:
         """Make a session the current one, and the current one the previous one.
 
-        Where both nodes initiated at once, our `next` session becomes the previous one instead, since the peer may use
+        If both nodes initiated together, our `next` session becomes the previous one instead, since the peer may use
         it as its current one.
         """
         self.flows.clear()

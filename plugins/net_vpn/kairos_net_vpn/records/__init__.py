@@ -1,7 +1,7 @@
-"""Records: how two Kairos nodes carry packets under the keys of one handshake. Pure.
+"""Records: the encrypted packet format between two Kairos nodes, under the keys of one handshake. Pure.
 
     super-packet  plaintext from the kernel: one TCP or UDP header, and the payload of several packets (vnet.py)
-    record        all that a sender seals for one send: a super-packet, some whole packets, a report or a control frame
+    record        the data of one send call: a super-packet, some whole packets, a loss report or a control frame
     group         the part of a record that the cipher seals in one call, with one tag; a record has one or more
 
 The ciphertext of a group is fragmented into `members` datagrams, all of one size but the last. Every datagram starts
@@ -18,7 +18,7 @@ with a header of 16 bytes:
 
     group = header of member 0 | ciphertext that the other headers cover, 16 x (members - 1) | ciphertext | tag 16
 
-The headers of members 1 and up lie over the ciphertext (datagrams.py). So the ciphertext is one piece for the cipher
+The headers of members 1 and up overwrite ciphertext (datagrams.py). So the ciphertext is contiguous for the cipher
 and for the kernel. The datagrams of a group with several members have a size that is a multiple of 8, and at least 16
 bytes for each member.
 
@@ -40,7 +40,7 @@ frame begins with the virtio header of `vnet.py`. Sizes on an IPv4 path with MTU
     ciphertext 11632 = headers of the super-packet 62 (virtio 10, IPv4 20, TCP 32) + slice 11570
     60000 bytes of payload: 6 groups, 42 datagrams, 0.2 % repeated headers and tags
 
-The sender chooses the cipher: AES-256-GCM where its processor supports AES, else ChaCha20-Poly1305. Each cipher has its
+The sender chooses the cipher: AES-256-GCM where its CPU supports AES, else ChaCha20-Poly1305. Each cipher has its
 own key, derived by HKDF with BLAKE2s (RFC 5869) from the session key, which WireGuard's type 4 uses directly. A session
 ends after 180 s. At 10 Gbit/s that is before the 2^38 bytes that RFC 8446, 5.5 allows under one AES-GCM key.
 """

@@ -1,7 +1,7 @@
 """Bundles: many small frames in one datagram, and the UDP packets of one flow merged into a super-packet. Pure.
 
-The frames are those that wait at the TUN device at one moment. Packets of one flow stay in order. Packets of different
-flows may change places, as in any network. So the packets of a flow are merged even where several flows take turns, and
+The frames are those queued at the TUN device at one moment. Packets of one flow stay in order. Packets of different
+flows may be reordered, as in any network. So a flow's packets are merged even if several flows are interleaved, and
 the receiver hands each flow to its kernel in one call.
 
 A bundle is a sequence of entries [u16 length, little endian][frame]. An entry of length 0 ends it; zeros follow. It is
@@ -33,7 +33,7 @@ _LENGTH = struct.Struct("<H")
 _FLOW_FIELDS = struct.Struct("<12s4x4s2x12s")
 """The header fields that all frames of one UDP flow over IPv4 share: all but lengths, identification and checksums."""
 _HOST_FIELDS = struct.Struct("<10xB8xB6x4s")
-"""Of an IPv4 frame: version and header length, protocol, destination."""
+"""The fields of an IPv4 frame that identify its host: version and header length, protocol, destination."""
 _FLOW_SIZE = VNET_HEADER + IPV4_HEADER + UDP_HEADER
 _GROWING_FIELDS = struct.Struct(">2xH6xH12xHH")
 """The fields that grow when UDP packets are merged: IPv4 length and checksum, UDP length and sum of the
@@ -42,15 +42,16 @@ _DF = b"\x40\0"
 _MERGEABLE = bytes((NEEDS_CSUM, GSO_NONE))
 
 _PADDING_DIVISOR = 4
-"""A bundle before another one is padded with zeros if less than 1 / _PADDING_DIVISOR of it is free: one system call
-sends or receives datagrams of one size. Raising it saves bytes, up to a quarter in a burst of large packets."""
+"""A bundle that is not the last is padded with zeros if less than 1 / _PADDING_DIVISOR of it is free, because one
+system call can only carry datagrams of equal size. Raising it saves up to a quarter of the bytes in a burst of large
+packets."""
 
 FlowRun: TypeAlias = list[memoryview]
 """Consecutive frames of one UDP flow, all of one size but the last, which may be shorter; or any single frame."""
 
 MAX_MERGED = 64
-"""Packets in one UDP super-packet: the number that every kernel with USO takes (UDP_MAX_SEGMENTS of linux/udp.h before
-6.9)."""
+"""Maximum packets in one UDP super-packet. Every kernel with UDP segmentation offload accepts this many
+(UDP_MAX_SEGMENTS in linux/udp.h before 6.9)."""
 
 
 def bundle(runs: Iterable[FlowRun], room: int) -> Iterator[bytes]:
@@ -83,7 +84,7 @@ def bundle(runs: Iterable[FlowRun], room: int) -> Iterator[bytes]:
 
 
 def bundle_tcp(frames: Iterable[memoryview], room: int) -> bytes | None:
-    """Return a bundle of a few IPv4 TCP frames for one host, which acknowledgements usually are.
+    """Bundle a few IPv4 TCP frames for one host. This is the fast path for acknowledgements.
 
     Returns None for other frames, or when they do not fit `room` bytes: then `find_runs` and `bundle` are needed.
     """
@@ -120,7 +121,7 @@ def unbundle(plain: memoryview, frames: list[memoryview]) -> None:
 
 
 def find_runs(frames: Iterable[memoryview]) -> list[FlowRun]:
-    """Return the frames as flow runs, in the order of their first frames."""
+    """Group frames into runs of the same UDP flow, ordered by the first frame of each run."""
     runs: list[FlowRun] = []
     open_runs: dict[tuple[bytes, ...], FlowRun] = {}
     for frame in frames:

@@ -1,35 +1,38 @@
-"""Bundle templates: a datagram with one bundle of small packets that looks like the one before. Pure.
+"""Bundle templates: a fast path for datagrams of small packets that have the same layout as an earlier one. Pure.
 
-Acknowledgements come all the time, alone or a few together, and look alike: the same lengths, and the same headers but
-for the fields of TCP. A template keeps the views of such a datagram and of its frames, in the receive buffer and in the
-buffer that it is decrypted into. One comparison then replaces the admission of each frame.
+TCP acknowledgements arrive constantly, and have the same lengths and headers except for the TCP fields. A template
+caches the memory views of such a datagram and its frames, in the receive buffer and in the plaintext buffer. One
+comparison then replaces the admission check of each frame.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from kairos_net_vpn.records.ciphers import Decrypt
 from kairos_net_vpn.records.datagrams import HEADER_SIZE, TAG
-from kairos_net_vpn.records.small_cipher import SmallCipher
 from kairos_net_vpn.records.vnet import GSO_NONE, PLAIN_IPV4, VNET_HEADER
 
 MAX_FRAMES = 4
-"""Frames in the bundle of a template. Raising it keeps templates that hardly match twice."""
+"""Maximum frames in a bundle template. Raising it caches templates that rarely match twice."""
 _ENTRY_FIELDS = "H14s5xB2x8s"
-"""Of an entry of a bundle: its length, and the fields that decide whether an IPv4 frame is admitted: virtio header,
-the first bytes of the IP header with the length, protocol, both addresses."""
+"""The fields of a bundle entry that decide whether its IPv4 frame is admitted: entry length, virtio header, the first
+bytes of the IP header with the length, protocol, both addresses."""
 _MIN_FRAME = struct.calcsize("<" + _ENTRY_FIELDS) - 2
 
 
 class BundleTemplate(NamedTuple):
-    """How to decrypt a datagram (see PreparedOpen). Its frames are `frames` if the fields `traits` equal `admitted`."""
+    """A prepared decryption: `decrypt(*arguments)` writes the plaintext of a datagram to `plain`.
+
+    If the header fields `traits` then equal `admitted`, the datagram contains `frames` and needs no admission check.
+    """
 
     plain: memoryview
-    fails: Callable[..., object]
-    arguments: tuple[Any, ...]
+    decrypt: Decrypt
+    arguments: tuple[memoryview, memoryview, None, memoryview]
     traits: struct.Struct
     admitted: tuple[bytes | int, ...]
     frames: tuple[memoryview, ...]
@@ -38,17 +41,18 @@ class BundleTemplate(NamedTuple):
 _NO_FIELDS = struct.Struct("")
 
 
-def prepare(datagram: memoryview, to: memoryview, cipher: SmallCipher) -> BundleTemplate:
+def prepare(datagram: memoryview, to: memoryview, decrypt: Decrypt) -> BundleTemplate:
     """Return a template without frames for a datagram that is decrypted to the beginning of the buffer `to`."""
     plain = to[: len(datagram) - HEADER_SIZE - TAG]
-    opening = cipher.prepare_open(datagram[4:HEADER_SIZE], datagram[HEADER_SIZE:], plain)
-    return BundleTemplate(*opening, _NO_FIELDS, (), ())
+    arguments = datagram[4:HEADER_SIZE], datagram[HEADER_SIZE:], None, plain
+    return BundleTemplate(plain, decrypt, arguments, _NO_FIELDS, (), ())
 
 
 def with_frames(template: BundleTemplate, frames: Sequence[memoryview]) -> BundleTemplate | None:
-    """Return the template with the frames of its datagram, all of which were admitted as they are.
+    """Add the frames of a datagram to its template. All of them must have been admitted unchanged.
 
-    None if other fields than the traits decided on their admission, or the datagram has more than these frames.
+    Returns None if their admission depended on fields outside `traits`, or the datagram contains more than these
+    frames.
     """
     if not 0 < len(frames) <= MAX_FRAMES or not all(map(_is_simple, frames)):
         return None

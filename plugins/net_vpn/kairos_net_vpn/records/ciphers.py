@@ -1,4 +1,4 @@
-"""The ciphers of records: AES-256-GCM and ChaCha20-Poly1305, with a key of its own for each direction. Pure."""
+"""The record ciphers, AES-256-GCM and ChaCha20-Poly1305, with a separate key for each direction. Pure."""
 
 from __future__ import annotations
 
@@ -15,10 +15,7 @@ Decrypt: TypeAlias = Callable[[bytes | bytearray | memoryview, memoryview, None,
 
 
 def derive_key(key: bytes, *, chacha: bool) -> bytes:
-    """Return the key of a cipher for the records of one direction of a session.
-
-    `key` is the key that WireGuard's transport datagrams (type 4) have in this direction.
-    """
+    """Derive the record key for one direction of a session from `key`, WireGuard's transport key for that direction."""
     label = b"kairos records v2 " + (b"chacha20-poly1305" if chacha else b"aes-256-gcm")
     return HKDF(algorithm=BLAKE2s(32), length=32, salt=None, info=label).derive(key)
 
@@ -29,5 +26,5 @@ def derive_cipher(key: bytes, *, chacha: bool) -> Cipher:
 
 
 def new_cipher(derived: bytes, *, chacha: bool) -> Cipher:
-    """Return a cipher with a key that derive_key has returned."""
+    """Create a cipher from a key that `derive_key` returned."""
     return ChaCha20Poly1305(derived) if chacha else AESGCM(derived)

@@ -1,6 +1,6 @@
-"""Control frames: messages between two nodes within a session, beside packets. Pure.
+"""Control frames: the messages other than IP packets that two nodes exchange within a session. Pure.
 
-Each is the plaintext of a CONTROL group, so it is authentic:
+Each is the plaintext of a CONTROL group, so it is authenticated:
 
     PING     [1][token 8][padding]            asks for a PONG to its source; the padding makes it a path MTU probe
     PONG     [2][token 8][text]               the answer: the token, and the endpoint that the PING came from
@@ -28,19 +28,19 @@ _RELAY_HEADER = struct.Struct("<B32sH")
 RELAY_HEADER = _RELAY_HEADER.size
 """Bytes before the datagrams of RELAY and RELAYED."""
 MIN_PING = 80
-"""Bytes of a PING at least. No PONG is larger than its PING, so a forged source address gives no amplification."""
+"""Minimum bytes of a PING. A PONG is never larger than its PING, so a forged source address cannot amplify traffic."""
 MAX_TEXT = MIN_PING - 1 - TOKEN
 MIN_DATAGRAM = 17
-"""Bytes of the smallest relayed datagram: the last one of a group may have one byte behind its header."""
+"""Bytes of the smallest relayed datagram: the last datagram of a group may have a single byte after its header."""
 MAX_REQUESTS = 16
-"""Groups in a RETRANSMIT."""
+"""Maximum groups in one RETRANSMIT frame."""
 NUMBER = 6
 """Bytes of a record's number."""
 _SINGLE_REQUEST = 1 + NUMBER + 3
 """Bytes of a RETRANSMIT for one datagram."""
 MAX_RELAYED_DATAGRAMS = MAX_DATAGRAMS
-"""Datagrams in a RELAY or RELAYED: as many as in one record. Bounds the work that 64 KiB can cause, since the receiver
-compares each datagram with the ones behind it."""
+"""Maximum datagrams in a RELAY or RELAYED frame, the same as in a record. Bounds the work that 64 KiB can cause, since
+the receiver compares each datagram with the following ones."""
 
 
 class RelayFrame(NamedTuple):
@@ -67,7 +67,7 @@ def kind_of(plain: bytes) -> int:
 
 
 def is_data(plain: bytes) -> bool:
-    """Say whether a control frame is a RELAY or RELAYED, which carries datagrams of other peers."""
+    """Return True if a control frame is a RELAY or RELAYED, which carries datagrams of other peers."""
     return plain[:1] in (b"\3", b"\4")
 
 
@@ -89,7 +89,7 @@ def token_of(plain: bytes) -> bytes:
 
 
 def text_of(plain: bytes) -> str:
-    """Return the endpoint in a PONG, as text that the peer wrote."""
+    """Return the endpoint that a PONG reports, as unvalidated text from the peer."""
     return plain[1 + TOKEN :].decode("ascii", "replace")
 
 
@@ -118,7 +118,7 @@ def encode_retransmit(requests: Sequence[RetransmitRequest]) -> bytes:
 
 def decode_retransmit(plain: bytes) -> list[RetransmitRequest]:
     """Decode a RETRANSMIT. Raises Refused (malformed)."""
-    if len(plain) == _SINGLE_REQUEST and plain[-2] == 1:  # one datagram, as usual
+    if len(plain) == _SINGLE_REQUEST and plain[-2] == 1:  # the usual case: one datagram
         return [RetransmitRequest(int.from_bytes(plain[1 : 1 + NUMBER], "little"), plain[1 + NUMBER], plain[-1:])]
     requests: list[RetransmitRequest] = []
     at = 1

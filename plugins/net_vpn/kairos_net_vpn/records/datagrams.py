@@ -1,4 +1,4 @@
-"""Datagrams of one size side by side in one buffer, as one system call with UDP_SEGMENT or UDP_GRO carries them.
+"""Buffers of equal-sized datagrams, as one system call with UDP_SEGMENT or UDP_GRO sends or receives them.
 
 The cipher writes the ciphertext of a group in one piece, and the kernel sends it as several datagrams without a copy.
 Each datagram has a header of 16 bytes. All headers but the first lie *over* the ciphertext. The ciphertext that they
@@ -25,18 +25,20 @@ WORD = 8
 TAG = 16
 """Bytes of authentication tag that the ciphers add to a plaintext."""
 MAX_DATAGRAMS = 128
-"""Datagrams in one record. UDP_MAX_SEGMENTS of linux/udp.h, 64 before Linux 6.9."""
+"""Maximum datagrams in one record: UDP_MAX_SEGMENTS in linux/udp.h (64 before Linux 6.9)."""
 MAX_PAYLOAD = 65507
-"""Bytes in one UDP datagram over IPv4, and so in one send with UDP_SEGMENT."""
+"""Maximum bytes in one UDP datagram over IPv4, and therefore in one send with UDP_SEGMENT."""
 MAX_RECEIVED = 0xFFFF
-"""Bytes in one receive at most. A receive buffer always has this size: the kernel throws away what does not fit."""
+"""Maximum bytes of one receive call. A receive buffer always has this size, since the kernel discards what does not
+fit."""
 MAX_SEGMENTS = 64
-"""Datagrams in one send: the number that every kernel with UDP_SEGMENT takes."""
+"""Maximum datagrams in one send call. Every kernel with UDP_SEGMENT accepts this many."""
 UDP_SEGMENT = 103
 SOL_UDP = socket.IPPROTO_UDP
 
 _MIN_MAPPED = 1 << 17
-"""Bytes from which a buffer is mapped (glibc's M_MMAP_THRESHOLD). Lowering it costs the packet path system calls."""
+"""Buffers of this many bytes or more use mmap (glibc's M_MMAP_THRESHOLD). Lowering it adds system calls to the packet
+path."""
 
 
 def allocate(size: int) -> memoryview:
@@ -59,14 +61,12 @@ class Buffer:
 
 
 WHOLE = slice(None)
-"""The slice with all of a view: `target[WHOLE] = source` copies."""
+"""The slice `[:]`, created once: `target[WHOLE] = source` copies into a view."""
 
 
 class Overlay(NamedTuple):
-    """Where the headers of members 1 and up lie in the words of a buffer, and where the ciphertext under them is saved.
-
-    A header has two words, its halves.
-    """
+    """The positions, in 8-byte words, of a group's datagram headers after the first, and of the saved ciphertext that
+    they overwrite. A header has two words, called its halves."""
 
     first_halves: slice
     second_halves: slice
@@ -75,13 +75,13 @@ class Overlay(NamedTuple):
 
 
 def can_overlay(size: int, members: int) -> bool:
-    """Say whether a group of `members` datagrams of `size` bytes can have its headers over the ciphertext."""
+    """Return True if a group of `members` datagrams of `size` bytes can have its headers over the ciphertext."""
     return members == 1 or (not size % WORD and HEADER_SIZE * members <= size)
 
 
 @lru_cache(maxsize=1024)
 def overlay(start: int, size: int, members: int) -> Overlay:
-    """Return the overlay of a group that begins at byte `start`, a multiple of 8. Only if `can_overlay` says True."""
+    """Return the header positions of a group that starts at byte `start`, a multiple of 8. Requires `can_overlay`."""
     begin, stride = start // WORD, size // WORD
     end, others = begin + stride * members, members - 1
     return Overlay(
@@ -93,7 +93,7 @@ def overlay(start: int, size: int, members: int) -> Overlay:
 
 
 def save_covered(words: memoryview, places: Overlay) -> None:
-    """Save the ciphertext that the headers of a group are going to cover."""
+    """Save the ciphertext that the datagram headers of a group are about to overwrite."""
     words[places.first_saved] = words[places.first_halves]
     words[places.second_saved] = words[places.second_halves]
 
@@ -105,7 +105,7 @@ def restore_covered(words: memoryview, places: Overlay) -> None:
 
 
 class ReceiveBuffer(Buffer):
-    """The datagrams of one receive: `length` bytes, `count` datagrams of `size` bytes, the last with `tail` bytes."""
+    """The result of one receive call: `length` bytes, `count` datagrams of `size` bytes, the last with `tail` bytes."""
 
     __slots__ = ("_headers", "count", "length", "size", "tail")
 
@@ -115,14 +115,14 @@ class ReceiveBuffer(Buffer):
 
     @classmethod
     def copy(cls, wire: bytes, size: int) -> ReceiveBuffer:
-        """Return a receive buffer with the datagrams of `size` bytes in `wire`: those that a relay passed on."""
+        """Copy relayed datagrams of `size` bytes from `wire` into a new receive buffer."""
         copied = cls(len(wire))
         copied.octets[: len(wire)] = wire
         copied.set(len(wire), size)
         return copied
 
     def set(self, length: int, size: int) -> None:
-        """Set how many bytes the last receive brought, and the size of its datagrams. Both are at least 1."""
+        """Record the total bytes of the last receive call, and the size of its datagrams. Both are at least 1."""
         self.length, self.size = length, size
         self.count = count = -(-length // size)
         self.tail = length - (count - 1) * size
@@ -130,10 +130,7 @@ class ReceiveBuffer(Buffer):
 
     @property
     def headers(self) -> bytearray:
-        """A copy of the headers of all datagrams, side by side, made at the first use.
-
-        A last datagram that is shorter than a header is left out.
-        """
+        """A copy of all datagram headers, concatenated on first use. Omits a last datagram shorter than a header."""
         if self._headers is None:
             self._headers = self._gather(self.count - (self.tail < HEADER_SIZE))
         return self._headers

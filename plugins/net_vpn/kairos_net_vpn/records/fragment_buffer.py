@@ -1,7 +1,7 @@
-"""Fragment buffers: reassemble a group whose datagrams arrive in several receives. Pure.
+"""Fragment buffers: reassemble a group whose datagrams arrive in several receive calls. Pure.
 
-The buffers come from a pool. The allocator would give 60 kB back to the kernel each time, and to get them again would
-take as long as to fill them.
+The buffers are pooled. Otherwise the allocator would return 60 kB to the kernel each time, and allocating them again
+would take as long as filling them.
 """
 
 from __future__ import annotations
@@ -12,20 +12,20 @@ from kairos_net_vpn.records.datagrams import HEADER_SIZE, Buffer, ReceiveBuffer,
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 
 MAX_GROUP = 1 << 16
-"""Bytes of a group's ciphertext. Bounds the memory of a receiver for an incomplete group."""
+"""Maximum bytes of a group's ciphertext. Bounds the receiver's memory for an incomplete group."""
 MAX_MEMBERS = 64
-"""Datagrams in a group."""
+"""Maximum datagrams in a group."""
 GROUP_BUFFER_SIZE = MAX_GROUP + MAX_MEMBERS * HEADER_SIZE
 MAX_SPARE_BUFFERS = 64
-"""Free buffers in the pool, 4 MB. Raising it saves allocations where more groups are incomplete at once."""
+"""Maximum free buffers in the pool (4 MB). Raising it saves allocations when more groups are incomplete."""
 OPENED_SIZE = 4 * MAX_GROUP
 """Bytes of the buffer for the plaintexts of one receive."""
 
 
 class BufferPool:
-    """A pool of buffers for one group each. The caller may read a buffer that it gave back until the next `take`.
+    """A pool of buffers that hold one group each. A returned buffer stays readable until the next `take`.
 
-    Plaintexts that need not wait are decrypted into `opened`. They are valid there until the next receive.
+    Plaintext that is delivered immediately is decrypted into `opened`, and is valid until the next receive call.
     """
 
     __slots__ = ("_spare", "opened")
@@ -38,7 +38,7 @@ class BufferPool:
         return self._spare.pop() if self._spare else Buffer(GROUP_BUFFER_SIZE)
 
     def give_back(self, buffer: Buffer) -> None:
-        """Return a buffer to the pool. `take` returns the latest one first, since it is in the processor's cache."""
+        """Return a buffer to the pool. `take` returns the latest one first, since it is in the CPU's cache."""
         if len(self._spare) < MAX_SPARE_BUFFERS:
             self._spare.append(buffer)
 
@@ -79,26 +79,26 @@ class FragmentBuffer:
     )
 
     def __init__(self, name: bytes, members: int, counter: int, group: int, buffer: Buffer) -> None:
-        """Begin an empty group: number `group` of its record, named by the header of its first datagram."""
+        """Create an empty buffer for group number `group` of a record. `name` is the header of its first datagram."""
         self.name, self.members = name, members
         self._arrived = 0
-        """Bit i says whether member i has arrived."""
+        """Bit i is set when datagram i of the group has arrived."""
         self.size = self.length = 0
         """Bytes in each member but the last, and in the whole group; 0 while unknown."""
         self._tail = b""
-        """The last member, if it arrived by itself: its place is known when another member has arrived."""
+        """The group's last datagram, if it arrived alone: its offset is unknown until another one arrives."""
         self.buffer = buffer
         self.counter, self.group = counter, group
         self.is_hopeless = False
-        """Whether no more retransmits are requested: late datagrams may still complete the group."""
+        """True if no more retransmits will be requested. Delayed datagrams may still complete the group."""
         self.is_over = False
-        """Whether the group is complete or was given up."""
+        """True if the group is complete or was abandoned."""
         self.requests = 0
         """Retransmit requests for this group. `request_id` is the number of the last one, `requested_at` its time."""
         self.request_id, self.requested_at, self.first_requested_at = 0, 0.0, 0.0
 
     def __len__(self) -> int:
-        """Return how many members have arrived."""
+        """Return how many datagrams of the group have arrived."""
         return self._arrived.bit_count()
 
     @property
@@ -116,18 +116,18 @@ class FragmentBuffer:
         return self.requests > 0 and not self.is_hopeless
 
     def has_any(self, first: int, count: int) -> bool:
-        """Say whether any of `count` members from `first` on has arrived."""
+        """Return True if any of `count` members from `first` on has arrived."""
         return bool(self._arrived >> first & ((1 << count) - 1))
 
     def missing(self, *, is_passed: bool) -> list[int]:
-        """Return the members that seem lost: missing ones before a member that has arrived.
+        """Return the numbers of the datagrams that are presumed lost: those missing before one that has arrived.
 
-        With `is_passed` a later group has arrived, so all missing members seem lost.
+        `is_passed` means that a later group has arrived; then all missing datagrams are presumed lost.
         """
         end = self.members if is_passed else self._arrived.bit_length()
         lacking = ((1 << end) - 1) & ~self._arrived
         members = []
-        while lacking:  # few are missing: bit by bit, the lowest first
+        while lacking:  # usually few bits are set; visit the lowest first
             lowest = lacking & -lacking
             members.append(lowest.bit_length() - 1)
             lacking ^= lowest
@@ -154,12 +154,12 @@ class FragmentBuffer:
         self._arrived |= ((1 << count) - 1) << first
 
     def can_add(self, piece: Fragment) -> bool:
-        """Say whether all members of a fragment are new, have the size of the others, and have a known place."""
+        """Return True if all members of a fragment are new, have the size of the others, and have a known place."""
         span = (2 << piece.received[-1]) - (1 << piece.received[0])
         return not self._arrived & span and self.size in (0, piece.size) and not self._tail
 
     def add_fragment(self, piece: Fragment, wire: ReceiveBuffer) -> None:
-        """Add the datagrams of a receive. The caller has called `can_add`, and checked the fragment by a template."""
+        """Add the datagrams of one receive call. The caller has checked them with `can_add` and a header template."""
         octets, size, received = self.buffer.octets, piece.size, piece.received
         first, end = received[0], received[-1] + 1
         has = (1 << end) - (1 << first)
@@ -180,7 +180,7 @@ class FragmentBuffer:
         self._arrived |= has
 
     def close(self) -> None:
-        """Move the last member of a complete group to its place. Raises Refused (malformed) above MAX_GROUP bytes."""
+        """Move the last datagram of a complete group into place. Raises Refused (malformed) above MAX_GROUP bytes."""
         if self._tail:
             at = (self.members - 1) * self.size
             self.length = at + len(self._tail)
@@ -210,7 +210,7 @@ class FragmentBuffer:
 
 
 _ALL = [frozenset(range(members)) for members in range(MAX_MEMBERS + 1)]
-"""At index n: the numbers of the members of a group with n members."""
+"""Index n holds the datagram numbers of a group with n datagrams."""
 
 
 def max_group_length(members: int) -> int:

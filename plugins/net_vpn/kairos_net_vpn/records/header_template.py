@@ -1,7 +1,7 @@
-"""Header templates: recognise a record whose headers equal those of an earlier one in all but the number. Pure.
+"""Header templates: recognise a record whose headers differ from an earlier record's only in the number. Pure.
 
-The super-packets of a stream have one size, and so one layout. To compare all headers at once takes a third of the time
-that parsing them takes.
+The super-packets of a stream have the same size and layout. Comparing all headers in one step takes a third of the time
+of parsing them.
 """
 
 from __future__ import annotations
@@ -79,12 +79,12 @@ class HeaderTemplate:
         self._first_half = self._expected[:WORD]
         self._stride = head.stride.to_bytes(2, "little")
         self._max_tail = min(run.size, max_group_length(count) - (count - 1) * run.size)
-        """Bytes that the last datagram may have, at most."""
+        """Maximum bytes of the last datagram."""
         self.number = run.counter
         """The number of the record that matched last."""
 
     def matches(self, words: memoryview) -> bool:
-        """Say whether a buffer begins with a record that matches this template, and set `number` to its number."""
+        """Return True if a buffer begins with a record that matches this template, and set `number` to its number."""
         second = words[_SECOND].tobytes()
         if (
             words[self.first_halves].tobytes() != self._expected
@@ -160,7 +160,7 @@ class HeaderTemplates:
     def __init__(self) -> None:
         self._known: dict[int, HeaderTemplate] = {}
         self.latest: HeaderTemplate | None = None
-        """The template that was used last."""
+        """The most recently used template."""
 
     def __len__(self) -> int:
         return len(self._known)
@@ -179,7 +179,7 @@ class HeaderTemplates:
         self.use(HeaderTemplate(run))
 
     def use(self, template: HeaderTemplate) -> None:
-        """Make a template the latest one. A full cache forgets the template that was used the longest ago."""
+        """Mark a template as most recently used. A full cache evicts the least recently used one."""
         self._known.pop(template.datagrams, None)
         if len(self._known) >= MAX_TEMPLATES:
             del self._known[next(iter(self._known))]

@@ -1,4 +1,4 @@
-"""The headers of a record's datagrams, as the package's docstring lays them out. Pure."""
+"""The datagram headers of a record. The format is described in the package's docstring. Pure."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ PACKETS, SUPER, REPORT, CONTROL = 0, 1, 2, 3
 KIND, LAST, CHACHA = 0x03, 0x40, 0x80
 MIN_INDEX = 256
 SINGLE_OVERHEAD = HEADER_SIZE + 2 + TAG
-"""Bytes that a record adds to a frame which has a datagram of its own: header, length of the entry, tag."""
+"""Bytes added to a frame that is sent in its own datagram: header, entry length and tag."""
 MAX_GROUPS = 255
 MAX_COUNTER = (1 << 48) - MAX_GROUPS
-"""The counters of a session are below this. At a million groups a second they last nine years."""
+"""Upper bound of a session's counters. At a million groups per second they last nine years."""
 
 HEADER = struct.Struct("<IBBBBHIH")
 NONCE_FIELDS = struct.Struct("<BBBBHQ")

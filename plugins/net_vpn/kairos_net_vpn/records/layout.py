@@ -25,10 +25,9 @@ class GroupSizes(NamedTuple):
 
 
 class GroupLayout(NamedTuple):
-    """Where a record of one group lies in its send buffer, and how its headers begin.
+    """The position of a single-group record in its send buffer, and the first 8 bytes of its headers.
 
-    `first_half` is the first half of the first header, `first_halves` are those of the other headers. The ciphertext
-    ends the record.
+    `first_half` belongs to the first header, `first_halves` to the others. The record ends with the ciphertext.
     """
 
     first_half: bytes

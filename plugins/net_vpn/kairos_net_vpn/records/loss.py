@@ -1,8 +1,8 @@
 """Loss reports: the receiver counts lost groups, and the sender adapts the number of datagrams in a group. Pure.
 
-A group is lost when one of its datagrams is lost and not retransmitted (`retransmit_requests.py`). Large groups cost
-the processor less: one call of the cipher, headers once. Small groups lose less. While data flows, the receiver reports
-to the sender once a second, and earlier when many datagrams arrive.
+A group is lost when one of its datagrams is lost and not retransmitted (`retransmit_requests.py`). Large groups need
+less CPU time (one cipher call, one copy of the headers); small groups lose less data. While data flows, the receiver
+reports once per second, and earlier when many datagrams arrive.
 """
 
 from __future__ import annotations
@@ -10,27 +10,27 @@ from __future__ import annotations
 REPORT_INTERVAL = 1.0
 """Seconds between two reports while data flows. Lowering it adapts earlier, and costs a datagram for each report."""
 EARLY_REPORT_DATAGRAMS = 4096
-"""Datagrams after which a report is sent early. So an old loss, by a flood say, does not count for a stream that begins
-later. This many datagrams suffice to tell a loss share below the step to 16 members in a group. Raising it adapts
-later."""
+"""A report is sent early after this many datagrams, so that old losses (from a flood, for example) do not affect a
+later stream. This many are enough to measure the loss rate that allows 16 datagrams per group. Raising it adapts later.
+"""
 MIN_REPORT_INTERVAL = 0.05
-"""Seconds between two reports at least."""
+"""Minimum seconds between two loss reports."""
 INITIAL_LOSS = 0.001
-"""The share of lost datagrams that a sender assumes at first. A first report about few datagrams says too little."""
+"""The loss rate that a sender assumes initially. A first report about a few datagrams is not reliable enough."""
 MEMBERS_BY_LOSS = ((0.00002, 64), (0.0002, 16), (0.003, 8), (0.02, 4), (0.05, 2))
-"""Pairs of a loss share and the datagrams in a group below that share; above all shares, a group has 1. Lowering the
-numbers of datagrams loses less, and costs the processor more."""
+"""Pairs of a loss rate and the datagrams per group below that rate; above all rates, a group has one datagram. Smaller
+groups lose less data and need more CPU time."""
 QUIET_REPORTS = 10
-"""Reports without a loss after which the sender stops storing datagrams for retransmits. Raising it is ready for the
-next loss for longer. Storing costs memory, and processor time where the buffers do not stay in its cache."""
+"""After this many reports without loss, the sender stops buffering datagrams for retransmits. Raising it stays prepared
+for the next loss for longer. Buffering costs memory, and CPU time if the buffers do not fit the CPU cache."""
 RETRANSMIT_SHARE = 1 / 16
 """Datagrams that may be retransmitted for each one sent: twice the share that a receiver may request."""
 MAX_RETRANSMIT_CREDIT = 256.0
-"""Datagrams that may be retransmitted at once, at most."""
+"""Maximum datagrams that may be retransmitted in one burst."""
 MAX_UNCOUNTED_PROBES = 64
-"""Unanswered path MTU probes that are not counted as losses, at most. Raising it overlooks more real losses."""
+"""Maximum unanswered path MTU probes that are not counted as losses. Raising it hides more real losses."""
 OLD_WEIGHT = 0.5
-"""Weight of the old estimate at a new report. Raising it follows a change later, and is less moved by chance."""
+"""Weight of the old loss estimate when a report arrives. Raising it reacts more slowly, and is less noisy."""
 
 
 class LossCounter:
@@ -40,9 +40,9 @@ class LossCounter:
 
     def __init__(self) -> None:
         self.highest = -1
-        """The highest counter of an authentic group."""
+        """The highest counter of an authenticated group."""
         self.opened = self.datagrams = 0
-        """Authentic groups so far, and their datagrams."""
+        """Authenticated groups so far, and their datagrams."""
         self._reported = (-1, 0, 0)
         """At the last report: the highest counter, the groups that were opened or incomplete, the datagrams."""
         self._due = 0.0
@@ -50,14 +50,14 @@ class LossCounter:
         """The earliest time of the next report."""
 
     def note(self, counter: int, groups: int, datagrams: int) -> None:
-        """Count `groups` authentic groups with `datagrams` datagrams. `counter` is that of the last group."""
+        """Count `groups` authenticated groups with `datagrams` datagrams. `counter` is that of the last group."""
         if counter > self.highest:  # noqa: PLR1730 - max() takes three times as long, for each packet
             self.highest = counter
         self.opened += groups
         self.datagrams += datagrams
 
     def is_due(self, now: float) -> bool:
-        """Say whether to send a report: after REPORT_INTERVAL, or earlier after EARLY_REPORT_DATAGRAMS datagrams."""
+        """Return True if a report is due: after REPORT_INTERVAL, or after EARLY_REPORT_DATAGRAMS datagrams."""
         if now < self.earliest_report:
             return False
         arrived = self.datagrams - self._reported[2]
@@ -76,7 +76,7 @@ class LossCounter:
 
 
 class LossEstimate:
-    """The sender's estimate of the loss on the way to one peer, from its reports. It outlives the peer's sessions."""
+    """The sender's estimate of the packet loss to one peer, from that peer's reports. It is kept across sessions."""
 
     __slots__ = ("_credit", "_open_probes", "_quiet", "members", "share", "stores_sent")
 
@@ -86,7 +86,7 @@ class LossEstimate:
         self.members = _members_for(INITIAL_LOSS)
         self._quiet = QUIET_REPORTS
         self.stores_sent = False
-        """Whether to store sent datagrams in the retransmit buffer, since the peer lost some lately."""
+        """Whether to keep sent datagrams in the retransmit buffer, because the peer recently lost some."""
         self._credit = 0.0
         self._open_probes = 0
 
@@ -99,7 +99,7 @@ class LossEstimate:
         self._quiet, self.stores_sent = 0, True
 
     def take_credit(self) -> bool:
-        """Say whether one more datagram may be retransmitted, and count it."""
+        """Use the credit for one retransmitted datagram. Return False if there is none."""
         if self._credit < 1:
             return False
         self._credit -= 1
@@ -114,9 +114,9 @@ class LossEstimate:
         self._open_probes = max(0, self._open_probes - 1)
 
     def learn(self, lost: int, arrived: int) -> int:
-        """Update the estimate by a report; return how many of the lost groups were no path MTU probes.
+        """Update the estimate from a loss report; return the number of lost groups, excluding path MTU probes.
 
-        A report about few datagrams moves the estimate less.
+        A report about few datagrams has less weight.
         """
         probes = min(lost, self._open_probes)
         self._open_probes -= probes

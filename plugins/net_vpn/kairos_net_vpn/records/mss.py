@@ -1,8 +1,8 @@
 """MSS clamping: lowers the maximum segment size that TCP connections through the tunnel agree on. Pure.
 
-- `clamp`, for connections that the tunnel forwards, to what fits its MTU. Both hosts may be in networks with a larger
-  one, and many networks filter the ICMP message that would tell them the smaller one (RFC 1191).
-- `fit_one_send`, for all connections, by some bytes: so that their longest super-packets fit one send once sealed.
+- `clamp`, for connections that the tunnel forwards, to fit its MTU. Both hosts may be in networks with a larger
+  MTU, and many networks filter the ICMP message that reports the smaller one (RFC 1191).
+- `fit_one_send`, for all connections, by a few bytes, so that their longest super-packets fit one send once sealed.
   Two sends for each take 1.7 times as long.
 
 Sources: RFC 9293, 3.7.1; RFC 1624 for the checksum.
@@ -20,16 +20,16 @@ _END, _NOP, _MSS, _MSS_SIZE = 0, 1, 2, 4
 _FRAGMENT = 0x1FFF
 
 MAX_SYN_FRAME = VNET_HEADER + IPV6_HEADER + 60
-"""Bytes of the longest frame with a SYN and no data, since a TCP header has 60 at most."""
+"""Maximum bytes of a frame with a SYN and no data; a TCP header has at most 60."""
 MAX_ONE_SEND = 64600
 """Bytes of the longest super-packet that fits one send (65507 bytes) in datagrams of 1232 bytes and more, with 16 bytes
 of header each."""
 _MAX_PAYLOAD = 65535 - IPV4_HEADER - TCP_HEADER
-"""Bytes that TCP puts into a super-packet at most, in whole segments; Linux keeps some hundred more for headers."""
+"""Maximum TCP payload of a super-packet, in whole segments; Linux reserves a few hundred more bytes for headers."""
 _TIMESTAMPS = 12
-"""Bytes that the timestamps of TCP take of each segment."""
+"""Bytes of the TCP timestamp option in each segment."""
 _MAX_REDUCTION = 64
-"""Bytes by which `fit_one_send` lowers an MSS at most. Each byte costs connections a thousandth of their throughput."""
+"""Maximum bytes by which `fit_one_send` lowers an MSS. Each byte costs 0.1 % of the throughput."""
 
 
 def clamp(frame: memoryview, mtu: int) -> None:
@@ -52,9 +52,9 @@ def fit_one_send(frame: memoryview) -> None:
 
 @lru_cache(maxsize=256)
 def _fitting(mss: int, ip_header: int) -> int:
-    """Return the largest MSS up to `mss` with which a super-packet of whole segments has MAX_ONE_SEND bytes at most.
+    """Return the largest MSS up to `mss` for which a super-packet of whole segments fits in MAX_ONE_SEND bytes.
 
-    Return `mss` where there is none near it: below 970 bytes whole segments always fill more.
+    Returns `mss` if no nearby value fits, which is always the case below 970 bytes.
     """
     headers = VNET_HEADER + ip_header + TCP_HEADER + _TIMESTAMPS
     for size in range(mss, max(mss - _MAX_REDUCTION, 2 * _TIMESTAMPS), -1):
@@ -83,7 +83,7 @@ def _lower(frame: memoryview, limit_of: Callable[[int, int], int]) -> None:
 
 
 def _tcp(packet: memoryview) -> int | None:
-    """Return where the TCP header of a packet begins; None without a whole one."""
+    """Return the offset of a packet's TCP header, or None if it has no complete one."""
     if packet[0] >> 4 == 4:
         at, protocol = (packet[0] & 15) * 4, packet[9]
         if int.from_bytes(packet[6:8]) & _FRAGMENT:
@@ -94,7 +94,7 @@ def _tcp(packet: memoryview) -> int | None:
 
 
 def _option(packet: memoryview, at: int) -> int | None:
-    """Return where the MSS option of a TCP header is; None without one."""
+    """Return the offset of the MSS option in a TCP header, or None if there is none."""
     end = min(len(packet), at + (packet[at + 12] >> 4) * 4)
     here = at + TCP_HEADER
     while here + _MSS_SIZE <= end:

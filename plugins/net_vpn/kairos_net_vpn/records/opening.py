@@ -1,10 +1,10 @@
 """The opener: decrypts the datagrams of records into frames for the TUN device. Pure.
 
-The groups of a run are decrypted in reverse order into one buffer, each `stride` bytes behind the one before it. So the
-end of a slice overwrites the headers of the next one, and one super-packet remains, without a copy. A run without the
-beginning or the end of its record gets corrected headers, and becomes a super-packet of its own.
+The groups of a run are decrypted in reverse order into one buffer, each `stride` bytes after the previous one. The end
+of each slice overwrites the headers of the next, which leaves one super-packet without a copy. A run that lacks the
+start or the end of its record gets corrected headers, and becomes a separate super-packet.
 
-No datagram is decrypted in place: `cryptography` takes no overlapping buffers, and a second buffer costs no more time.
+Nothing is decrypted in place: `cryptography` rejects overlapping buffers, and a second buffer costs no extra time.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cryptography.exceptions import InvalidTag
 
 from kairos_net_vpn.records.bundle import unbundle
 from kairos_net_vpn.records.bundle_template import BundleTemplate
-from kairos_net_vpn.records.ciphers import Decrypt
+from kairos_net_vpn.records.ciphers import Decrypt, derive_cipher
 from kairos_net_vpn.records.control_frames import RetransmitRequest
 from kairos_net_vpn.records.datagrams import HEADER_SIZE, TAG, WHOLE, Buffer, ReceiveBuffer, overlay, restore_covered
 from kairos_net_vpn.records.drops import Refused, VpnDrop
@@ -29,37 +29,36 @@ from kairos_net_vpn.records.reassembly import GroupRun, Reassembler, Span
 from kairos_net_vpn.records.reorder_buffer import ReorderBuffer
 from kairos_net_vpn.records.replay_window import ReplayWindow
 from kairos_net_vpn.records.retransmit_requests import RetransmitRequests
-from kairos_net_vpn.records.small_cipher import SmallCipher, derive_ciphers
 from kairos_net_vpn.records.vnet import VNET_HEADER, check_super, correct_headers
 
 _NONCE = slice(4, HEADER_SIZE)
 _SINGLE_FIELDS = struct.Struct("<4xB2xB2xHI")
-"""Of a header: the kind, the group, and the number as 16 low and 32 high bits."""
+"""Header fields: the kind, the group, and the record number as 16 low and 32 high bits."""
 _SECOND_HALF = struct.Struct("<8xQ")
-"""Of a header: the stride (16 low bits) and the number."""
+"""Header fields: the stride (16 low bits) and the record number."""
 
 
 class Opener:
-    """Opens the records of one session. Counts refused datagrams in `drops`; takes memory from the pool `buffers`.
+    """Decrypts the records of one session. Counts rejected datagrams in `drops`; allocates from the pool `buffers`.
 
-    The frames that its methods return lie in `buffers.opened`, unless a method says otherwise.
+    Returned frames are views of `buffers.opened`, unless a method documents otherwise.
     """
 
     __slots__ = (
-        "_aes", "_chacha", "_out", "_requests", "_small_aes", "_small_chacha", "_templates", "_window", "buffers",
+        "_aes", "_chacha", "_out", "_requests", "_templates", "_window", "buffers",
         "control_frames", "drops", "held", "last_counter", "losses", "reassembler", "report", "waiting",
     )  # fmt: skip
 
     def __init__(self, key: bytes, drops: Counter[VpnDrop], buffers: BufferPool) -> None:
-        self._aes, self._small_aes = derive_ciphers(key, chacha=False)
-        self._chacha, self._small_chacha = derive_ciphers(key, chacha=True)
+        self._aes = derive_cipher(key, chacha=False)
+        self._chacha = derive_cipher(key, chacha=True)
         self._window = ReplayWindow()
         self.buffers, self._out = buffers, buffers.opened
         self.reassembler = Reassembler(drops, self._window.is_fresh, buffers)
         self._requests = RetransmitRequests()
         self.held = ReorderBuffer(buffers)
         self.last_counter = -1
-        """The counter of the group that was opened last."""
+        """The counter of the most recently decrypted group."""
         self.waiting = self.reassembler.waiting
         """The incomplete groups. `reassembler.due` says when to call `choose_requests`."""
         self._templates = HeaderTemplates()
@@ -75,11 +74,11 @@ class Opener:
         return self._requests.choose(self.reassembler, self.losses, now)
 
     def first_awaited(self, now: float) -> int | None:
-        """Return the counter of the first group that later super-packets should wait for; None without one."""
+        """Return the counter of the first incomplete group that holds back later super-packets, or None."""
         return self._requests.first_awaited(self.waiting.values(), now) if self.waiting else None
 
     def check_requests_at(self, now: float) -> float | None:
-        """Return when to check the retransmit requests if nothing arrives before; None without an open request."""
+        """Return when to check the retransmit requests if nothing arrives earlier, or None if no request is open."""
         is_awaited = self.held or any(fragments.is_awaited for fragments in self.waiting.values())
         return now + self._requests.timeout if is_awaited else None
 
@@ -106,11 +105,11 @@ class Opener:
             at += used
 
     def open_by_template(self, views: TemplateViews, decrypt: Decrypt, to: Buffer | None = None) -> memoryview | None:
-        """Open a receive that is one group, and whose first word, length and datagram size equal those of `views`.
+        """Fast path: decrypt a single-group record whose first word, length and datagram size match `views`.
 
         Decrypts into `to` if given. Returns None, and changes nothing, if a header differs from the template, the
-        counter is not the highest so far, or authentication fails: then `open` must parse the datagrams. Takes a fourth
-        of the time of `open`.
+        counter is not the highest so far, or authentication fails; then `open` must parse the datagrams. Four times as
+        fast as `open`.
         """
         (
             template,
@@ -155,7 +154,7 @@ class Opener:
         return frame
 
     def open_by_known_template(self, wire: ReceiveBuffer) -> tuple[memoryview, HeaderTemplate] | None:
-        """Open a receive that is one super-packet, by a template; return its frame and the template, None without."""
+        """Decrypt a super-packet that matches a cached header template; return its frame and the template, or None."""
         template = self._templates.find(wire.count)
         if template is None or template.size != wire.size or not template.matches(wire.words):
             return None
@@ -192,7 +191,7 @@ class Opener:
         return True
 
     def store_fragment(self, wire: ReceiveBuffer) -> FragmentBuffer | None:
-        """Store a receive that has some datagrams of a super-packet, if it matches a template.
+        """Store the received part of a super-packet, if it matches a header template.
 
         Returns the fragment buffer with all datagrams of the group so far; None without a match.
         """
@@ -201,7 +200,7 @@ class Opener:
         return self.reassembler.add_fragment(piece, wire) if piece is not None else None
 
     def open_control_frame(self, wire: ReceiveBuffer, length: int) -> bytes | None:
-        """Return the control frame in a receive of one datagram; None, and count it, when it is refused."""
+        """Decrypt a control frame in a single datagram. If it is rejected, count the drop and return None."""
         try:
             return bytes(self._open_single(wire.octets, 0, length))
         except InvalidTag:
@@ -211,10 +210,7 @@ class Opener:
         return None
 
     def open_reassembled(self, fragments: FragmentBuffer, to: Buffer) -> memoryview | None:
-        """Decrypt a reassembled super-packet of one group into the buffer `to`; return its frame.
-
-        Returns None, and counts it, when it is refused.
-        """
+        """Decrypt a reassembled single-group super-packet into `to`. If rejected, count the drop and return None."""
         octets, members, counter = fragments.buffer.octets, fragments.members, fragments.counter
         begin, end = HEADER_SIZE * members, fragments.length
         restore_covered(fragments.buffer.words, overlay(0, fragments.size, members))
@@ -257,19 +253,17 @@ class Opener:
         """Return the function that decrypts groups with this `kind` field."""
         return (self._chacha if kind & CHACHA else self._aes).decrypt_into
 
-    def small_cipher_of(self, kind: int) -> SmallCipher:
-        """Return the cipher of small packets with this `kind` field."""
-        return self._small_chacha if kind & CHACHA else self._small_aes
-
     def open_by_bundle_template(self, wire: ReceiveBuffer, template: BundleTemplate) -> bool:
-        """Decrypt a receive of one datagram, the first group of its record. Return False if it is refused."""
+        """Decrypt a single datagram, the first group of its record, by a template. Return False if it is rejected."""
         window = self._window
         counter = _SECOND_HALF.unpack_from(wire.octets)[0] >> 16
         is_next = counter == window.highest + 1
         if counter >= MAX_COUNTER or not (is_next or window.is_fresh(counter)):
             self.drops[VpnDrop.REPLAYED] += 1
             return False
-        if template.fails(*template.arguments):
+        try:
+            template.decrypt(*template.arguments)
+        except InvalidTag:
             self.drops[VpnDrop.UNSEAL] += 1
             return False
         self.last_counter, losses = counter, self.losses
@@ -321,7 +315,7 @@ class Opener:
     def _open_super(self, run: GroupRun, last_size: int, frames: list[memoryview]) -> None:
         """Open a run of super-packet groups in reverse order, and append its frame. Raises Refused (malformed)."""
         stride, plain, end = run.head.stride, run.ciphertext_size - TAG, run.groups
-        has_gaps = end > 1 and stride > plain  # in a gap, old plaintext of another peer would show
+        has_gaps = end > 1 and stride > plain  # a gap would expose old plaintext of another peer
         if has_gaps or (end - 1) * stride + run.ciphertext_size > 2 * MAX_GROUP:
             raise Refused(VpnDrop.MALFORMED)
         try:
@@ -334,10 +328,10 @@ class Opener:
             self._templates.learn(run)
 
     def _open_accepted(self, run: GroupRun, last_size: int, frames: list[memoryview]) -> None:
-        """Open a run in which some groups are refused: the groups between them become super-packets of their own.
+        """Decrypt a run in which some groups are rejected. The groups between those become separate super-packets.
 
-        A refused group has overwritten the headers of the group behind it, so that one is decrypted again. The groups
-        before it will overwrite the beginning of the frame behind it, so that frame is copied. Raises Refused.
+        A rejected group has overwritten the headers of the next group, so that one is decrypted again. Earlier groups
+        will overwrite the start of the following frame, so that frame is copied. Raises Refused.
         """
         stride, plain, end = run.head.stride, run.ciphertext_size - TAG, run.groups
         for i in range(run.groups - 1, -1, -1):
@@ -368,7 +362,7 @@ class Opener:
         offset = (run.head.group + first) * stride
         if offset or not is_last:
             header = check_super(frame)
-            if not is_last:  # behind its slice the group has padding
+            if not is_last:  # the group has padding after its slice
                 frame = frame[: header + (end - first) * stride]
             correct_headers(frame, offset, is_last=is_last)
         return frame

@@ -1,4 +1,4 @@
-"""Reassembly: finds the groups in the datagrams of a receive, and collects the datagrams of incomplete groups. Pure.
+"""Reassembly: finds the groups in received datagrams, and collects the datagrams of incomplete groups. Pure.
 
 A *group run* is opened together. It has either one group of any kind, or consecutive groups of one super-packet whose
 datagrams arrived in order. An incomplete group waits for its missing datagrams; `retransmit_requests.py` requests them.
@@ -27,15 +27,15 @@ from kairos_net_vpn.records.headers import (
 from kairos_net_vpn.records.timers import NEVER
 
 MAX_WAITING = 32
-"""Incomplete groups in a session. Raising it tolerates more reordering, and recovers losses on longer paths. It costs
-64 KiB for each, which an attacker on the path can make us hold with forged datagrams."""
+"""Maximum incomplete groups in a session. Raising it tolerates more reordering, and recovers losses on longer paths.
+Each costs 64 KiB, which an attacker on the path can make us allocate with forged datagrams."""
 MAX_RECOVERED = 1024
-"""Groups that were completed by retransmits and are remembered. A second copy of their datagrams then counts as
-`unneeded` and not as `replayed`. Raising it remembers them for longer."""
+"""How many groups that retransmits completed are remembered. A duplicate of their datagrams then counts as `unneeded`
+instead of `replayed`."""
 
 
 class Span(NamedTuple):
-    """A range of the datagrams of a receive, from `first` to before `end`. The last of them has `tail` bytes."""
+    """A range of received datagrams, from `first` up to but excluding `end`. The last one has `tail` bytes."""
 
     first: int
     end: int
@@ -78,7 +78,7 @@ class GroupRun(NamedTuple):
     nonce_step: int
 
     def sealed(self, group: int) -> memoryview:
-        """Return the ciphertext of a group, in the buffer. Overwrites the headers that lie over it."""
+        """Return the ciphertext of a group as a view of the buffer, restoring it over the datagram headers."""
         start = self.start + group * self.step
         end = min(start + self.step, self.end)
         members = -(-(end - start) // self.size)
@@ -99,9 +99,9 @@ class GroupRun(NamedTuple):
 
 
 class Reassembler:
-    """Finds the group runs in the datagrams of one session, and stores incomplete groups.
+    """Finds the runs of complete groups in the datagrams of one session, and stores incomplete groups.
 
-    `is_fresh` says whether a counter may still be accepted. Incomplete groups lie in buffers of the pool `buffers`.
+    `is_fresh` returns True for a counter that is not a replay. Incomplete groups use buffers from the pool `buffers`.
     """
 
     __slots__ = ("_buffers", "_drops", "_is_fresh", "_recovered_counters", "due", "recovered", "undecided", "waiting")
@@ -115,11 +115,11 @@ class Reassembler:
         self.waiting: dict[bytes, FragmentBuffer] = {}
         """Incomplete groups by the header of their first datagram, the oldest first."""
         self.undecided: list[FragmentBuffer] = []
-        """Incomplete groups of super-packets for which it is open whether to request datagrams. `RetransmitRequests`
-        takes them out."""
+        """Incomplete super-packet groups that may need a retransmit request. `RetransmitRequests` removes them from
+        this list."""
         self.due = NEVER
         """When to call `RetransmitRequests.choose`. A new group in `recovered` or `undecided` sets it to 0, which means
-        at once; else `choose` sets it."""
+        immediately; otherwise `choose` sets it."""
 
     def __len__(self) -> int:
         return len(self.waiting)
@@ -160,7 +160,7 @@ class Reassembler:
         return self._store_members(wire, at, head, span)
 
     def add_fragment(self, piece: Fragment, wire: ReceiveBuffer) -> FragmentBuffer | None:
-        """Store a receive that has some datagrams of a super-packet with one group; return the fragment buffer.
+        """Store the received part of a single-group super-packet; return its fragment buffer.
 
         If the group is complete now (`is_over`), the caller must give its buffer back to the pool. Returns None, and
         stores nothing, for a replayed counter or a datagram that arrived before.
@@ -197,7 +197,7 @@ class Reassembler:
         return fragments
 
     def _complete(self, fragments: FragmentBuffer) -> None:
-        """Remove a complete group from the incomplete ones. Its buffer is now the caller's."""
+        """Remove a completed group from `waiting`. The caller now owns its buffer."""
         del self.waiting[fragments.name]
         fragments.is_over = True
         if fragments.requests:
@@ -206,7 +206,7 @@ class Reassembler:
     def _store_members(self, wire: ReceiveBuffer, at: int, head: Header, span: Span) -> tuple[GroupRun | None, int]:
         """Store the datagrams of an incomplete group, and return the group as a run once it is complete.
 
-        Consecutive datagrams are stored at once: a receive often ends in the middle of a group.
+        Consecutive datagrams are stored together: a receive often ends in the middle of a group.
         """
         counter = _counter(head)
         if counter >= MAX_COUNTER or not self._is_fresh(counter):
@@ -219,7 +219,7 @@ class Reassembler:
             fragments = self._begin_group(name, head.members, counter, head.group, is_super=head.kind & KIND == SUPER)
         count = _count_members(wire, at, head, span.end)
         if count > 1 and fragments.has_any(head.member, count):
-            count = 1  # some of them arrived before: one by one
+            count = 1  # some are duplicates, so add them one by one
         if not fragments.has_any(head.member, count):
             start, size = at * wire.size, _size_of(wire, at, at + count, span)
             try:
@@ -292,7 +292,7 @@ def end_of_session(wire: ReceiveBuffer, first: int, count: int) -> int:
         return count
     headers, place, rest = wire.headers, HEADER_SIZE * first, count - first
     index = headers[place : place + 4]
-    # One column at a time: all datagrams have one index, except where one session replaces another.
+    # Compare one byte column at a time. All datagrams have the same index, except during a change of session.
     if (
         headers[place : HEADER_SIZE * count : HEADER_SIZE] == index[:1] * rest
         and headers[place + 1 : HEADER_SIZE * count : HEADER_SIZE] == index[1:2] * rest
@@ -349,13 +349,13 @@ def _count_in_order(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int
 
 
 def _first_difference(one: bytes | bytearray, other: bytes | bytearray) -> int:
-    """Return the first byte in which two different strings of one length differ."""
+    """Return the offset of the first differing byte in two unequal strings of the same length."""
     difference = int.from_bytes(one, "little") ^ int.from_bytes(other, "little")
     return ((difference & -difference).bit_length() - 1) // 8
 
 
 def _is_whole(wire: ReceiveBuffer, at: int, members: int, end: int) -> bool:
-    """Say whether the `members` datagrams from `at` on are one complete group, in order."""
+    """Return True if the `members` datagrams from `at` on are one complete group, in order."""
     if members > end - at:
         return False
     place = HEADER_SIZE * at

@@ -1,7 +1,7 @@
 """The reorder buffer: holds TCP super-packets back while an earlier one is being retransmitted. Pure.
 
-TCP takes a segment that comes late for a lost one, and sends it again. So the super-packets behind a requested group
-wait for that group, on paths where answers come soon.
+TCP treats a late segment as lost and sends it again. So on low-latency paths, super-packets that follow a requested
+group are held until that group arrives.
 """
 
 from __future__ import annotations
@@ -15,14 +15,11 @@ from kairos_net_vpn.records.datagrams import Buffer
 from kairos_net_vpn.records.fragment_buffer import BufferPool
 
 MAX_HELD_FRAMES = 64
-"""Super-packets held in a session. Raising it keeps a faster stream in order, and takes 64 KiB for each."""
+"""Maximum super-packets held in a session. Raising it keeps a faster stream in order, and costs 64 KiB for each."""
 
 
 class HeldFrame(NamedTuple):
-    """A super-packet in the reorder buffer, and the counter of its last group.
-
-    `buffer` is the pool's buffer that it lies in; None for a copy.
-    """
+    """A held super-packet, the counter of its last group, and the pool buffer that contains it (None for a copy)."""
 
     counter: int
     frame: memoryview
@@ -33,7 +30,7 @@ _COUNTER = itemgetter(0)
 
 
 class ReorderBuffer(list[HeldFrame]):
-    """The held super-packets of one session, by counter. A list, since its truth value is quick on the packet path."""
+    """The held super-packets of one session, sorted by counter. A list, since testing for an empty list is fast."""
 
     __slots__ = ("_buffers",)
 
@@ -42,7 +39,7 @@ class ReorderBuffer(list[HeldFrame]):
         self._buffers = buffers
 
     def hold(self, frame: memoryview, counter: int, buffer: Buffer | None) -> None:
-        """Hold a super-packet. Takes over the buffer that it lies in; without one, copies the frame."""
+        """Hold a super-packet and take ownership of its buffer. Without a buffer, copy the frame."""
         if buffer is None:
             frame = memoryview(bytes(frame))
         insort(self, HeldFrame(counter, frame, buffer), key=_COUNTER)

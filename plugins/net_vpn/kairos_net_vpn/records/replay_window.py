@@ -22,17 +22,17 @@ class ReplayWindow:
         """All counters from `_first` to `highest` were accepted. A caller that accepts `highest` + 1 may just set
         it."""
         self._seen = 0
-        """Bit i says whether the counter `_first` - 1 - i was accepted."""
+        """Bit i is set if the counter `_first` - 1 - i was accepted."""
 
     def is_fresh(self, counter: int) -> bool:
-        """Say whether a counter may be accepted. Changes nothing, since the datagram is not authenticated yet."""
+        """Return True if a counter is not a replay. Changes nothing, since the datagram is not authenticated yet."""
         if counter > self.highest:
             return True
         before = self._first - 1 - counter
         return before >= 0 and counter + WINDOW_SIZE > self.highest and not self._seen >> before & 1
 
     def accept(self, counter: int) -> bool:
-        """Mark the counter of an authentic datagram as received. Return False, and change nothing, for a replay."""
+        """Mark the counter of an authenticated datagram as received. Return False, and change nothing, for a replay."""
         ahead = counter - self.highest
         if ahead == 1:
             self.highest = counter

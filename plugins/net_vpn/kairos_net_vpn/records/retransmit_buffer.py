@@ -1,7 +1,7 @@
-"""The retransmit buffer: the records sent last, of which a peer may request datagrams again. Pure.
+"""The retransmit buffer: the most recently sent records, whose datagrams a peer may request again. Pure.
 
-The sender leaves the buffer that it sealed a super-packet into here, and gets another buffer in exchange. So only
-records of several groups are copied. A retransmitted datagram has the same bytes under the same nonce.
+The sender swaps the buffer that holds a sealed super-packet for a free one, so only records of several groups are
+copied. A retransmitted datagram has the same bytes and the same nonce.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ B = TypeVar("B", bound=Buffer)
 
 
 class _SentRecord(Generic[B]):
-    """A super-packet as it was sent: its name, its datagrams of `size` bytes, and the buffer that they lie in."""
+    """A sent super-packet: its name, its datagrams of `size` bytes, and the buffer that contains them."""
 
     __slots__ = ("buffer", "name", "size", "wire")
 
@@ -44,10 +44,7 @@ class RetransmitBuffer(Generic[B]):
         self._at = 0
 
     def exchange(self, name: tuple[int, int], wire: memoryview, size: int, buffer: B) -> B:
-        """Store a record of datagrams with `size` bytes, together with its buffer; return another buffer to seal into.
-
-        The returned buffer is that of the oldest record, which is forgotten.
-        """
+        """Store a record with its buffer. Evict the oldest record, and return that one's buffer for reuse."""
         record = self._forget_oldest()
         old = record.buffer
         record.name, record.wire, record.size, record.buffer = name, wire, size, buffer

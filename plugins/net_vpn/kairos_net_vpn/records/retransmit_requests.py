@@ -1,6 +1,6 @@
-"""Retransmit requests: a receiver requests the datagrams that an incomplete group of a super-packet lacks. Pure.
+"""Retransmit requests: a receiver requests the missing datagrams of a super-packet. Pure.
 
-On a radio link, say, a datagram is lost now and then. A TCP stream in the tunnel would take the loss for congestion and
+Some links, such as Wi-Fi, lose datagrams at random. A TCP stream in the tunnel would treat the loss as congestion and
 slow down. So the receiver requests a lost datagram as soon as a later one has arrived, and opens the group when it is
 complete. On paths with quick answers, later super-packets wait for the group (`reorder_buffer.py`). So TCP sees no
 loss.
@@ -11,7 +11,7 @@ This must not hide congestion from TCP. So the receiver requests nothing that is
 - several losses in a row, as when a queue overflows (`MAX_MISSING`);
 - any loss while there is a standing queue on the path, as when a router drops early (RFC 8289). The receiver infers one
   when all answers of `STANDING_TIME` took `STANDING_DELAY` longer than the quickest. Then it requests nothing for
-  `CONGESTION_PAUSE`. A queue that comes and goes is a burst, or a processor that had other work.
+  `CONGESTION_PAUSE`. A short-lived queue only indicates a burst or a busy CPU.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ REQUEST_SHARE = 1 / 32
 """Datagrams that may be requested for each one that arrived. Raising it recovers worse paths, and hides more
 congestion."""
 MAX_REQUEST_CREDIT = 64.0
-"""Datagrams that may be requested at once, at most. A session begins with this credit."""
+"""Maximum datagrams that may be requested in one burst. A session starts with this credit."""
 MAX_MISSING = 8
-"""Missing datagrams of one group that are requested, at most. Raising it recovers longer loss bursts, which more often
+"""Maximum missing datagrams of one group that are requested. Raising it recovers longer loss bursts, which more often
 mean congestion."""
 MAX_GROUP_REQUESTS = 3
-"""Requests for one group. With 1 % loss, of requests too, one in ten thousand groups fails at the second request. Each
-request costs a datagram."""
+"""Maximum retransmit requests for one group. With 1 % loss, including loss of requests, one group in ten thousand fails
+at the second request. Each request costs a datagram."""
 STANDING_DELAY = 0.010
 """Seconds of delay by a standing queue that stop the requests. CoDel (RFC 8289) begins to drop at 5 ms. Lowering it
 stops requests on busy machines too, where datagrams wait in sockets. Raising it lets TCP fill queues that should be
@@ -45,18 +45,17 @@ queue for that much longer."""
 CONGESTION_PAUSE = 1.0
 """Seconds without requests after a standing queue was seen."""
 REORDER_TIMEOUT = 0.010
-"""Seconds that later super-packets wait for a requested group, at least. No request is given up earlier: a busy machine
-may take some milliseconds to answer. Raising it keeps TCP in order on longer paths too, and delays all TCP flows
-between two nodes by that much when one of them loses a datagram."""
+"""Minimum seconds that later super-packets are held for a requested group. No request is abandoned earlier, since a
+busy machine may need a few milliseconds to answer. Raising it keeps TCP in order on longer paths too, but delays all
+TCP flows between two nodes by that much when one of them loses a datagram."""
 MAX_REORDER_TIMEOUT = 0.040
-"""Seconds that later super-packets wait, at most: where answers on a short path are slow since both machines are busy.
-TCP retransmits a segment that is late by more than a round trip. This is well below its minimum retransmission timeout
-(200 ms)."""
+"""Maximum seconds that later super-packets are held; reached when busy machines answer slowly on a short path. TCP
+retransmits a segment that is late by more than a round trip. This is well below its minimum retransmission timeout (200
+ms)."""
 TIMEOUT_SLACK = 0.0005
-"""Seconds that the retransmission timeout is longer than two round trips."""
+"""Seconds added to two round trips to get the retransmission timeout."""
 MAX_RTT = 0.25
-"""Seconds of the smoothed round trip, at most and before the first answer. Raising it repeats a request later where
-answers are lost."""
+"""The initial and maximum smoothed round-trip time, in seconds. Raising it repeats a lost request later."""
 
 
 class RetransmitRequests:
@@ -88,13 +87,13 @@ class RetransmitRequests:
         self._due = NEVER
         """When the oldest open request times out."""
         self._awaited: FragmentBuffer | None = None
-        """The last result of `first_awaited`, which holds until `_awaited_until`."""
+        """The cached result of `first_awaited`, valid until `_awaited_until`."""
         self._awaited_until = 0.0
         self._min_rtt = NEVER
-        """The round trip on an empty path: a smoothed minimum, which no single answer moves much."""
+        """The round-trip time without queueing: a smoothed minimum, which a single answer barely changes."""
         self._set_rtt(MAX_RTT)
         self._late_since = NEVER
-        """Since when all answers have been late; NEVER after one in time."""
+        """The time since which all answers have been late; NEVER after a timely answer."""
         self._paused_until = 0.0
 
     def _set_rtt(self, rtt: float) -> None:
@@ -189,14 +188,14 @@ class RetransmitRequests:
         return RetransmitRequest(fragments.counter - fragments.group, fragments.group, bytes(missing))
 
     def first_awaited(self, waiting: Iterable[FragmentBuffer], now: float) -> int | None:
-        """Return the counter of the first group that later super-packets should wait for; None without one."""
+        """Return the counter of the first incomplete group that holds back later super-packets, or None."""
         first = self._awaited
         if now >= self._awaited_until or (first is not None and first.is_over):
             self._awaited, self._awaited_until = first, _ = self._find_first(waiting, now)
         return None if first is None else first.counter
 
     def _find_first(self, waiting: Iterable[FragmentBuffer], now: float) -> tuple[FragmentBuffer | None, float]:
-        """Return the first group that later super-packets should wait for, and until when."""
+        """Return the first incomplete group that holds back later super-packets, and until when it does."""
         first, since = None, now - self._reorder_timeout
         if self._min_rtt <= REORDER_TIMEOUT:
             for fragments in waiting:
@@ -215,7 +214,7 @@ class RetransmitRequests:
         """
         least, most = now - fragments.requested_at, now - fragments.first_requested_at
         if least <= 0:
-            return  # no datagram was lost: one was late
+            return  # the datagram was delayed, not lost
         if self._min_rtt == NEVER:
             self._smoothed_rtt = self._min_rtt = most
             self._awaited_until = 0.0

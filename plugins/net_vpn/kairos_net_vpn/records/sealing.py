@@ -6,6 +6,7 @@ from array import array
 from collections.abc import Sequence
 from functools import lru_cache
 
+from kairos_net_vpn.records.ciphers import derive_cipher
 from kairos_net_vpn.records.datagrams import (
     HEADER_SIZE,
     MAX_DATAGRAMS,
@@ -32,19 +33,18 @@ from kairos_net_vpn.records.headers import (
 )
 from kairos_net_vpn.records.layout import GroupLayout, GroupSizes, RecordLayout
 from kairos_net_vpn.records.send_buffer import SendBuffer
-from kairos_net_vpn.records.small_cipher import derive_ciphers
 from kairos_net_vpn.records.vnet import GSO_UDP_L4, check_super
 
 
 class Sealer:
     """Seals the records of one session. Datagram sizes must be multiples of 8."""
 
-    __slots__ = ("_encrypt", "_flags", "_index", "_single_packets", "_small", "counter")
+    __slots__ = ("_cipher", "_encrypt", "_flags", "_index", "_single_packets", "counter")
 
     def __init__(self, key: bytes, remote_index: int, *, chacha: bool) -> None:
-        cipher, self._small = derive_ciphers(key, chacha=chacha)
+        self._cipher = derive_cipher(key, chacha=chacha)
         self._flags = CHACHA if chacha else 0
-        self._encrypt = cipher.encrypt_into
+        self._encrypt = self._cipher.encrypt_into
         self._index = remote_index.to_bytes(4, "little")
         self._single_packets = self._index + bytes([self._flags | PACKETS, 1, 0, 0])
         """The first half of the header of a PACKETS group in a single datagram."""
@@ -89,7 +89,7 @@ class Sealer:
         Each group has the headers of the super-packet and a slice of its payload. The slices are sealed from front to
         back: after each one, the headers are written over its end, directly before the next slice. A group is filled up
         with the beginning of the next slice, the last one with zeros. So `frame` is overwritten, and must have as many
-        bytes again behind the super-packet.
+        bytes of free space after the super-packet.
         """
         second = (layout.stride | self.counter << 16).to_bytes(WORD, "little")
         self.counter += layout.groups
@@ -117,14 +117,11 @@ class Sealer:
         to.words[1:words:step] = columns[1::2]
         return to.octets[:end]
 
-    def seal_packets(self, plain: bytes) -> bytes | memoryview:
-        """Seal a bundle of small frames as a single datagram, valid until the next one is sealed.
-
-        The caller has checked that it fits.
-        """
+    def seal_packets(self, plain: bytes) -> bytes:
+        """Encrypt a bundle of small frames as a single datagram. The caller has checked that it fits."""
         head = self._single_packets + (self.counter << 16).to_bytes(WORD, "little")
         self.counter += 1
-        return self._small.seal(head, plain)
+        return head + self._cipher.encrypt(head[4:], plain, None)
 
     def seal_bundles(self, bundles: Sequence[bytes], size: int, to: Buffer) -> list[memoryview]:
         """Seal bundles as one record of PACKETS groups, into the buffer `to`; return its datagrams.
@@ -137,13 +134,13 @@ class Sealer:
         self.counter += len(bundles)
         return datagrams
 
-    def seal_single(self, kind: int, plain: bytes) -> bytes | memoryview:
-        """Seal a group of any kind as a single datagram, as seal_packets."""
+    def seal_single(self, kind: int, plain: bytes) -> bytes:
+        """Encrypt a group of any kind as a single datagram. The caller has checked that it fits."""
         head = self._index + NONCE_FIELDS.pack(self._flags | kind, 1, 0, 0, 0, self.counter)[:12]
         self.counter += 1
-        return self._small.seal(head, plain)
+        return head + self._cipher.encrypt(head[4:], plain, None)
 
-    def seal_report(self, lost: int, arrived: int) -> bytes | memoryview:
+    def seal_report(self, lost: int, arrived: int) -> bytes:
         """Seal a loss report as a single datagram."""
         return self.seal_single(REPORT, REPORT_BODY.pack(min(lost, 0xFFFFFFFF), min(arrived, 0xFFFFFFFF)))
 
@@ -192,7 +189,7 @@ def _choose_sizes(frame: memoryview, size: int, members: int) -> GroupSizes:
 def _sizes_for(header: int, unit: int, size: int, members: int) -> GroupSizes:
     """Return the group sizes for `header` bytes of headers and a payload that may be divided every `unit` bytes.
 
-    There are more than `members` datagrams in a group if else not even one unit fits. Raises Refused (oversized).
+    A group gets more than `members` datagrams if one unit would not fit otherwise. Raises Refused (oversized).
     """
     chunk = size - HEADER_SIZE
     members = max(1, min(members, MAX_GROUP // chunk, size // HEADER_SIZE))

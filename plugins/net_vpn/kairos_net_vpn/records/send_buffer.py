@@ -23,7 +23,8 @@ class SendViews(NamedTuple):
 
 
 class SendBuffer(Buffer):
-    """A buffer for a record of one group. It caches the views of the last record: most of a stream have one layout.
+    """A send buffer for a single-group record. It caches the last record's views, since a stream mostly keeps one
+    layout.
 
     A copy of a record with several groups fits too, unless its UDP packets fill less than half of each datagram.
     """

@@ -1,4 +1,4 @@
-"""The value of a timer that does not run. Times are monotonic seconds."""
+"""The deadline of a timer that is not running. Times are monotonic seconds."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ GSO_NONE, GSO_TCPV4, GSO_TCPV6, GSO_UDP_L4, GSO_ECN = 0, 1, 4, 5, 0x80
 
 MAX_FRAME = VNET_HEADER + 65535
 NO_OFFLOADS = bytes(VNET_HEADER)
-"""The virtio header of a packet that needs no offload: its checksum is complete, and it is no super-packet."""
+"""The virtio header of a packet that needs no offload: its checksum is complete, and it is not a super-packet."""
 
 PLAIN_IPV4 = 0x45
 """The first byte of an IPv4 packet without options."""
@@ -38,7 +38,7 @@ _GSO_CHECKSUMS = {
     (4, GSO_UDP_L4): (UDP, UDP_HEADER, _UDP_CSUM),
     (6, GSO_UDP_L4): (UDP, UDP_HEADER, _UDP_CSUM),
 }
-"""By IP version and `gso_type`: the protocol, the least bytes of its header, and the offset of its checksum."""
+"""By IP version and `gso_type`: the protocol, the minimum size of its header, and the offset of its checksum."""
 
 VNET_FIELDS = struct.Struct("<BBHHHH")
 
@@ -59,7 +59,7 @@ def header_size(packet: bytes | memoryview) -> int:
 def check_super(frame: memoryview) -> int:
     """Check all headers of a super-packet, and return how many bytes they have, the virtio header included.
 
-    A peer may have written any of them. Raises Refused (malformed).
+    The headers are untrusted input from a peer. Raises Refused (malformed).
     """
     if not VNET_HEADER + IPV4_HEADER <= len(frame) <= MAX_FRAME:
         raise Refused(VpnDrop.MALFORMED)
@@ -75,7 +75,7 @@ def check_super(frame: memoryview) -> int:
 
 
 def _has_transport_at(frame: memoryview, protocol: int, start: int) -> bool:
-    """Say whether the IP header ends at `start`, and names this protocol for the header behind it."""
+    """Return True if the IP header ends at `start`, and names this protocol for the header behind it."""
     if frame[VNET_HEADER] >> 4 == 4:
         return start == (frame[VNET_HEADER] & 15) * 4 >= IPV4_HEADER and frame[VNET_HEADER + 9] == protocol
     # IPv6 extension headers are not parsed here: the kernel does that itself
@@ -85,8 +85,8 @@ def _has_transport_at(frame: memoryview, protocol: int, start: int) -> bool:
 def check_offloads(frame: memoryview) -> None:
     """Check that the offloads of a peer's frame touch only the payload of its packet, not the IP header.
 
-    Else the kernel could write a checksum over the addresses that `admission` has checked. The caller has checked that
-    the IP header is whole. Raises Refused (malformed).
+    Otherwise the kernel could write a checksum over the addresses that `admission` has checked. The caller has checked
+    that the IP header is whole. Raises Refused (malformed).
     """
     if frame[1] != GSO_NONE:
         check_super(frame)
@@ -102,7 +102,7 @@ def correct_headers(frame: memoryview, offset: int, *, is_last: bool) -> None:
     """Correct the headers of a frame that has only a segment of a super-packet's payload, from byte `offset` on.
 
     Writes length, IPv4 identification and checksum, TCP sequence number and flags, and the sum of the pseudo-header in
-    place. A segment that fits one packet is no super-packet any more. Raises Refused (malformed).
+    place. A segment that fits one packet becomes an ordinary packet. Raises Refused (malformed).
     """
     header = check_super(frame)
     _, kind, _, gso_size, start, csum_offset = VNET_FIELDS.unpack_from(frame)
@@ -124,7 +124,7 @@ def _correct_tcp(frame: memoryview, at: int, offset: int, *, is_last: bool) -> N
     frame[at + 4 : at + 8] = sequence.to_bytes(4)
     if not is_last:
         frame[at + 13] &= ~_FIN_PSH & 0xFF
-    if offset:  # the window was reduced once: only the first segment says so (RFC 3168, 6.1.2)
+    if offset:  # only the first segment carries the CWR flag (RFC 3168, 6.1.2)
         frame[at + 13] &= ~_CWR & 0xFF
         frame[1] &= ~GSO_ECN & 0xFF
 
@@ -160,7 +160,7 @@ def ones_complement_sum(data: bytes | memoryview) -> int:
 
 
 def complete_checksum(frame: memoryview) -> memoryview:
-    """Complete the checksum of a frame that is no super-packet, in place, and return its packet.
+    """Complete the checksum of a frame that is not a super-packet, in place, and return its packet.
 
     Raises Refused (malformed).
     """
@@ -196,4 +196,5 @@ def segment(frame: memoryview) -> Iterator[memoryview]:
 
 
 MAX_GSO_PACKETS = 2048
-"""Packets in one super-packet: 64 KiB of 32 bytes each. Bounds the work that a peer can cause with one frame."""
+"""Maximum packets in one super-packet: 64 KiB in packets of 32 bytes. Bounds the work that a peer can cause with one
+frame."""

@@ -1,4 +1,4 @@
-"""Cookies: a node under load makes key exchanges only for senders that prove to own their address.
+"""Cookies: under load, a node performs key exchanges only with senders that prove they own their address.
 
     initiator                                            responder, under load
     initiation, mac2 zero            ->                  sends a cookie instead of a response: no key exchange
@@ -18,27 +18,30 @@ import hmac
 import struct
 from collections.abc import Callable, Set
 
+from kairos_core import RateLimiter
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.wireguard import spec, xchacha
-from kairos_net_vpn.wireguard.rate_limit import HostRateLimiter, TokenBucket
 
 _REPLY = struct.Struct("<II24s32s")
 _MAC1 = slice(-2 * spec.MAC, -spec.MAC)
 
 UNPROVEN_RATE = 250.0
-"""Handshake messages accepted in a second without a cookie; above this rate the node is under load. Each takes 0.3 ms,
-so strangers with our public key take less than a tenth of a processor. Raising it lets larger meshes start without
-cookies, and costs that much more."""
+"""Handshake messages per second that are accepted without a cookie; above this rate the node is under load. Each takes
+0.3 ms, so attackers who know our public key use less than 10 % of a CPU. Raising it lets larger meshes start without
+cookies, and costs proportionally more."""
 PROVEN_RATE = 1000.0
 """Handshake messages accepted in a second with a cookie, from all addresses together. Bounds the cost of an attacker
 with many addresses."""
 REPLY_RATE = 2000.0
-"""Cookie replies sent in a second to all hosts. Each takes 30 us in all, so they take a sixteenth of a processor; a
-message without a reply costs a third of that. Raising it lets strangers in after fewer attempts, and costs that much
-more: of 5000 initiations in a second, two in five get a reply."""
+"""Cookie replies per second, to all hosts together. Each takes 30 us, so they use a sixteenth of a CPU; a message
+without a reply costs a third of that. Of 5000 initiations per second, two in five get a reply. Raising it lets unknown
+hosts connect after fewer attempts, and costs proportionally more."""
 PEER_REPLY_RATE = 500.0
-"""Further cookie replies in a second, only to hosts of peers. So a flood does not keep peers out, unless it comes from
-their own addresses."""
+"""Additional cookie replies per second, reserved for the hosts of peers. So a flood does not lock peers out, unless it
+comes from their own addresses."""
+HOST_RATE, HOST_BURST = 20.0, 5.0
+"""Handshakes from one host under load: per second, and in a burst. WireGuard's implementations have the same limits.
+Twenty nodes behind one address still connect, since a node needs only one handshake every two minutes."""
 LOAD_TIME = 1.0
 """Seconds for which the node stays under load after the last message above the rate."""
 
@@ -77,19 +80,18 @@ class CookieJar:
 
 
 class CookieChecker:
-    """Decides which handshake messages are worth a key exchange.
-
-    All of them, unless the node is under load; then those with a valid mac2, within rate limits.
-    """
+    """Decides which handshake messages are processed: all, or under load only those with a valid mac2, within rate
+    limits."""
 
     def __init__(self, public: bytes, entropy: Callable[[int], bytes]) -> None:
         self._key = cookie_key(public)
         self._entropy = entropy
         self._secret, self._secret_until = b"", -1.0
         self._cipher: xchacha.CountingCipher | None = None
-        self._unproven, self._proven = TokenBucket(UNPROVEN_RATE), TokenBucket(PROVEN_RATE)
-        self._replies, self._peer_replies = TokenBucket(REPLY_RATE), TokenBucket(PEER_REPLY_RATE)
-        self._host_limits = HostRateLimiter()
+        self._unproven, self._proven = RateLimiter(UNPROVEN_RATE, UNPROVEN_RATE), RateLimiter(PROVEN_RATE, PROVEN_RATE)
+        self._replies = RateLimiter(REPLY_RATE, REPLY_RATE)
+        self._peer_replies = RateLimiter(PEER_REPLY_RATE, PEER_REPLY_RATE)
+        self._host_limits = RateLimiter(HOST_RATE, HOST_BURST)
         self._loaded_until = float("-inf")
         self.peer_hosts: Set[bytes] = frozenset()
         """The hosts of our peers, which have PEER_REPLY_RATE. `Handshakes` sets it."""
@@ -98,30 +100,32 @@ class CookieChecker:
         return now < self._loaded_until
 
     def is_exhausted(self, message: bytes, now: float) -> bool:
-        """Say whether a message has no mac2, and the rate of cookie replies is used up.
+        """Return True if a message has no mac2, and the rate of cookie replies is used up.
 
         Called first, together with `has_reply_for`. So most messages of a large flood cost no hash.
         """
-        return now < self._loaded_until and message[-spec.MAC :] == spec.NO_MAC2 and not self._replies.has(now)
+        return now < self._loaded_until and message[-spec.MAC :] == spec.NO_MAC2 and not self._replies.has(None, 1, now)
 
     def has_reply_for(self, host: bytes, now: float) -> bool:
-        """Say whether this host is a peer's, and may get a cookie reply from the rate for peers."""
-        return host in self.peer_hosts and self._peer_replies.has(now)
+        """Return True if this host belongs to a peer, and a cookie reply from the peers' reserve is available."""
+        return host in self.peer_hosts and self._peer_replies.has(None, 1, now)
 
     def admit(self, message: bytes, source: bytes, host: bytes, now: float) -> bytes | None:
         """Return None to accept a handshake message, else the cookie reply to send to its source.
 
         `source` is the sender's address and port, `host` the key of its rate limit. Raises Refused (flooded).
         """
-        if not self._unproven.take(now):
+        if not self._unproven.allow(None, now):
             self._loaded_until = now + LOAD_TIME
         if not self.is_under_load(now):
             return None
         if not self._is_proven(message, source, now):
-            if not (self._replies.take(now) or (host in self.peer_hosts and self._peer_replies.take(now))):
+            if not (
+                self._replies.allow(None, now) or (host in self.peer_hosts and self._peer_replies.allow(None, now))
+            ):
                 raise Refused(VpnDrop.FLOODED)
             return self._reply(message, source, now)
-        if not (self._host_limits.take(host, now) and self._proven.take(now)):
+        if not (self._host_limits.allow(host, now) and self._proven.allow(None, now)):
             raise Refused(VpnDrop.FLOODED)
         return None
 

@@ -7,7 +7,7 @@
     read_response()  <-  response (92 bytes)  <-     respond()           both ends now have SessionKeys
 
 `mac1` binds each message to the receiver's public key, which only the sealed ledger contains. So a message of a
-stranger costs us one hash. Source: the WireGuard paper, section 5.4; the Noise Protocol Framework, revision 34.
+non-member costs one hash. Source: the WireGuard paper, section 5.4; the Noise Protocol Framework, revision 34.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ class LocalKeys:
 class RemoteKeys:
     """A peer's static public key, with the values that are computed from it once and not at each handshake.
 
-    `psk` is the pre-shared key with this peer; None takes the network's.
+    `psk` is the pre-shared key with this peer; None selects the network's.
     """
 
     __slots__ = ("_mac1", "_network_psk", "psk", "public", "shared")
@@ -145,7 +145,7 @@ class RemoteKeys:
         return f"RemoteKeys({self.public.hex()[:8]})"
 
     def set_psk(self, psk: bytes | None) -> None:
-        """Take the pre-shared key for the next handshakes; None means the network's. Sessions go on."""
+        """Set the pre-shared key for future handshakes; None selects the network's. Existing sessions continue."""
         self.psk = self._network_psk if psk is None else psk
 
     def with_macs(self, message: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""The constants of WireGuard's specification. Where a value of `Timing` is our own choice, its description says so.
+"""The constants of WireGuard's specification. In `Timing`, "Kairos only" marks values that are not from it.
 
 Source: Donenfeld, "WireGuard: Next Generation Kernel Network Tunnel" (2017), sections 5.4 to 6.5.
 
@@ -26,12 +26,12 @@ INITIATION_SIZE, RESPONSE_SIZE, COOKIE_SIZE = 148, 92, 64
 TRANSPORT_HEADER = 16
 TRANSPORT_OVERHEAD = TRANSPORT_HEADER + TAG
 OVERHEAD = 80
-"""Bytes around an inner packet, at most: IPv6 header 40, UDP header 8, transport header 16, tag 16."""
+"""Maximum overhead of an inner packet in bytes: IPv6 header 40, UDP header 8, transport header 16, tag 16."""
 MAC = 16
 NO_MAC2 = bytes(MAC)
 """The mac2 of a handshake message whose sender has no cookie."""
 COOKIE_LIFETIME = 120.0
-"""Seconds for which a cookie is valid, and the secret from which a responder computes cookies."""
+"""Lifetime in seconds of a cookie, and of the secret from which a responder computes cookies."""
 PADDING = 16
 
 REKEY_AFTER_MESSAGES = 1 << 60
@@ -45,33 +45,34 @@ class Timing:
     rekey_after: float = 120.0
     """The initiator of a session begins a new handshake when it sends under a session this old."""
     reject_after: float = 180.0
-    """A session this old carries no datagram any more, in either direction."""
+    """A session this old can no longer send or receive datagrams."""
     keepalive: float = 10.0
     """A node that received data, and sent nothing for this long, sends an empty packet."""
     rekey_timeout: float = 5.0
-    """The longest pause between two initiations. `silence` and `refresh_after` contain it too, as slack."""
+    """The longest pause between two handshake initiations. `silence` and `refresh_after` include it as a margin."""
     attempt: float = 90.0
     """How long a node repeats its initiations without a response."""
     retries: tuple[float, ...] = (0.25, 0.5, 1.0, 2.0)
-    """The first pauses between initiations, before `rekey_timeout` applies. Ours: when a mesh starts, a peer may not
-    know our key yet, since the ledger entry with our key travels at the same time. Costs four more datagrams."""
+    """The first pauses between initiations, before `rekey_timeout` applies. Kairos only: when a mesh starts, the ledger
+    entry with our key may not have reached a peer yet. Costs four more datagrams."""
     idle_retry: float = 30.0
-    """The pause between initiations after `attempt` has passed, to peers that the ledger calls alive. Ours: so a
-    session comes back without help."""
+    """The pause between initiations to live peers after `attempt` has passed. Kairos only: restores a session
+    automatically."""
     yield_first: float = 1.0
-    """How long the node with the higher key waits for the initiation of the other. Ours: saves one of two handshakes.
-    After that it initiates too, since the other may not reach us, or may have forgotten us."""
+    """How long the node with the higher key waits for the other node's initiation. Kairos only: saves one of two
+    handshakes. After that it also initiates, since the other node may be unable to reach it, or may have lost its
+    state."""
     flood: float = 0.02
-    """The least time between two initiations of one peer; earlier ones are dropped. Each costs us 0.2 ms. The reference
-    implementation has the same limit, 50 a second."""
+    """The minimum time between two initiations from one peer; earlier ones are dropped. Each costs 0.2 ms. WireGuard's
+    own implementation has the same limit, 50 per second."""
     linger: float = 60.0
-    """How long the data plane goes on without an agent, so that the next agent can take it over. Ours: an upgrade of
-    the package takes seconds, the start of a slow machine some more. Raising it keeps a node in the network for longer
-    after its operator has stopped it. Where Kubernetes needs the network, it is network.KUBERNETES_LINGER."""
+    """How long the data plane keeps running without an agent, so that the next agent can take it over. Kairos only: a
+    package upgrade takes seconds, more on a slow machine. Raising it keeps a stopped node in the network for longer. If
+    Kubernetes uses the network, network.KUBERNETES_LINGER applies instead."""
 
     @property
     def jitter(self) -> float:
-        """The most that is added to each pause at random: so two nodes do not initiate in step (paper: 333 ms)."""
+        """The maximum random time added to each pause, so that two nodes do not initiate in step (paper: 333 ms)."""
         return self.rekey_timeout / 15
 
     @property

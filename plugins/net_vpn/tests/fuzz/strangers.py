@@ -15,10 +15,11 @@ from choices import Choices
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from kairos_net_vpn.dataplane import messages
-from kairos_net_vpn.wireguard import rate_limit, spec
+from kairos_net_vpn.wireguard import spec
 from kairos_net_vpn.wireguard.noise import RemoteKeys
 
 from conftest import Wire
+from kairos_core.rate_limit import MAX_BUCKETS
 
 
 class World:
@@ -59,7 +60,7 @@ def check(world: World, arrived: int) -> None:
     assert len(table) == 1
     assert len(table.sessions) <= 3
     assert len(table.pending) <= 1
-    assert len(world.bob.tunnel._handshakes._cookie_checker._host_limits) <= rate_limit.MAX_HOST_BUCKETS
+    assert len(world.bob.tunnel._handshakes._cookie_checker._host_limits._buckets) <= MAX_BUCKETS
 
 
 def send_datagrams(data: bytes) -> None:

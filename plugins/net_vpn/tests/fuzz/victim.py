@@ -25,9 +25,7 @@ from kairos_net_vpn.peers.endpoints import Endpoints
 from kairos_net_vpn.peers.handshakes import Environment
 from kairos_net_vpn.peers.path import MAX_PINGS, Via
 from kairos_net_vpn.peers.path_selection import UnderlayFacts
-from kairos_net_vpn.peers.peer import Endpoint, Peer, PeerState
-from kairos_net_vpn.peers.relaying import MAX_PAIRS
-from kairos_net_vpn.peers.session import Session
+from kairos_net_vpn.peers.peer import Endpoint, Peer, PeerState, Session
 from kairos_net_vpn.records.control_frames import MAX_TEXT
 from kairos_net_vpn.records.datagrams import Buffer
 from kairos_net_vpn.records.fragment_buffer import GROUP_BUFFER_SIZE, BufferPool
@@ -40,6 +38,8 @@ from kairos_net_vpn.wireguard.noise import LocalKeys, SessionKeys
 from kairos_net_vpn.wireguard.spec import Timing
 from kernel import Device, Port
 from member import BEHIND, SESSIONS, Head, Member
+
+from kairos_core.rate_limit import MAX_BUCKETS
 
 OFFERED = ip_network("172.16.0.0/12")
 """The network behind the victim, where it has one."""
@@ -213,7 +213,7 @@ class Victim:
         assert len(table) == len(MEMBERS)
         assert len(table.sessions) <= SESSIONS * len(MEMBERS)
         assert len(table.pending) <= len(MEMBERS)
-        assert len(self.tunnel.relaying._quota) <= MAX_PAIRS
+        assert len(self.tunnel.relaying._quota._buckets) <= MAX_BUCKETS
         assert all(len(text) <= MAX_TEXT for text in self.tunnel.paths.reflexive.values())
         for peer in table:
             assert len(peer.path.pings) <= MAX_PINGS

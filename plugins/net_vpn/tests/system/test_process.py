@@ -38,7 +38,7 @@ def test_the_data_plane_has_no_privilege_left(three: Any) -> None:
         left = {name: int(status[name], 16) for name in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb")}
         assert left == dict.fromkeys(left, 0)
         assert status["NoNewPrivs"] == "1"
-        assert "could not give up" not in machine.log.read_text()
+        assert "could not drop all privileges" not in machine.log.read_text()
 
 
 def test_the_data_plane_leaves_no_core_and_no_other_program_reads_its_memory(three: Any) -> None:
