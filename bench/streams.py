@@ -52,7 +52,7 @@ async def send(address: Address, messages: int, congestion: str) -> None:
     async with running(lambda: TlsTransport(TlsSettings(port=0)), RecordingHost("client")) as (node,):
         stream = await node.transport.connect(address)
         if congestion and not stream.takes_datagrams:
-            connection = stream._lane.writer.get_extra_info("socket")
+            connection = stream._tls.writer.get_extra_info("socket")
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, congestion.encode())
         began = time.monotonic()
         await stream.send(messages.to_bytes(4))

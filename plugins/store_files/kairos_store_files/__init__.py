@@ -8,5 +8,5 @@ __all__ = ["FilesStore", "register_ledger_store"]
 
 @hookimpl
 def register_ledger_store(register: Register[LedgerStore]) -> None:
-    """Offer the store `files`."""
+    """Register the store `files`."""
     register("files", FilesStore)

@@ -1,6 +1,6 @@
-"""The journal on disk: made whole or not at all, appended to, and replaced by a shorter one of the same content.
+"""The journal file: atomic creation, appending, and compaction.
 
-A file gets its name only after all of it is on the disk, so under that name there is always a whole snapshot.
+A new file is renamed into place only after it is synced to disk, so the journal always starts with a complete snapshot.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from kairos_core import StoreBatch
 from kairos_store_files.journal import MARK, Journal, apply_batch, decode_journal, encode_batch, encode_snapshot
 
 MIN_LOG = 1 << 20
-"""Bytes of batches behind the snapshot before a new one is made; more, if the snapshot is larger. Raising it writes
-the whole ledger less often, and makes the file and the time of a start grow."""
+"""Bytes of appended batches that trigger compaction, or the snapshot's size if that is larger. Raising it rewrites the
+ledger less often, but the file grows larger and takes longer to load."""
 
 
 class JournalFile:
@@ -23,13 +23,13 @@ class JournalFile:
 
     def __init__(self, path: Path, handle: int, content: Journal) -> None:
         self.path, self.content = path, content
-        self.torn = 0  # bytes of an unfinished record that were cut off
+        self.torn = 0  # bytes of an incomplete last record that were truncated
         self._handle = handle
         self._replace_at = max(MIN_LOG + content.snapshot, 2 * content.snapshot)
 
     @classmethod
     def open(cls, path: Path) -> JournalFile:
-        """Open a file and cut off its torn tail. Raises OSError, Damage, NewerFormat."""
+        """Open a journal and truncate an incomplete last record. Raises OSError, Damage, NewerFormat."""
         handle = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         try:
             with open(handle, "rb", closefd=False) as stream:
@@ -39,7 +39,7 @@ class JournalFile:
             found.torn = len(data) - content.end
             if found.torn:
                 os.ftruncate(handle, content.end)
-            sync_directory(path.parent)  # the process that made the file may have been killed just before this
+            sync_directory(path.parent)  # the process that created the file may have been killed before this step
         except BaseException:
             os.close(handle)
             raise
@@ -47,7 +47,7 @@ class JournalFile:
 
     @classmethod
     def create(cls, path: Path, entries: dict[tuple[str, str], bytes]) -> JournalFile:
-        """Write a file that holds these entries in place of the one at `path`, if any. Raises OSError."""
+        """Atomically write a journal with these entries to `path`, replacing any existing file. Raises OSError."""
         mark = secrets.token_bytes(MARK)
         data = encode_snapshot(entries, mark)
         unfinished = path.with_name(f"{path.name}.new")
@@ -61,18 +61,18 @@ class JournalFile:
         except BaseException:
             os.close(handle)
             with suppress(OSError):
-                unfinished.unlink(missing_ok=True)  # gives a full disk its room back
+                unfinished.unlink(missing_ok=True)  # frees the space on a full disk
             raise
         return cls(path, handle, Journal(mark, len(data), len(data), entries))
 
     def append(self, batch: StoreBatch) -> None:
-        """Add a batch; on return it is on the disk. Raises OSError; the file is then as it was."""
+        """Append a batch and sync it to disk. Raises OSError; the file is then unchanged."""
         record = encode_batch(batch, self.content.mark)
         try:
             _write(self._handle, record, self.content.end)
             os.fdatasync(self._handle)
         except BaseException:
-            # Should this fail too: the next record is written over what is left of this one.
+            # If truncating fails too, the next record overwrites the remains of this one.
             with suppress(OSError):
                 os.ftruncate(self._handle, self.content.end)
             raise
@@ -81,28 +81,27 @@ class JournalFile:
 
     @property
     def is_long(self) -> bool:
-        """Say whether a new snapshot would be worth its cost: half of the file or more is history."""
+        """Whether compaction is due: batches make up at least half of the file."""
         return self.content.end >= self._replace_at
 
     @property
     def is_named(self) -> bool:
-        """Say whether this is still the file at its path."""
+        """Whether the open file is still the one at its path, and was not deleted or replaced."""
         try:
             return os.path.samestat(os.fstat(self._handle), self.path.stat())
         except FileNotFoundError:
             return False
 
     def postpone(self) -> None:
-        """Put a new snapshot off until the file has grown by another MIN_LOG bytes."""
+        """Postpone compaction until the file has grown by another MIN_LOG bytes."""
         self._replace_at = self.content.end + MIN_LOG
 
     def close(self) -> None:
-        """Close the file."""
         os.close(self._handle)
 
 
 def _write(handle: int, data: bytes, at: int) -> None:
-    """Write all bytes; pwrite(2) takes fewer at once on a disk that is nearly full, or over 2 GiB."""
+    """Write all bytes. pwrite(2) may write fewer on a nearly full disk, or above 2 GiB."""
     left = memoryview(data)
     while left:
         written = os.pwrite(handle, left, at)
@@ -110,7 +109,7 @@ def _write(handle: int, data: bytes, at: int) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Bring the names in a directory to the disk: a rename alone does not survive a power cut. fsync(2)"""
+    """Sync a directory to disk; a rename alone does not survive a power failure. See fsync(2)."""
     handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(handle)

@@ -1,15 +1,15 @@
-"""The bytes of a journal: a head, a snapshot, and a record for each batch saved since. Opens no file.
+"""The journal format: a header, a snapshot, and one record for each batch saved since. Pure.
 
-    head      magic 8 | format u32 | mark 16 | end of the snapshot u64 | checksum 16
+    header    magic 8 | format u32 | mark 16 | end of the snapshot u64 | checksum 16
     record    mark 16 | length of the changes u32 | checksum 16 | changes
     change    kind u8 | lengths of bucket, key and entry u32 each | bucket | key | entry
 
-All numbers are big-endian; checksums are BLAKE2b-128 (RFC 7693). The mark is drawn at random for each file and
-also keys the checksums of its records: what peers wrote into the ledger can never pass for a record.
+All numbers are big-endian; checksums are BLAKE2b-128 (RFC 7693). The mark is random for each file and is also the key
+of the record checksums, so ledger data from peers can never be mistaken for a record.
 
-The snapshot is whole before the file gets its name, and each batch is on the disk before the next is begun. So a crash
-can leave only one unfinished record at the end: the torn tail, which was never acknowledged. Any other changed byte is
-damage: in the head, in the snapshot, or with a whole record behind it.
+The snapshot is complete before the file is renamed into place, and each batch is synced before the next starts. So a
+crash can leave only one incomplete record at the end: the torn tail, which was never acknowledged. Any other invalid
+byte is corruption: in the header, in the snapshot, or before a valid record.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from dataclasses import dataclass, field
 from kairos_core import StoreBatch
 
 FORMAT = 1
-"""The version of the layout. A newer one is refused, not guessed at; its head must stay as it is."""
+"""The version of the file format. Newer versions are rejected, so they must keep the same header."""
 
 MARK = 16
 _MAGIC = b"KairosLJ"
 _CHECKSUM = 16
 _HEAD = struct.Struct(f">8sI{MARK}sQ")
 HEAD = _HEAD.size + _CHECKSUM
-"""Bytes of the head, its checksum included."""
+"""Bytes of the file header, including its checksum."""
 
 _FRAME = struct.Struct(f">{MARK}sI{_CHECKSUM}s")
 _CHANGE = struct.Struct(">BIII")
 _PUT, _DELETE = 1, 2
 SNAPSHOT_RECORD = 1 << 20
-"""Bytes after which a snapshot begins another record. Raising it loses more entries to one damaged byte."""
+"""A snapshot starts a new record after this many bytes. Raising it loses more entries to one corrupt byte."""
 
 Place = tuple[str, str]
-"""The place of an entry: its bucket and key."""
+"""The bucket and key of an entry."""
 
 
 class Damage(Exception):
@@ -50,7 +50,7 @@ class Damage(Exception):
 
 
 class NewerFormat(Exception):
-    """The file was written by a later version of this program."""
+    """The file was written by a newer version of this plugin."""
 
     def __init__(self, version: int) -> None:
         super().__init__(f"format {version}")
@@ -59,7 +59,7 @@ class NewerFormat(Exception):
 
 @dataclass
 class Journal:
-    """The content of a journal file. `end` is the offset of the next record; bytes behind it are a torn tail."""
+    """The content of a journal file. `end` is the offset of the next record; any bytes after it are a torn tail."""
 
     mark: bytes
     snapshot: int
@@ -68,7 +68,7 @@ class Journal:
 
 
 def encode_snapshot(entries: dict[Place, bytes], mark: bytes) -> bytes:
-    """Return a whole file that holds these entries and no batch yet; `mark` is 16 random bytes."""
+    """Encode a journal with these entries and no batches; `mark` is 16 random bytes."""
     records = bytearray()
     changes = bytearray()
     for (bucket, key), signed in entries.items():
@@ -83,7 +83,7 @@ def encode_snapshot(entries: dict[Place, bytes], mark: bytes) -> bytes:
 
 
 def encode_batch(batch: StoreBatch, mark: bytes) -> bytes:
-    """Return the record of a batch: its deletions first, so that a key both deleted and put is put."""
+    """Encode a batch as a record. Deletions come first, so a key that is both deleted and written is kept."""
     deletions = [_change(_DELETE, bucket, key, b"") for bucket, key in batch.delete]
     return _record(mark, b"".join([*deletions, *[_change(_PUT, *each) for each in batch.put]]))
 
@@ -96,7 +96,7 @@ def apply_batch(batch: StoreBatch, entries: dict[Place, bytes]) -> None:
 
 
 def decode_journal(data: bytes) -> Journal:
-    """Read a whole file; the cost grows with its size alone. Raises Damage, NewerFormat."""
+    """Decode a journal file in linear time. Raises Damage, NewerFormat."""
     journal = _decode_head(data)
     bad = 0
     while (found := _next_record(data, journal.end, journal.mark)) is not None:
@@ -105,25 +105,25 @@ def decode_journal(data: bytes) -> Journal:
         journal.end = found + _FRAME.size + length
         _apply(data[journal.end - length : journal.end], journal.entries)
     if bad:
-        raise Damage(f"{bad} bytes before {journal.end} are not what was written", journal.entries)
+        raise Damage(f"{bad} corrupt bytes before offset {journal.end}", journal.entries)
     if journal.end < journal.snapshot:
-        raise Damage(f"its snapshot breaks off at byte {journal.end} of {journal.snapshot}", journal.entries)
+        raise Damage(f"its snapshot is truncated at byte {journal.end} of {journal.snapshot}", journal.entries)
     return journal
 
 
 def _decode_head(data: bytes) -> Journal:
     if len(data) < HEAD:
-        raise Damage(f"it has {len(data)} bytes, less than its head")
+        raise Damage(f"it has only {len(data)} bytes, too few for its header")
     magic, version, mark, snapshot = _HEAD.unpack_from(data)
     if magic != _MAGIC or data[_HEAD.size : HEAD] != _checksum(data[: _HEAD.size]):
-        raise Damage("its head is not what was written")
+        raise Damage("its header is corrupt")
     if version > FORMAT:
         raise NewerFormat(version)
     return Journal(mark, snapshot, HEAD)
 
 
 def _next_record(data: bytes, at: int, mark: bytes) -> int | None:
-    """Return the offset of the next whole record, None when there is none."""
+    """Return the offset of the next valid record, or None."""
     while (at := data.find(mark, at)) >= 0:
         if _is_record(data, at, mark):
             return at
@@ -148,7 +148,7 @@ def _apply(changes: bytes, entries: dict[Place, bytes]) -> None:
 
 
 def _decode_changes(changes: bytes) -> Iterator[tuple[int, Place, bytes]]:
-    """Yield (kind, place, entry). The checksum has passed: these bytes are ours, and need no further check."""
+    """Yield (kind, (bucket, key), entry). The checksum has been verified, so no further checks are needed."""
     at = 0
     while at < len(changes):
         kind, *lengths = _CHANGE.unpack_from(changes, at)

@@ -5,8 +5,8 @@
     ledger.journal.damaged-DATE    a damaged journal, set aside
     ledger.lock                    held by the agent that uses the directory
 
-A batch is on the disk (fdatasync) when `save` returns, so it survives a power cut too, and costs one write to the
-disk. When half of the file is history, its content is written as a new snapshot and renamed into place.
+A batch is synced (fdatasync) before `save` returns, so it survives a power failure, and costs one write to the
+disk. When batches make up half of the file, it is compacted into a new snapshot that is renamed into place.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ from kairos_store_files.journal import FORMAT, Damage, NewerFormat
 logger = logging.getLogger(__name__)
 
 LOCK_WAIT = 5.0
-"""Seconds to wait for the directory: an agent that is being replaced may need as long to close. Raising it delays
-the message that a second agent runs on the same directory."""
+"""Seconds to wait for the directory lock, which a stopping agent may still hold. Raising it delays the error when a
+second agent uses the same directory."""
 
-_LOOK_AGAIN = 0.02
+_LOCK_POLL_INTERVAL = 0.02
 
 
 class FilesStore(LedgerStore):
@@ -45,20 +45,20 @@ class FilesStore(LedgerStore):
     def load(self) -> list[bytes]:
         """Return all saved entries. Raises StoreError.
 
-        A damaged file is set aside as `ledger.journal.damaged-DATE`, and the error says so; the next call returns
-        the entries of all that was whole in it.
+        A damaged file is set aside as `ledger.journal.damaged-DATE`, which the error reports. The next call returns the
+        entries of its intact records.
         """
         with self._explained("read", damaged=self._set_aside):
             return list(self._open().content.entries.values())
 
     def save(self, batch: StoreBatch) -> None:
-        """Save a batch: all of it or nothing. Raises StoreError; the same batch may be saved again."""
+        """Save a batch atomically. Raises StoreError; the same batch may then be retried."""
         with self._explained("saved", damaged=self._advise_restart):
             file = self._open()
             if batch.put or batch.delete:
                 file.append(batch)
             if file.is_long:
-                self._shorten(file)
+                self._compact(file)
 
     def close(self) -> None:
         """Release the files; a later call opens them again."""
@@ -77,12 +77,13 @@ class FilesStore(LedgerStore):
             if self._file.torn:
                 logger.warning(
                     "torn tail: the ledger %s ended in %d bytes of a batch that was not finished when the agent was "
-                    "killed. They were cut off; nothing that was acknowledged is lost.",
+                    "killed. They were removed; no acknowledged data is lost.",
                     self.path,
                     self._file.torn,
                 )
         elif not self._file.is_named:
-            # The journal was removed under the running agent. A batch appended to it would be gone at the next start.
+            # The journal was deleted while the agent was running. A batch appended to it would be lost at the next
+            # start.
             return self._replace(self._file)
         return self._file
 
@@ -91,12 +92,12 @@ class FilesStore(LedgerStore):
         file.close()
         return self._file
 
-    def _shorten(self, file: JournalFile) -> None:
-        """Replace the journal by a snapshot. A failure is only logged: the batch is on the disk already."""
+    def _compact(self, file: JournalFile) -> None:
+        """Compact the journal into a snapshot. A failure is only logged, since the batch is already on disk."""
         try:
             self._replace(file)
         except OSError as error:
-            logger.warning("the ledger %s cannot be shortened, and grows: %s", self.path, self._cause(error))
+            logger.warning("the ledger %s cannot be compacted and keeps growing: %s", self.path, self._cause(error))
             file.postpone()
 
     def _take_lock(self) -> int:
@@ -111,14 +112,14 @@ class FilesStore(LedgerStore):
                 except BlockingIOError:
                     if time.monotonic() > give_up:
                         raise
-                time.sleep(_LOOK_AGAIN)
+                time.sleep(_LOCK_POLL_INTERVAL)
         except BaseException:
             os.close(handle)
             raise
 
     @contextmanager
     def _explained(self, done: str, damaged: Callable[[Damage], StoreError]) -> Iterator[None]:
-        """Turn errors of the journal and the disk into a StoreError with a remedy."""
+        """Convert journal and disk errors into a StoreError with a suggested fix."""
         try:
             try:
                 yield
@@ -126,8 +127,8 @@ class FilesStore(LedgerStore):
                 raise damaged(damage) from None
         except NewerFormat as newer:
             raise StoreError(
-                f"{self.path} has format {newer.version}, written by a newer kairos-store-files; this one knows "
-                f"up to {FORMAT}. Install the newer one again, or move the file away: peers refill it."
+                f"{self.path} has format {newer.version}, written by a newer kairos-store-files; this version supports "
+                f"up to {FORMAT}. Reinstall the newer version, or move the file away; peers will restore the ledger."
             ) from None
         except OSError as error:
             raise StoreError(f"the ledger cannot be {done}: {self._cause(error)}") from error
@@ -146,9 +147,9 @@ class FilesStore(LedgerStore):
         return f"{error.strerror}: {self.path}. Look for disk errors in the kernel log (dmesg)."
 
     def _set_aside(self, damage: Damage) -> StoreError:
-        """Keep the damaged journal under another name, and put one with its undamaged entries in its place.
+        """Back up the damaged journal, then replace it with one that holds its intact entries.
 
-        In this order: if the agent is killed in between, the next start finds the damage again, not a missing journal.
+        With this order, if the agent is killed in between, the next start finds the damage again instead of no journal.
         """
         aside = self._free_name(time.strftime("%Y-%m-%dT%H-%M-%SZ", time.gmtime()))
         try:
@@ -158,10 +159,10 @@ class FilesStore(LedgerStore):
             aside.unlink(missing_ok=True)
             raise
         rescued = len(damage.entries)
-        goes_on = f"{rescued} entries that are whole" if rescued else "an empty ledger"
+        remaining = f"{rescued} intact entries" if rescued else "an empty ledger"
         return StoreError(
             f"the ledger {self.path} is damaged ({damage}) and was set aside as {aside.name}. "
-            f"The agent goes on with {goes_on}; its peers refill the rest. Check the disk."
+            f"The agent continues with {remaining} and gets the rest from its peers. Check the disk."
         )
 
     def _free_name(self, date: str) -> Path:
@@ -174,13 +175,13 @@ class FilesStore(LedgerStore):
 
     def _advise_restart(self, damage: Damage) -> StoreError:
         return StoreError(
-            f"the ledger {self.path} is damaged ({damage}). Restart the agent: it sets the file aside and goes on "
-            "with what is whole in it and what its peers hold."
+            f"the ledger {self.path} is damaged ({damage}). Restart the agent: it sets the file aside, keeps "
+            "the intact entries, and gets the rest from its peers."
         )
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Give a file a second name, or make a copy on a disk without hard links."""
+    """Hard-link a file, or copy it if the file system has no hard links."""
     try:
         os.link(source, target)
     except OSError:

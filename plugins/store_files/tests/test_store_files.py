@@ -1,4 +1,4 @@
-"""The store in plain files keeps what it acknowledged, and never empties a file in silence."""
+"""The files store keeps every acknowledged batch, and never discards a journal silently."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def batch(number: int, size: int = SIZE) -> StoreBatch:
 
 
 def saved(directory: Path, *batches: StoreBatch) -> Path:
-    """Return the path of a closed store over which each batch was saved in turn."""
+    """Save the batches in order, close the store, and return its path."""
     store = FilesStore(directory=directory)
     store.load()
     for each in batches:
@@ -65,17 +65,17 @@ def entries(*numbers: int) -> list[bytes]:
     return sorted(signed for number in numbers for *_, signed in batch(number).put)
 
 
-def test_it_keeps_the_promises_of_a_ledger_store(tmp_path: Path) -> None:
+def test_the_files_store_passes_the_conformance_checks(tmp_path: Path) -> None:
     check_ledger_store(lambda: FilesStore(directory=tmp_path))
 
 
-def test_it_is_offered_as_files_and_made_by_the_node(tmp_path: Path) -> None:
+def test_the_store_is_registered_as_files(tmp_path: Path) -> None:
     offer = load_plugins().get("ledger_store", "files")
     assert offer.distribution == "kairos-store-files"
     assert list(offer.create({}, directory=tmp_path).load()) == []
 
 
-def test_its_files_are_for_the_agent_alone(tmp_path: Path) -> None:
+def test_the_store_files_are_readable_only_by_their_owner(tmp_path: Path) -> None:
     check_files_are_private(FilesStore, tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == {"ledger.journal", "ledger.lock"}
 
@@ -85,10 +85,10 @@ def test_a_second_agent_on_the_directory_is_refused(tmp_path: Path, monkeypatch:
     check_second_agent_is_refused(FilesStore, tmp_path)
 
 
-# -- what a kill leaves -------------------------------------------------------------------------------------------
+# -- recovery after a crash
 
 
-def test_wherever_the_last_batch_breaks_off_all_before_it_is_there_and_a_note_says_so(
+def test_a_truncated_last_batch_is_removed_with_a_warning_and_earlier_batches_survive(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = saved(tmp_path, batch(1), batch(2))
@@ -108,10 +108,10 @@ def test_wherever_the_last_batch_breaks_off_all_before_it_is_there_and_a_note_sa
 
 @given(junk=st.binary(max_size=200))
 @settings(max_examples=100, deadline=None)
-def test_whatever_a_power_cut_makes_of_the_last_batch_all_before_it_is_there(
+def test_garbage_at_the_end_of_the_journal_does_not_lose_earlier_batches(
     tmp_path_factory: pytest.TempPathFactory, junk: bytes
 ) -> None:
-    """Blocks of it may hold anything: zeros, or what was on the disk before."""
+    """After a power failure, the last blocks may hold anything: zeros, or old disk content."""
     directory = tmp_path_factory.mktemp("store")
     path = saved(directory, batch(1), batch(2))
     with path.open("ab") as file:
@@ -119,7 +119,7 @@ def test_whatever_a_power_cut_makes_of_the_last_batch_all_before_it_is_there(
     assert loaded(directory) == entries(1, 2)
 
 
-def test_a_batch_that_looks_like_a_record_does_not_pass_for_one(tmp_path: Path) -> None:
+def test_entry_data_that_looks_like_a_journal_record_is_not_parsed_as_one(tmp_path: Path) -> None:
     """A member may write anything into the ledger, also the bytes of another node's journal."""
     other = tmp_path / "other"
     other.mkdir()
@@ -130,7 +130,7 @@ def test_a_batch_that_looks_like_a_record_does_not_pass_for_one(tmp_path: Path) 
     assert loaded(tmp_path) == entries(1)
 
 
-def test_saving_goes_on_behind_a_tail_that_was_cut_off(tmp_path: Path) -> None:
+def test_saving_continues_after_a_torn_tail_is_truncated(tmp_path: Path) -> None:
     path = saved(tmp_path, batch(1), batch(2))
     path.write_bytes(path.read_bytes()[:-1])
     store = FilesStore(directory=tmp_path)
@@ -139,7 +139,7 @@ def test_saving_goes_on_behind_a_tail_that_was_cut_off(tmp_path: Path) -> None:
     assert loaded(tmp_path) == entries(1, 3)
 
 
-def test_a_snapshot_that_was_killed_before_it_was_whole_is_no_damage(tmp_path: Path) -> None:
+def test_an_unfinished_compaction_file_is_ignored_and_later_replaced(tmp_path: Path) -> None:
     path = saved(tmp_path, batch(1))
     path.with_name("ledger.journal.new").write_bytes(path.read_bytes()[:60])
     assert loaded(tmp_path) == entries(1)
@@ -151,7 +151,7 @@ def test_a_snapshot_that_was_killed_before_it_was_whole_is_no_damage(tmp_path: P
     assert not path.with_name("ledger.journal.new").exists()
 
 
-def test_a_first_start_that_was_killed_before_the_file_was_whole_is_no_damage(tmp_path: Path) -> None:
+def test_an_unfinished_file_from_the_first_start_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "ledger.journal.new").write_bytes(b"half")
     assert loaded(tmp_path) == []
 
@@ -159,13 +159,15 @@ def test_a_first_start_that_was_killed_before_the_file_was_whole_is_no_damage(tm
 @pytest.mark.system
 def test_kills_lose_no_acknowledged_batch(tmp_path: Path) -> None:
     kills = repeats(20, 200)
-    assert check_survives_kills("kairos_store_files:FilesStore", tmp_path, kills) > 5 * kills, "that was no load"
+    assert check_survives_kills("kairos_store_files:FilesStore", tmp_path, kills) > 5 * kills, (
+        "too few batches were saved"
+    )
 
 
-# -- its length ---------------------------------------------------------------------------------------------------
+# -- compaction
 
 
-def test_the_file_stays_in_proportion_to_what_it_holds(store: FilesStore) -> None:
+def test_compaction_keeps_the_journal_size_proportional_to_its_entries(store: FilesStore) -> None:
     big = MIN_LOG // 4
     for number in range(100):
         store.save(batch(number % 8, size=big))
@@ -181,7 +183,7 @@ def test_a_large_ledger_is_kept_in_a_snapshot_of_several_records(tmp_path: Path)
     assert loaded(tmp_path) == sorted(batch(number, size=MIN_LOG // 5).put[0][2] for number in range(30))
 
 
-def test_a_file_that_was_removed_under_the_running_agent_is_written_again(store: FilesStore, tmp_path: Path) -> None:
+def test_a_journal_deleted_while_the_agent_runs_is_recreated(store: FilesStore, tmp_path: Path) -> None:
     store.save(batch(1))
     store.path.unlink()
     store.save(batch(2))
@@ -197,7 +199,7 @@ def flip(content: bytes, at: int) -> bytes:
 
 
 def with_damage(path: Path, damage: str) -> list[int]:
-    """Harm a file with the entries 0 and 1 in its snapshot and 2, 3, 4 behind it; return those that stay whole."""
+    """Corrupt a journal with entries 0 and 1 in its snapshot and 2, 3, 4 in batches; return the intact entries."""
     whole = path.read_bytes()
     places = {number: whole.index(f"{number};".encode()) for number in range(5)}
     harmed, rescued = {
@@ -234,14 +236,14 @@ def filled(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_damaged_file_is_set_aside_by_date_and_what_is_whole_in_it_is_kept(
+def test_a_damaged_journal_is_backed_up_and_its_intact_entries_are_kept(
     filled: Path, damage: str, tmp_path: Path
 ) -> None:
     rescued = with_damage(filled, damage)
     harmed = filled.read_bytes()
     store = FilesStore(directory=tmp_path)
-    goes_on = f"{len(rescued)} entries" if rescued else "an empty ledger"
-    pattern = rf"is damaged \(.+\) and was set aside as ledger\.journal\.damaged-20.*goes on with {goes_on}"
+    remaining = f"{len(rescued)} intact entries" if rescued else "an empty ledger"
+    pattern = rf"is damaged \(.+\) and was set aside as ledger\.journal\.damaged-20.*continues with {remaining}"
     with pytest.raises(StoreError, match=pattern):
         store.load()
     (aside,) = tmp_path.glob("ledger.journal.damaged-*Z")
@@ -253,7 +255,7 @@ def test_a_damaged_file_is_set_aside_by_date_and_what_is_whole_in_it_is_kept(
     assert loaded(tmp_path) == entries(*rescued, 9)
 
 
-def test_two_damages_in_one_second_keep_both_files(tmp_path: Path) -> None:
+def test_damaged_files_within_one_second_get_distinct_backup_names(tmp_path: Path) -> None:
     for _ in range(3):
         (tmp_path / "ledger.journal").write_bytes(b"not a journal, not by far" * 100)
         store = FilesStore(directory=tmp_path)
@@ -263,11 +265,11 @@ def test_two_damages_in_one_second_keep_both_files(tmp_path: Path) -> None:
     assert len(list(tmp_path.glob("ledger.journal.damaged-*"))) == 3
 
 
-def test_on_a_disk_without_links_the_damaged_file_is_copied(
+def test_a_damaged_journal_is_copied_if_hard_links_are_unsupported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, filled: Path
 ) -> None:
     def refuse(source: Path, target: Path) -> None:
-        raise PermissionError(1, "Operation not permitted")  # what vfat says
+        raise PermissionError(1, "Operation not permitted")  # the error of vfat
 
     monkeypatch.setattr(os, "link", refuse)
     with_damage(filled, "a hole")
@@ -286,7 +288,7 @@ def test_saving_into_a_damaged_file_is_an_error_and_leaves_it_for_the_next_start
     assert path.read_bytes() == b"x" * 5000
 
 
-def test_a_newer_format_is_refused_again_and_again_and_left_alone(
+def test_a_file_in_a_newer_format_is_always_rejected_and_not_modified(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kairos_store_files.journal.FORMAT", 2)
@@ -309,7 +311,7 @@ def test_a_missing_directory_is_an_error_that_names_it(tmp_path: Path) -> None:
 
 @given(position=st.integers(0, 2**16), junk=st.binary(min_size=1, max_size=64))
 @settings(max_examples=40, deadline=None)
-def test_whatever_happens_to_the_file_only_entries_that_were_saved_come_back(
+def test_a_corrupted_journal_returns_only_entries_that_were_saved(
     tmp_path_factory: pytest.TempPathFactory, position: int, junk: bytes
 ) -> None:
     directory = tmp_path_factory.mktemp("store")
@@ -322,7 +324,7 @@ def test_whatever_happens_to_the_file_only_entries_that_were_saved_come_back(
         store.load()
     except StoreError as error:
         assert "set aside" in str(error)
-    # One piece of junk harms at most the record it is in and the next, or the head and so everything.
+    # The junk corrupts at most two adjacent records, or the header and so everything.
     assert set(store.load()) <= set(entries(*range(20)))
     store.close()
 
@@ -348,7 +350,7 @@ def test_a_batch_that_fails_leaves_no_trace_and_can_be_saved_again(
     assert loaded(tmp_path) == entries(1, 3)
 
 
-def test_a_snapshot_that_fails_is_put_off_and_the_batch_counts_as_saved(
+def test_a_failed_compaction_is_postponed_and_the_batch_is_still_saved(
     store: FilesStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(handle: int) -> None:
@@ -358,7 +360,7 @@ def test_a_snapshot_that_fails_is_put_off_and_the_batch_counts_as_saved(
     monkeypatch.setattr(os, "fsync", fail)
     for number in range(5):
         store.save(batch(number, size=MIN_LOG // 2))
-    assert "cannot be shortened, and grows: the disk of" in caplog.text
+    assert "cannot be compacted and keeps growing: the disk of" in caplog.text
     assert len(caplog.messages) == 2, "it is not tried at each batch"
     monkeypatch.undo()
     for number in range(5, 8):
@@ -375,7 +377,7 @@ def test_a_full_disk_loses_nothing_acknowledged_and_is_an_error_with_advice(tmp_
 
 
 @pytest.mark.system
-def test_damage_on_a_full_disk_is_found_again_until_there_is_room(tmp_path: Path) -> None:
+def test_recovery_of_a_damaged_journal_on_a_full_disk_is_retried_until_there_is_space(tmp_path: Path) -> None:
     with small_disk(tmp_path) as disk:
         path = saved(disk, *[batch(number) for number in range(20)])
         path.write_bytes(flip(path.read_bytes(), 3000))
@@ -391,7 +393,7 @@ def test_damage_on_a_full_disk_is_found_again_until_there_is_room(tmp_path: Path
         store.close()
 
 
-def test_the_lock_goes_with_the_store_and_not_with_its_file(store: FilesStore) -> None:
+def test_the_directory_stays_locked_when_the_journal_is_replaced(store: FilesStore) -> None:
     store.save(batch(1))
     store.path.unlink()
     store.save(batch(2))

@@ -8,5 +8,5 @@ __all__ = ["SqliteStore", "register_ledger_store"]
 
 @hookimpl
 def register_ledger_store(register: Register[LedgerStore]) -> None:
-    """Offer the store `sqlite`."""
+    """Register the store `sqlite`."""
     register("sqlite", SqliteStore)

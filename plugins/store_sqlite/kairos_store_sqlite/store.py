@@ -2,9 +2,9 @@
 
     entry (bucket text, key text, signed blob)      primary key (bucket, key)
 
-WAL with synchronous=NORMAL: a saved batch survives kill -9 of the agent. A power cut may take the last
-batches, never a part of one; peers hold them too and give them back. The file appears under its name only
-when it is complete, so an empty or headless `ledger.db` is always damage, never a beginning.
+With WAL and synchronous=NORMAL, a saved batch survives kill -9 of the agent. A power failure may lose the last batches,
+but never part of one, and peers restore them. A new file is renamed into place only when it is complete, so a
+`ledger.db` that is empty or has no header is always damaged.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from pathlib import Path
 from kairos_core import LedgerStore, StoreBatch, StoreError
 
 FORMAT = 1
-"""The version of the layout (SQLite's user_version). A newer one is refused, not guessed at."""
+"""The schema version (SQLite's user_version). Newer versions are rejected."""
 
 APPLICATION = 0x4B616972
-"""SQLite's application_id, `Kair`: tells our file from another program's."""
+"""SQLite's application_id, `Kair`, which distinguishes our database from those of other applications."""
 
 LOCK_WAIT = 5.0
-"""Seconds to wait for the file: an agent that is being replaced may need as long to close. Raising it delays
-the message that a second agent runs on the same directory."""
+"""Seconds to wait for the database lock, which a stopping agent may still hold. Raising it delays the error when a
+second agent uses the same directory."""
 
 _CREATE = f"""
     begin;
@@ -50,23 +50,23 @@ class SqliteStore(LedgerStore):
     def load(self) -> list[bytes]:
         """Return all saved entries. Raises StoreError.
 
-        A damaged file is set aside as `ledger.db.damaged-DATE`, and the error says so; the next call begins
-        with an empty ledger, which the peers refill.
+        A damaged file is set aside as `ledger.db.damaged-DATE`, which the error reports. The next call starts with an
+        empty ledger, which peers restore.
         """
         with self._explained("read", damaged=self._set_aside):
             connection = self._open()
-            (verdict,) = connection.execute("pragma quick_check(1)").fetchone()
-            if verdict != "ok":
-                raise _Damage(" ".join(verdict.split()))
-            # SQLite has no checksum of contents: an altered entry is found by its signature.
+            (result,) = connection.execute("pragma quick_check(1)").fetchone()
+            if result != "ok":
+                raise _Damage(" ".join(result.split()))
+            # SQLite has no content checksums; a corrupt entry is detected later by its signature.
             return [bytes(signed) for (signed,) in connection.execute("select cast(signed as blob) from entry")]
 
     def save(self, batch: StoreBatch) -> None:
-        """Save a batch: all of it or nothing. Raises StoreError; the same batch may be saved again."""
+        """Save a batch atomically. Raises StoreError; the same batch may then be retried."""
         self._write(batch)
 
     def rewrite(self, batch: StoreBatch) -> None:
-        """Save a batch in the place of all that is saved. Raises StoreError."""
+        """Replace all saved entries with a batch. Raises StoreError."""
         self._write(batch, is_all=True)
 
     def _write(self, batch: StoreBatch, *, is_all: bool = False) -> None:
@@ -80,14 +80,14 @@ class SqliteStore(LedgerStore):
                 connection.executemany("insert or replace into entry values (?, ?, ?)", batch.put)
                 connection.execute("commit")
             except BaseException:
-                with suppress(sqlite3.Error):  # SQLite has rolled back by itself after a full disk
+                with suppress(sqlite3.Error):  # on a full disk, SQLite has already rolled back
                     connection.execute("rollback")
                 raise
 
     def close(self) -> None:
         """Release the file; a later call opens it again."""
         if self._connection is not None:
-            with suppress(sqlite3.Error):  # the checkpoint at closing is only for tidiness: the WAL has it all
+            with suppress(sqlite3.Error):  # the final checkpoint is optional: the WAL has all data
                 self._connection.close()
             self._connection = None
 
@@ -105,7 +105,7 @@ class SqliteStore(LedgerStore):
         return self._connection
 
     def _prepare(self, connection: sqlite3.Connection) -> None:
-        # Exclusive: two agents on one state directory would take each other's place in the network.
+        # Lock exclusively: two agents on one state directory would share an identity and displace each other.
         connection.execute("pragma locking_mode = exclusive")
         self._check_format(connection)
         connection.execute("pragma journal_mode = wal")
@@ -114,10 +114,10 @@ class SqliteStore(LedgerStore):
         connection.execute("commit")
 
     def _create(self) -> None:
-        """Make a complete database and move it to its name. Its mode is 0600, which SQLite's side files inherit."""
+        """Create a database and rename it into place. Its mode is 0600, which SQLite's WAL and SHM files inherit."""
         unfinished = self.path.with_name("ledger.db.new")
         unfinished.unlink(missing_ok=True)
-        # These stay when a killed agent's database was moved away; SQLite would replay them into the new one.
+        # These remain if a killed agent's database was moved away, and SQLite would replay them into the new one.
         for suffix in ("-wal", "-shm"):
             Path(f"{self.path}{suffix}").unlink(missing_ok=True)
         os.close(os.open(unfinished, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
@@ -134,22 +134,22 @@ class SqliteStore(LedgerStore):
         if not application and not version:
             raise _Damage("the file has no header")
         if application != APPLICATION:
-            raise StoreError(f"{self.path} is the database of another program. Move it away and start again.")
+            raise StoreError(f"{self.path} is the database of another application. Move it away and start again.")
         if version > FORMAT:
             raise StoreError(
-                f"{self.path} has format {version}, written by a newer kairos-store-sqlite; this one knows "
-                f"up to {FORMAT}. Install the newer one again, or move the file away: peers refill it."
+                f"{self.path} has format {version}, written by a newer kairos-store-sqlite; this version supports "
+                f"up to {FORMAT}. Reinstall the newer version, or move the file away; peers will restore the ledger."
             )
 
     @contextmanager
     def _explained(self, done: str, damaged: Callable[[str], StoreError]) -> Iterator[None]:
-        """Turn errors of SQLite and the disk into a StoreError with a remedy."""
+        """Convert SQLite and disk errors into a StoreError with a suggested fix."""
         try:
             yield
         except _Damage as damage:
             raise damaged(str(damage)) from None
-        except UnicodeDecodeError as error:  # SQLite quotes the damaged bytes in what it says
-            raise damaged("it holds text that is not text") from error
+        except UnicodeDecodeError as error:  # SQLite's error message quotes the corrupt bytes
+            raise damaged("it contains invalid UTF-8") from error
         except sqlite3.Error as error:
             code = getattr(error, "sqlite_errorcode", 0) & 0xFF
             if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
@@ -178,7 +178,7 @@ class SqliteStore(LedgerStore):
                 side.rename(f"{aside}{suffix}")
         return StoreError(
             f"the ledger {self.path} is damaged ({why}) and was set aside as {aside.name}. "
-            "The agent goes on with an empty ledger, which its peers refill; check the disk."
+            "The agent continues with an empty ledger and restores it from its peers. Check the disk."
         )
 
     def _free_name(self, date: str) -> Path:
@@ -193,7 +193,7 @@ class SqliteStore(LedgerStore):
         self.close()
         return StoreError(
             f"the ledger {self.path} is damaged ({why}). Restart the agent: it sets the file aside and "
-            "begins anew with what its peers hold."
+            "restores the ledger from its peers."
         )
 
 

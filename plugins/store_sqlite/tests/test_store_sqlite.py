@@ -1,4 +1,4 @@
-"""The SQLite store keeps what it acknowledged, and never empties a file in silence."""
+"""The SQLite store keeps every acknowledged batch, and never discards a database silently."""
 
 from __future__ import annotations
 
@@ -36,28 +36,28 @@ def store(tmp_path: Path) -> Iterator[SqliteStore]:
 
 
 def filled(tmp_path: Path, entries: int = 200) -> Path:
-    """Return the path of a closed store of some pages."""
+    """Create a database of several pages, close it, and return its path."""
     store = SqliteStore(directory=tmp_path)
     store.save(StoreBatch(put=tuple(("b", f"{n:06}", os.urandom(500)) for n in range(entries))))
     store.close()
     return store.path
 
 
-def test_it_keeps_the_promises_of_a_ledger_store(tmp_path: Path) -> None:
+def test_the_sqlite_store_passes_the_conformance_checks(tmp_path: Path) -> None:
     check_ledger_store(lambda: SqliteStore(directory=tmp_path))
 
 
-def test_it_is_offered_as_sqlite_and_made_by_the_node(tmp_path: Path) -> None:
+def test_the_store_is_registered_as_sqlite(tmp_path: Path) -> None:
     offer = load_plugins().get("ledger_store", "sqlite")
     assert offer.distribution == "kairos-store-sqlite"
     assert list(offer.create({}, directory=tmp_path).load()) == []
 
 
-def test_its_files_are_for_the_agent_alone(tmp_path: Path) -> None:
+def test_the_store_files_are_readable_only_by_their_owner(tmp_path: Path) -> None:
     check_files_are_private(SqliteStore, tmp_path)
 
 
-def test_the_log_of_sqlite_is_for_the_agent_alone_too(store: SqliteStore, tmp_path: Path) -> None:
+def test_saving_creates_a_write_ahead_log(store: SqliteStore, tmp_path: Path) -> None:
     store.save(ONE)
     assert len(list(tmp_path.iterdir())) >= 2, "the file and its WAL"
 
@@ -68,7 +68,7 @@ def test_a_second_agent_on_the_directory_is_refused(tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.parametrize("damage", ["random", "empty", "headless", "truncated", "overwritten page"])
-def test_a_damaged_file_is_set_aside_by_date_and_the_next_load_begins_anew(tmp_path: Path, damage: str) -> None:
+def test_a_damaged_database_is_backed_up_and_the_next_load_is_empty(tmp_path: Path, damage: str) -> None:
     path = filled(tmp_path)
     whole = path.read_bytes()
     harmed = {
@@ -90,7 +90,7 @@ def test_a_damaged_file_is_set_aside_by_date_and_the_next_load_begins_anew(tmp_p
     assert SqliteStore(directory=tmp_path).load() == [b"signed"]
 
 
-def test_two_damages_in_one_second_keep_both_files(tmp_path: Path, store: SqliteStore) -> None:
+def test_damaged_files_within_one_second_get_distinct_backup_names(tmp_path: Path, store: SqliteStore) -> None:
     for _ in range(3):
         store.path.write_bytes(b"not a database, not by far" * 100)
         with pytest.raises(StoreError):
@@ -106,7 +106,7 @@ def test_saving_into_a_damaged_file_is_an_error_and_leaves_it_for_the_next_start
     assert path.read_bytes() == b"x" * 5000
 
 
-def test_a_newer_format_is_refused_again_and_again_and_left_alone(tmp_path: Path) -> None:
+def test_a_database_in_a_newer_format_is_always_rejected_and_not_moved(tmp_path: Path) -> None:
     path = filled(tmp_path)
     with sqlite3.connect(path) as connection:
         connection.execute(f"pragma user_version = {FORMAT + 1}")
@@ -118,11 +118,11 @@ def test_a_newer_format_is_refused_again_and_again_and_left_alone(tmp_path: Path
     assert len(list(tmp_path.glob("*damaged*"))) == 0
 
 
-def test_the_database_of_another_program_is_left_alone(tmp_path: Path) -> None:
+def test_the_database_of_another_application_is_rejected_and_not_moved(tmp_path: Path) -> None:
     connection = sqlite3.connect(tmp_path / "ledger.db")
     connection.execute(f"pragma application_id = {APPLICATION + 1}")
     connection.close()
-    with pytest.raises(StoreError, match="the database of another program"):
+    with pytest.raises(StoreError, match="the database of another application"):
         SqliteStore(directory=tmp_path).load()
     assert [path.name for path in tmp_path.iterdir()] == ["ledger.db"]
 
@@ -132,18 +132,18 @@ def test_a_missing_directory_is_an_error_that_names_it(tmp_path: Path) -> None:
         SqliteStore(directory=tmp_path / "gone").load()
 
 
-def test_a_start_that_was_killed_before_the_file_was_whole_is_no_damage(tmp_path: Path) -> None:
+def test_an_unfinished_database_from_the_first_start_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "ledger.db.new").write_bytes(b"half")
     assert SqliteStore(directory=tmp_path).load() == []
 
 
-def test_what_is_left_of_a_file_that_was_moved_away_is_not_played_into_the_next(tmp_path: Path) -> None:
+def test_a_stale_write_ahead_log_is_not_replayed_into_a_new_database(tmp_path: Path) -> None:
     killed = tmp_path / "killed"
     killed.mkdir()
     store = SqliteStore(directory=tmp_path)
     for number in range(1200):
         store.save(StoreBatch(put=(("b", str(number), os.urandom(1000)),)))
-    for side in tmp_path.glob("ledger.db-*"):  # as a kill leaves them: closing tidies them away
+    for side in tmp_path.glob("ledger.db-*"):  # copy them as a crash would leave them; closing deletes them
         (killed / side.name).write_bytes(side.read_bytes())
     store.close()
     store = SqliteStore(directory=killed)
@@ -154,7 +154,7 @@ def test_what_is_left_of_a_file_that_was_moved_away_is_not_played_into_the_next(
 
 @given(position=st.integers(0, 2**16), junk=st.binary(min_size=1, max_size=64))
 @settings(max_examples=60, deadline=None)
-def test_whatever_happens_to_the_file_load_returns_bytes_or_raises_store_error(
+def test_loading_a_corrupted_database_returns_bytes_or_raises_store_error(
     tmp_path_factory: pytest.TempPathFactory, position: int, junk: bytes
 ) -> None:
     directory = tmp_path_factory.mktemp("store")
@@ -174,7 +174,9 @@ def test_whatever_happens_to_the_file_load_returns_bytes_or_raises_store_error(
 @pytest.mark.system
 def test_kills_lose_no_acknowledged_batch(tmp_path: Path) -> None:
     kills = repeats(20, 200)
-    assert check_survives_kills("kairos_store_sqlite:SqliteStore", tmp_path, kills) > 5 * kills, "that was no load"
+    assert check_survives_kills("kairos_store_sqlite:SqliteStore", tmp_path, kills) > 5 * kills, (
+        "too few batches were saved"
+    )
 
 
 @pytest.mark.system

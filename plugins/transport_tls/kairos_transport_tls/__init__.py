@@ -1,15 +1,14 @@
 """Kairos transport: TLS 1.3 streams and UDP datagrams on one port number.
 
-authority.py   the certificates that follow from a network key       der.py   their DER encoding
-contexts.py    TLS contexts, one pair for each accepted key, chosen by the client's server name (SNI)
-handshake.py        a connection up to the end of its TLS handshake
-frames.py      bytes of a stream <-> whole messages
-stream.py      a stream, and the greeting that opens it
-dialer.py    streams we open: a dial_race.py between TCP, along a tcp_dial.py, and a pipe
-admission.py   streams that peers open, and their limits
-sockets.py     binding and addresses         datagrams.py   the datagram lane
-pipes/         streams over datagrams, for peers that no TCP reaches
-transport.py   all of it as one Transport
+authority.py   certificates derived from a network key; der.py encodes them
+contexts.py    TLS contexts for each accepted key, selected by the client's server name (SNI)
+handshake.py   the TLS handshake of a connection
+stream.py      a stream of messages and its greeting; frames.py delimits the messages
+dialer.py      outbound streams: dial_race.py tries TCP (tcp_dial.py) and reliable UDP
+admission.py   inbound streams and their limits
+sockets.py     binding and addresses; datagrams.py sends and receives UDP
+reliable_udp/  streams over UDP, for peers that are unreachable by TCP
+transport.py   the Transport that combines these parts
 """
 
 from kairos_core import Register, Transport, hookimpl
@@ -22,5 +21,5 @@ __all__ = ["TlsDrop", "TlsSettings", "TlsTransport", "register_transport"]
 
 @hookimpl
 def register_transport(register: Register[Transport]) -> None:
-    """Offer the transport `tls`."""
+    """Register the transport `tls`."""
     register("tls", TlsTransport, settings=TlsSettings, section="p2p.transport")

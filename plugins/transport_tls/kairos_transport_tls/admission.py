@@ -1,4 +1,4 @@
-"""Accepts the streams that peers open, and limits them. A stranger costs us little and holds no resources."""
+"""Accepts and limits inbound streams, so that unauthenticated peers cost little and cannot hold resources."""
 
 from __future__ import annotations
 
@@ -10,52 +10,51 @@ from collections.abc import Sequence
 from functools import partial
 
 from kairos_core import Address, Drop, ProtocolError, TransportError, TransportHost
-from kairos_transport_tls.contexts import Contexts, Entrance
+from kairos_transport_tls.contexts import Contexts, InitialContext
 from kairos_transport_tls.drops import TlsDrop
-from kairos_transport_tls.handshake import Connection, Lane, open_lane
+from kairos_transport_tls.handshake import Connection, TlsConnection, start_tls
 from kairos_transport_tls.sockets import from_kernel
 from kairos_transport_tls.stream import TlsStream
 
 HANDSHAKE_TIME = 10.0
-"""Seconds for handshake and greeting. Stops a peer that connects and says nothing, or one byte a second.
-Raising it lets a slower link in and an idle attacker hold its place longer."""
+"""Timeout in seconds for the TLS handshake and greeting, against peers that connect and then stall. Raising it allows
+slower links, and lets an idle attacker hold a slot for longer."""
 
 MAX_HANDSHAKES = 64
-"""Unfinished handshakes at once, about 300 kB each. Stops a flood of half-open connections.
-The oldest is pushed out by the newest, so to keep a member out an attacker must open 64 in its few ms."""
+"""Maximum concurrent handshakes, about 300 kB each, against a flood of half-open connections. A new one evicts the
+oldest, so to lock a member out, an attacker must open 64 within the few milliseconds of that member's handshake."""
 
 MAX_STREAMS = 512
-"""Streams that peers hold open, about 220 kB each. Stops members from using up our memory and our file
-descriptors (1024 is a usual limit)."""
+"""Maximum open inbound streams, about 220 kB each. Prevents members from exhausting memory and file descriptors (1024
+is a common limit)."""
 
 MAX_STREAMS_PER_PEER = 32
-"""Streams that one peer holds open. Stops one broken member from taking the places of all others."""
+"""Maximum open inbound streams from one peer, so that one faulty member cannot use all slots."""
 
 _NOT_A_MEMBER = {"CERTIFICATE_VERIFY_FAILED", "PEER_DID_NOT_RETURN_A_CERTIFICATE"}
 _EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 _PAUSE = 0.5
-"""Seconds to wait for a file descriptor to come free; an accept in a tight loop would bring none."""
+"""Seconds to pause when file descriptors are exhausted; retrying accept in a tight loop would not free any."""
 
 
 class Admission:
-    """Accepts TLS connections on listening sockets, which it closes in the end; hands members' streams to the host."""
+    """Accepts TLS connections and passes the streams of members to the host. Owns the listening sockets."""
 
     def __init__(self, host: TransportHost, contexts: Contexts) -> None:
         self._host, self._contexts = host, contexts
         self._inbound: set[TlsStream] = set()
-        self._handshakes: dict[asyncio.Task[TlsStream | None], None] = {}  # in the order they came
+        self._handshakes: dict[asyncio.Task[TlsStream | None], None] = {}  # oldest first
         self._listening: list[asyncio.Task[None]] = []
         self._sockets: Sequence[socket.socket] = ()
         self._is_closed = False
 
     def listen(self, sockets: Sequence[socket.socket]) -> None:
-        """Begin to accept connections on these sockets."""
         self._sockets = sockets
         self._listening = [asyncio.create_task(self._accept_from(each)) for each in sockets]
 
     async def close(self) -> None:
-        """Stop listening, let go of unfinished handshakes, close the streams."""
-        self._is_closed = True  # pipes may still come
+        """Stop listening, cancel unfinished handshakes, and close the streams."""
+        self._is_closed = True  # reliable UDP connections may still arrive
         tasks = [*self._listening, *self._handshakes]
         for task in tasks:
             task.cancel()
@@ -69,17 +68,17 @@ class Admission:
         while True:
             try:
                 connection, name = await loop.sock_accept(listener)
-            except OSError as error:  # else: it left before we took it
+            except OSError as error:  # any other error: the client disconnected before accept
                 if error.errno in _EXHAUSTED:
                     self._host.dropped(TlsDrop.NO_DESCRIPTORS)
                     await asyncio.sleep(_PAUSE)
             else:
                 self.admit(connection, from_kernel(name))
-            # An accept that need not wait does not yield: a flood would keep the loop from everything else.
+            # An accept that returns immediately does not yield, so a flood would starve the event loop.
             await asyncio.sleep(0)
 
     def admit(self, connection: Connection, source: Address) -> None:
-        """Shake hands on a connection that a peer opened, and hand its stream to the host. Closes it else."""
+        """Run the handshake of an inbound connection and pass its stream to the host. On failure, close it."""
         if self._is_closed:
             connection.close()
             return
@@ -96,16 +95,16 @@ class Admission:
         self._handshakes.pop(task, None)
         stream = None if task.cancelled() else task.result()
         if stream is None:
-            connection.close()  # a task that was cancelled before its first step has not done it
+            connection.close()  # a task that was cancelled before it started has not closed it
         else:
             self._host.stream_accepted(stream)
 
     async def _receive(self, connection: Connection, source: Address) -> TlsStream | None:
-        entrance = self._contexts.enter()
+        initial = self._contexts.enter()
         try:
             async with asyncio.timeout(HANDSHAKE_TIME):
-                lane = await _shake_hands(connection, entrance)
-                return await self._greet(lane, source, entrance)
+                tls = await _handshake(connection, initial)
+                return await self._greet(tls, source, initial)
         except TimeoutError:
             self._host.dropped(Drop.SLOW_PEER)
         except ProtocolError as error:
@@ -113,24 +112,24 @@ class Admission:
         except TransportError:
             self._host.dropped(TlsDrop.ABANDONED)
         finally:
-            self._contexts.leave(entrance)
+            self._contexts.leave(initial)
         return None
 
-    async def _greet(self, lane: Lane, source: Address, entrance: Entrance) -> TlsStream:
+    async def _greet(self, tls: TlsConnection, source: Address, initial: InitialContext) -> TlsStream:
         try:
-            stream = TlsStream(lane, source)
+            stream = TlsStream(tls, source)
             await stream.greeted()
-            self._contexts.check_accepted(entrance.name)
-            self._take(stream)
+            self._contexts.check_accepted(initial.name)
+            self._register(stream)
             await stream.greet()
         except BaseException:
-            lane.abort()
+            tls.abort()
             raise
         return stream
 
-    def _take(self, stream: TlsStream) -> None:
+    def _register(self, stream: TlsStream) -> None:
         if stream.peer == self._host.identity.peer_id:
-            raise ProtocolError(Drop.LOOPED, "a stream from ourselves")
+            raise ProtocolError(Drop.LOOPED, "this node connected to itself")
         from_this_peer = sum(other.peer == stream.peer for other in self._inbound)
         if len(self._inbound) >= MAX_STREAMS or from_this_peer >= MAX_STREAMS_PER_PEER:
             raise ProtocolError(TlsDrop.TOO_MANY_STREAMS)
@@ -138,10 +137,10 @@ class Admission:
         stream.when_lost(lambda: self._inbound.discard(stream))
 
 
-async def _shake_hands(connection: Connection, entrance: Entrance) -> Lane:
+async def _handshake(connection: Connection, initial: InitialContext) -> TlsConnection:
     try:
-        return await open_lane(connection, entrance.context, server_name=None)
+        return await start_tls(connection, initial.context, server_name=None)
     except ssl.SSLError as error:
-        raise ProtocolError(Drop.STRANGER if error.reason in _NOT_A_MEMBER else entrance.outcome) from error
+        raise ProtocolError(Drop.STRANGER if error.reason in _NOT_A_MEMBER else initial.outcome) from error
     except OSError as error:
-        raise ProtocolError(entrance.outcome) from error
+        raise ProtocolError(initial.outcome) from error

@@ -1,11 +1,11 @@
-"""The certificates of a network key: its authority, the same bytes on every node, and a node's own leaf.
+"""The certificates of a network key: its certificate authority (identical on every node) and each node's leaf.
 
-Every member derives the authority's private key from the token and signs its own leaf, so membership needs no
-server. The leaf's key is the node's identity: TLS proves possession of it, and the peer id is read off it.
-Anyone with the token can sign a leaf, but only for a key it holds.
+Every member derives the authority's private key from the token and signs its own leaf, so no server is needed. The
+leaf's key is the node's identity: TLS proves possession of it, and it determines the peer ID. Anyone with the token can
+sign a leaf, but can use it only with a private key they hold.
 
-All of a certificate but keys and signature is fixed. So it is written here, byte by byte (RFC 5280, RFC 8410), and a
-peer's leaf is compared with the one that its key leads to: nothing of it is parsed.
+Only the keys and the signature of a certificate vary. So it is encoded here by hand (RFC 5280, RFC 8410), and a peer's
+leaf is never parsed, only compared with the expected bytes for its key.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _COMMON_NAME = der.identifier("550403")
 _KEY_ID, _USAGE = der.identifier("551d0e"), der.identifier("551d0f")
 _CONSTRAINTS, _ISSUER_KEY_ID = der.identifier("551d13"), der.identifier("551d23")
 
-# A machine with a dead clock wakes in 1970; X.509 begins with 1950, and 9999 is "no end" (RFC 5280, 4.1.2.5).
-# The token's epochs, and not these dates, end the validity of a certificate.
+# A machine with a dead clock battery boots in 1970. X.509 dates start in 1950, and 9999 means "no expiry" (RFC 5280,
+# 4.1.2.5). Certificates expire with the token's epochs, not with these dates.
 _VALIDITY = der.sequence(der.utc_time("500101000000Z"), der.general_time("99991231235959Z"))
 
-_MAY_SIGN_LEAVES = der.sequence(der.TRUE, der.integer(0))  # a certificate authority, and of leaves alone
+_MAY_SIGN_LEAVES = der.sequence(der.TRUE, der.integer(0))  # a CA that may sign only leaf certificates
 _SIGNS_CERTIFICATES = der.bit_string(b"\x04", unused=2)
 _SIGNS = der.bit_string(b"\x80", unused=7)
 
@@ -69,7 +69,7 @@ def _body(serial: int, subject: bytes, public_key: bytes, extensions: bytes) -> 
 
 
 def _leaf_body(public_key: bytes, issuer_key_id: bytes) -> bytes:
-    # 20 octets at most, positive, not that of the authority: RFC 5280, 4.1.2.2.
+    # The serial number must be positive, at most 20 octets, and differ from the CA's (RFC 5280, 4.1.2.2).
     serial = int.from_bytes(hashlib.sha256(public_key).digest()[:16]) | 1 << 128
     extensions = _extensions(der.sequence(), _SIGNS, _key_id(public_key), issuer_key_id)
     return _body(serial, _NODE, public_key, extensions)
@@ -98,11 +98,11 @@ class Authority:
 
 
 def leaf_pem(authority: Authority, identity: Identity) -> bytes:
-    """Return a node's private key and leaf as PEM. It holds the identity key: never write it to a disk."""
+    """Return a node's private key and leaf certificate as PEM. Never write it to disk: it holds the identity key."""
     seed = der.octet_string(identity.private_key.private_bytes_raw())
     private = der.sequence(der.integer(0), _ED25519, der.octet_string(seed))  # RFC 8410, section 7
     certificate = ssl.DER_cert_to_PEM_cert(authority.leaf(identity.peer_id)).encode()
-    # The key is one line: 48 bytes are 64 characters, which is what RFC 7468 allows in one.
+    # The key fits one line: 48 bytes encode to 64 characters, the line limit of RFC 7468.
     return b"-----BEGIN PRIVATE KEY-----\n%b\n-----END PRIVATE KEY-----\n%b" % (b64encode(private), certificate)
 
 
@@ -111,12 +111,12 @@ _KEY_AT, _ISSUER_AT = _SAMPLE.index(b"P" * 32), _SAMPLE.index(b"I" * 20)
 
 
 def peer_of(leaf: bytes | None) -> PeerId:
-    """Return the peer that a leaf belongs to. Raises ProtocolError (stranger) unless each byte is as we write it.
+    """Return the peer ID in a leaf certificate. Raises ProtocolError (`Drop.STRANGER`) unless it has the exact format.
 
     The signature is not checked here: TLS has verified the chain before.
     """
     leaf = leaf or b""
     public_key, issuer_key_id = leaf[_KEY_AT : _KEY_AT + 32], leaf[_ISSUER_AT : _ISSUER_AT + 20]
     if leaf != _certificate(_leaf_body(public_key, issuer_key_id), leaf[-SIGNATURE:]):
-        raise ProtocolError(Drop.STRANGER, "a certificate that is not a node's")
+        raise ProtocolError(Drop.STRANGER, "not a Kairos node certificate")
     return PeerId(public_key)

@@ -1,8 +1,8 @@
-"""TLS contexts: one for each accepted network key and side, made on demand and dropped with their key.
+"""Client and server TLS contexts for each accepted network key, created on demand and discarded with the key.
 
-A client names its network key in the server name (SNI), `e493827.kairos.invalid` (`.invalid`: RFC 2606, so no host has
-the name). The label is public. The server answers with the leaf of that very key and verifies against that
-key's authority alone, so a leaf of one epoch is worth nothing under another.
+A client names its network key in the server name (SNI), such as `e493827.kairos.invalid` (no real host has such a name:
+RFC 2606). The label is public. The server presents the leaf for that key and verifies against that key's authority
+only, so a certificate from one epoch is invalid in another.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from kairos_core import Drop, Identity, NetworkKey, ProtocolError, TransportHost, memfd_create
+from kairos_core import Drop, Identity, NetworkKey, ProtocolError, TransportHost, keep_old_names, memfd_create
 from kairos_transport_tls.authority import Authority, leaf_pem
 from kairos_transport_tls.drops import TlsDrop
 
@@ -27,10 +27,10 @@ def server_name(key: NetworkKey) -> str:
 
 
 class _UndecodableNames:
-    """Swallows one message of CPython's and passes on all others (see `sys.unraisablehook`).
+    """A `sys.unraisablehook` that suppresses one CPython error and forwards all others.
 
-    A server name that is not ASCII ends the handshake before our callback is asked, and CPython prints a
-    traceback that nothing else can prevent: any stranger could fill the log. It is counted as `not_tls`.
+    A non-ASCII server name aborts the handshake before our callback runs, and CPython prints a traceback. Any
+    unauthenticated peer could fill the log that way. The connection is counted as `not_tls`.
     """
 
     def __init__(self, following: Callable[[sys.UnraisableHookArgs], object]) -> None:
@@ -44,7 +44,7 @@ class _UndecodableNames:
 def _bare(side: ssl._SSLMethod) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # peers have keys and no names; the chain decides
+    context.check_hostname = False  # peers have keys, not host names; only the chain is verified
     context.verify_mode = ssl.CERT_REQUIRED
     context.set_alpn_protocols([ALPN])
     if side is ssl.PROTOCOL_TLS_SERVER:
@@ -53,8 +53,8 @@ def _bare(side: ssl._SSLMethod) -> ssl.SSLContext:
 
 
 def _load_leaf(context: ssl.SSLContext, pem: bytes) -> None:
-    # The library reads keys from files only. A memory file has no name, so the key never touches a disk and
-    # is gone with the descriptor, even after kill -9.
+    # `ssl` reads keys only from files. With a memfd the key never touches a disk, and disappears with the descriptor,
+    # even after kill -9.
     descriptor = memfd_create("kairos-leaf")
     try:
         os.write(descriptor, pem)
@@ -82,26 +82,27 @@ def _make_pair(key: NetworkKey, identity: Identity) -> _Pair:
 
 
 @dataclass
-class Entrance:
-    """The first TLS context of a handshake. It has no certificate, and leads to the context that the client names.
+class InitialContext:
+    """The initial TLS context of an inbound handshake. It has no certificate; the client's SNI selects the real
+    context.
 
-    One serves one handshake at a time, so that the client's server name is known when the handshake fails.
+    Each instance serves one handshake at a time, so that the server name is known if the handshake fails.
     """
 
     context: ssl.SSLContext = field(default_factory=lambda: _bare(ssl.PROTOCOL_TLS_SERVER))
     outcome: str = TlsDrop.NOT_TLS
-    """The drop reason if the handshake ends now; the client's server name changes it."""
+    """The drop reason to count if the handshake fails now. Updated when the server name arrives."""
     name: str | None = None
     """The server name that the client has sent."""
 
 
 class Contexts:
-    """The contexts of a node, made from its host's network keys."""
+    """The TLS contexts of a node, built from its network keys."""
 
     def __init__(self, host: TransportHost) -> None:
         self._host = host
         self._pairs: dict[str, _Pair] = {}
-        self._entrances: list[Entrance] = []
+        self._pool: list[InitialContext] = []
         if not isinstance(sys.unraisablehook, _UndecodableNames):
             sys.unraisablehook = _UndecodableNames(sys.unraisablehook)
 
@@ -109,9 +110,9 @@ class Contexts:
         """Return the context to connect with under this key."""
         return self._pair(key, self._host.network_keys()).client
 
-    def enter(self) -> Entrance:
-        """Lend an entrance for one handshake; give it back with `leave`. Costs 200 us when none is free."""
-        entrance = self._entrances.pop() if self._entrances else Entrance()
+    def enter(self) -> InitialContext:
+        """Take an initial context from the pool for one handshake; return it with `leave`. A new one costs 200 us."""
+        entrance = self._pool.pop() if self._pool else InitialContext()
         entrance.outcome = TlsDrop.NOT_TLS
 
         def choose(tls: ssl.SSLObject | ssl.SSLSocket, name: str | None, _: ssl.SSLContext) -> int | None:
@@ -126,14 +127,14 @@ class Contexts:
         entrance.context.sni_callback = choose
         return entrance
 
-    def leave(self, entrance: Entrance) -> None:
-        """Take an entrance back. As many are kept as handshakes were under way at once."""
-        self._entrances.append(entrance)
+    def leave(self, entrance: InitialContext) -> None:
+        """Return an initial context to the pool, which grows to the peak number of concurrent handshakes."""
+        self._pool.append(entrance)
 
     def check_accepted(self, name: str | None) -> None:
         """Refuse a handshake whose key was replaced while it ran. Raises ProtocolError (unknown_key)."""
         if all(name != server_name(key) for key in self._host.network_keys()):
-            raise ProtocolError(Drop.UNKNOWN_KEY, "replaced during the handshake")
+            raise ProtocolError(Drop.UNKNOWN_KEY, "the network key was replaced during the handshake")
 
     def _server(self, name: str | None) -> ssl.SSLContext | None:
         keys = self._host.network_keys()
@@ -150,3 +151,6 @@ class Contexts:
         if pair is None:
             pair = self._pairs[key.label] = _make_pair(key, self._host.identity)
         return pair
+
+
+keep_old_names(__name__)

@@ -1,7 +1,7 @@
-"""The datagram lane: sends and receives UDP datagrams as given. The core seals and opens them.
+"""Sends and receives UDP datagrams unchanged. The core encrypts and decrypts them.
 
-It reads and writes the sockets itself: asyncio's datagram transport keeps what the kernel does not take at
-once in a queue without a bound, and tells nobody.
+It uses the sockets directly, because asyncio's datagram transport silently queues, without a limit, whatever the kernel
+does not accept immediately.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import socket
 from collections.abc import Callable, Sequence
 from ipaddress import IPv4Address, IPv6Address
 
-from kairos_core import MAX_DATAGRAM, Address, Drop, TransportHost
+from kairos_core import MAX_DATAGRAM, Address, Drop, TransportHost, keep_old_names
 from kairos_transport_tls.drops import TlsDrop
 from kairos_transport_tls.sockets import from_kernel, parse_host, to_kernel
 
 _BATCH = 64
-"""Datagrams taken in one turn of the event loop. More is faster under load, and a flood holds up all else
-longer."""
+"""Maximum datagrams read in one event loop iteration. Raising it is faster under load, but lets a flood delay other
+work for longer."""
 
 _REASONS = {
     errno.EMSGSIZE: TlsDrop.PATH_MTU,
@@ -27,20 +27,20 @@ _REASONS = {
 }
 
 
-_OF_PIPES = b"\x02"
-"""The first byte of the datagrams that carry streams (`reliable_udp/wire.py`)."""
+_RELIABLE_UDP = b"\x02"
+"""The first byte of reliable UDP datagrams (`reliable_udp/wire.py`)."""
 
 
-class DatagramLane:
-    """Sends and receives datagrams on bound sockets, which it closes in the end.
+class DatagramSockets:
+    """Sends and receives datagrams on bound UDP sockets, which it owns.
 
-    Those of pipes go to `pipes`, and all others to the host.
+    Reliable UDP datagrams go to the callback `pipes`, all others to the host.
     """
 
     def __init__(
         self, sockets: Sequence[socket.socket], host: TransportHost, pipes: Callable[[bytes, Address], None]
     ) -> None:
-        self._host, self._pipes = host, pipes
+        self._host, self._receive_reliable = host, pipes
         self._loop = asyncio.get_running_loop()
         self._sockets = tuple(sockets)
         for each in self._sockets:
@@ -54,7 +54,7 @@ class DatagramLane:
         self._sockets = ()
 
     def send(self, datagram: bytes, destination: Address) -> None:
-        """Hand a datagram to the kernel; a datagram that the kernel does not take is counted as a drop."""
+        """Send a datagram. If the kernel rejects it, count a drop."""
         reason = self._try_send(datagram, destination) if self._sockets else None
         if reason is not None:
             self._host.dropped(reason)
@@ -77,14 +77,14 @@ class DatagramLane:
         for _ in range(_BATCH):
             try:
                 data, name = source.recvfrom(MAX_DATAGRAM + 1)
-            except OSError:  # nothing more to read, or an ICMP error about a datagram that is lost anyway
+            except OSError:  # nothing more to read, or an ICMP error for an already lost datagram
                 return
             if len(data) > MAX_DATAGRAM:
                 self._host.dropped(Drop.OVERSIZED)
             else:
-                receive = self._pipes if data.startswith(_OF_PIPES) else self._host.datagram_received
+                receive = self._receive_reliable if data.startswith(_RELIABLE_UDP) else self._host.datagram_received
                 receive(data, from_kernel(name))
-            if not self._sockets:  # the host closed us
+            if not self._sockets:  # closed by the callback
                 return
 
 
@@ -96,6 +96,9 @@ def _send_from(sender: socket.socket, datagram: bytes, ip: IPv4Address | IPv6Add
     is_mapped = family == socket.AF_INET6 and isinstance(ip, IPv4Address)
     try:
         sender.sendto(datagram, (f"::ffff:{ip}", port) if is_mapped else to_kernel(ip, port))
-    except (OSError, OverflowError, ValueError) as error:  # the latter: a port, or an interface name, that is none
+    except (OSError, OverflowError, ValueError) as error:  # the last two: an invalid port or interface name
         return _REASONS.get(getattr(error, "errno", None) or 0, TlsDrop.UNREACHABLE)
     return None
+
+
+keep_old_names(__name__)

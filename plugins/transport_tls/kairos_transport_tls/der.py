@@ -1,6 +1,6 @@
-"""DER: the few forms of ASN.1 values that our certificates are made of. Source: X.690, sections 8 and 10.
+"""A DER encoder for the few ASN.1 types in our certificates. Source: X.690, sections 8 and 10.
 
-A library that knows all of X.509 would cost every agent 5 MB, for certificates whose bytes are known beforehand.
+A full X.509 library would cost every agent 5 MB, for certificates with a fixed layout.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ TRUE = b"\x01\x01\xff"
 
 
 def element(tag: int, content: bytes) -> bytes:
-    """Return one value: its tag, its length in the shortest form, its content."""
+    """Encode one value: tag, length in the shortest form, content."""
     size = len(content)
     if size < 0x80:
         return bytes((tag, size)) + content
@@ -26,7 +26,7 @@ def set_of_one(part: bytes) -> bytes:
 
 
 def integer(value: int) -> bytes:
-    """Return a number of 0 or more: a leading zero keeps the highest bit from being a sign."""
+    """Encode a non-negative integer. A leading zero byte keeps the highest bit from being read as a sign."""
     return element(0x02, value.to_bytes(value.bit_length() // 8 + 1))
 
 

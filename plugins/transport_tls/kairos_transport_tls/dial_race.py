@@ -1,7 +1,7 @@
-"""Two ways to a peer, TCP and a pipe over datagrams: the first whose TLS handshake is done is taken.
+"""Dials a peer over TCP and reliable UDP, and uses the first connection that completes its TLS handshake.
 
-TCP gets a head start, as IPv6 does in Happy Eyeballs (RFC 8305): where it works it is better, and an older version
-knows nothing else.
+TCP gets a head start, as IPv6 does in Happy Eyeballs (RFC 8305): it performs better, and older versions support only
+TCP.
 """
 
 from __future__ import annotations
@@ -13,77 +13,78 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, TypeAlias
 
 from kairos_core import Address
-from kairos_transport_tls.handshake import Connection, Lane
+from kairos_transport_tls.handshake import Connection, TlsConnection
 from kairos_transport_tls.sockets import from_kernel
 from kairos_transport_tls.tcp_dial import SocketAddress, connected
 
 if TYPE_CHECKING:
-    from kairos_transport_tls.reliable_udp.endpoint import Exchange
+    from kairos_transport_tls.reliable_udp.endpoint import UdpEndpoint
 
 HEAD_START = 0.3
-"""Seconds for TCP to connect before datagrams are sent too. Raising it makes those wait whom no TCP reaches; lowering
-it sends datagrams in vain on long paths."""
+"""Seconds for TCP to connect before UDP is tried too. Raising it delays peers that are unreachable by TCP; lowering it
+sends needless datagrams on high-latency paths."""
 
 HANDSHAKE_START = 5.0
-"""Seconds for the TLS handshake once TCP has connected: some satellite links and hotels connect in the peer's place.
-Lowering it reaches peers sooner there, and lets busy machines shake hands twice."""
+"""Seconds for the TLS handshake over TCP before UDP is tried too: proxies on some satellite and hotel networks accept
+TCP on the peer's behalf. Lowering it connects sooner there, but causes duplicate handshakes on busy machines."""
 
-Secure: TypeAlias = Callable[[Connection], Awaitable[Lane]]
-Reached: TypeAlias = tuple[Lane, Address]
+Secure: TypeAlias = Callable[[Connection], Awaitable[TlsConnection]]
+Reached: TypeAlias = tuple[TlsConnection, Address]
 
-ENDED = (ssl.SSLError, ConnectionResetError, ConnectionAbortedError)
-"""How a TLS handshake fails: the peer was reached, so there is no need to try another way."""
+HANDSHAKE_ERRORS = (ssl.SSLError, ConnectionResetError, ConnectionAbortedError)
+"""The errors of a failed TLS handshake. The peer was reached, so the other protocol need not be tried."""
 
 
-class Race:
-    """One dial. `secure` shakes hands on a connection, or closes it."""
+class DialRace:
+    """One connection attempt over both protocols. `secure` runs the TLS handshake, and closes the connection on
+    failure."""
 
-    def __init__(self, targets: Sequence[SocketAddress], secure: Secure, exchange: Callable[[], Exchange]) -> None:
+    def __init__(self, targets: Sequence[SocketAddress], secure: Secure, exchange: Callable[[], UdpEndpoint]) -> None:
         self._targets, self._secure, self._exchange = targets, secure, exchange
-        self._has_tcp_news = asyncio.Event()
+        self._tcp_connect_done = asyncio.Event()
 
     async def run(self, seconds: float, head_start: float) -> Reached:
-        """Return the first lane that is ready. Raises OSError: that of TCP when no way leads to the peer."""
+        """Return the first established TLS connection. Raises TCP's OSError if neither protocol reaches the peer."""
         runners = [by_tcp := asyncio.create_task(self._by_tcp(seconds))]
         winner = None
         try:
             await self._hold_back(by_tcp, head_start)
             if not _has_reached(by_tcp):
-                runners.append(asyncio.create_task(self._by_pipe(by_tcp)))
+                runners.append(asyncio.create_task(self._by_udp(by_tcp)))
                 await asyncio.wait(runners, return_when=asyncio.FIRST_COMPLETED)
                 if not any(map(_has_reached, runners)):
                     await asyncio.wait(runners)
             winner = next(filter(_has_reached, runners), by_tcp)
             return winner.result()
         finally:
-            await _call_off(each for each in runners if each is not winner)
+            await _cancel(each for each in runners if each is not winner)
 
     async def _hold_back(self, by_tcp: asyncio.Task[Reached], head_start: float) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(head_start):
-                await self._has_tcp_news.wait()
+                await self._tcp_connect_done.wait()
             await asyncio.wait([by_tcp], timeout=HANDSHAKE_START)
 
     async def _by_tcp(self, seconds: float) -> Reached:
         try:
             connection, target = await connected(self._targets, seconds)
         finally:
-            self._has_tcp_news.set()
+            self._tcp_connect_done.set()
         return await self._secure(connection), from_kernel(target)
 
-    async def _by_pipe(self, by_tcp: asyncio.Task[Reached]) -> Reached:
+    async def _by_udp(self, by_tcp: asyncio.Task[Reached]) -> Reached:
         addresses = [from_kernel(target) for target in self._targets]
-        carrier, source = await self._exchange().open(addresses, is_last_way=by_tcp.done)
-        return await self._secure(carrier), source
+        driver, source = await self._exchange().open(addresses, is_last_way=by_tcp.done)
+        return await self._secure(driver), source
 
 
 def _has_reached(runner: asyncio.Task[Reached]) -> bool:
-    """Say whether a way has led to the peer, whatever the peer said."""
-    return runner.done() and (runner.exception() is None or isinstance(runner.exception(), ENDED))
+    """Return True if an attempt reached the peer, even if the TLS handshake failed."""
+    return runner.done() and (runner.exception() is None or isinstance(runner.exception(), HANDSHAKE_ERRORS))
 
 
-async def _call_off(losers: Iterable[asyncio.Task[Reached]]) -> None:
-    """End what is still under way, and close what was ready at the same moment."""
+async def _cancel(losers: Iterable[asyncio.Task[Reached]]) -> None:
+    """Cancel the losing attempts, and close those that have connected in the meantime."""
     tasks = list(losers)
     for each in tasks:
         each.cancel()

@@ -1,4 +1,4 @@
-"""Opens streams to peers: resolves, connects, shakes hands and greets, all within one deadline."""
+"""Opens outbound streams: name resolution, connection, TLS handshake and greeting, all within one deadline."""
 
 from __future__ import annotations
 
@@ -9,37 +9,37 @@ from typing import TYPE_CHECKING
 
 from kairos_core import Address, NetworkKey, ProtocolError, TransportError, TransportHost
 from kairos_transport_tls.contexts import Contexts, server_name
-from kairos_transport_tls.dial_race import ENDED, HEAD_START, Race
-from kairos_transport_tls.handshake import Connection, Lane, open_lane
+from kairos_transport_tls.dial_race import HANDSHAKE_ERRORS, HEAD_START, DialRace
+from kairos_transport_tls.handshake import Connection, TlsConnection, start_tls
 from kairos_transport_tls.stream import TlsStream
 from kairos_transport_tls.tcp_dial import resolve
 
 if TYPE_CHECKING:
-    from kairos_transport_tls.reliable_udp.endpoint import Exchange
+    from kairos_transport_tls.reliable_udp.endpoint import UdpEndpoint
 
 DIAL_TIME = 9.5
-"""Seconds for a whole `connect`, under the 10 s that it promises. Less gives slow links up."""
+"""Timeout in seconds for a whole `connect`, below the 10 s that the interface promises. Less fails on slow links."""
 
 MAX_REMEMBERED = 256
-"""Addresses that are dialled by TCP and datagrams at once, since only the latter led there."""
+"""Maximum remembered addresses that were reachable only by UDP. These are dialed without a head start for TCP."""
 
 
 class _Refused(TransportError):
-    """The server ended the handshake: our key may be unknown to it."""
+    """The server aborted the TLS handshake, possibly because it does not know our network key."""
 
 
-class Dialler:
+class Dialer:
     """Opens streams for one node."""
 
-    def __init__(self, host: TransportHost, contexts: Contexts, exchange: Callable[[], Exchange]) -> None:
-        """Take a host, its contexts, and what gives the pipes, which are loaded when TCP has not done."""
+    def __init__(self, host: TransportHost, contexts: Contexts, exchange: Callable[[], UdpEndpoint]) -> None:
+        """`exchange` returns the reliable UDP endpoint, which is loaded only when TCP does not connect."""
         self._host, self._contexts, self._exchange = host, contexts, exchange
-        self._without_tcp: dict[Address, None] = {}  # reached by a pipe the last time
+        self._without_tcp: dict[Address, None] = {}  # last reached by reliable UDP
         self._dials: set[asyncio.Task[TlsStream]] = set()
         self._outbound: set[TlsStream] = set()
 
     async def connect(self, address: Address) -> TlsStream:
-        """Open a stream. Raises TransportError, also when the dialler closes meanwhile."""
+        """Open a stream. Raises TransportError, also if the dialer is closed in the meantime."""
         dial = asyncio.create_task(self._dial(address))
         self._dials.add(dial)
         dial.add_done_callback(self._dials.discard)
@@ -62,8 +62,8 @@ class Dialler:
         await asyncio.gather(*(stream.close() for stream in self._outbound))
 
     async def _dial(self, address: Address) -> TlsStream:
-        # The current key, then the clock-free join key. Not all: neighbouring epochs accept each other, so a
-        # server that refuses the first has a clock far from ours.
+        # Try the current key, then the join key, which does not depend on the clock. Other epochs are pointless:
+        # adjacent ones accept each other, so a server that refuses the current key has a very different clock.
         current, *_, join = self._host.network_keys()
         try:
             async with asyncio.timeout(DIAL_TIME):
@@ -73,21 +73,21 @@ class Dialler:
                     return await self._open(address, join)
         except TimeoutError:
             raise TransportError(
-                f"cannot reach {address}: no answer within {DIAL_TIME:g} s. Is the machine up, "
-                f"and does its firewall let port {address.port} in?"
+                f"cannot reach {address}: no answer within {DIAL_TIME:g} s. Check that the machine is up "
+                f"and that its firewall allows port {address.port}"
             ) from None
 
     async def _open(self, address: Address, key: NetworkKey) -> TlsStream:
-        lane, source = await self._shake_hands(address, key)
+        tls, source = await self._handshake(address, key)
         try:
-            stream = TlsStream(lane, source)
+            stream = TlsStream(tls, source)
             await self._greet(stream, address)
             self._contexts.check_accepted(server_name(key))
         except ProtocolError as error:
-            lane.abort()
-            raise TransportError(f"{address} is not Kairos as we know it: {error}") from error
+            tls.abort()
+            raise TransportError(f"{address} does not speak a compatible Kairos protocol: {error}") from error
         except BaseException:
-            lane.abort()
+            tls.abort()
             raise
         self._outbound.add(stream)
         stream.when_lost(lambda: self._outbound.discard(stream))
@@ -99,31 +99,29 @@ class Dialler:
             await stream.greeted()
         except TransportError as error:
             if stream.peer == self._host.identity.peer_id:
-                raise TransportError(
-                    f"{address} leads to this node itself, or to a machine that has a copy of its identity"
-                ) from error
+                raise TransportError(f"{address} is this node itself, or a clone with the same identity") from error
             raise TransportError(
                 f"{address} refused this node: it closed the connection before its greeting. Compare the "
-                "tokens of both machines; `kairos status` there counts the reason"
+                "tokens of both machines; `kairos status` on that machine shows the reason"
             ) from error
 
-    async def _shake_hands(self, address: Address, key: NetworkKey) -> tuple[Lane, Address]:
-        def secure(connection: Connection) -> Awaitable[Lane]:
-            return open_lane(connection, self._contexts.client(key), server_name(key))
+    async def _handshake(self, address: Address, key: NetworkKey) -> tuple[TlsConnection, Address]:
+        def secure(connection: Connection) -> Awaitable[TlsConnection]:
+            return start_tls(connection, self._contexts.client(key), server_name(key))
 
         try:
-            race = Race(await resolve(address), secure, self._exchange)
-            lane, source = await race.run(DIAL_TIME, 0.0 if address in self._without_tcp else HEAD_START)
+            race = DialRace(await resolve(address), secure, self._exchange)
+            tls, source = await race.run(DIAL_TIME, 0.0 if address in self._without_tcp else HEAD_START)
         except TimeoutError:
             raise
-        except (OSError, OverflowError, ValueError) as error:  # the latter: a port, or a name, that is none
+        except (OSError, OverflowError, ValueError) as error:  # the last two: an invalid port or host name
             raise _explain(error, address) from error
-        self._remember(address, lane)
-        return lane, source
+        self._remember(address, tls)
+        return tls, source
 
-    def _remember(self, address: Address, lane: Lane) -> None:
+    def _remember(self, address: Address, tls: TlsConnection) -> None:
         self._without_tcp.pop(address, None)
-        if lane.is_over_datagrams:
+        if tls.is_over_datagrams:
             self._without_tcp[address] = None
             if len(self._without_tcp) > MAX_REMEMBERED:
                 del self._without_tcp[next(iter(self._without_tcp))]
@@ -132,9 +130,9 @@ class Dialler:
 def _explain(error: OSError | OverflowError | ValueError, address: Address) -> TransportError:
     if isinstance(error, ssl.SSLCertVerificationError):
         return TransportError(
-            f"{address} is of another network: its certificate is not of our token. Use one token on both"
+            f"{address} is in another network: its certificate does not match our token. Use the same token on both"
         )
-    if isinstance(error, ENDED):
-        return _Refused(f"{address} ended the TLS handshake ({error}). It has another token, or is not Kairos at all")
+    if isinstance(error, HANDSHAKE_ERRORS):
+        return _Refused(f"{address} aborted the TLS handshake ({error}). It has another token, or is not Kairos")
     why = getattr(error, "strerror", None) or error
-    return TransportError(f"cannot reach {address}: {why}. Does Kairos run there, on this port?")
+    return TransportError(f"cannot reach {address}: {why}. Check that Kairos listens on that address and port")

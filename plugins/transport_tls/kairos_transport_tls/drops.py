@@ -1,4 +1,4 @@
-"""The drop reasons of this transport, beside those that all parts share (`kairos_core.Drop`)."""
+"""The drop reasons of this transport, in addition to the common ones in `kairos_core.Drop`."""
 
 from enum import StrEnum
 
@@ -6,18 +6,18 @@ from enum import StrEnum
 class TlsDrop(StrEnum):
     """The reason why a connection was refused, or a datagram was lost."""
 
-    # connections that come in
+    # inbound connections
     NOT_TLS = "not_tls"  # no TLS 1.3 handshake: a port scan, a browser, noise
-    ABANDONED = "abandoned"  # left during the handshake, most often since it does not trust our key: another token
-    CROWDED = "crowded"  # pushed out by newer connections before it had finished its handshake
-    TOO_MANY_STREAMS = "too_many_streams"  # a member over its share, or all shares taken
+    ABANDONED = "abandoned"  # the client aborted the handshake, usually because it has a different token
+    CROWDED = "crowded"  # evicted by newer connections before its handshake finished
+    TOO_MANY_STREAMS = "too_many_streams"  # the stream limit for one peer, or for all peers, was reached
     NO_DESCRIPTORS = "no_descriptors"  # this process or machine has no more file descriptors or memory
-    # datagrams of pipes, which carry streams where no TCP gets through
-    NO_SUCH_PIPE = "no_such_pipe"  # of a pipe that has ended, or that was another process's
-    TOO_MANY_PIPES = "too_many_pipes"  # the first of a new pipe, when as many as may be are there
-    BEYOND_WINDOW = "beyond_window"  # more than the peer was told that there is room for
-    # datagrams that go out
-    UNREACHABLE = "unreachable"  # no route, no such interface, IPv6 is off, or a firewall of ours says no
-    SEND_BUFFER_FULL = "send_buffer_full"  # faster than the network card takes it
-    PATH_MTU = "path_mtu"  # larger than the kernel knows the path to carry
+    # reliable UDP, which carries streams when TCP is blocked
+    NO_SUCH_PIPE = "no_such_pipe"  # for a closed connection, or one of an earlier process
+    TOO_MANY_PIPES = "too_many_pipes"  # a new connection over the limit
+    BEYOND_WINDOW = "beyond_window"  # data beyond the advertised receive window
+    # outbound datagrams
+    UNREACHABLE = "unreachable"  # no route, no such interface, IPv6 disabled, or blocked by a local firewall
+    SEND_BUFFER_FULL = "send_buffer_full"  # sent faster than the network interface can transmit
+    PATH_MTU = "path_mtu"  # larger than the path MTU known to the kernel
     NOT_AN_ADDRESS = "not_an_address"  # a host name: only streams resolve names

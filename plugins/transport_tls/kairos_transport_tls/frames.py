@@ -1,6 +1,6 @@
-"""Whole messages in a stream of bytes: each is preceded by its length, u32 big endian. Pure.
+"""Message framing in a byte stream: each message is prefixed with its length, u32 big endian. Pure.
 
-The length is checked before anything is kept for it: a peer makes us hold one message and one read at most.
+The length is checked before the message is buffered, so a peer can make us hold at most one message and one read.
 """
 
 from __future__ import annotations
@@ -13,28 +13,28 @@ _LENGTH = struct.Struct("!I")
 
 
 def encode_frame(message: bytes) -> bytes:
-    """Put the length before a message. Raises ValueError for one over `MAX_MESSAGE`: the caller's mistake."""
+    """Prefix a message with its length. Raises ValueError if it is larger than `MAX_MESSAGE`."""
     if len(message) > MAX_MESSAGE:
         raise ValueError(f"a message of {len(message)} bytes is over the limit of {MAX_MESSAGE}; send it in parts")
     return _LENGTH.pack(len(message)) + message
 
 
 class FrameDecoder:
-    """Takes bytes as they come and gives messages as they are complete."""
+    """Splits received bytes into complete messages."""
 
     def __init__(self, limit: int = MAX_MESSAGE) -> None:
         self.limit = limit
-        """Bytes a message may have; low until the peer has greeted."""
+        """Maximum message size in bytes; low until the peer's greeting has arrived."""
         self._buffer = bytearray()
 
     def receive_data(self, data: bytes) -> None:
-        """Add bytes, which are copied. Call `next_message` until it gives None before adding more."""
+        """Copy bytes into the buffer. Call `next_message` until it returns None before adding more."""
         self._buffer += data
 
     def next_message(self) -> bytes | None:
         """Return the next complete message, None when more bytes are needed.
 
-        Raises ProtocolError (oversized) for a length over the limit; the stream is beyond repair then.
+        Raises ProtocolError (oversized) for a length over the limit; the stream is then unusable.
         """
         if len(self._buffer) < _LENGTH.size:
             return None
@@ -50,5 +50,5 @@ class FrameDecoder:
 
     @property
     def is_inside_message(self) -> bool:
-        """Say whether part of a message is waiting for its rest."""
+        """Whether an incomplete message is buffered."""
         return bool(self._buffer)

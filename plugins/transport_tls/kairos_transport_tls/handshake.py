@@ -1,8 +1,7 @@
-"""A connection from its socket to the end of its TLS handshake.
+"""Runs the TLS handshake on a connected socket or a reliable UDP connection.
 
-The plain connection is made first and TLS put on it then, though asyncio can do both in one call: that call,
-when cancelled in its first turn of the event loop, forgets the socket (its TLS layer ignores a close before
-it has begun).
+The plain transport is created first and then upgraded. asyncio can do both in one call, but that call leaks the socket
+if it is cancelled in its first event loop iteration (its TLS layer ignores a close before it has started).
 """
 
 from __future__ import annotations
@@ -14,20 +13,21 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 CLOSE_TIME = 2.0
-"""Seconds for what was sent last to leave when a stream closes. More waits longer for a stuck peer."""
+"""Seconds to flush unsent data when a stream closes. Raising it waits longer for a stuck peer."""
 
 READ = 1 << 16
-"""Bytes taken from a connection at once. Twice as many wait in memory before a peer is slowed down."""
+"""Bytes read from a connection in one call. Twice as many are buffered before the peer is slowed down."""
 
 DEAD_AFTER = 20.0
-"""Seconds of silence of the peer's machine until a stream breaks. Less breaks it in shorter outages."""
+"""A stream fails after this many seconds without a response from the peer's machine. Less breaks it in shorter outages.
+"""
 
 _HANDSHAKE_TIME = 60.0
-"""Never reached: each caller of `open_lane` has a shorter deadline, and reports its end itself."""
+"""Never reached: every caller of `start_tls` has a shorter timeout and reports it."""
 
 
-class Lane(asyncio.StreamReaderProtocol):
-    """asyncio's reader and writer of one connection, which tells when the connection is lost."""
+class TlsConnection(asyncio.StreamReaderProtocol):
+    """The asyncio reader and writer of one TLS connection, with a callback for when it is lost."""
 
     writer: asyncio.StreamWriter
 
@@ -36,7 +36,7 @@ class Lane(asyncio.StreamReaderProtocol):
         super().__init__(self.reader)
         self.is_lost = False
         self.is_over_datagrams = False
-        """Whether the bytes go through the transport's own UDP socket, and not by TCP."""
+        """Whether the connection uses reliable UDP instead of TCP."""
         self.when_lost: Callable[[], object] = lambda: None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -46,7 +46,7 @@ class Lane(asyncio.StreamReaderProtocol):
 
     def eof_received(self) -> bool:
         super().eof_received()
-        return False  # TLS has no half-open connections, and it may end before connection_made has told us of it
+        return False  # TLS has no half-open connections, and EOF may arrive before connection_made
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
@@ -54,12 +54,12 @@ class Lane(asyncio.StreamReaderProtocol):
         self.when_lost()
 
     def abort(self) -> None:
-        """End the connection at once; what was not sent yet is lost."""
+        """Close the connection immediately, discarding unsent data."""
         self.writer.transport.abort()
 
 
 Connection: TypeAlias = socket.socket | asyncio.Transport
-"""The byte stream that carries TLS: the connected socket of TCP, or a pipe."""
+"""The byte stream under TLS: a connected TCP socket, or a reliable UDP connection."""
 
 
 class _Hold(asyncio.Protocol):
@@ -70,19 +70,19 @@ class _Hold(asyncio.Protocol):
         transport.pause_reading()
 
 
-async def open_lane(connection: Connection, context: ssl.SSLContext, server_name: str | None) -> Lane:
-    """Shake hands on a connection: as the client of `server_name`, or with None as the server.
+async def start_tls(connection: Connection, context: ssl.SSLContext, server_name: str | None) -> TlsConnection:
+    """Run the TLS handshake as the client of `server_name`, or as the server if that is None.
 
-    The connection is closed if that fails. Raises OSError (of which ssl.SSLError is a kind).
+    Closes the connection on failure. Raises OSError, including ssl.SSLError.
     """
     loop = asyncio.get_running_loop()
     plain = await _attach(connection) if isinstance(connection, socket.socket) else connection
-    lane = Lane()
-    lane.is_over_datagrams = plain is connection
+    tls = TlsConnection()
+    tls.is_over_datagrams = plain is connection
     try:
         secured = await loop.start_tls(
             plain,
-            lane,
+            tls,
             context,
             server_side=server_name is None,
             server_hostname=server_name,
@@ -93,9 +93,9 @@ async def open_lane(connection: Connection, context: ssl.SSLContext, server_name
         plain.abort()
         raise
     if secured is None:
-        raise ConnectionAbortedError("it left when the handshake was done")
-    lane.connection_made(secured)
-    return lane
+        raise ConnectionAbortedError("the peer disconnected right after the TLS handshake")
+    tls.connection_made(secured)
+    return tls
 
 
 async def _attach(connection: socket.socket) -> asyncio.Transport:
@@ -105,9 +105,9 @@ async def _attach(connection: socket.socket) -> asyncio.Transport:
 
 
 def _tune(connection: socket.socket) -> None:
-    # A handshake and a short message must not wait 40 ms for the acknowledgement of the one before.
+    # Without TCP_NODELAY, a handshake or a short message would wait 40 ms for the previous acknowledgement.
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    # A machine that loses power says no goodbye. Unanswered data and unanswered probes both end the stream.
+    # A machine that loses power sends no FIN. Unacknowledged data and unanswered keepalives both close the stream.
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, int(DEAD_AFTER / 2))
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, int(DEAD_AFTER / 4))

@@ -29,11 +29,11 @@ class TlsSettings(Settings):
         default=None,
         ge=0,
         le=65535,
-        description=f"TCP and UDP port. 0: any free one. Unset: {DEFAULT_PORT}, or any free one where that is taken.",
+        description=f"TCP and UDP port. 0: any free port. Unset: {DEFAULT_PORT}, or any free port if that is in use.",
     )
     listen: Annotated[tuple[str, ...], After(_are_addresses)] = setting(
         default=(EVERY_ADDRESS,),
         min_length=1,
         max_length=16,
-        description="Addresses of this machine. `::` is all of them, of IPv4 only if none is listed.",
+        description="Addresses to listen on. `::` means all, including IPv4 unless an IPv4 address is listed.",
     )

@@ -1,4 +1,4 @@
-"""Sockets: one port number for TCP and UDP on all listening addresses, and addresses in the kernel's form."""
+"""Binds one port number for TCP and UDP on all listening addresses, and converts socket addresses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kairos_core import Address, TransportError
 from kairos_transport_tls.settings import DEFAULT_PORT, TlsSettings
 
 _BACKLOG = 128
-"""Connections the kernel holds until we accept them. More would wait longer than a peer's patience."""
+"""The TCP listen backlog. With more, connections would wait in it until the peer times out."""
 
 _ATTEMPTS = 32
 """Ports to try until one is free for TCP and UDP on all addresses."""
@@ -24,14 +24,13 @@ _IPV6_IS_OFF = {errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.EPROTONOSUPPORT}
 
 @dataclass
 class Sockets:
-    """The bound sockets of the transport. Those in `tcp` are listening already; none blocks."""
+    """The bound, non-blocking sockets of the transport. Those in `tcp` are already listening."""
 
     port: int = 0
     tcp: list[socket.socket] = field(default_factory=list)
     udp: list[socket.socket] = field(default_factory=list)
 
     def close(self) -> None:
-        """Close all sockets."""
         for each in (*self.tcp, *self.udp):
             each.close()
 
@@ -57,13 +56,13 @@ def _explain(error: OSError, settings: TlsSettings, port: int) -> TransportError
     elif error.errno == errno.EACCES:
         advice = "Run as root, or set p2p.transport.port to 1024 or more"
     else:
-        advice = f"See who uses it: ss -tulpn 'sport = :{port}'. Or leave p2p.transport.port unset"
+        advice = f"Find the process that uses it: ss -tulpn 'sport = :{port}'. Or leave p2p.transport.port unset"
     return TransportError(f"cannot listen on {where}: {why}. {advice}")
 
 
 def _bind_all(listen: tuple[str, ...], port: int) -> Sockets:
     sockets = Sockets(port)
-    # `::` takes IPv4 too, as v4-mapped addresses, unless IPv4 has a socket of its own.
+    # `::` also accepts IPv4, as v4-mapped addresses, unless IPv4 has its own socket.
     dual = not any(isinstance(ip_address(host), IPv4Address) for host in listen)
     try:
         for host in listen:
@@ -81,12 +80,13 @@ def _bind_one(sockets: Sockets, host: str, dual: bool) -> None:
         if ip_address(host) != IPv6Address("::") or error.errno not in _IPV6_IS_OFF:
             raise
         if dual:
-            _bind_pair(sockets, "0.0.0.0", dual)  # noqa: S104 - every address is what `::` asks for
+            _bind_pair(sockets, "0.0.0.0", dual)  # noqa: S104 - `::` means all addresses
 
 
 def _bind_pair(sockets: Sockets, host: str, dual: bool) -> None:
     with _opened(host, socket.SOCK_STREAM, dual) as tcp:
-        # Else a restart fails for a minute (TIME_WAIT). UDP has no such state: there two programs would share the port.
+        # Otherwise a restart fails for a minute (TIME_WAIT). Not for UDP, where two processes could then share the
+        # port.
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         tcp.bind(to_kernel(ip_address(host), sockets.port))
         tcp.listen(_BACKLOG)
@@ -113,7 +113,7 @@ def _opened(host: str, kind: socket.SocketKind, dual: bool) -> Iterator[socket.s
 
 @lru_cache(maxsize=4096)
 def parse_host(host: str) -> IPv4Address | IPv6Address | None:
-    """Read an IP address; None for a host name."""
+    """Parse an IP address; return None for a host name."""
     try:
         return ip_address(host)
     except ValueError:
@@ -142,5 +142,5 @@ def from_kernel(name: tuple[str, int] | tuple[str, int, int, int]) -> Address:
 def _interface(index: int) -> str:
     try:
         return socket.if_indextoname(index)
-    except OSError:  # gone since the packet came in
+    except OSError:  # the interface was removed after the packet arrived
         return str(index)

@@ -1,8 +1,8 @@
 """A stream: whole messages over one TLS connection, and the greeting that opens it.
 
-With TLS 1.3 a client counts its handshake as done before the server has looked at its certificate, so a
-refusal shows only at the first read. Hence both sides greet: the client at once, the server when it has taken
-the stream. A greeting is one frame that begins with `kairos/1`; what follows is for later versions.
+In TLS 1.3 the client finishes its handshake before the server has verified its certificate, so a rejection shows only
+at the first read. Therefore both sides send a greeting: the client immediately, the server once it has accepted the
+stream. A greeting is one frame that starts with `kairos/1`; the rest is reserved for later versions.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from kairos_core import MAX_MESSAGE, Address, Drop, PeerId, ProtocolError, Strea
 from kairos_transport_tls.authority import peer_of
 from kairos_transport_tls.contexts import ALPN
 from kairos_transport_tls.frames import FrameDecoder, encode_frame
-from kairos_transport_tls.handshake import CLOSE_TIME, Lane
+from kairos_transport_tls.handshake import CLOSE_TIME, TlsConnection
 
 GREETING = b"kairos/1"
 MAX_GREETING = 256
-"""Greatest size of a greeting in bytes. A peer that has not greeted yet cannot make us hold more than this."""
+"""Maximum bytes of a greeting, and so the largest message that is buffered for a peer before its greeting."""
 
 
 class TlsStream(Stream):
     """A stream to one peer. One task may receive, any number may send."""
 
-    def __init__(self, lane: Lane, address: Address) -> None:
-        """Take a connection whose handshake is done. Raises ProtocolError (stranger, bad_hello)."""
+    def __init__(self, lane: TlsConnection, address: Address) -> None:
+        """Wrap an established TLS connection. Raises ProtocolError (`Drop.STRANGER`, `Drop.BAD_HELLO`)."""
         self.address, self.takes_datagrams = address, lane.is_over_datagrams
-        self._lane, self._reader, self._writer = lane, lane.reader, lane.writer
+        self._tls, self._reader, self._writer = lane, lane.reader, lane.writer
         self._decoder = FrameDecoder(MAX_GREETING)
         self._is_broken = False
         tls = self._writer.get_extra_info("ssl_object")
@@ -42,10 +42,10 @@ class TlsStream(Stream):
         return f"TlsStream({self.peer.short} at {self.address})"
 
     def when_lost(self, call: Callable[[], object]) -> None:
-        """Call a function once the connection is gone, for whatever reason; at once if it is gone already."""
-        if self._lane.is_lost:
+        """Call a function when the connection is lost for any reason; immediately if it is already lost."""
+        if self._tls.is_lost:
             call()
-        self._lane.when_lost = call
+        self._tls.when_lost = call
 
     async def greet(self) -> None:
         """Send our greeting. Raises TransportError."""
@@ -58,7 +58,7 @@ class TlsStream(Stream):
         except ProtocolError:
             raise ProtocolError(Drop.BAD_HELLO, f"a greeting of more than {MAX_GREETING} bytes") from None
         if not greeting.startswith(GREETING):
-            raise ProtocolError(Drop.BAD_HELLO, f"it does not begin with {GREETING.decode()}")
+            raise ProtocolError(Drop.BAD_HELLO, f"the greeting does not start with {GREETING.decode()}")
         self._decoder.limit = MAX_MESSAGE
 
     async def send(self, message: bytes) -> None:
@@ -78,18 +78,18 @@ class TlsStream(Stream):
             while (message := self._decoder.next_message()) is None:
                 self._decoder.receive_data(await self._read())
         except ProtocolError:
-            self._is_broken = True  # where the next message would begin is unknown now
-            self._lane.abort()
+            self._is_broken = True  # the start of the next message is unknown now
+            self._tls.abort()
             raise
         return message
 
     async def _read(self) -> bytes:
         try:
-            data = await self._reader.read(MAX_MESSAGE)  # all that waits: each piece would move the rest
+            data = await self._reader.read(MAX_MESSAGE)  # read everything: small reads would each move the rest
         except OSError as error:
             raise self._gone(error.strerror or str(error)) from error
         if not data:
-            raise self._gone("it left in the middle of a message" if self._decoder.is_inside_message else "it closed")
+            raise self._gone("EOF in the middle of a message" if self._decoder.is_inside_message else "peer closed it")
         return data
 
     def _gone(self, why: str) -> TransportError:
@@ -102,4 +102,4 @@ class TlsStream(Stream):
                 async with asyncio.timeout(CLOSE_TIME):
                     await self._writer.wait_closed()
             except TimeoutError:
-                self._lane.abort()
+                self._tls.abort()

@@ -14,11 +14,11 @@ from kairos_transport_tls.sockets import parse_host, to_kernel
 SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
 
 MAX_ADDRESSES = 4
-"""Addresses of a host name that are tried, each for its share of the time. More leaves each too little."""
+"""Maximum addresses of a host name that are tried. They share the timeout, so more would leave each too little time."""
 
 
 async def connected(targets: Sequence[SocketAddress], seconds: float) -> tuple[socket.socket, SocketAddress]:
-    """Connect to the first of a host's addresses that takes us; return the socket and that address. Raises OSError."""
+    """Connect to the first address that accepts; return the socket and that address. Raises OSError."""
     failure = OSError("the name has no address")
     for target in targets:
         try:
@@ -41,16 +41,16 @@ async def _connect(target: SocketAddress) -> socket.socket:
 
 
 async def resolve(address: Address) -> list[SocketAddress]:
-    """Return the addresses of a host, `MAX_ADDRESSES` at most. Raises OSError for a name that has none."""
+    """Return up to `MAX_ADDRESSES` addresses of a host. Raises OSError if the name does not resolve."""
     ip = parse_host(address.host)
     if ip is not None:
         return [to_kernel(ip, address.port)]
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    # The resolver's order, but the families by turns: where IPv6 leads nowhere, IPv4 comes next.
+    # Keep the resolver's order but alternate the families, so that IPv4 is tried next if IPv6 is broken.
     seen: Counter[int] = Counter()
     ranked: list[tuple[int, SocketAddress]] = []
     for family, _, _, _, target in found:
         seen[family] += 1
-        ranked.append((seen[family], target))  # type: ignore[arg-type]  # typeshed: also odd families
+        ranked.append((seen[family], target))  # type: ignore[arg-type]  # typeshed includes other families
     return [target for _, target in sorted(ranked, key=lambda pair: pair[0])][:MAX_ADDRESSES]

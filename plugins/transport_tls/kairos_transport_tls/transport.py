@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 from kairos_core import Address, Stream, Transport, TransportError, TransportHost
 from kairos_transport_tls.admission import Admission
 from kairos_transport_tls.contexts import Contexts
-from kairos_transport_tls.datagrams import DatagramLane
-from kairos_transport_tls.dialer import Dialler
+from kairos_transport_tls.datagrams import DatagramSockets
+from kairos_transport_tls.dialer import Dialer
 from kairos_transport_tls.settings import TlsSettings
 from kairos_transport_tls.sockets import bind
 
 if TYPE_CHECKING:
-    from kairos_transport_tls.reliable_udp.endpoint import Exchange
+    from kairos_transport_tls.reliable_udp.endpoint import UdpEndpoint
 
 
 class TlsTransport(Transport):
@@ -21,48 +21,50 @@ class TlsTransport(Transport):
 
     def __init__(self, settings: TlsSettings | None = None) -> None:
         self._settings = settings or TlsSettings()
-        self._datagrams: DatagramLane | None = None
-        self._dialler: Dialler | None = None
+        self._datagrams: DatagramSockets | None = None
+        self._dialer: Dialer | None = None
         self._admission: Admission | None = None
-        self._exchange: Exchange | None = None
+        self._endpoint: UdpEndpoint | None = None
 
     async def start(self, host: TransportHost) -> int:
         if self._admission is not None:
-            raise TransportError("the transport was started before. Make a new one")
+            raise TransportError("the transport was already started. Create a new one")
         sockets = bind(self._settings)
         contexts = Contexts(host)
         self._host = host
-        self._datagrams = DatagramLane(sockets.udp, host, lambda data, source: self._pipes().receive(data, source))
-        self._dialler = Dialler(host, contexts, self._pipes)
+        self._datagrams = DatagramSockets(
+            sockets.udp, host, lambda data, source: self._reliable_udp().receive(data, source)
+        )
+        self._dialer = Dialer(host, contexts, self._reliable_udp)
         self._admission = Admission(host, contexts)
         self._admission.listen(sockets.tcp)
         return sockets.port
 
-    def _pipes(self) -> Exchange:
-        if self._exchange is None:
+    def _reliable_udp(self) -> UdpEndpoint:
+        if self._endpoint is None:
             assert self._datagrams is not None
             assert self._admission is not None
-            from kairos_transport_tls.reliable_udp.endpoint import Exchange  # noqa: PLC0415 - most nodes never need one
+            from kairos_transport_tls.reliable_udp.endpoint import UdpEndpoint  # noqa: PLC0415 - most nodes never need it
 
-            self._exchange = Exchange(self._host, self._datagrams.send, self._admission.admit)
-        return self._exchange
+            self._endpoint = UdpEndpoint(self._host, self._datagrams.send, self._admission.admit)
+        return self._endpoint
 
     def send(self, datagram: bytes, destination: Address) -> None:
         if self._datagrams is not None:
             self._datagrams.send(datagram, destination)
 
     async def connect(self, address: Address) -> Stream:
-        if self._dialler is None:
+        if self._dialer is None:
             raise TransportError(f"cannot reach {address}: the transport is not running. Start it first")
-        return await self._dialler.connect(address)
+        return await self._dialer.connect(address)
 
     async def close(self) -> None:
-        dialler, self._dialler = self._dialler, None
-        if dialler is not None:
-            await dialler.close()
+        dialer, self._dialer = self._dialer, None
+        if dialer is not None:
+            await dialer.close()
         if self._admission is not None:
             await self._admission.close()
-        if self._exchange is not None:
-            self._exchange.close()
-        if self._datagrams is not None:  # the last: streams end over it too
+        if self._endpoint is not None:
+            self._endpoint.close()
+        if self._datagrams is not None:  # closed last, since reliable UDP streams need it to close
             self._datagrams.close()

@@ -12,7 +12,7 @@ from kairos_testing.transports import RecordingHost, running
 
 @pytest.fixture
 def make_tls():
-    """Make a function that makes transports with these settings, on any free port."""
+    """Return a function that builds transport factories with the given settings, on any free port."""
     return lambda **settings: lambda: TlsTransport(TlsSettings(**{"port": 0, **settings}))
 
 
@@ -25,7 +25,7 @@ async def member(make_tls):
 
 @pytest.fixture
 def hand_made():
-    """Make a client's context by hand: with the leaf that `key` signs for `identity`, or with none."""
+    """Return a factory of client TLS contexts, with a leaf that `key` signs for `identity`, or without one."""
 
     def make(key=None, identity=None, alpn=ALPN):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -41,7 +41,7 @@ def hand_made():
 
 @pytest.fixture
 def dial(member):
-    """Open a connection to the member by hand: plain, or TLS with a context and the key to ask for."""
+    """Return a function that opens a raw connection to the member: plain TCP, or TLS with a context and network key."""
 
     @asynccontextmanager
     async def opened(context=None, key=None, name=None):
@@ -60,7 +60,7 @@ def dial(member):
 
 @pytest.fixture
 def instantly():
-    """Stop the event loop's clock in a context: no timer ends because this process had to wait for a processor."""
+    """Return a context manager that stops the event loop's clock, so that no timeout fires on a busy machine."""
 
     @contextmanager
     def stopped():
@@ -75,7 +75,7 @@ def instantly():
 
 @pytest.fixture
 def no_tcp(monkeypatch):
-    """Let no TCP connection be made, as between two NATs."""
+    """Make every TCP connection attempt fail, as between two NATs."""
 
     async def refuse(targets, seconds):
         raise ConnectionRefusedError(111, "Connection refused")

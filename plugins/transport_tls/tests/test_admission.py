@@ -13,7 +13,7 @@ from kairos_transport_tls.stream import GREETING
 from kairos_core import MAX_MESSAGE, Address, Identity, ProtocolError, TransportError
 from kairos_testing.transports import NOON, RecordingHost, refused, running, token_for_test, within
 
-STRANGER = Identity(bytes(32))
+CLIENT = Identity(bytes(32))
 
 
 @pytest.fixture
@@ -28,8 +28,8 @@ def key(member):
     return member.host.network_keys()[0]
 
 
-async def is_cut_off(reader):
-    """Wait for the other side to close; say whether it sent no message before."""
+async def is_disconnected(reader):
+    """Wait for the other side to close; return True if it sent no data first."""
     try:
         return await within(reader.read()) == b""
     except OSError:
@@ -37,18 +37,18 @@ async def is_cut_off(reader):
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_random_bytes_are_no_tls_and_harm_nobody(member, friend, dial, seed):
+async def test_random_bytes_are_dropped_as_not_tls_and_members_still_connect(member, friend, dial, seed):
     noise = random.Random(seed)
     async with dial() as (reader, writer):
         writer.write(noise.randbytes(noise.choice([1, 5, 100, 20_000])))
         writer.write_eof()
-        await is_cut_off(reader)
+        await is_disconnected(reader)
     assert await member.host.saw_drop() == "not_tls"
     await friend.open_stream(member)
 
 
 @pytest.mark.parametrize("cut", [1, 6, 60, 200])
-async def test_a_hello_cut_short_or_altered_is_no_tls(member, dial, cut, hand_made):
+async def test_a_truncated_client_hello_is_dropped_as_not_tls(member, dial, cut, hand_made):
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = hand_made().wrap_bio(incoming, outgoing, server_hostname="join.kairos.invalid")
     with pytest.raises(ssl.SSLWantReadError):
@@ -57,24 +57,24 @@ async def test_a_hello_cut_short_or_altered_is_no_tls(member, dial, cut, hand_ma
     async with dial() as (reader, writer):
         writer.write(hello[:cut])
         writer.write_eof()
-        await is_cut_off(reader)
+        await is_disconnected(reader)
     assert await member.host.saw_drop() == "not_tls"
 
 
-async def test_a_server_name_that_is_not_text_harms_nobody_and_is_not_logged(member, friend, dial, hand_made):
+async def test_a_non_ascii_server_name_is_dropped_without_a_traceback(member, friend, dial, hand_made):
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = hand_made().wrap_bio(incoming, outgoing, server_hostname="join.kairos.invalid")
     with pytest.raises(ssl.SSLWantReadError):
         tls.do_handshake()
     async with dial() as (reader, writer):
         writer.write(outgoing.read().replace(b"join.kairos", b"\xff\xfe\n\xc3.kairos"))
-        await is_cut_off(reader)
+        await is_disconnected(reader)
     assert await member.host.saw_drop() == "not_tls"
     await friend.open_stream(member)
 
 
-async def test_a_client_of_tls_1_2_is_refused(member, dial, hand_made, key):
-    old = hand_made(key, STRANGER)
+async def test_a_tls_1_2_client_is_rejected(member, dial, hand_made, key):
+    old = hand_made(key, CLIENT)
     old.maximum_version = ssl.TLSVersion.TLSv1_2
     with pytest.raises((ssl.SSLError, ConnectionError)):
         async with dial(old, key):
@@ -82,47 +82,47 @@ async def test_a_client_of_tls_1_2_is_refused(member, dial, hand_made, key):
     assert await member.host.saw_drop() == "not_tls"
 
 
-# An IP address stands for no server name at all: TLS has none for it.
+# With an IP address, the client sends no server name at all.
 @pytest.mark.parametrize("name", ["e1.kairos.invalid", "kairos.invalid", "example.com", "127.0.0.1"])
-async def test_a_key_that_is_not_accepted_is_unknown(member, dial, hand_made, key, name):
+async def test_an_unknown_server_name_is_dropped_as_unknown_key(member, dial, hand_made, key, name):
     with pytest.raises((ssl.SSLError, ConnectionError)):
-        async with dial(hand_made(key, STRANGER), name=name):
+        async with dial(hand_made(key, CLIENT), name=name):
             pass
     assert await member.host.saw_drop() == "unknown_key"
 
 
-async def test_a_client_without_a_certificate_is_a_stranger(member, dial, hand_made, key):
+async def test_a_client_without_a_certificate_is_rejected(member, dial, hand_made, key):
     async with dial(hand_made(), key) as (reader, writer):
         writer.write(encode_frame(GREETING))
-        assert await is_cut_off(reader)
+        assert await is_disconnected(reader)
     assert await member.host.saw_drop() == "stranger"
 
 
-async def test_a_leaf_of_another_network_is_a_stranger_though_it_trusts_anybody(member, dial, hand_made, key):
+async def test_a_client_certificate_from_another_network_is_rejected(member, dial, hand_made, key):
     theirs = RecordingHost("x", token_for_test("theirs")).network_keys()[0]
     assert theirs.label == key.label
-    async with dial(hand_made(theirs, STRANGER), key) as (reader, writer):
+    async with dial(hand_made(theirs, CLIENT), key) as (reader, writer):
         writer.write(encode_frame(GREETING))
-        assert await is_cut_off(reader)
+        assert await is_disconnected(reader)
     assert await member.host.saw_drop() == "stranger"
     assert member.host.streams.empty()
 
 
-async def test_a_leaf_of_one_key_is_worth_nothing_under_another(member, dial, hand_made, key):
+async def test_a_certificate_for_one_network_key_is_rejected_under_another(member, dial, hand_made, key):
     join = member.host.network_keys()[-1]
-    async with dial(hand_made(join, STRANGER), key) as (reader, writer):
+    async with dial(hand_made(join, CLIENT), key) as (reader, writer):
         writer.write(encode_frame(GREETING))
-        assert await is_cut_off(reader)
+        assert await is_disconnected(reader)
     assert await member.host.saw_drop() == "stranger"
 
 
 async def test_an_old_key_is_refused_once_its_epoch_is_over(member, dial, hand_made, key):
-    async with dial(hand_made(key, STRANGER), key) as (reader, writer):
+    async with dial(hand_made(key, CLIENT), key) as (reader, writer):
         writer.write(encode_frame(GREETING))
         assert await within(reader.readexactly(4 + len(GREETING))) == encode_frame(GREETING)
     member.host.unix_now = NOON + 36_000
     with pytest.raises((ssl.SSLError, ConnectionError)):
-        async with dial(hand_made(key, STRANGER), key):
+        async with dial(hand_made(key, CLIENT), key):
             pass
     assert await member.host.saw_drop() == "unknown_key"
 
@@ -131,29 +131,29 @@ async def test_an_old_key_is_refused_once_its_epoch_is_over(member, dial, hand_m
     "greeting",
     [encode_frame(b"GET / HTTP/1.1"), encode_frame(b""), struct.pack("!I", MAX_MESSAGE), b"\xff" * 300],
 )
-async def test_a_member_that_does_not_greet_as_we_do_is_refused(member, dial, hand_made, key, greeting):
-    async with dial(hand_made(key, STRANGER), key) as (reader, writer):
+async def test_a_member_with_an_invalid_greeting_is_rejected(member, dial, hand_made, key, greeting):
+    async with dial(hand_made(key, CLIENT), key) as (reader, writer):
         writer.write(greeting)
-        assert await is_cut_off(reader)
+        assert await is_disconnected(reader)
     assert await member.host.saw_drop() == "bad_hello"
 
 
-async def test_a_later_version_may_say_more_in_its_greeting(member, dial, hand_made, key):
-    async with dial(hand_made(key, STRANGER), key) as (_, writer):
+async def test_a_greeting_may_have_extra_bytes_for_later_versions(member, dial, hand_made, key):
+    async with dial(hand_made(key, CLIENT), key) as (_, writer):
         writer.write(encode_frame(GREETING + b" and more") + encode_frame(b"message"))
         stream = await within(member.host.streams.get())
         assert await within(stream.receive()) == b"message"
 
 
 async def test_another_application_protocol_is_refused(member, dial, hand_made, key):
-    async with dial(hand_made(key, STRANGER, alpn="h2"), key) as (reader, writer):
+    async with dial(hand_made(key, CLIENT, alpn="h2"), key) as (reader, writer):
         writer.write(encode_frame(GREETING))
-        assert await is_cut_off(reader)
+        assert await is_disconnected(reader)
     assert await member.host.saw_drop() == "bad_hello"
 
 
-async def test_an_oversized_message_ends_the_stream_before_its_bytes_come(member, dial, hand_made, key):
-    async with dial(hand_made(key, STRANGER), key) as (_, writer):
+async def test_an_oversized_length_prefix_closes_the_stream_before_the_payload_arrives(member, dial, hand_made, key):
+    async with dial(hand_made(key, CLIENT), key) as (_, writer):
         writer.write(encode_frame(GREETING) + struct.pack("!I", MAX_MESSAGE + 1))
         stream = await within(member.host.streams.get())
         with pytest.raises(ProtocolError) as raised:
@@ -163,8 +163,8 @@ async def test_an_oversized_message_ends_the_stream_before_its_bytes_come(member
             await within(stream.receive())
 
 
-async def test_a_peer_that_leaves_inside_a_message_is_named(member, dial, hand_made, key):
-    async with dial(hand_made(key, STRANGER), key) as (_, writer):
+async def test_a_disconnect_in_the_middle_of_a_message_is_reported(member, dial, hand_made, key):
+    async with dial(hand_made(key, CLIENT), key) as (_, writer):
         writer.write(encode_frame(GREETING) + encode_frame(b"message")[:-1])
         stream = await within(member.host.streams.get())
         writer.close()
@@ -172,19 +172,21 @@ async def test_a_peer_that_leaves_inside_a_message_is_named(member, dial, hand_m
             await within(stream.receive())
 
 
-async def test_who_says_nothing_is_let_go(member, dial, hand_made, monkeypatch, instantly):
+async def test_a_silent_client_is_disconnected_after_the_handshake_timeout(
+    member, dial, hand_made, monkeypatch, instantly
+):
     key = member.host.network_keys()[0]
     monkeypatch.setattr(admission, "HANDSHAKE_TIME", 0.2)
     async with dial() as (reader, _):
-        assert await is_cut_off(reader)
+        assert await is_disconnected(reader)
     async with AsyncExitStack() as stack:
         with instantly():
-            reader, _ = await stack.enter_async_context(dial(hand_made(key, STRANGER), key))
-        assert await is_cut_off(reader)
+            reader, _ = await stack.enter_async_context(dial(hand_made(key, CLIENT), key))
+        assert await is_disconnected(reader)
     assert dict(member.host.drops) == {"slow_peer": 2}
 
 
-async def test_a_flood_of_half_open_connections_is_bounded_and_members_still_come_in(member, friend, dial):
+async def test_members_can_connect_during_a_flood_of_half_open_connections(member, friend, dial):
     flood = [await asyncio.open_connection(member.address.host, member.address.port) for _ in range(200)]
     try:
         near, far = await within(friend.open_stream(member))
@@ -199,9 +201,7 @@ async def test_a_flood_of_half_open_connections_is_bounded_and_members_still_com
         await asyncio.gather(*(writer.wait_closed() for _, writer in flood), return_exceptions=True)
 
 
-async def test_one_peer_does_not_take_all_streams_and_gets_more_when_it_closes_some(
-    member, friend, make_tls, monkeypatch
-):
+async def test_streams_per_peer_are_limited_and_closing_one_frees_a_slot(member, friend, make_tls, monkeypatch):
     monkeypatch.setattr(admission, "MAX_STREAMS_PER_PEER", 2)
     streams = [await friend.open_stream(member) for _ in range(2)]
     await refused(friend.transport.connect(member.address))
@@ -214,7 +214,7 @@ async def test_one_peer_does_not_take_all_streams_and_gets_more_when_it_closes_s
     await friend.open_stream(member)
 
 
-async def test_all_peers_together_hold_a_bounded_number_of_streams(member, friend, make_tls, monkeypatch):
+async def test_the_total_number_of_inbound_streams_is_limited(member, friend, make_tls, monkeypatch):
     monkeypatch.setattr(admission, "MAX_STREAMS", 1)
     await friend.open_stream(member)
     async with running(make_tls(), RecordingHost("third")) as (third,):
@@ -223,7 +223,7 @@ async def test_all_peers_together_hold_a_bounded_number_of_streams(member, frien
     assert await member.host.saw_drop() == "too_many_streams"
 
 
-async def test_without_file_descriptors_nothing_is_lost_but_time(member, friend, monkeypatch):
+async def test_accept_is_retried_after_file_descriptors_run_out(member, friend, monkeypatch):
     monkeypatch.setattr(admission, "_PAUSE", 0.01)
     loop = asyncio.get_running_loop()
     accept, failures = loop.sock_accept, [24, 23, 103]
@@ -234,12 +234,12 @@ async def test_without_file_descriptors_nothing_is_lost_but_time(member, friend,
         return await accept(listener)
 
     monkeypatch.setattr(loop, "sock_accept", scarce)
-    await friend.open_stream(member)  # the accept that was waiting before
+    await friend.open_stream(member)  # served by the accept call that was already waiting
     await friend.open_stream(member)
     assert dict(member.host.drops) == {"no_descriptors": 2}
 
 
-async def test_strangers_are_told_apart_from_the_dead_and_from_ourselves(make_tls, member):
+async def test_connect_errors_distinguish_another_network_a_stopped_node_and_the_node_itself(make_tls, member):
     async with running(make_tls(), RecordingHost("x", token_for_test("theirs"))) as (outside,):
         error = await refused(outside.transport.connect(member.address))
         assert "another network" in str(error)
@@ -250,7 +250,7 @@ async def test_strangers_are_told_apart_from_the_dead_and_from_ourselves(make_tl
     assert "TLS handshake" not in str(await refused(member.transport.connect(Address("no.such.invalid", 1))))
 
 
-async def test_a_server_that_is_not_kairos_is_named_and_costs_two_tries(member):
+async def test_a_server_that_is_not_kairos_is_reported_after_two_attempts(member):
     tries = []
 
     async def answer(reader, writer):
@@ -267,7 +267,7 @@ async def test_a_server_that_is_not_kairos_is_named_and_costs_two_tries(member):
     assert len(tries) == 2
 
 
-async def test_a_server_that_says_nothing_is_given_up_in_time(member, monkeypatch):
+async def test_connecting_to_a_silent_server_times_out(member, monkeypatch):
     monkeypatch.setattr(dialer, "DIAL_TIME", 0.2)
     silent = asyncio.Event()
 
@@ -289,7 +289,7 @@ async def test_host_names_are_resolved_when_connecting(friend, member):
     assert stream.address.host in ("127.0.0.1", "::1")
 
 
-async def test_closing_ends_a_connect_that_is_under_way(friend):
+async def test_closing_the_transport_cancels_a_pending_connect(friend):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = Address("127.0.0.1", silent.getsockname()[1])
         connecting = asyncio.create_task(friend.transport.connect(address))
@@ -299,7 +299,7 @@ async def test_closing_ends_a_connect_that_is_under_way(friend):
         assert "closed meanwhile" in str(await refused(connecting))
 
 
-async def test_a_caller_that_gives_up_leaves_no_stream_behind(friend, member):
+async def test_a_cancelled_connect_leaves_no_pending_dial(friend, member):
     for turns in range(0, 60, 3):
         connecting = asyncio.create_task(friend.transport.connect(member.address))
         for _ in range(turns):
@@ -308,24 +308,24 @@ async def test_a_caller_that_gives_up_leaves_no_stream_behind(friend, member):
         outcome = (await asyncio.gather(connecting, return_exceptions=True))[0]
         if not isinstance(outcome, BaseException):
             await outcome.close()
-    assert not friend.transport._dialler._dials
+    assert not friend.transport._dialer._dials
     near, _ = await friend.open_stream(member)
     await near.close()
 
 
-async def test_neither_end_of_a_stream_waits_to_send_a_short_message(friend, member):
+async def test_both_ends_of_a_stream_set_tcp_nodelay_and_keepalive(friend, member):
     """With Nagle's algorithm each handshake and each short answer would take 40 ms."""
     for stream in await friend.open_stream(member):
-        connection = stream._lane.writer.get_extra_info("socket")
+        connection = stream._tls.writer.get_extra_info("socket")
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
 
-async def test_a_handshake_that_began_before_a_rotation_gives_no_stream_after_it(member, friend, dial, hand_made, key):
-    async with dial(hand_made(key, STRANGER), key) as (reader, writer):
+async def test_a_handshake_that_spans_a_secret_rotation_is_rejected(member, friend, dial, hand_made, key):
+    async with dial(hand_made(key, CLIENT), key) as (reader, writer):
         member.host._keyring.switch(b"new")
         writer.write(encode_frame(GREETING))
-        assert await is_cut_off(reader)
+        assert await is_disconnected(reader)
     assert await member.host.saw_drop() == "unknown_key"
     assert member.host.streams.empty()
     friend.host._keyring.switch(b"new")

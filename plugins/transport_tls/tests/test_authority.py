@@ -24,24 +24,24 @@ def host():
     return RecordingHost("one")
 
 
-def test_every_node_makes_the_same_authority_from_the_same_key(host):
+def test_every_node_derives_the_same_certificate_authority_from_a_key(host):
     other = RecordingHost("two")
     for mine, theirs in zip(host.network_keys(), other.network_keys(), strict=True):
         assert Authority(mine).der == Authority(theirs).der
 
 
 def test_each_key_and_each_token_has_its_own_authority(host):
-    stranger = RecordingHost("one", token_for_test("theirs"))
-    keys = (*host.network_keys(), *stranger.network_keys())
+    other_network = RecordingHost("one", token_for_test("theirs"))
+    keys = (*host.network_keys(), *other_network.network_keys())
     assert len({Authority(key).der for key in keys}) == 8
 
 
 def read(certificate):
-    """Read a certificate with a library that has nothing to do with how we write it."""
+    """Parse a certificate with an independent library."""
     return x509.load_der_x509_certificate(certificate)
 
 
-def test_the_leaf_carries_the_identity_key_and_verifies_under_its_authority_alone(host):
+def test_a_leaf_certificate_has_the_identity_key_and_verifies_only_under_its_own_authority(host):
     current, other, *_ = (Authority(key) for key in host.network_keys())
     leaf = current.leaf(host.identity.peer_id)
     read(leaf).verify_directly_issued_by(read(current.der))
@@ -51,14 +51,14 @@ def test_the_leaf_carries_the_identity_key_and_verifies_under_its_authority_alon
     assert read(leaf).public_key() == host.identity.private_key.public_key()
 
 
-def test_certificates_hold_for_a_clock_that_woke_in_1970_and_have_no_end(host):
+def test_certificates_are_valid_in_1970_and_never_expire(host):
     authority = Authority(host.network_keys()[0])
     for certificate in (read(authority.der), read(authority.leaf(host.identity.peer_id))):
         assert certificate.not_valid_before_utc < datetime(1970, 1, 1, tzinfo=UTC)
         assert certificate.not_valid_after_utc.year == 9999
 
 
-def test_only_the_authority_may_sign(host):
+def test_only_the_authority_certificate_is_marked_as_a_ca(host):
     authority = Authority(host.network_keys()[0])
     constraints = read(authority.der).extensions.get_extension_for_class(x509.BasicConstraints)
     assert constraints.value == x509.BasicConstraints(ca=True, path_length=0)
@@ -67,7 +67,7 @@ def test_only_the_authority_may_sign(host):
 
 
 def built(key, public_key, subject, serial, *, is_authority):
-    """Make a certificate with the library, by the rules that ours follow."""
+    """Build a certificate with the `cryptography` library, with the same fields as ours."""
     usage = dict.fromkeys(
         ("content_commitment", "key_encipherment", "data_encipherment", "key_agreement", "crl_sign"), False
     ) | {"encipher_only": False, "decipher_only": False}
@@ -88,7 +88,7 @@ def named(text):
 
 
 @given(st.binary(min_size=32, max_size=32), st.binary(min_size=32, max_size=32))
-def test_the_certificates_are_byte_for_byte_those_of_a_library(secret, seed):
+def test_certificates_are_identical_to_those_of_the_cryptography_library(secret, seed):
     network_key, identity = NetworkKey("e1", secret, b""), Identity(seed)
     authority = Authority(network_key)
     key = Ed25519PrivateKey.from_private_bytes(network_key.derive("network ca"))
@@ -98,7 +98,7 @@ def test_the_certificates_are_byte_for_byte_those_of_a_library(secret, seed):
     assert authority.leaf(identity.peer_id) == leaf
 
 
-def test_the_private_key_is_written_as_a_library_writes_it(host):
+def test_the_private_key_pem_is_identical_to_that_of_the_cryptography_library(host):
     pem = leaf_pem(Authority(host.network_keys()[0]), host.identity)
     private = host.identity.private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     assert pem.startswith(private)
@@ -109,34 +109,34 @@ def test_the_private_key_is_written_as_a_library_writes_it(host):
     ("number", "encoded"),
     [(0, "020100"), (127, "02017f"), (128, "02020080"), (256, "02020100"), (1 << 15, "0203008000")],
 )
-def test_a_whole_number_has_room_for_its_sign(number, encoded):
+def test_a_der_integer_gets_a_leading_zero_if_its_highest_bit_is_set(number, encoded):
     assert der.integer(number).hex() == encoded
 
 
 @pytest.mark.parametrize(("size", "head"), [(0, "0400"), (127, "047f"), (128, "048180"), (256, "04820100")])
-def test_a_length_is_written_in_its_shortest_form(size, head):
+def test_a_der_length_is_encoded_in_its_shortest_form(size, head):
     assert der.octet_string(bytes(size)).hex() == head + "00" * size
 
 
-def test_a_leaf_of_a_member_that_differs_from_ours_in_anything_names_no_peer(host):
-    """A member can sign whatever it likes; what it could say to us beyond its key is not read at all."""
+def test_a_certificate_with_a_different_subject_serial_or_ca_flag_is_rejected(host):
+    """A member can sign any certificate, so nothing but the key may vary."""
     key, other = (Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32) for n in (1, 2))
     for subject, serial, is_authority in (("kairos node", 7, False), ("a name", 1, False), ("kairos node", 7, True)):
-        with pytest.raises(ProtocolError, match="not a node's"):
+        with pytest.raises(ProtocolError, match="not a Kairos node certificate"):
             peer_of(built(key, other.public_key(), subject, serial, is_authority=is_authority))
 
 
-def test_a_certificate_of_another_kind_of_key_names_no_peer():
+def test_a_certificate_with_a_non_ed25519_key_is_rejected():
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([])
     begin, end = datetime(2020, 1, 1, tzinfo=UTC), datetime(2040, 1, 1, tzinfo=UTC)
     builder = x509.CertificateBuilder(name, name, key.public_key(), 7, begin, end)
-    with pytest.raises(ProtocolError, match="not a node's"):
+    with pytest.raises(ProtocolError, match="not a Kairos node certificate"):
         peer_of(builder.sign(key, SHA256()).public_bytes(Encoding.DER))
 
 
 @given(st.one_of(st.none(), st.binary(max_size=400)))
-def test_bytes_that_are_no_certificate_name_no_peer(data):
-    with pytest.raises(ProtocolError, match="not a node's"):
+def test_arbitrary_bytes_are_rejected_as_a_certificate(data):
+    with pytest.raises(ProtocolError, match="not a Kairos node certificate"):
         peer_of(data)
 
 
@@ -144,8 +144,8 @@ SIGNATURE_AT = 340 - 64
 
 
 @given(st.integers(0, 339), st.integers(1, 255))
-def test_a_damaged_leaf_names_no_other_peer(position, change):
-    """Whether the signature (and with it the issuer's key) is right, TLS says."""
+def test_a_corrupted_certificate_never_yields_another_peer_id(position, change):
+    """TLS, not `peer_of`, verifies the signature and the issuer's key."""
     host = RecordingHost("one")
     whole = Authority(host.network_keys()[0]).leaf(host.identity.peer_id)
     leaf = bytearray(whole)
@@ -160,7 +160,7 @@ def test_a_damaged_leaf_names_no_other_peer(position, change):
 
 
 @given(st.integers(0, 339))
-def test_a_leaf_cut_short_names_no_peer(length):
+def test_a_truncated_certificate_is_rejected(length):
     host = RecordingHost("one")
-    with pytest.raises(ProtocolError, match="not a node's"):
+    with pytest.raises(ProtocolError, match="not a Kairos node certificate"):
         peer_of(Authority(host.network_keys()[0]).leaf(host.identity.peer_id)[:length])

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_transport_tls.handshake import DEAD_AFTER
-from kairos_transport_tls.reliable_udp import connection as pipe_module
-from kairos_transport_tls.reliable_udp.receiver import FIRST_ROOM, MAX_ROOM
+from kairos_transport_tls.reliable_udp import connection
+from kairos_transport_tls.reliable_udp.receiver import INITIAL_RECEIVE_WINDOW, MAX_RECEIVE_WINDOW
 from kairos_transport_tls.reliable_udp.wire import SEGMENT_SIZE, Acknowledgement, Segment, Type
 
 from kairos_core import ProtocolError
@@ -29,54 +29,54 @@ paths = st.builds(
 def transfer(path, size, seconds=60.0):
     """Send random bytes from the first side to the second; return how long that took."""
     data, began = random.Random(size).randbytes(size), path.now
-    path.pipes[0].write(data)
+    path.ends[0].write(data)
     assert path.run(lambda: len(path.received[1]) >= size, seconds)
     assert path.received[1] == data
     return path.now - began
 
 
 @given(paths, st.lists(st.integers(0, 5000), max_size=20), st.lists(st.integers(0, 5000), max_size=20))
-def test_all_bytes_arrive_in_order_in_both_directions_and_then_both_ends_know_of_the_end(faults, forth, back):
+def test_all_bytes_arrive_in_order_in_both_directions_and_both_ends_close(faults, forth, back):
     path = VirtualPath(faults)
     written = bytearray(), bytearray()
     for number in range(max(len(forth), len(back))):
         for side, sizes in enumerate((forth, back)):
             for size in sizes[number : number + 1]:
                 data = path.random.randbytes(size)
-                path.pipes[side].write(data)
+                path.ends[side].write(data)
                 written[side].extend(data)
         path.run(lambda: False, path.random.random())
     assert path.run(lambda: path.received == (written[1], written[0]), 200)
-    for each in path.pipes:
+    for each in path.ends:
         each.close(path.now)
-    assert path.run(lambda: all(each.is_over for each in path.pipes), pipe_module.LINGER)
+    assert path.run(lambda: all(each.is_over for each in path.ends), connection.LINGER)
 
 
 @given(paths, st.floats(0, 5))
-def test_a_pipe_whose_path_has_gone_ends_within_a_bound_on_both_sides(faults, seconds):
+def test_both_ends_time_out_when_the_path_fails(faults, seconds):
     path = VirtualPath(faults)
-    path.pipes[0].write(bytes(100_000))
+    path.ends[0].write(bytes(100_000))
     path.run(lambda: False, seconds)
     faults.loss, faults.duplicates = 1.0, 0.0
-    assert path.run(lambda: all(each.is_over for each in path.pipes), DEAD_AFTER + 1)
+    assert path.run(lambda: all(each.is_over for each in path.ends), DEAD_AFTER + 1)
 
 
-def test_a_path_that_carries_one_way_only_ends_too():
+def test_a_connection_times_out_if_the_path_works_in_only_one_direction():
     path = VirtualPath(Faults())
     path.run(lambda: False, 1)
     path._carry = lambda side, datagram: side == 1 and VirtualPath._carry(path, side, datagram)
-    path.pipes[0].write(b"x")
-    assert path.run(lambda: all(each.is_over for each in path.pipes), 2 * DEAD_AFTER + 1)
+    path.ends[0].write(b"x")
+    assert path.run(lambda: all(each.is_over for each in path.ends), 2 * DEAD_AFTER + 1)
 
 
-def test_an_idle_pipe_lives_on_and_sends_little():
+def test_an_idle_connection_stays_open_with_few_keepalives():
     path = VirtualPath(Faults())
     path.run(lambda: False, 3600)
-    assert not any(each.is_over for each in path.pipes)
+    assert not any(each.is_over for each in path.ends)
     assert sum(path.sent) < 3600 / 10 * 4
 
 
-def test_a_clean_path_is_filled_and_nothing_is_sent_twice():
+def test_a_lossless_path_reaches_full_speed_without_retransmissions():
     path = VirtualPath(Faults(delay=0.05))
     size = 2_000_000
     assert transfer(path, size) < 1.2  # ten round trips: the window doubles in each
@@ -84,7 +84,7 @@ def test_a_clean_path_is_filled_and_nothing_is_sent_twice():
     assert not path.dropped
 
 
-def test_a_narrow_path_is_used_well_and_not_flooded():
+def test_a_slow_link_is_well_utilized_with_few_retransmissions():
     path = VirtualPath(Faults(delay=0.05, rate=1000))  # ten megabits a second, and a queue of a round trip
     size = 5_000_000
     ideal = size / SEGMENT_SIZE / 1000
@@ -92,37 +92,37 @@ def test_a_narrow_path_is_used_well_and_not_flooded():
     assert path.sent[0] < 1.1 * size / SEGMENT_SIZE
 
 
-def test_one_datagram_lost_in_a_hundred_is_not_taken_for_congestion():
+def test_one_percent_random_loss_is_not_treated_as_congestion():
     path = VirtualPath(Faults(delay=0.05, loss=0.01))
     assert transfer(path, 1_000_000) < 2
 
 
-def test_a_narrow_path_without_a_queue_is_not_flooded():
-    path = VirtualPath(Faults(delay=0.05, rate=1000, queue=0.005))  # a policer: too much is lost and nothing is late
+def test_a_rate_policer_causes_few_retransmissions():
+    path = VirtualPath(Faults(delay=0.05, rate=1000, queue=0.005))  # a policer drops excess packets without delay
     size = 5_000_000
     transfer(path, size)
     assert path.sent[0] < 1.1 * size / SEGMENT_SIZE
 
 
-def test_datagrams_that_overtake_each_other_are_not_taken_for_lost_for_long():
+def test_reordering_causes_few_needless_retransmissions():
     path = VirtualPath(Faults(delay=0.05, jitter=0.02))
     assert transfer(path, 2_000_000) < 3
     assert path.sent[0] < 1.05 * 2_000_000 / SEGMENT_SIZE
 
 
-def test_a_lost_last_segment_is_sent_again_soon():
+def test_a_lost_final_segment_is_retransmitted_quickly():
     path = VirtualPath(Faults(delay=0.05))
     transfer(path, 10_000)
     path.faults.loss = 1.0
-    path.pipes[0].write(b"last")
+    path.ends[0].write(b"last")
     path.run(lambda: False, 0.01)
     path.faults.loss = 0.0
     assert path.run(lambda: path.received[1].endswith(b"last"), 0.5)
 
 
-def test_a_path_that_comes_back_is_used_again():
+def test_a_transfer_resumes_after_an_outage():
     path = VirtualPath(Faults(delay=0.05))
-    path.pipes[0].write(bytes(500_000))
+    path.ends[0].write(bytes(500_000))
     path.run(lambda: False, 0.3)
     path.faults.loss = 1.0
     path.run(lambda: False, 12)
@@ -130,23 +130,23 @@ def test_a_path_that_comes_back_is_used_again():
     assert path.run(lambda: len(path.received[1]) == 500_000, 5)
 
 
-def test_who_does_not_read_holds_a_bounded_part_and_gets_the_rest_later():
+def test_a_receiver_that_does_not_read_buffers_at_most_its_window():
     path = VirtualPath(Faults(delay=0.01))
     path.reads[1] = False
     size = 5_000_000
-    path.pipes[0].write(bytes(size))
+    path.ends[0].write(bytes(size))
     path.run(lambda: False, 25)
-    assert size - path.pipes[0].unsent <= MAX_ROOM * SEGMENT_SIZE
-    assert not path.pipes[0].is_over
+    assert size - path.ends[0].unsent <= MAX_RECEIVE_WINDOW * SEGMENT_SIZE
+    assert not path.ends[0].is_over
     path.reads[1] = True
     assert path.run(lambda: len(path.received[1]) == size, 10)
 
 
-def test_word_of_room_may_be_lost():
+def test_a_transfer_recovers_from_a_lost_window_update():
     path = VirtualPath(Faults(delay=0.01))
     path.reads[1] = False
     size = 3_000_000
-    path.pipes[0].write(bytes(size))
+    path.ends[0].write(bytes(size))
     path.run(lambda: False, 5)
     path.reads[1], path.faults.loss = True, 1.0
     path._serve(1)
@@ -154,10 +154,10 @@ def test_word_of_room_may_be_lost():
     assert path.run(lambda: len(path.received[1]) == size, 10)
 
 
-def test_a_new_peer_has_room_for_little():
+def test_data_beyond_the_initial_receive_window_is_rejected():
     path = VirtualPath(Faults())
     with pytest.raises(ProtocolError, match="beyond_window"):
-        path.pipes[1].receive(Type.DATA, Segment(1, FIRST_ROOM, b"x").encode(), path.now)
+        path.ends[1].receive(Type.DATA, Segment(1, INITIAL_RECEIVE_WINDOW, b"x").encode(), path.now)
 
 
 @pytest.mark.parametrize(
@@ -170,19 +170,19 @@ def test_a_new_peer_has_room_for_little():
         (Type.ACK, Acknowledgement(1, 0, 9, 0).encode(), "malformed"),
     ],
 )
-def test_what_is_wrong_is_named_and_does_nothing(kind, body, drop):
+def test_an_invalid_datagram_is_dropped_with_a_reason_and_the_connection_still_works(kind, body, drop):
     path = VirtualPath(Faults())
     with pytest.raises(ProtocolError) as raised:
-        path.pipes[0].receive(kind, body, path.now)
+        path.ends[0].receive(kind, body, path.now)
     assert raised.value.drop == drop
     transfer(path, 1000)
 
 
 @given(st.sampled_from([Type.DATA, Type.ACK, Type.PING]), st.binary(max_size=1182))
-def test_no_body_does_harm_beyond_its_own_pipe(kind, body):
+def test_an_arbitrary_datagram_body_raises_nothing_but_protocol_error(kind, body):
     path = VirtualPath(Faults())
-    path.pipes[0].write(bytes(50_000))
+    path.ends[0].write(bytes(50_000))
     path.run(lambda: False, 0.12)
     with suppress(ProtocolError):
-        path.pipes[0].receive(kind, body, path.now)
+        path.ends[0].receive(kind, body, path.now)
     path.run(lambda: False, 1)

@@ -9,7 +9,7 @@ from kairos_transport_tls.contexts import Contexts, server_name
 from kairos_testing.transports import NOON, RecordingHost, running
 
 
-def test_a_context_is_made_once_and_dropped_with_its_key():
+def test_a_tls_context_is_cached_and_discarded_with_its_key():
     host = RecordingHost("one")
     contexts = Contexts(host)
     current = host.network_keys()[0]
@@ -21,7 +21,7 @@ def test_a_context_is_made_once_and_dropped_with_its_key():
     assert len(contexts._pairs) == 1
 
 
-def test_no_label_but_the_accepted_ones_makes_a_context():
+def test_only_accepted_server_names_create_a_tls_context():
     host = RecordingHost("one")
     contexts = Contexts(host)
     for name in (None, "", "e1.kairos.invalid", "join", "join.kairos.invalid.", "x" * 255):
@@ -31,7 +31,7 @@ def test_no_label_but_the_accepted_ones_makes_a_context():
     assert len(contexts._pairs) == 4
 
 
-def test_an_entrance_serves_one_handshake_at_a_time():
+def test_an_initial_tls_context_serves_one_handshake_at_a_time():
     contexts = Contexts(RecordingHost("one"))
     first, second = contexts.enter(), contexts.enter()
     assert first is not second
@@ -39,7 +39,7 @@ def test_an_entrance_serves_one_handshake_at_a_time():
     assert contexts.enter() is first
 
 
-def test_contexts_speak_tls_1_3_and_demand_a_certificate_of_their_one_authority():
+def test_contexts_require_tls_1_3_and_a_certificate_from_a_single_authority():
     contexts = Contexts(host := RecordingHost("one"))
     key = host.network_keys()[0]
     for context in (contexts.client(key), contexts._server(server_name(key)), contexts.enter().context):

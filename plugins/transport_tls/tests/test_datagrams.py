@@ -10,7 +10,7 @@ from kairos_testing.transports import RecordingHost, running, within
 
 
 class FailingSocket:
-    """A socket whose sendto fails as the kernel's may."""
+    """A socket whose sendto fails with the given errno."""
 
     family = socket.AF_INET
 
@@ -31,7 +31,7 @@ class FailingSocket:
         (errno.ENOBUFS, "send_buffer_full"),
     ],
 )
-def test_each_way_the_kernel_refuses_has_its_name(number, drop):
+def test_each_send_error_maps_to_a_drop_reason(number, drop):
     from ipaddress import ip_address
 
     assert _send_from(FailingSocket(number), b"x", ip_address("127.0.0.1"), 9) == drop
@@ -46,7 +46,7 @@ def test_each_way_the_kernel_refuses_has_its_name(number, drop):
         (Address("127.0.0.1", 70_000), "unreachable"),
     ],
 )
-async def test_a_datagram_that_cannot_go_is_counted(member, destination, drop):
+async def test_a_datagram_to_an_unusable_destination_is_counted_as_a_drop(member, destination, drop):
     member.transport.send(b"x", destination)
     assert dict(member.host.drops) == {drop: 1}
 
@@ -62,13 +62,13 @@ async def test_a_datagram_over_the_limit_is_counted_by_sender_and_receiver(membe
         assert (await within(member.host.datagrams.get()))[0] == b""
 
 
-async def test_ipv4_sources_are_plain_though_the_socket_is_ipv6(member):
+async def test_ipv4_sources_on_a_dual_stack_socket_are_reported_as_ipv4(member):
     member.transport.send(b"x", member.address)
     _, source = await within(member.host.datagrams.get())
     assert source == member.address
 
 
-async def test_datagrams_and_streams_cross_over_ipv6(make_tls):
+async def test_datagrams_and_streams_work_over_ipv6(make_tls):
     async with running(make_tls(), RecordingHost("left"), RecordingHost("right")) as (left, right):
         right.address = Address("::1", right.address.port)
         near, far = await left.open_stream(right)
@@ -77,13 +77,13 @@ async def test_datagrams_and_streams_cross_over_ipv6(make_tls):
         assert await within(right.host.datagrams.get()) == (b"six", Address("::1", left.address.port))
 
 
-async def test_without_ipv6_sockets_an_ipv6_destination_is_counted(make_tls):
+async def test_a_datagram_to_ipv6_is_dropped_if_only_ipv4_sockets_are_bound(make_tls):
     async with running(make_tls(listen=["127.0.0.1"]), RecordingHost("four")) as (four,):
         four.transport.send(b"x", Address("::1", four.address.port))
         assert dict(four.host.drops) == {"unreachable": 1}
 
 
-async def test_with_several_listening_addresses_one_that_reaches_the_destination_sends(make_tls):
+async def test_a_datagram_is_sent_from_a_socket_that_can_reach_its_destination(make_tls):
     hosts = RecordingHost("left"), RecordingHost("right")
     async with running(make_tls(listen=["::1", "127.0.0.1"]), *hosts) as (left, right):
         left.transport.send(b"four", right.address)
@@ -93,8 +93,8 @@ async def test_with_several_listening_addresses_one_that_reaches_the_destination
         assert not left.host.drops
 
 
-async def test_a_flood_of_datagrams_lets_other_work_go_on(member):
-    """One turn of the loop takes a batch, not all there is."""
+async def test_a_flood_of_datagrams_does_not_starve_the_event_loop(member):
+    """One event loop iteration reads a limited batch of datagrams."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         for n in range(150):
             sender.sendto(bytes([1, n]), (member.address.host, member.address.port))
@@ -105,7 +105,7 @@ async def test_a_flood_of_datagrams_lets_other_work_go_on(member):
     assert received == [bytes([1, n]) for n in range(150)]
 
 
-async def test_a_host_that_closes_the_transport_while_it_takes_a_datagram_does_no_harm(make_tls):
+async def test_the_transport_can_be_closed_from_its_datagram_callback(make_tls):
     class Closing(RecordingHost):
         def datagram_received(self, data, source):
             super().datagram_received(data, source)

@@ -18,7 +18,7 @@ def decode_all(decoder: FrameDecoder, data: bytes) -> list[bytes]:
 
 
 @given(st.lists(st.binary(max_size=300)), st.lists(st.integers(1, 50)))
-def test_messages_come_out_as_they_went_in_however_the_bytes_are_cut(messages, cuts):
+def test_messages_round_trip_however_the_bytes_are_split(messages, cuts):
     data = b"".join(map(encode_frame, messages))
     decoder, received, at = FrameDecoder(), [], 0
     for cut in cuts:
@@ -30,7 +30,7 @@ def test_messages_come_out_as_they_went_in_however_the_bytes_are_cut(messages, c
 
 
 @given(st.binary(max_size=2000))
-def test_any_bytes_give_messages_within_the_limit_or_a_refusal(data):
+def test_arbitrary_bytes_yield_messages_within_the_limit_or_a_protocol_error(data):
     decoder = FrameDecoder(limit=64)
     with contextlib.suppress(ProtocolError):
         messages = decode_all(decoder, data)
@@ -38,20 +38,20 @@ def test_any_bytes_give_messages_within_the_limit_or_a_refusal(data):
         assert sum(4 + len(message) for message in messages) <= len(data)
 
 
-def test_a_length_over_the_limit_is_refused_before_its_bytes_come():
+def test_an_oversized_length_prefix_is_rejected_before_the_payload_arrives():
     decoder = FrameDecoder()
     decoder.receive_data(struct.pack("!I", MAX_MESSAGE + 1))
     with pytest.raises(ProtocolError, match="oversized"):
         decoder.next_message()
 
 
-def test_a_message_over_the_limit_is_the_senders_mistake():
+def test_encoding_an_oversized_message_raises_value_error():
     with pytest.raises(ValueError, match="send it in parts"):
         encode_frame(bytes(MAX_MESSAGE + 1))
     assert len(encode_frame(bytes(MAX_MESSAGE))) == MAX_MESSAGE + 4
 
 
-def test_part_of_a_message_waits_for_its_rest():
+def test_a_partial_message_is_buffered_until_it_is_complete():
     decoder = FrameDecoder()
     assert decode_all(decoder, b"\0\0\0\2a") == []
     assert decoder.is_inside_message

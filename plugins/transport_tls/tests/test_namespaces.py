@@ -62,7 +62,7 @@ def python_in(namespace, script, *arguments):
 
 @pytest.fixture
 def namespaces():
-    """Two namespaces of which each has `wire` to the other, removed in the end."""
+    """Two network namespaces connected by a veth pair named `wire`, removed after the test."""
     first, second = (f"kt-{uuid.uuid4().hex[:8]}" for _ in range(2))
     try:
         for name in (first, second):
@@ -70,7 +70,7 @@ def namespaces():
             ip("-n", name, "link", "set", "lo", "up")
         ip("-n", first, "link", "add", "wire", "type", "veth", "peer", "name", "wire", "netns", second)
         for name in (first, second):
-            # No duplicate address detection: the link-local address holds at once.
+            # Disable duplicate address detection, so that the link-local address is usable immediately.
             sysctl(name, "net.ipv6.conf.wire.accept_dad=0")
             ip("-n", name, "link", "set", "wire", "up")
         for name in (first, second):
@@ -86,7 +86,7 @@ def sysctl(namespace, setting):
 
 
 def until_routed(namespace):
-    """Wait for the kernel, which sets the link-local address up to a second after the carrier."""
+    """Wait for the link-local route, which the kernel adds up to a second after the link comes up."""
     end = time.monotonic() + 10
     while "fe80::" not in ip("-n", namespace, "-6", "route", "show", "dev", "wire"):
         assert time.monotonic() < end, f"no link-local route in {namespace}"
@@ -129,7 +129,7 @@ def test_link_local_addresses_carry_streams_and_datagrams_and_keep_their_interfa
     assert datagram_from.startswith(f"[{link_local(second)}%wire]:")
 
 
-def test_with_ipv6_switched_off_ipv4_carries_all(namespaces):
+def test_the_transport_works_over_ipv4_when_ipv6_is_disabled(namespaces):
     first, second = namespaces
     for number, name in enumerate(namespaces, start=1):
         sysctl(name, "net.ipv6.conf.all.disable_ipv6=1")

@@ -14,14 +14,14 @@ from kairos_core import Address, TransportError
 
 @pytest.fixture
 def taken():
-    """A port that somebody listens on."""
+    """A TCP port that is in use."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield listener.getsockname()[1]
 
 
 @pytest.fixture
 def bound():
-    """Binds, and closes in the end."""
+    """Return a function that binds sockets, and close them after the test."""
     opened = []
 
     def open_(settings):
@@ -40,29 +40,29 @@ def test_tcp_and_udp_share_one_port_on_every_listening_address(bound):
     assert len(sockets.tcp) == len(sockets.udp) == 2
 
 
-def test_a_default_port_that_is_taken_gives_way_to_a_free_one(bound, taken, monkeypatch):
+def test_a_free_port_is_used_if_the_default_port_is_in_use(bound, taken, monkeypatch):
     monkeypatch.setattr(module, "DEFAULT_PORT", taken)
     assert bound(TlsSettings()).port not in (0, taken)
 
 
-def test_a_chosen_port_that_is_taken_is_an_error_that_says_what_to_do(taken):
+def test_a_configured_port_that_is_in_use_is_an_error_with_advice(taken):
     with pytest.raises(TransportError, match=rf"port {taken} .*in use.*ss -tulpn"):
         bind(TlsSettings(port=taken))
 
 
-def test_a_port_free_for_tcp_alone_is_not_taken(bound):
+def test_binding_fails_if_only_the_udp_port_is_in_use(bound):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.bind(("127.0.0.1", 0))
         with pytest.raises(TransportError, match="in use"):
             bind(TlsSettings(port=udp.getsockname()[1]))
 
 
-def test_an_address_of_another_machine_is_an_error_that_says_what_to_do():
+def test_listening_on_a_non_local_address_is_an_error_with_advice():
     with pytest.raises(TransportError, match="only addresses that this machine has"):
         bind(TlsSettings(port=0, listen=("192.0.2.1",)))
 
 
-def test_without_ipv6_every_address_is_every_ipv4_address(bound, monkeypatch):
+def test_the_wildcard_address_falls_back_to_ipv4_without_ipv6(bound, monkeypatch):
     real = socket.socket
 
     def without_ipv6(family, kind):
@@ -81,7 +81,7 @@ def test_ipv4_and_ipv6_can_be_listed_side_by_side(bound):
 
 
 @pytest.mark.parametrize("listen", [("localhost",), ("10.0.0.0/24",), ()])
-def test_settings_take_addresses_only(listen):
+def test_the_listen_setting_accepts_only_ip_addresses(listen):
     with pytest.raises(ValidationError, match=r"not an IP address|at least 1"):
         TlsSettings.checked({"listen": listen})
 
@@ -102,12 +102,12 @@ def test_settings_refuse_a_misspelt_name():
         (("fe80::1", 7373, 0, 2_000_000_000), Address("fe80::1%2000000000", 7373)),
     ],
 )
-def test_addresses_from_the_kernel_are_plain(name, address):
+def test_socket_addresses_are_normalized(name, address):
     assert from_kernel(name) == address
 
 
 @given(st.ip_addresses(), st.integers(1, 65535))
-def test_an_address_comes_back_from_the_kernel_as_it_went(ip, port):
+def test_an_address_round_trips_through_its_socket_form(ip, port):
     family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
     name = to_kernel(ip, port)
     address = from_kernel((socket.inet_ntop(family, socket.inet_pton(family, name[0])), *name[1:]))

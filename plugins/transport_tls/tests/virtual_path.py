@@ -1,4 +1,4 @@
-"""A path between two pipes on virtual time, with the faults of real ones."""
+"""A simulated network path between two reliable UDP connection ends, with virtual time and configurable faults."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import heapq
 import random
 from dataclasses import dataclass, field
 
-from kairos_transport_tls.reliable_udp.connection import Pipe
+from kairos_transport_tls.reliable_udp.connection import UdpConnection
 from kairos_transport_tls.reliable_udp.wire import decode_head
 
 from kairos_core import MAX_DATAGRAM, ProtocolError
@@ -16,25 +16,25 @@ NAME = bytes(range(16))
 
 @dataclass
 class Faults:
-    """What a path does to a datagram."""
+    """The loss, duplication, delay and bandwidth of a simulated path."""
 
     loss: float = 0.0
     duplicates: float = 0.0
     delay: float = 0.05
-    jitter: float = 0.0  # up to as many seconds more, so that datagrams overtake each other
-    rate: float = 0.0  # datagrams in a second; what waits longer than `queue` seconds is lost
+    jitter: float = 0.0  # maximum extra delay in seconds, which reorders datagrams
+    rate: float = 0.0  # datagrams per second; those queued longer than `queue` seconds are lost
     queue: float = 0.1
     seed: int = 0
 
 
 @dataclass
 class VirtualPath:
-    """Two pipes, and the datagrams between them. `now` is virtual."""
+    """Both ends of a reliable UDP connection, and the datagrams in flight between them. `now` is virtual time."""
 
     faults: Faults
     now: float = 1000.0
     sent: list[int] = field(default_factory=lambda: [0, 0])
-    pipes: tuple[Pipe, Pipe] = field(init=False)
+    ends: tuple[UdpConnection, UdpConnection] = field(init=False)
     received: tuple[bytearray, bytearray] = field(default_factory=lambda: (bytearray(), bytearray()))
     reads: list[bool] = field(default_factory=lambda: [True, True])
     dropped: list[str] = field(default_factory=list)
@@ -43,15 +43,15 @@ class VirtualPath:
 
     def __post_init__(self):
         self.random = random.Random(self.faults.seed)
-        self.pipes = Pipe(NAME, self.now, is_opener=True), Pipe(NAME, self.now, is_opener=False)
+        self.ends = UdpConnection(NAME, self.now, is_opener=True), UdpConnection(NAME, self.now, is_opener=False)
 
     def run(self, until, seconds):
-        """Let time pass until a condition holds; say whether it did within as many seconds."""
+        """Advance time until a condition holds; return False if it does not within `seconds`."""
         end = self.now + seconds
         for side in (0, 1):
             self._serve(side)
         while not until():
-            next_timers = [pipe.next_timer() for pipe in self.pipes]
+            next_timers = [connection.next_timer() for connection in self.ends]
             arrival = self._under_way[0][0] if self._under_way else float("inf")
             self.now = max(self.now, min(arrival, *next_timers))
             if self.now > end:
@@ -61,7 +61,7 @@ class VirtualPath:
                 _, _, side, datagram = heapq.heappop(self._under_way)
                 self._deliver(side, datagram)
             for side in (0, 1):
-                self.pipes[side].handle_timer(self.now)
+                self.ends[side].handle_timer(self.now)
                 self._serve(side)
         return True
 
@@ -70,15 +70,15 @@ class VirtualPath:
         assert head.id == NAME
         assert head.by_opener == (side == 1)
         try:
-            self.pipes[side].receive(head.type, body, self.now)
+            self.ends[side].receive(head.type, body, self.now)
         except ProtocolError as error:
             self.dropped.append(str(error.drop))
 
     def _serve(self, side):
-        pipe = self.pipes[side]
-        while pipe.has_unread and self.reads[side]:
-            self.received[side].extend(pipe.read(1 << 16))
-        for datagram in pipe.datagrams_to_send(self.now):
+        connection = self.ends[side]
+        while connection.has_unread and self.reads[side]:
+            self.received[side].extend(connection.read(1 << 16))
+        for datagram in connection.datagrams_to_send(self.now):
             assert len(datagram) <= MAX_DATAGRAM
             self.sent[side] += 1
             self._carry(1 - side, datagram)

@@ -1,13 +1,13 @@
-"""Pipes: reliable, ordered bytes over the transport's own UDP socket, for peers that no TCP reaches.
+"""Reliable UDP: an ordered byte stream over the transport's UDP socket, for peers that are unreachable by TCP.
 
-Two NATs let a datagram through once both sides have sent some, and a TCP connection seldom. TLS runs over a pipe as it
-does over TCP, so a pipe itself encrypts nothing and believes nobody.
+Hole punching gets UDP through two NATs, but rarely TCP. TLS runs over this stream as it does over TCP, so this layer
+neither encrypts nor authenticates.
 
-wire.py         the datagrams                    round_trip.py   how long an answer takes
-congestion.py   how much may be under way        sender.py       bytes -> segments, until each has arrived
-receiver.py     segments -> bytes                pipe.py         both directions and their end
-proof.py        who receives at its address      carrier.py      a pipe as a transport of asyncio
-exchange.py     all pipes of one node
+wire.py                the datagram formats          round_trip.py         round-trip time estimation
+sender.py              segments and retransmission   congestion.py         congestion window and pacing
+receiver.py            reordering and flow control   connection.py         both directions, and closing
+address_validation.py  source address validation     connection_driver.py  a connection as an asyncio transport
+endpoint.py            all connections of a node
 
-All but the last two are pure: the time is an argument. They are loaded with the first datagram of a pipe.
+All but the last two are pure: the time is an argument. The package is imported on first use.
 """

@@ -1,7 +1,7 @@
-"""Ids that prove that a peer receives at the address which it sends from.
+"""Connection IDs that prove that a peer can receive at its source address.
 
-An id holds a keyed hash of the address, as the SYN cookies of TCP (RFC 4987, 3.6) and the Retry of QUIC (RFC 9000, 8.1)
-do. Before a peer has come back with it, nothing is kept for the peer, and no answer is larger than its question.
+An ID contains a keyed hash of the address, like TCP's SYN cookies (RFC 4987, 3.6) and QUIC's Retry (RFC 9000, 8.1).
+Until the peer returns it, no state is stored for the peer, and no reply is larger than its request.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from kairos_core import Address
 from kairos_transport_tls.reliable_udp.wire import ID
 
 NONCE = 8
-"""Bytes of an id that the opener chooses; the rest is the proof."""
+"""Bytes of a connection ID that the client chooses; the rest is the keyed hash."""
 
 VALID_FOR = 15.0
-"""Seconds for which a pipe can be opened with an id, to twice as many."""
+"""A connection ID can open a connection for at least this many seconds, and at most twice as many."""
 
 
-class Proofs:
-    """Makes and checks the ids of pipes that peers open. Takes the node's secret, of 16 bytes."""
+class AddressValidator:
+    """Issues and verifies the IDs of inbound connections. `secret` has 16 bytes."""
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
 
     def prove(self, name: bytes, source: Address, now: float) -> bytes:
-        """Return the whole id for a peer's question, which holds the opener's part."""
+        """Return the full connection ID for an OPEN request, whose `name` holds the client's part."""
         return self._make(name[:NONCE], source, int(now / VALID_FOR))
 
     def is_proof(self, name: bytes, source: Address, now: float) -> bool:
-        """Say whether this id was made for this address, and lately."""
+        """Return True if this connection ID was recently issued for this address."""
         period = int(now / VALID_FOR)
         return any(hmac.compare_digest(name, self._make(name[:NONCE], source, each)) for each in (period, period - 1))
 

@@ -1,7 +1,7 @@
-"""A pipe: reliable, ordered bytes in both directions over datagrams. Pure.
+"""A reliable UDP connection: an ordered byte stream in both directions. Pure.
 
-The application calls `write` and `read`, the network `receive`, a clock `handle_timer` at `next_timer`. After any of
-these `datagrams_to_send` says what is to leave.
+The application calls `write` and `read`, the network calls `receive`, and a timer calls `handle_timer` at `next_timer`.
+After each of these, send what `datagrams_to_send` yields.
 """
 
 from __future__ import annotations
@@ -15,78 +15,75 @@ from kairos_transport_tls.reliable_udp.sender import Sender
 from kairos_transport_tls.reliable_udp.wire import Acknowledgement, Head, Segment, Type, decode_body, encode_ping
 
 _KEEPALIVE = DEAD_AFTER / 2
-"""Seconds of silence after which the peer is asked for a sign of life. Linux' NAT forgets a mapping after 30 s
-(`nf_conntrack_udp_timeout`). Raising it sends less on idle streams."""
+"""Idle seconds before a keepalive PING is sent. Linux's NAT drops a mapping after 30 s (`nf_conntrack_udp_timeout`).
+Raising it sends less on idle streams."""
 
 LINGER = 10.0
-"""Seconds for what was written last to arrive after a pipe was closed. Raising it lets a slow path finish, and a dead
-peer hold our memory longer."""
+"""Seconds to deliver the remaining data after a connection is closed. Raising it lets a slow path finish, and holds
+memory longer for a dead peer."""
 
 
-class Pipe:
-    """One side of a pipe."""
+class UdpConnection:
+    """One end of a reliable UDP connection."""
 
     def __init__(self, name: bytes, now: float, *, is_opener: bool) -> None:
         self._heads = {kind: Head(kind, name, is_opener).encode() for kind in Type}
         self._sender, self._receiver = Sender(), Receiver()
-        self._heard_at = self._asked_at = now
+        self._received_at = self._pinged_at = now
         self._closes_at = math.inf
         self.is_over = False
-        """Whether the pipe has ended, on either side. What had arrived can still be read."""
+        """Whether either end has closed the connection. Received data can still be read."""
 
     # -- the application's side -------------------------------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        """Add bytes to what is sent. There is no limit: look at `unsent` first."""
+        """Queue bytes for sending. The queue has no limit, so check `unsent` first."""
         self._sender.write(data)
 
     @property
     def unsent(self) -> int:
-        """How many bytes wait for room on the path."""
+        """The number of queued bytes that have not been sent yet."""
         return self._sender.unsent
 
     def read(self, size: int) -> bytes:
-        """Return the next bytes that have come, about `size` at most. There must be some."""
+        """Return up to about `size` received bytes. Requires `has_unread`."""
         return self._receiver.read(size)
 
     @property
     def has_unread(self) -> bool:
-        """Say whether there is something to read."""
         return self._receiver.has_unread
 
     def close(self, now: float, linger: float = LINGER) -> None:
-        """End the pipe as soon as everything written has arrived, and after `linger` seconds in any case."""
+        """Close the connection once all written data is acknowledged, or after `linger` seconds at the latest."""
         self._closes_at = min(self._closes_at, now + linger)
 
     # -- the network's side -----------------------------------------------------------------------------------------
 
     def receive(self, kind: Type, body: bytes, now: float) -> None:
-        """Take the body of a datagram. Raises ProtocolError for one that is to be counted and does nothing."""
+        """Handle the body of a datagram. Raises ProtocolError if it is dropped."""
         if kind is Type.END:
             self.is_over = True
             return
-        said = decode_body(kind, body)
-        self._heard_at = now
-        if isinstance(said, Segment):
-            self._receiver.receive(said)
-        elif isinstance(said, Acknowledgement):
-            self._sender.receive(said, now)
+        message = decode_body(kind, body)
+        self._received_at = now
+        if isinstance(message, Segment):
+            self._receiver.receive(message)
+        elif isinstance(message, Acknowledgement):
+            self._sender.receive(message, now)
         else:
-            self._receiver.pinged(said)
+            self._receiver.pinged(message)
 
     def next_timer(self) -> float:
-        """Return when to call `handle_timer`, unless something comes before."""
+        """Return when to call `handle_timer`, unless another event comes first."""
         if self.is_over:
             return math.inf
-        ask_at = max(self._heard_at + _KEEPALIVE, self._asked_at + _KEEPALIVE / 2)
-        return min(self._sender.next_timer(), ask_at, self._heard_at + DEAD_AFTER, self._closes_at)
+        ping_at = max(self._received_at + _KEEPALIVE, self._pinged_at + _KEEPALIVE / 2)
+        return min(self._sender.next_timer(), ping_at, self._received_at + DEAD_AFTER, self._closes_at)
 
     def handle_timer(self, now: float) -> None:
-        """Do what is due by now."""
         self._sender.handle_timer(now)
 
     def datagrams_to_send(self, now: float) -> Iterator[bytes]:
-        """Yield the datagrams that are to leave now."""
         if self.is_over:
             return
         acknowledgement = self._receiver.acknowledgement()
@@ -94,14 +91,14 @@ class Pipe:
             yield self._heads[Type.ACK] + acknowledgement.encode()
         for segment in self._sender.segments_to_send(now):
             yield self._heads[Type.DATA] + segment.encode()
-        if self._must_ask(now):
-            self._asked_at = now
+        if self._must_ping(now):
+            self._pinged_at = now
             yield self._heads[Type.PING] + encode_ping(self._sender.ping(now))
         is_closed = self._closes_at < math.inf and self._sender.is_done
-        if is_closed or now >= min(self._closes_at, self._heard_at + DEAD_AFTER):
+        if is_closed or now >= min(self._closes_at, self._received_at + DEAD_AFTER):
             self.is_over = True
             yield self._heads[Type.END]
 
-    def _must_ask(self, now: float) -> bool:
-        is_silent = now >= max(self._heard_at + _KEEPALIVE, self._asked_at + _KEEPALIVE / 2)
+    def _must_ping(self, now: float) -> bool:
+        is_silent = now >= max(self._received_at + _KEEPALIVE, self._pinged_at + _KEEPALIVE / 2)
         return is_silent or self._sender.is_asking

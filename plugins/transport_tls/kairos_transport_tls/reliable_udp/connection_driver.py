@@ -1,4 +1,4 @@
-"""A pipe as a transport of asyncio, which TLS takes for a TCP connection."""
+"""A reliable UDP connection as an asyncio transport, so that TLS can use it like a TCP connection."""
 
 from __future__ import annotations
 
@@ -6,79 +6,79 @@ import asyncio
 from collections.abc import Callable
 
 from kairos_transport_tls.handshake import READ
-from kairos_transport_tls.reliable_udp.connection import Pipe
+from kairos_transport_tls.reliable_udp.connection import UdpConnection
 from kairos_transport_tls.reliable_udp.wire import Type
 
 HIGH_WATER = 1 << 18
-"""Bytes that wait for room on the path until a writer is told to wait. Raising it costs memory, and leaves more to be
-delivered after a stream was closed."""
+"""The writer is paused above this many unsent bytes. Raising it costs memory, and leaves more to deliver after a stream
+is closed."""
 
 LOW_WATER = HIGH_WATER // 2
 
 
-class Carrier(asyncio.Transport):
-    """Moves bytes between a protocol and a pipe, and datagrams between the pipe and the network.
+class UdpConnectionDriver(asyncio.Transport):
+    """Moves bytes between an asyncio protocol and a reliable UDP connection, and sends the connection's datagrams.
 
-    All that happens in one turn of the event loop is answered at its end, with one acknowledgement.
+    All datagrams received in one event loop iteration are answered with a single acknowledgement.
     """
 
-    # `loop.start_tls` asks for this mark, and its TLS layer ends a connection by `_force_close`. Neither is documented;
-    # the transports of other event loops have both.
+    # `loop.start_tls` requires this attribute, and its TLS layer closes a connection with `_force_close`. Neither is
+    # documented; the transports of other event loops have both.
     _start_tls_compatible = True
 
-    def __init__(self, pipe: Pipe, send: Callable[[bytes], None], when_over: Callable[[], None]) -> None:
-        """Take a pipe, what sends its datagrams, and whom to tell when it has ended and all its bytes are delivered."""
+    def __init__(self, pipe: UdpConnection, send: Callable[[bytes], None], when_over: Callable[[], None]) -> None:
+        """`send` sends a datagram. `when_over` is called once the connection is closed and its data is delivered."""
         super().__init__()
-        self._pipe, self._send, self._when_over = pipe, send, when_over
+        self._connection, self._send, self._when_over = pipe, send, when_over
         self._loop = asyncio.get_running_loop()
         self._protocol: asyncio.BaseProtocol | None = None
         self._is_closing = self._is_paused = self._is_writer_waiting = False
-        self._turn: asyncio.Handle | None = None
+        self._step: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     # -- the network's side -----------------------------------------------------------------------------------------
 
     def receive(self, kind: Type, body: bytes) -> None:
-        """Take a datagram. Raises ProtocolError for one that is to be counted."""
-        self._plan_turn()
-        self._pipe.receive(kind, body, self._loop.time())
+        """Handle a datagram. Raises ProtocolError if it is dropped."""
+        self._schedule_step()
+        self._connection.receive(kind, body, self._loop.time())
 
     def stop(self) -> None:
-        """End the pipe now, whether all has arrived or not."""
-        self._pipe.close(self._loop.time(), linger=0.0)
-        self._take_turn()
+        """Close the connection immediately, even if data is unacknowledged."""
+        self._connection.close(self._loop.time(), linger=0.0)
+        self._run_step()
 
-    def _plan_turn(self) -> None:
-        if self._turn is None:
-            self._turn = self._loop.call_soon(self._take_turn)
+    def _schedule_step(self) -> None:
+        if self._step is None:
+            self._step = self._loop.call_soon(self._run_step)
 
-    def _take_turn(self) -> None:
-        if self._turn is not None:
-            self._turn.cancel()
-            self._turn = None
+    def _run_step(self) -> None:
+        if self._step is not None:
+            self._step.cancel()
+            self._step = None
         self._deliver()
         now = self._loop.time()
-        self._pipe.handle_timer(now)
-        for datagram in self._pipe.datagrams_to_send(now):
+        self._connection.handle_timer(now)
+        for datagram in self._connection.datagrams_to_send(now):
             self._send(datagram)
-        self._let_write()
-        if self._pipe.is_over:
+        self._resume_writer()
+        if self._connection.is_over:
             self._end()
         else:
             self._set_timer()
 
     def _set_timer(self) -> None:
-        at = self._pipe.next_timer()
+        at = self._connection.next_timer()
         if self._timer is not None:
-            if self._timer.when() <= at:  # it looks again then; most timers are put off many times
+            if self._timer.when() <= at:  # it reschedules itself; most deadlines are postponed many times
                 return
             self._timer.cancel()
-        self._timer = self._loop.call_at(at, self._time_has_come)
+        self._timer = self._loop.call_at(at, self._handle_timer)
 
-    def _time_has_come(self) -> None:
+    def _handle_timer(self) -> None:
         self._timer = None
-        if self._pipe.next_timer() <= self._loop.time():
-            self._plan_turn()
+        if self._connection.next_timer() <= self._loop.time():
+            self._schedule_step()
         else:
             self._set_timer()
 
@@ -86,45 +86,45 @@ class Carrier(asyncio.Transport):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._pipe.has_unread and self._protocol is not None:
-            return  # its reader is slow; `resume_reading` comes back to this
+        if self._connection.has_unread and self._protocol is not None:
+            return  # the reader is slow; `resume_reading` leads here again
         self._when_over()
         if self._protocol is not None and not self._is_closing:
             assert isinstance(self._protocol, asyncio.Protocol | asyncio.BufferedProtocol)
             self._protocol.eof_received()
-            self._lose()
+            self._detach()
 
     # -- the protocol's side ----------------------------------------------------------------------------------------
 
     def _deliver(self) -> None:
-        while self._pipe.has_unread and not self._is_paused and self._protocol is not None:
-            data = self._pipe.read(READ)
+        while self._connection.has_unread and not self._is_paused and self._protocol is not None:
+            data = self._connection.read(READ)
             if isinstance(self._protocol, asyncio.BufferedProtocol):
                 _feed(self._protocol, data)
             else:
                 assert isinstance(self._protocol, asyncio.Protocol)
                 self._protocol.data_received(data)
 
-    def _let_write(self) -> None:
-        if self._is_writer_waiting and self._pipe.unsent <= LOW_WATER and self._protocol is not None:
+    def _resume_writer(self) -> None:
+        if self._is_writer_waiting and self._connection.unsent <= LOW_WATER and self._protocol is not None:
             self._is_writer_waiting = False
             self._protocol.resume_writing()
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self._is_closing or self._pipe.is_over:
+        if self._is_closing or self._connection.is_over:
             return
-        self._pipe.write(bytes(data))
-        self._plan_turn()
-        if self._pipe.unsent > HIGH_WATER and not self._is_writer_waiting and self._protocol is not None:
+        self._connection.write(bytes(data))
+        self._schedule_step()
+        if self._connection.unsent > HIGH_WATER and not self._is_writer_waiting and self._protocol is not None:
             self._is_writer_waiting = True
             self._protocol.pause_writing()
 
     def get_write_buffer_size(self) -> int:
-        return self._pipe.unsent
+        return self._connection.unsent
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self._protocol = protocol
-        self._plan_turn()
+        self._schedule_step()
 
     def get_protocol(self) -> asyncio.BaseProtocol:
         assert self._protocol is not None
@@ -135,7 +135,7 @@ class Carrier(asyncio.Transport):
 
     def resume_reading(self) -> None:
         self._is_paused = False
-        self._plan_turn()
+        self._schedule_step()
 
     def is_reading(self) -> bool:
         return not self._is_paused
@@ -144,20 +144,20 @@ class Carrier(asyncio.Transport):
         return self._is_closing
 
     def close(self) -> None:
-        """Let go of the protocol. As the kernel does for TCP, the pipe still delivers what was written."""
+        """Detach the protocol. As with a closed TCP socket, data that was already written is still delivered."""
         if not self._is_closing:
-            self._pipe.close(self._loop.time())
-            self._plan_turn()
-            self._lose()
+            self._connection.close(self._loop.time())
+            self._schedule_step()
+            self._detach()
 
     def abort(self) -> None:
-        """Do as `close`: what is left here is what TCP would have handed to the kernel."""
+        """Same as `close`: with TCP, the data queued here would already be in the kernel."""
         self.close()
 
     def _force_close(self, error: BaseException | None) -> None:
         self.close()
 
-    def _lose(self) -> None:
+    def _detach(self) -> None:
         self._is_closing = True
         protocol, self._protocol = self._protocol, None
         if protocol is not None:

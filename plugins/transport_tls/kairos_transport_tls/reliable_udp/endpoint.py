@@ -1,4 +1,4 @@
-"""All pipes of a node: opens them, accepts those of peers, and hands each its datagrams."""
+"""The reliable UDP connections of a node: opens and accepts them, and dispatches their datagrams."""
 
 from __future__ import annotations
 
@@ -8,122 +8,123 @@ from collections.abc import Callable, Sequence
 
 from kairos_core import Address, Drop, ProtocolError, TransportHost
 from kairos_transport_tls.drops import TlsDrop
-from kairos_transport_tls.reliable_udp.address_validation import NONCE, Proofs
-from kairos_transport_tls.reliable_udp.connection import Pipe
-from kairos_transport_tls.reliable_udp.connection_driver import Carrier
+from kairos_transport_tls.reliable_udp.address_validation import NONCE, AddressValidator
+from kairos_transport_tls.reliable_udp.connection import UdpConnection
+from kairos_transport_tls.reliable_udp.connection_driver import UdpConnectionDriver
 from kairos_transport_tls.reliable_udp.wire import ID, Head, Type, decode_head
 
-MAX_PIPES = 1024
-"""Pipes at once, with those that were closed and still deliver. Raising it lets strangers who prove their address hold
-more memory: 75 kB each."""
+MAX_CONNECTIONS = 1024
+"""Maximum concurrent connections, including closed ones that still deliver data. Raising it lets unauthenticated peers
+with a validated address hold more memory: 75 kB each."""
 
 MAX_ENDED = 256
-"""Ended pipes that are remembered, so that a late datagram of one does not seem to open it again."""
+"""How many closed connections are remembered, so that a delayed datagram does not reopen one."""
 
-QUESTIONS = (0.3, 0.6, 1.2, 2.4, 4.8)
-"""Seconds between the questions for an id, of 18 bytes. An older version counts each as a drop and does nothing."""
+OPEN_INTERVALS = (0.3, 0.6, 1.2, 2.4, 4.8)
+"""Seconds between OPEN requests (18 bytes each). Older versions count them as drops and do not answer."""
 
-ENOUGH = 2
-"""Questions to an address that has refused TCP already: an agent that is not running must not cost the whole time."""
+MIN_OPEN_REQUESTS = 2
+"""OPEN requests sent to an address whose TCP attempt has already failed, so that a stopped agent is detected quickly.
+"""
 
-_Place = tuple[Address, bytes, bool]  # the peer's address, the id, and whether the peer opened the pipe
+_Key = tuple[Address, bytes, bool]  # the peer's address, the ID, and whether the peer is the client
 
 
-class Exchange:
-    """The pipes of one node, all over the same socket."""
+class UdpEndpoint:
+    """The reliable UDP connections of one node, which share its UDP sockets."""
 
     def __init__(
         self,
         host: TransportHost,
         send: Callable[[bytes, Address], None],
-        accept: Callable[[Carrier, Address], None],
+        accept: Callable[[UdpConnectionDriver, Address], None],
     ) -> None:
         self._host, self._send, self._accept = host, send, accept
         self._loop = asyncio.get_running_loop()
-        self._proofs = Proofs(os.urandom(16))
-        self._carriers: dict[_Place, Carrier] = {}
-        self._ended: dict[_Place, None] = {}
-        self._asking: dict[bytes, asyncio.Future[tuple[bytes, Address]]] = {}  # by the opener's part of the id
+        self._validator = AddressValidator(os.urandom(16))
+        self._drivers: dict[_Key, UdpConnectionDriver] = {}
+        self._ended: dict[_Key, None] = {}
+        self._opening: dict[bytes, asyncio.Future[tuple[bytes, Address]]] = {}  # by the client's part of the ID
 
     async def open(
         self, addresses: Sequence[Address], is_last_way: Callable[[], bool] = bool
-    ) -> tuple[Carrier, Address]:
-        """Open a pipe to the first of these addresses that answers.
+    ) -> tuple[UdpConnectionDriver, Address]:
+        """Connect to the first of these addresses that answers.
 
-        Raises TimeoutError; soon when `is_last_way` says that no other way is being tried.
+        Raises TimeoutError; sooner if `is_last_way` returns True, which means that TCP has already failed.
         """
         nonce = os.urandom(NONCE)
-        question = Head(Type.OPEN, nonce + bytes(ID - NONCE), by_opener=True).encode()
-        answer = self._asking[nonce] = self._loop.create_future()
+        request = Head(Type.OPEN, nonce + bytes(ID - NONCE), by_opener=True).encode()
+        answer = self._opening[nonce] = self._loop.create_future()
         try:
-            for number, pause in enumerate(QUESTIONS):
-                if number >= ENOUGH and is_last_way():
+            for number, pause in enumerate(OPEN_INTERVALS):
+                if number >= MIN_OPEN_REQUESTS and is_last_way():
                     break
                 for address in addresses:
-                    self._send(question, address)
+                    self._send(request, address)
                 await asyncio.wait([answer], timeout=pause)
                 if answer.done():
                     name, address = answer.result()
                     return self._begin(name, address, is_opener=True), address
         finally:
-            del self._asking[nonce]
-        raise TimeoutError("no answer to datagrams")
+            del self._opening[nonce]
+        raise TimeoutError("no answer over UDP")
 
     def close(self) -> None:
-        """End all pipes."""
-        for carrier in tuple(self._carriers.values()):
-            carrier.stop()
+        """Close all connections."""
+        for driver in tuple(self._drivers.values()):
+            driver.stop()
 
     def receive(self, datagram: bytes, source: Address) -> None:
-        """Take a datagram that begins with `KIND`. What is wrong with it is counted."""
+        """Handle a datagram that starts with `KIND`. Invalid ones are counted as drops."""
         try:
             head, body = decode_head(datagram)
-            carrier = self._carriers.get((source, head.id, head.by_opener))
-            if carrier is None or head.type in (Type.OPEN, Type.PROOF):
+            driver = self._drivers.get((source, head.id, head.by_opener))
+            if driver is None or head.type in (Type.OPEN, Type.PROOF):
                 self._receive_first(head, body, source)
             else:
-                carrier.receive(head.type, body)
+                driver.receive(head.type, body)
         except ProtocolError as error:
             self._host.dropped(error.drop)
 
     def _receive_first(self, head: Head, body: bytes, source: Address) -> None:
-        """Answer a datagram of no pipe that we hold, with one that is no larger."""
+        """Handle a datagram without an existing connection. A reply is never larger than the datagram."""
         now = self._loop.time()
         if head.type is Type.OPEN and head.by_opener:
-            name = self._proofs.prove(head.id, source, now)
+            name = self._validator.prove(head.id, source, now)
             self._send(Head(Type.PROOF, name, by_opener=False).encode(), source)
         elif head.type is Type.PROOF and not head.by_opener:
             self._take_answer(head.id, source)
         elif head.type is Type.DATA and self._may_begin(head, source, now):
-            if len(self._carriers) >= MAX_PIPES:
+            if len(self._drivers) >= MAX_CONNECTIONS:
                 raise ProtocolError(TlsDrop.TOO_MANY_PIPES)
-            carrier = self._begin(head.id, source, is_opener=False)
-            carrier.receive(head.type, body)
-            self._accept(carrier, source)
+            driver = self._begin(head.id, source, is_opener=False)
+            driver.receive(head.type, body)
+            self._accept(driver, source)
         elif head.type is not Type.END:
             self._send(Head(Type.END, head.id, not head.by_opener).encode(), source)
             raise ProtocolError(TlsDrop.NO_SUCH_PIPE)
 
     def _may_begin(self, head: Head, source: Address, now: float) -> bool:
         is_late = (source, head.id, True) in self._ended
-        return head.by_opener and not is_late and self._proofs.is_proof(head.id, source, now)
+        return head.by_opener and not is_late and self._validator.is_proof(head.id, source, now)
 
     def _take_answer(self, name: bytes, source: Address) -> None:
-        answer = self._asking.get(name[:NONCE])
+        answer = self._opening.get(name[:NONCE])
         if answer is None or answer.done():
-            raise ProtocolError(Drop.REPLAYED, "an id that we did not ask for")
+            raise ProtocolError(Drop.REPLAYED, "an unsolicited connection ID")
         answer.set_result((name, source))
 
-    def _begin(self, name: bytes, address: Address, *, is_opener: bool) -> Carrier:
-        place = (address, name, not is_opener)
-        pipe = Pipe(name, self._loop.time(), is_opener=is_opener)
-        carrier = self._carriers[place] = Carrier(
-            pipe, lambda datagram: self._send(datagram, address), lambda: self._forget(place)
+    def _begin(self, name: bytes, address: Address, *, is_opener: bool) -> UdpConnectionDriver:
+        key = (address, name, not is_opener)
+        connection = UdpConnection(name, self._loop.time(), is_opener=is_opener)
+        driver = self._drivers[key] = UdpConnectionDriver(
+            connection, lambda datagram: self._send(datagram, address), lambda: self._forget(key)
         )
-        return carrier
+        return driver
 
-    def _forget(self, place: _Place) -> None:
-        self._carriers.pop(place, None)
-        self._ended[place] = None
+    def _forget(self, key: _Key) -> None:
+        self._drivers.pop(key, None)
+        self._ended[key] = None
         if len(self._ended) > MAX_ENDED:
             del self._ended[next(iter(self._ended))]

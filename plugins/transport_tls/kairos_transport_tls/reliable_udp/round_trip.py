@@ -1,23 +1,23 @@
-"""How long a datagram and its acknowledgement take, and what follows from that (RFC 9002, 5 and 6)."""
+"""Round-trip time estimation, and the timeouts derived from it (RFC 9002, sections 5 and 6)."""
 
 from __future__ import annotations
 
 import math
 
 FIRST_ROUND_TRIP = 0.333
-"""Seconds assumed until one is measured (RFC 9002, 6.2.2)."""
+"""The round-trip time in seconds that is assumed before the first measurement (RFC 9002, 6.2.2)."""
 
-PROMPTNESS = 0.025
-"""Seconds that the peer may take to acknowledge (`max_ack_delay`; RFC 9000, 18.2): its event loop may be busy. Raising
-it repairs the loss of a last segment later; lowering it sends more in vain."""
+MAX_ACK_DELAY = 0.025
+"""Seconds that a busy peer may take to acknowledge (`max_ack_delay`; RFC 9000, 18.2). Raising it retransmits a lost
+final segment later; lowering it causes more needless retransmissions."""
 
 _GRANULARITY = 0.001
-"""Seconds by which a timer may be off (RFC 9002, 6.1.2)."""
+"""Timer granularity in seconds (RFC 9002, 6.1.2)."""
 
 
-_SLOWER, _UNSTEADY = 1.25, 0.01
-"""By which factor, and by how many seconds more, a round trip is longer than the least when a queue has formed. Raising
-them fills the queues of routers further; lowering them takes a busy peer for one."""
+_QUEUE_FACTOR, _QUEUE_MARGIN = 1.25, 0.01
+"""A queue is assumed when the round-trip time exceeds its minimum by this factor plus these seconds. Raising them fills
+router queues further; lowering them mistakes a busy peer for a queue."""
 
 
 class RoundTrip:
@@ -30,7 +30,7 @@ class RoundTrip:
         self._least = math.inf
 
     def measure(self, seconds: float) -> None:
-        """Take in how long the latest datagram took to be acknowledged."""
+        """Add a round-trip time sample."""
         if not self._latest:
             self.smoothed, self._variation = seconds, seconds / 2
         else:
@@ -41,15 +41,15 @@ class RoundTrip:
 
     @property
     def has_queue(self) -> bool:
-        """Say whether datagrams wait on their way: they take longer than they need."""
-        return self.smoothed > self._least * _SLOWER + _UNSTEADY
+        """Whether the round-trip time indicates queueing delay on the path."""
+        return self.smoothed > self._least * _QUEUE_FACTOR + _QUEUE_MARGIN
 
     @property
     def until_lost(self) -> float:
-        """Seconds after which a segment is lost, when one that was sent later has come (RFC 9002, 6.1.2)."""
+        """Seconds after which a segment counts as lost, if a later one was acknowledged (RFC 9002, 6.1.2)."""
         return max(9 / 8 * max(self.smoothed, self._latest), _GRANULARITY)
 
     @property
     def until_probe(self) -> float:
-        """Seconds without an acknowledgement after which to send again (RFC 9002, 6.2.1)."""
-        return self.smoothed + max(4 * self._variation, _GRANULARITY) + PROMPTNESS
+        """The probe timeout: seconds without an acknowledgement before sending again (RFC 9002, 6.2.1)."""
+        return self.smoothed + max(4 * self._variation, _GRANULARITY) + MAX_ACK_DELAY

@@ -1,4 +1,4 @@
-"""Cuts the stream into segments, and sends each until it has arrived: RFC 9002, counted in segments."""
+"""Splits the stream into segments, and retransmits each until it is acknowledged (RFC 9002, counted in segments)."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from dataclasses import dataclass
 
 from kairos_core import Drop, ProtocolError
 from kairos_transport_tls.reliable_udp.congestion import Congestion, Pacer
-from kairos_transport_tls.reliable_udp.receiver import FIRST_ROOM
+from kairos_transport_tls.reliable_udp.receiver import INITIAL_RECEIVE_WINDOW
 from kairos_transport_tls.reliable_udp.round_trip import RoundTrip
 from kairos_transport_tls.reliable_udp.wire import SEGMENT_SIZE, Acknowledgement, Segment
 
 _REORDERING = 3
-"""Later datagrams that came before a missing one is lost (RFC 9002, 6.1.1). Raising it repairs losses later, and gives
-up fewer segments that were only overtaken. On a path where that happened, time alone tells (RFC 8985)."""
+"""A segment counts as lost when this many later datagrams have arrived (RFC 9002, 6.1.1). Raising it repairs losses
+later, and mistakes less reordering for loss. Once a path has reordered segments, only time is used (RFC 8985)."""
 
 _MAX_PROBE_PAUSE = 3.0
-"""Seconds between two tries on a path that is silent. Lowering it notices sooner that the path is back, and sends more
-to a machine that is gone."""
+"""Maximum seconds between probes on a path that does not answer. Lowering it detects recovery sooner, and sends more to
+a machine that is down."""
 
 _COLLAPSE = 3
-"""Probes in a row without an answer, after which the path counts as a new one (RFC 9002, 7.6)."""
+"""The congestion window is reset after this many consecutive unanswered probes (RFC 9002, 7.6)."""
 
 
 @dataclass(slots=True)
@@ -29,11 +29,11 @@ class _Sent:
     serial: int
     at: float
     data: bytes
-    is_again: bool  # since it seemed lost
+    is_again: bool  # retransmitted after a presumed loss
 
 
 class Sender:
-    """The sending half of a pipe."""
+    """The sending half of a reliable UDP connection."""
 
     def __init__(self) -> None:
         self.round_trip = RoundTrip()
@@ -42,9 +42,9 @@ class Sender:
         self._flight: dict[int, _Sent] = {}  # by segment number, in the order of their serial numbers
         self._lost: dict[int, bytes] = {}
         self._is_reordered = False
-        self._number, self._serial, self._limit = 0, 0, FIRST_ROOM
-        self._expected, self._arrived, self._latest = 0, 0, 0  # as the peer said last
-        self._probes, self._is_probing = 0, False  # without an answer; whether one is due
+        self._number, self._serial, self._limit = 0, 0, INITIAL_RECEIVE_WINDOW
+        self._expected, self._arrived, self._latest = 0, 0, 0  # from the latest acknowledgements
+        self._probes, self._is_probing = 0, False  # unanswered probes; whether one is due
         self._sent_at, self._lost_at = -math.inf, math.inf
 
     def write(self, data: bytes) -> None:
@@ -58,18 +58,18 @@ class Sender:
 
     @property
     def is_done(self) -> bool:
-        """Say whether all that was written has arrived."""
+        """Whether all written data has been acknowledged."""
         return not (self._unsent or self._flight or self._lost)
 
-    # -- what the peer says -----------------------------------------------------------------------------------------
+    # -- acknowledgements
 
     def receive(self, said: Acknowledgement, now: float) -> None:
-        """Take an acknowledgement. Raises ProtocolError (malformed) for one of what was never sent."""
+        """Handle an acknowledgement. Raises ProtocolError (malformed) if it covers data that was never sent."""
         if said.expected > self._number or said.latest > self._serial:
-            raise ProtocolError(Drop.MALFORMED, "acknowledges what was not sent")
+            raise ProtocolError(Drop.MALFORMED, "an acknowledgement of data that was never sent")
         self._limit, self._latest = max(self._limit, said.limit), max(self._latest, said.latest)
         self._probes = 0
-        # Only a window that was used tells whether the path carries more (RFC 9002, 7.8).
+        # Grow the congestion window only if it was in use (RFC 9002, 7.8).
         was_used = len(self._flight) * 2 > self._congestion.window
         for number in self._newly_arrived(said):
             sent = self._flight.pop(number, None)
@@ -85,7 +85,7 @@ class Sender:
         self._find_lost(now)
 
     def _newly_arrived(self, said: Acknowledgement) -> Iterable[int]:
-        if said.expected < self._expected:  # another acknowledgement has overtaken this one
+        if said.expected < self._expected:  # an outdated acknowledgement that was reordered
             return ()
         numbers = [*range(self._expected, said.expected)]
         self._arrived >>= said.expected - self._expected
@@ -99,7 +99,7 @@ class Sender:
         return numbers
 
     def _find_lost(self, now: float) -> None:
-        """Give up segments that later ones have overtaken by three places, or by some time (RFC 9002, 6.1)."""
+        """Mark segments as lost by the packet threshold or the time threshold (RFC 9002, 6.1)."""
         self._lost_at = math.inf
         until_lost = self.round_trip.until_probe if self._is_reordered else self.round_trip.until_lost
         lost = []
@@ -116,7 +116,7 @@ class Sender:
             self._lost[number] = sent.data
             self._congestion.lost(sent.at, now, has_queue=self.round_trip.has_queue)
 
-    # -- what is due ------------------------------------------------------------------------------------------------
+    # -- timers and sending
 
     def next_timer(self) -> float:
         """Return when to call `handle_timer`, and then `segments_to_send`."""
@@ -131,7 +131,7 @@ class Sender:
         return self._sent_at + min(self.round_trip.until_probe * (1 << self._probes), _MAX_PROBE_PAUSE)
 
     def handle_timer(self, now: float) -> None:
-        """Find what is lost by now."""
+        """Detect lost segments, or schedule a probe."""
         if now >= self._lost_at:
             self._find_lost(now)
         elif now >= self._probe_at:
@@ -142,13 +142,13 @@ class Sender:
 
     @property
     def _has_next(self) -> bool:
-        """Say whether path and peer have room for another segment, and there is one."""
+        """Whether a segment is waiting, and both the congestion window and the receive window allow it."""
         is_there = bool(self._lost) or (bool(self._unsent) and self._number < self._limit)
         return is_there and len(self._flight) < self._congestion.window
 
     def segments_to_send(self, now: float) -> Iterator[Segment]:
-        """Yield what is to be sent now: what was lost first."""
-        if self._is_probing and self._flight:  # the oldest again, whatever the window says (RFC 9002, 6.2.4)
+        """Yield the segments to send now, retransmissions first."""
+        if self._is_probing and self._flight:  # resend the oldest, ignoring the window (RFC 9002, 6.2.4)
             number, sent = next(iter(self._flight.items()))
             del self._flight[number]
             yield self._send(number, sent.data, now, is_again=sent.is_again)
@@ -170,10 +170,10 @@ class Sender:
 
     @property
     def is_asking(self) -> bool:
-        """Say whether the peer must be asked for room, since nothing that is under way will make it tell."""
+        """Whether a PING must request a window update, because no segment in flight will trigger one."""
         return self._is_probing
 
     def ping(self, now: float) -> int:
-        """Return the serial number for a datagram that leaves now and wants an answer."""
+        """Return the serial number for a datagram that is sent now and requires an acknowledgement."""
         self._serial, self._sent_at, self._is_probing = self._serial + 1, now, False
         return self._serial

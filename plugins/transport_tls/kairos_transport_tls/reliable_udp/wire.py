@@ -1,13 +1,13 @@
-"""The datagrams of pipes. Each begins with `2 | type | id 16`; all numbers are big endian.
+"""The datagram formats of reliable UDP. Each starts with `2 | type | id 16`; all numbers are big endian.
 
-    OPEN     (nothing)                                     asks for an id: the first half is the opener's, the rest 0
-    PROOF    (nothing)                                     answers with the whole id
-    DATA     serial 8 | number 8 | bytes                   a segment; each sending of it has a serial number of its own
-    ACK      latest 8 | expected 8 | limit 8 | arrived     what has come, and what may be sent
-    PING     serial 8                                      asks for an ACK
-    END      (nothing)                                     there is no such pipe, or not any more
+    OPEN     (nothing)                                     requests an ID: the first half is the client's, the rest 0
+    PROOF    (nothing)                                     answers with the full ID
+    DATA     serial 8 | number 8 | bytes                   a segment; each transmission has a new serial number
+    ACK      latest 8 | expected 8 | limit 8 | arrived     the received segments, and the receive window
+    PING     serial 8                                      requests an ACK
+    END      (nothing)                                     the connection is closed or unknown
 
-The gossip's datagrams begin with 1, those of a DHT with `d`.
+Gossip datagrams start with 1, DHT datagrams with `d`.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from enum import IntEnum
 from kairos_core import MAX_DATAGRAM, Drop, ProtocolError
 
 KIND = 2
-"""The first byte of all datagrams of pipes."""
+"""The first byte of every reliable UDP datagram."""
 
 ID = 16
-"""Bytes of an id. Who does not know it cannot end a pipe, nor put bytes into it."""
+"""Bytes of a connection ID. Without the ID, an attacker cannot close a connection or inject data."""
 
 _BY_OPENER = 0x80
-"""Set in the type by the side that opened the pipe: a node that calls itself has both sides at one address."""
+"""A flag in the type that the client sets. A node that connects to itself has both ends at one address."""
 
 _HEAD = struct.Struct(f"!BB{ID}s")
 _SEGMENT = struct.Struct("!QQ")
@@ -33,25 +33,25 @@ _ACKNOWLEDGEMENT = struct.Struct("!QQQ")
 _PING = struct.Struct("!Q")
 
 SEGMENT_SIZE = MAX_DATAGRAM - _HEAD.size - _SEGMENT.size
-"""Bytes of the stream in one datagram."""
+"""Maximum bytes of stream data in one datagram."""
 
 
 class Type(IntEnum):
-    """The type of a pipe's datagram."""
+    """The type of a reliable UDP datagram."""
 
     OPEN, PROOF, DATA, ACK, PING, END = range(6)
 
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """The beginning of each datagram."""
+    """The header of a reliable UDP datagram."""
 
     type: Type
     id: bytes
     by_opener: bool
 
     def encode(self) -> bytes:
-        """Return the bytes, which are a whole datagram for the types without a body."""
+        """Encode the header. For types without a body, this is the whole datagram."""
         return _HEAD.pack(KIND, self.type | (_BY_OPENER if self.by_opener else 0), self.id)
 
 
@@ -60,7 +60,7 @@ class Segment:
     """A piece of the stream."""
 
     serial: int
-    """Counts the datagrams of one side: a segment that is sent again has a new one (RFC 9002, 4.2)."""
+    """Counts the datagrams of one end. A retransmitted segment gets a new serial number (RFC 9002, 4.2)."""
     number: int
     """The segment's place in the stream; the first is 0."""
     data: bytes
@@ -71,16 +71,16 @@ class Segment:
 
 @dataclass(frozen=True, slots=True)
 class Acknowledgement:
-    """Tells the sender which segments the receiver has got."""
+    """Reports the received segments and the receive window to the sender."""
 
     latest: int
-    """The highest serial number that came."""
+    """The highest serial number received."""
     expected: int
     """The first segment that is missing."""
     limit: int
-    """The first segment for which there is no room yet."""
+    """The first segment beyond the receive window."""
     arrived: int
-    """Bit n says that segment `expected + n` has come."""
+    """Bit n is set if segment `expected + n` was received."""
 
     def encode(self) -> bytes:
         arrived = self.arrived.to_bytes((self.arrived.bit_length() + 7) // 8, "little")
@@ -93,18 +93,18 @@ def encode_ping(serial: int) -> bytes:
 
 
 def decode_head(datagram: bytes) -> tuple[Head, bytes]:
-    """Return the head of a datagram and its body. Raises ProtocolError (truncated, unknown_kind)."""
+    """Split a datagram into header and body. Raises ProtocolError (truncated, unknown_kind)."""
     if len(datagram) < _HEAD.size:
-        raise ProtocolError(Drop.TRUNCATED, "a datagram of a pipe")
+        raise ProtocolError(Drop.TRUNCATED, "a reliable UDP datagram")
     _, flags, name = _HEAD.unpack_from(datagram)
     try:
         return Head(Type(flags & ~_BY_OPENER), name, bool(flags & _BY_OPENER)), datagram[_HEAD.size :]
     except ValueError:
-        raise ProtocolError(Drop.UNKNOWN_KIND, f"a datagram of a pipe, {flags}") from None
+        raise ProtocolError(Drop.UNKNOWN_KIND, f"reliable UDP datagram type {flags}") from None
 
 
 def decode_body(kind: Type, body: bytes) -> Segment | Acknowledgement | int:
-    """Return what a DATA, an ACK or a PING says. Raises ProtocolError (truncated)."""
+    """Decode the body of a DATA, ACK or PING datagram. Raises ProtocolError (truncated)."""
     try:
         if kind is Type.DATA:
             serial, number = _SEGMENT.unpack_from(body)
@@ -114,5 +114,5 @@ def decode_body(kind: Type, body: bytes) -> Segment | Acknowledgement | int:
             return Acknowledgement(latest, expected, limit, int.from_bytes(body[_ACKNOWLEDGEMENT.size :], "little"))
         (serial,) = _PING.unpack_from(body)
     except struct.error:
-        raise ProtocolError(Drop.TRUNCATED, "a datagram of a pipe") from None
+        raise ProtocolError(Drop.TRUNCATED, "a reliable UDP datagram") from None
     return int(serial)
