@@ -1,4 +1,4 @@
-"""Two or more tunnels on a wire in memory, on virtual time."""
+"""Fixtures: tunnels connected by a simulated network, with virtual time."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def ipv6(source: str, destination: str, payload: bytes = b"payload") -> bytes:
 
 
 class Node:
-    """A tunnel, where it is on the wire, and the packets that came out of it."""
+    """A tunnel, its endpoint on the simulated network, and the packets that it delivered."""
 
     def __init__(self, wire: Wire, number: int, psk: bytes, timing: Timing) -> None:
         self.wire, self.number = wire, number
@@ -49,11 +49,11 @@ class Node:
         self.forwards: tuple[str, ...] = ()
         self.local = LocalKeys(X25519PrivateKey.from_private_bytes(bytes([number]) * 32), psk)
         self.timing = timing
-        self.clock = 0.0  # seconds by which its wall clock is wrong
+        self.clock = 0.0  # the error of its wall clock, in seconds
         self.restart()
 
     def restart(self) -> None:
-        """Forget everything, as a new process does."""
+        """Discard all state, as a restarted process does."""
         self.tunnel = Tunnel(
             self.local,
             inside=Inside(self.addresses, SUBNETS, tuple(map(ip_network, self.forwards))),
@@ -76,7 +76,7 @@ class Node:
         self.flush()
 
     def send(self, packet: bytes) -> bytes | None:
-        """Give the tunnel a packet; return the datagram if it left at once."""
+        """Send a packet through the tunnel; return the datagram, or None if the packet was queued or dropped."""
         now, datagram = self.wire.now, None
         session = self.tunnel.find_outbound_session(memoryview(bytearray(NO_OFFLOADS + packet)), now)
         if session is not None:
@@ -100,14 +100,14 @@ class Node:
             self.wire.carry(self, datagram, endpoint)
 
     def knows(self, other: Node) -> SimpleNamespace:
-        """Return how this node sees the other: sessions, endpoint."""
+        """Return this node's peer entry for the other node, with its current session and endpoint."""
         peer = self.tunnel.table.find(other.local.public)
         assert peer is not None
         return SimpleNamespace(peer=peer, current=peer.current, endpoint=peer.endpoint)
 
 
 class Wire:
-    """Carries datagrams in `delay` seconds, loses those that `lose` names, and drives the timers."""
+    """A simulated network: delivers datagrams after `delay` seconds unless `lose` returns True, and runs the timers."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -157,7 +157,7 @@ class Wire:
 
 @pytest.fixture
 def wire() -> Iterator[Wire]:
-    """A wire; at its end no tunnel may hold a session index that no peer has."""
+    """A simulated network. After the test, checks that no tunnel has leaked a session index."""
     wire = Wire()
     yield wire
     for node in wire.nodes:
@@ -169,7 +169,7 @@ def wire() -> Iterator[Wire]:
 
 @pytest.fixture
 def pair(wire: Wire) -> tuple[Node, Node]:
-    """Two nodes that know each other and have a session."""
+    """Two nodes that are peers and have a session."""
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice)

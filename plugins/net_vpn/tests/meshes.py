@@ -1,4 +1,4 @@
-"""Nodes with the real packet path, on a wire in memory, and the walls between them; for tests of ways to peers."""
+"""Nodes with the real packet path on a simulated network with firewalls, for tests of path selection."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ALL = Offloads()
 
 
 class Port:
-    """A UDP socket of a node on the wire: as far as the underlay uses one."""
+    """A fake UDP socket on the simulated network, with only the calls that the underlay uses."""
 
     def __init__(self, node: Any) -> None:
         self.node = node
@@ -57,7 +57,7 @@ class Port:
 
 
 class Host:
-    """The data plane of a node without its loop: a socket pair for a TUN device, a Port for a socket."""
+    """A node's data plane without its loop. A socket pair replaces the TUN device, and a Port the UDP socket."""
 
     def __init__(self, node: Any) -> None:
         self.node, self.port = node, Port(node)
@@ -87,7 +87,7 @@ class Host:
         self.flush()
 
     def heard(self) -> int:
-        """Return how many packets have come since the last call."""
+        """Return how many packets have arrived since the last call."""
         count = 0
         while True:
             try:
@@ -103,7 +103,7 @@ class Host:
 
 
 class Mesh:
-    """Hosts that know each other, and the pairs that a firewall keeps apart."""
+    """Hosts that are all peers of each other. `walls` holds the directions that a firewall blocks."""
 
     def __init__(self, wire: Any, packet: Any, count: int) -> None:
         self.wire, self._packet = wire, packet
@@ -135,7 +135,7 @@ class Mesh:
                     one.node.meet(other.node, records=True)
 
     def talks(self, one: Host, other: Host, seconds: float = 1.0) -> bool:
-        """Let one say something to the other every tenth of a second; say whether all of the last second came."""
+        """Send a packet every 0.1 s for `seconds`, then ten more; return True if those ten arrived."""
         for _ in range(round(seconds * 10)):
             one.say(other, self._packet(one.node.address, other.node.address))
             self.wire.run(0.1)

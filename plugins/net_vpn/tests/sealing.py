@@ -1,4 +1,4 @@
-"""Seals super-packets in a test as the outbound path does: read into one buffer, sealed into another."""
+"""A test helper that encrypts super-packets with the same buffers as the outbound path."""
 
 from __future__ import annotations
 

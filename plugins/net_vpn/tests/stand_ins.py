@@ -23,9 +23,9 @@ class Tun:
 
 
 class Cable:
-    """An underlay that records each send in `sent`: the bytes, the size of the datagrams, the destination.
+    """A fake underlay that records each send in `sent`: the bytes, the datagram size, the destination.
 
-    `coming` has the receives that wait: the bytes, the size of the datagrams, the source.
+    `coming` is the receive queue: the bytes, the datagram size, the source.
     """
 
     def __init__(self) -> None:

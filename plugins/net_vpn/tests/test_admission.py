@@ -1,4 +1,4 @@
-"""Who has been admitted once is known again by its headers: that may admit nothing that an examination would not."""
+"""The admission cache must not admit any frame that the full check would reject."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_net_vpn.dataplane.admission import MAX_ADMITTED_HEADERS
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.records.vnet import GSO_NONE, GSO_TCPV4, GSO_UDP_L4, NEEDS_CSUM, TCP, UDP, VNET_FIELDS
 
-ALICE, BOB, STRANGER = bytes((10, 1, 0, 1)), bytes((10, 1, 0, 2)), bytes((10, 1, 0, 77))
+ALICE, BOB, OTHER = bytes((10, 1, 0, 1)), bytes((10, 1, 0, 2)), bytes((10, 1, 0, 77))
 
 
 def frame(source: bytes, destination: bytes, protocol: int, payload: bytes, virtio: bytes = bytes(10)) -> bytes:
@@ -39,16 +39,16 @@ KINDS: dict[str, Callable[[bytes, bytes], bytes]] = {
 
 
 @pytest.fixture
-def acquainted(wire: Any) -> Callable[[], tuple[Any, Any]]:
-    """Make a tunnel, and a peer that may send from one address."""
+def tunnel_with_peer(wire: Any) -> Callable[[], tuple[Any, Any]]:
+    """Return a function that creates a tunnel and a peer that may send from one address."""
 
-    def acquaint() -> tuple[Any, Any]:
+    def create() -> tuple[Any, Any]:
         fresh = type(wire)()
         alice, bob = fresh.add(), fresh.add()
         bob.meet(alice)
         return bob.tunnel, bob.knows(alice).peer
 
-    return acquaint
+    return create
 
 
 def admitted(tunnel: Any, peer: Any, one: bytes) -> tuple[bytes | None, dict[VpnDrop, int]]:
@@ -64,41 +64,41 @@ def admitted(tunnel: Any, peer: Any, one: bytes) -> tuple[bytes | None, dict[Vpn
     value=st.integers(0, 255),
     size=st.integers(11, 400),
 )
-def test_an_altered_frame_fares_after_a_good_one_as_it_would_alone(
-    acquainted: Any, kind: str, place: int, value: int, size: int
+def test_the_admission_cache_does_not_change_the_result_for_a_modified_frame(
+    tunnel_with_peer: Any, kind: str, place: int, value: int, size: int
 ) -> None:
     good = KINDS[kind](ALICE, bytes(range(200)))
     altered = bytearray(good)
     altered[place] = value
     altered = altered[:size] + bytes(max(0, size - len(altered)))  # cut, or padded
-    after, alone = acquainted(), acquainted()
+    after, alone = tunnel_with_peer(), tunnel_with_peer()
     for _ in range(2):
         assert admitted(*after, good) == (good, {})
     assert admitted(*after, bytes(altered)) == admitted(*alone, bytes(altered))
     assert admitted(*after, good) == (good, {})
 
 
-def test_padding_is_taken_off_whoever_is_known(acquainted: Any) -> None:
-    tunnel, peer = acquainted()
+def test_padding_is_removed_with_and_without_a_cache_hit(tunnel_with_peer: Any) -> None:
+    tunnel, peer = tunnel_with_peer()
     good = KINDS["udp"](ALICE, bytes(200))
     for _ in range(2):
         assert admitted(tunnel, peer, good + bytes(12)) == (good, {})
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
-def test_who_loses_an_address_is_known_no_longer(kind: str, wire: Any) -> None:
+def test_a_peer_that_loses_an_address_is_no_longer_admitted_from_the_cache(kind: str, wire: Any) -> None:
     alice, bob, carol = wire.add(), wire.add(), wire.add()
     bob.meet(alice)
     peer = bob.knows(alice).peer
     good = KINDS[kind](ALICE, bytes(200))
     assert admitted(bob.tunnel, peer, good) == (good, {})
-    carol.address = alice.address  # the lease went to another
+    carol.address = alice.address  # the lease moved to another node
     bob.meet(carol)
     assert admitted(bob.tunnel, peer, good) == (None, {VpnDrop.SOURCE_MISMATCH: 1})
     assert admitted(bob.tunnel, bob.knows(carol).peer, good) == (good, {})
 
 
-def test_a_peer_that_moves_to_another_address_may_not_use_the_first(wire: Any) -> None:
+def test_a_peer_that_changes_its_vpn_address_may_not_send_from_the_old_one(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     bob.meet(alice)
     peer = bob.knows(alice).peer
@@ -106,10 +106,10 @@ def test_a_peer_that_moves_to_another_address_may_not_use_the_first(wire: Any) -
     alice.address = "10.1.0.77"
     bob.meet(alice)
     assert admitted(bob.tunnel, peer, KINDS["udp"](ALICE, bytes(200))) == (None, {VpnDrop.SOURCE_MISMATCH: 1})
-    assert admitted(bob.tunnel, peer, KINDS["udp"](STRANGER, bytes(200)))[0]
+    assert admitted(bob.tunnel, peer, KINDS["udp"](OTHER, bytes(200)))[0]
 
 
-def test_one_peer_is_not_known_by_what_another_sent(wire: Any) -> None:
+def test_the_admission_cache_is_separate_for_each_peer(wire: Any) -> None:
     alice, bob, carol = wire.add(), wire.add(), wire.add()
     bob.meet(alice)
     bob.meet(carol)
@@ -118,8 +118,8 @@ def test_one_peer_is_not_known_by_what_another_sent(wire: Any) -> None:
     assert admitted(bob.tunnel, bob.knows(carol).peer, good) == (None, {VpnDrop.SOURCE_MISMATCH: 1})
 
 
-def test_a_peer_that_sends_all_sorts_takes_no_memory(acquainted: Any) -> None:
-    tunnel, peer = acquainted()
+def test_the_admission_cache_of_a_peer_is_bounded(tunnel_with_peer: Any) -> None:
+    tunnel, peer = tunnel_with_peer()
     for gso_size in range(1, 3 * MAX_ADMITTED_HEADERS):
         virtio = VNET_FIELDS.pack(NEEDS_CSUM, GSO_UDP_L4, 28, gso_size, 20, 6)
         assert tunnel.admit(memoryview(bytearray(frame(ALICE, BOB, UDP, bytes(99), virtio))), peer) is not None

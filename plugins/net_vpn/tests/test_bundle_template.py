@@ -1,4 +1,4 @@
-"""Bundle templates: a datagram that matches one has the frames that admission of each would find."""
+"""A datagram that matches a bundle template contains the same frames that a full parse would find."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def frames_of(octets: memoryview, to: memoryview) -> list[memoryview]:
     return frames
 
 
-def test_the_views_lie_where_the_datagram_has_its_parts() -> None:
+def test_a_bundle_template_has_views_of_the_nonce_ciphertext_and_frames() -> None:
     octets = datagram(FRAME, FRAME)
     octets[:HEADER_SIZE] = bytes(range(HEADER_SIZE))
     to = opened(octets)
@@ -64,7 +64,7 @@ SIZES = st.lists(st.integers(0, 9), min_size=1, max_size=MAX_FRAMES)
 
 
 @given(SIZES, SIZES, st.integers(0, 400), st.integers(0, 255), st.data())
-def test_a_datagram_that_matches_has_its_frames_where_the_template_has_them(
+def test_a_datagram_that_matches_a_template_has_its_frames_at_the_same_offsets(
     sizes: list[int], others: list[int], at: int, value: int, data: st.DataObject
 ) -> None:
     frames = [FRAME + bytes(size) for size in sizes]
@@ -83,9 +83,9 @@ def test_a_datagram_that_matches_has_its_frames_where_the_template_has_them(
     try:
         found = frames_of(octets, to)
     except Refused:
-        raise AssertionError("a match is well formed") from None
+        raise AssertionError("a matching datagram must be well formed") from None
     assert [frame.tobytes() for frame in found] == [frame.tobytes() for frame in template.frames]
-    for frame in found:  # all that decides whether it may come in is as it was
+    for frame in found:  # the fields that decide admission are unchanged
         assert frame[:14].tobytes() == FRAME[:14]
         assert frame[19] == FRAME[19]
         assert frame[22:30].tobytes() == FRAME[22:30]

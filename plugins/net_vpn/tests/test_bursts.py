@@ -50,8 +50,10 @@ def payloads(frame: bytes | memoryview) -> list[bytes]:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(st.integers(1, 900), st.integers(0, 7)), min_size=1, max_size=64))
-def test_all_bundles_of_a_burst_but_the_last_are_as_large_or_leave_much_room(wishes: list[tuple[int, int]]) -> None:
-    frames = [udp(bytes([i]) * size, port) for i, (size, port) in enumerate(wishes)]
+def test_each_bundle_but_the_last_is_padded_to_full_size_or_is_at_most_three_quarters_full(
+    packets: list[tuple[int, int]],
+) -> None:
+    frames = [udp(bytes([i]) * size, port) for i, (size, port) in enumerate(packets)]
     bundles = list(bundle(find_runs(views(frames)), ROOM))
     assert all(len(each) == ROOM or len(each) <= ROOM * 3 / 4 for each in bundles[:-1])
     opener = Opener(KEY, Counter(), BufferPool())
@@ -65,18 +67,18 @@ def test_all_bundles_of_a_burst_but_the_last_are_as_large_or_leave_much_room(wis
 
 
 def sealed(bundles: list[bytes]) -> bytes:
-    """Return the datagrams of bundles, all of them full, as one receive brings them."""
+    """Return the bundles as full-size datagrams, concatenated as in one receive call."""
     sealer = Sealer(KEY, 0xAABBCCDD, chacha=False)
     return b"".join(sealer.seal_bundles([each.ljust(ROOM, b"\0") for each in bundles], SIZE, Buffer(1 << 18)))
 
 
-def test_a_burst_of_full_datagrams_is_opened_together_up_to_one_that_is_refused() -> None:
+def test_a_corrupted_datagram_in_a_burst_is_dropped_and_the_others_are_decrypted() -> None:
     opener = Opener(KEY, Counter(), BufferPool())
     bundles = list(bundle(find_runs(views([udp(bytes(700), port) for port in range(12)])), ROOM))
     wire = bytearray(sealed(bundles))
     count = len(bundles)
     assert count_single(ReceiveBuffer.copy(wire, SIZE), 0, count) == count
-    assert count_single(ReceiveBuffer.copy(wire + bytes(SIZE), SIZE), 0, count + 1) == count  # then comes what is none
+    assert count_single(ReceiveBuffer.copy(wire + bytes(SIZE), SIZE), 0, count + 1) == count  # ignores trailing zeros
     wire[SIZE + HEADER_SIZE] ^= 1
     frames = opener.open_packets(ReceiveBuffer.copy(wire, SIZE), Span(0, count, SIZE))
     assert len(frames) == 12 - 1
@@ -85,7 +87,7 @@ def test_a_burst_of_full_datagrams_is_opened_together_up_to_one_that_is_refused(
     assert opener.losses.opened == count - 1
 
 
-def test_frames_before_a_fault_stay_as_they_were_while_the_next_datagram_is_opened() -> None:
+def test_frames_before_a_malformed_entry_are_not_overwritten_by_the_next_datagram() -> None:
     opener = Opener(KEY, Counter(), BufferPool())
     good, other = udp(b"good" * 9), udp(b"else" * 9)
     entry = len(good).to_bytes(2, "little")
@@ -95,7 +97,7 @@ def test_frames_before_a_fault_stay_as_they_were_while_the_next_datagram_is_open
 
 
 @pytest.mark.parametrize(("count", "size"), [(64, 64), (60, 1350), (200, 400)])
-def test_a_flow_that_has_a_burst_for_itself_becomes_super_packets(count: int, size: int) -> None:
+def test_a_flow_that_dominates_a_burst_is_merged_into_super_packets(count: int, size: int) -> None:
     frames = [udp(i.to_bytes(2) * (size // 2)) for i in range(count)]
     stray = udp(b"stray", port=7)
     pieces, others = split_bulk(find_runs(views([*frames[:9], stray, *frames[9:]])), ROOM)
@@ -111,7 +113,7 @@ def test_a_flow_that_has_a_burst_for_itself_becomes_super_packets(count: int, si
     ]
 
 
-def test_flows_that_share_a_burst_are_bundled_and_so_is_what_fits_a_datagram() -> None:
+def test_mixed_flows_and_small_bursts_are_bundled_instead_of_merged() -> None:
     shared = find_runs(views([udp(bytes(400), port) for _ in range(20) for port in (1, 2)]))
     assert split_bulk(shared, ROOM) == ([], shared)
     few = find_runs(views([udp(bytes(64)) for _ in range(9)]))
@@ -120,8 +122,8 @@ def test_flows_that_share_a_burst_are_bundled_and_so_is_what_fits_a_datagram() -
     assert split_bulk(lone, ROOM) == ([], lone)
 
 
-class Way:
-    """From one node's device to another's kernel."""
+class PacketPath:
+    """The packet path from one node's TUN device to another node's."""
 
     def __init__(self, one: Any, other: Any) -> None:
         for here, there in ((one, other), (other, one)):
@@ -129,17 +131,17 @@ class Way:
             here.knows(there).peer.datagram_size = SIZE
         self._one, self._other = one, other
         self._device, self._cable, self._kernel = Tun(), Cable(), Tun()
-        self.ways_given = 0
+        self.yields = 0
         outbound: Any = OutboundPipeline(one.tunnel, self._device, self._cable, self._yield_processor)  # type: ignore[arg-type]
         answers: Any = OutboundPipeline(other.tunnel, self._kernel, Cable())  # type: ignore[arg-type]
         self.outbound = outbound
         self.inbound: Any = InboundPipeline(other.tunnel, self._kernel, self._cable, answers)  # type: ignore[arg-type]
 
     def _yield_processor(self) -> None:
-        self.ways_given += 1
+        self.yields += 1
 
     def carry(self, frames: list[bytes]) -> tuple[int, list[bytes]]:
-        """Let frames wait at the device at once; return how many sends they took, and what the kernel got."""
+        """Send a burst of frames; return the number of send calls, and the frames written at the receiver."""
         self.outbound._expected_frames, self.outbound._read_at = len(frames), self._one.wire.now
         self._device.frames = list(frames)
         self.outbound.read(self._one.wire.now)
@@ -152,36 +154,36 @@ class Way:
 
 
 def test_a_burst_of_one_flow_is_one_send_and_one_write(pair: Any) -> None:
-    way = Way(*pair)
+    path = PacketPath(*pair)
     for turn in range(3):
-        sends, written = way.carry([udp(bytes([turn, i]) * 32) for i in range(64)])
+        sends, written = path.carry([udp(bytes([turn, i]) * 32) for i in range(64)])
         assert (sends, len(written)) == (1, 1)
         assert payloads(written[0]) == [bytes([turn, i]) * 32 for i in range(64)]
-        assert way.ways_given == turn + 1
+        assert path.yields == turn + 1
 
 
-def test_the_processor_is_left_to_others_after_a_burst_of_one_flow_only(pair: Any) -> None:
-    way = Way(*pair)
-    way.carry([udp(bytes(64))])
-    way.carry([udp(bytes(64)) for _ in range(9)])
-    way.carry([udp(bytes(400), port) for _ in range(20) for port in (1, 2)])
-    assert way.ways_given == 0
+def test_the_cpu_is_yielded_only_after_a_large_burst_of_one_flow(pair: Any) -> None:
+    path = PacketPath(*pair)
+    path.carry([udp(bytes(64))])
+    path.carry([udp(bytes(64)) for _ in range(9)])
+    path.carry([udp(bytes(400), port) for _ in range(20) for port in (1, 2)])
+    assert path.yields == 0
 
 
 def acknowledgement(first: int = 0x45, protocol: int = TCP, host: int = 2, size: int = 0) -> memoryview:
-    """Return a frame with TCP over IPv4 and `size` bytes of payload, or what the other values make of it."""
+    """Return an IPv4 TCP frame with `size` bytes of payload; the other arguments override header fields."""
     ip = struct.pack(
         ">BBHHHBBH4s4s", first, 0, 52 + size, 7, 0x4000, 64, protocol, 0, b"\n\1\0\1", bytes((10, 1, 0, host))
     )
     return memoryview(bytearray(VNET_FIELDS.pack(NEEDS_CSUM, GSO_NONE, 0, 0, 20, 16) + ip + bytes(32 + size)))
 
 
-def test_a_few_acknowledgements_are_the_bundle_that_many_frames_would_be() -> None:
+def test_the_fast_path_for_acknowledgements_builds_the_same_bundle_as_the_general_path() -> None:
     frames = [acknowledgement(), acknowledgement(), acknowledgement(size=60)]
     assert [bundle_tcp(frames, 1440)] == list(bundle(find_runs(frames), 1440))
 
 
-def test_only_tcp_frames_for_one_host_are_bundled_without_a_search_for_flows() -> None:
+def test_the_fast_path_for_acknowledgements_accepts_only_tcp_frames_for_one_host() -> None:
     one = acknowledgement()
     for other in (acknowledgement(protocol=UDP), acknowledgement(0x60), acknowledgement(host=3), one[:30]):
         assert bundle_tcp([one, other], 1440) is None

@@ -1,4 +1,4 @@
-"""Busy polling: when it looks, for how long, and that it never costs more than its budget."""
+"""Busy polling: when it polls, for how long, and that it stays within its budget."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ WORK = 10e-6
 
 @dataclass
 class World:
-    """Events on a clock that only looking, sleeping and working move."""
+    """Simulated events, with a clock that only polling, sleeping and working advance."""
 
     inbound: list[tuple[float, int]] = field(default_factory=list)
     now: float = 100.0
     looked: float = 0.0
-    """Seconds spent on looks of no time."""
+    """Seconds spent in non-blocking polls."""
     slept: int = 0
     gave_way: int = 0
     others: float = 0.0
-    """Seconds that somebody else takes the processor for when it is given away."""
+    """Seconds for which another process runs when the CPU is yielded."""
 
     def poll(self, timeout: float) -> Events:
         if timeout == 0:
@@ -62,7 +62,7 @@ def in_(world: World, seconds: float, source: int) -> None:
     world.inbound.append((world.now + seconds, source))
 
 
-def test_a_reply_within_reach_is_met_awake() -> None:
+def test_a_quick_reply_is_received_by_polling_without_sleeping() -> None:
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)
@@ -86,7 +86,7 @@ def test_the_next_datagrams_of_an_inbound_stream_are_polled_for() -> None:
     assert world.gave_way > 10_000
 
 
-def test_datagrams_that_wait_already_cost_one_poll() -> None:
+def test_queued_datagrams_cost_only_one_poll() -> None:
     world = World()
     polling = world.polling()
     in_(world, 0.0, UDP)
@@ -94,7 +94,7 @@ def test_datagrams_that_wait_already_cost_one_poll() -> None:
     assert (world.looked, world.gave_way) == (LOOK, 0)
 
 
-def test_in_a_stream_it_sleeps_where_somebody_else_wants_the_processor() -> None:
+def test_polling_for_a_stream_stops_when_another_process_needs_the_cpu() -> None:
     world = World(others=1.1 * MIN_YIELD_TIME)
     polling = world.polling()
     in_(world, STREAM_POLL_TIME / 2, UDP)
@@ -102,7 +102,7 @@ def test_in_a_stream_it_sleeps_where_somebody_else_wants_the_processor() -> None
     assert (world.slept, world.gave_way) == (1, 1)
 
 
-def test_in_a_slow_stream_it_sleeps_most_of_the_time() -> None:
+def test_polling_for_a_slow_stream_stays_within_its_budget() -> None:
     world = World()
     polling = world.polling()
     began, parts = world.now, 10_000
@@ -113,7 +113,7 @@ def test_in_a_slow_stream_it_sleeps_most_of_the_time() -> None:
     assert world.looked <= MAX_BUDGET + STREAM_SHARE * (world.now - began) + 2 * LOOK * parts
     in_(world, STREAM_POLL_TIME / 2, UDP)
     slept = world.slept
-    for _ in range(100):  # it becomes faster, which is found out within this many parts
+    for _ in range(100):  # the stream speeds up, which must be detected within 100 datagrams
         polling.wait_inbound()
         in_(world, STREAM_POLL_TIME / 2, UDP)
     assert world.slept - slept < 50
@@ -126,7 +126,7 @@ def test_the_end_of_a_stream_is_noticed_soon() -> None:
     assert world.now - before <= STREAM_TIMEOUT / 1000 + STREAM_POLL_TIME + 3 * LOOK
 
 
-def test_in_a_stream_that_goes_out_it_sleeps_until_more_comes() -> None:
+def test_an_outbound_stream_is_awaited_without_polling() -> None:
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)
@@ -137,7 +137,7 @@ def test_in_a_stream_that_goes_out_it_sleeps_until_more_comes() -> None:
     assert (world.slept, world.looked) == (2, 0)
 
 
-def test_after_the_longest_look_it_sleeps() -> None:
+def test_polling_for_a_reply_ends_after_its_time_limit() -> None:
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)
@@ -159,7 +159,7 @@ def test_polling_ends_at_the_timeout() -> None:
     assert polling.wait(0.0) == []
 
 
-def test_nobody_looks_before_the_first_packet_nor_after_a_timeout() -> None:
+def test_there_is_no_polling_before_the_first_packet_or_after_a_timeout() -> None:
     world = World()
     polling = world.polling()
     assert polling.wait(0.5) == []
@@ -167,8 +167,8 @@ def test_nobody_looks_before_the_first_packet_nor_after_a_timeout() -> None:
     assert world.looked == 0
 
 
-def test_a_stream_is_left_to_gather() -> None:
-    """Packets from one side in quick succession: those that come during a sleep are handled together."""
+def test_there_is_no_polling_between_rapid_packets_from_one_source() -> None:
+    """Packets that arrive during a sleep are then handled together."""
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)
@@ -183,7 +183,7 @@ def test_a_stream_is_left_to_gather() -> None:
     assert world.slept == 11
 
 
-def test_packets_in_both_directions_at_once_or_much_work_are_no_conversation() -> None:
+def test_there_is_no_polling_after_simultaneous_events_or_long_work() -> None:
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)
@@ -197,7 +197,7 @@ def test_packets_in_both_directions_at_once_or_much_work_are_no_conversation() -
     assert world.looked == 0
 
 
-def test_pings_that_are_far_apart_are_watched_for_each_time() -> None:
+def test_each_of_a_series_of_slow_pings_gets_its_reply_by_polling() -> None:
     world = World()
     polling = world.polling()
     for _ in range(20):
@@ -214,7 +214,7 @@ def test_pings_that_are_far_apart_are_watched_for_each_time() -> None:
 @given(
     st.lists(st.tuples(st.sampled_from([TUN, UDP]), st.floats(1e-6, 2e-3), st.floats(1e-6, 140e-6)), max_size=300),
 )
-def test_the_budget_holds_and_no_event_is_lost(steps: list[tuple[int, float, float]]) -> None:
+def test_polling_stays_within_its_budget_and_loses_no_event(steps: list[tuple[int, float, float]]) -> None:
     world = World()
     polling = world.polling()
     began, worked, looks = world.now, 0.0, 0
@@ -224,5 +224,5 @@ def test_the_budget_holds_and_no_event_is_lost(steps: list[tuple[int, float, flo
         looks += 1
         world.now += work
         worked += work
-    spent = world.looked - LOOK * looks  # the first look is not paid for: it stands for the sleep's own
+    spent = world.looked - LOOK * looks  # the first poll is free: sleeping would need one too
     assert spent <= MAX_BUDGET + REPLY_SHARE * (world.now - began) + worked + 2 * LOOK * looks

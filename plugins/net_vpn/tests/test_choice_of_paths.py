@@ -1,4 +1,4 @@
-"""Which of several ways to a peer is used, by what their answers took."""
+"""The choice between a peer's direct endpoints, by round-trip time and header size."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 from kairos_net_vpn.peers.path_selection import UnderlayFacts
 
 
-def test_of_two_ways_that_are_as_fast_the_one_with_smaller_headers_is_taken(wire: Any) -> None:
+def test_ipv4_is_preferred_over_ipv6_at_a_similar_round_trip_time(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice)
@@ -19,7 +19,7 @@ def test_of_two_ways_that_are_as_fast_the_one_with_smaller_headers_is_taken(wire
         (ipv6, 0.0010, ipv6),
         (ipv4, 0.0015, ipv6),
         (ipv4, 0.0013, ipv4),
-        (ipv6, 0.0010, ipv4),  # a little faster is no reason to go back
+        (ipv6, 0.0010, ipv4),  # slightly faster is not enough to switch back
         (ipv6, 0.0009, ipv6),
     ):
         paths._use_if_better(peer, endpoint, rtt, wire.now)

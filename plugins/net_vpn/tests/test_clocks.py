@@ -1,4 +1,4 @@
-"""Clocks that jump under a running tunnel: wall clocks that are set, machines that slept."""
+"""Clock jumps under a running tunnel: changes of the wall clock, and suspended machines."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ YEAR = 365 * 86400.0
 
 
 def talk(wire: Any, alice: Any, bob: Any, seconds: int) -> None:
-    """Let both say something each second, and count on all of it to arrive."""
+    """Send a packet each second in both directions, and assert that all arrive."""
     before = (len(alice.arrived), len(bob.arrived))
     for _ in range(seconds):
         alice.say(bob)
@@ -22,9 +22,7 @@ def talk(wire: Any, alice: Any, bob: Any, seconds: int) -> None:
 
 @pytest.mark.parametrize("jump", [-YEAR, YEAR], ids=["back", "forth"])
 @pytest.mark.parametrize("who", [0, 1])
-def test_a_wall_clock_set_by_a_year_and_put_right_again_costs_no_packet(
-    wire: Any, pair: Any, who: int, jump: float
-) -> None:
+def test_a_wall_clock_jump_of_a_year_and_back_loses_no_packet(wire: Any, pair: Any, who: int, jump: float) -> None:
     alice, bob = pair
     for clock in (jump, 0.0):
         pair[who].clock = clock
@@ -35,8 +33,10 @@ def test_a_wall_clock_set_by_a_year_and_put_right_again_costs_no_packet(
 
 
 @pytest.mark.parametrize("who", [0, 1])
-def test_a_node_that_restarts_with_its_clock_a_year_back_is_in_again_at_once(wire: Any, pair: Any, who: int) -> None:
-    """Its handshakes look like old ones, so the others must make them."""
+def test_a_node_that_restarts_with_its_clock_a_year_behind_reconnects_immediately(
+    wire: Any, pair: Any, who: int
+) -> None:
+    """Its handshakes look like replays, so its peer must initiate."""
     alice, bob = pair
     late = pair[who]
     wire.run(30)
@@ -48,7 +48,7 @@ def test_a_node_that_restarts_with_its_clock_a_year_back_is_in_again_at_once(wir
     assert pair[1 - who].tunnel.drops.keys() <= {VpnDrop.STALE_TIMESTAMP}
 
 
-def test_handshakes_that_come_again_make_a_new_one_at_most_every_few_seconds(wire: Any, pair: Any) -> None:
+def test_replayed_initiations_trigger_at_most_one_handshake_every_few_seconds(wire: Any, pair: Any) -> None:
     alice, bob = pair
     ((number, initiation, _),) = [sent for sent in wire.sent if sent[1][0] == 1]
     receiver, sender = (bob, alice) if number == alice.number else (alice, bob)
@@ -62,8 +62,8 @@ def test_handshakes_that_come_again_make_a_new_one_at_most_every_few_seconds(wir
     talk(wire, alice, bob, 10)
 
 
-def test_a_handshake_that_comes_by_two_ways_makes_no_other(wire: Any, pair: Any) -> None:
-    """A peer that got no answer sends its next try to all places where we may be."""
+def test_an_initiation_that_arrives_over_two_paths_triggers_no_extra_handshake(wire: Any, pair: Any) -> None:
+    """A peer that got no response sends its next initiation to all our endpoints."""
     alice, bob = pair
     wire.run(130)
     before, start = wire.count(1), len(wire.sent)
@@ -78,7 +78,7 @@ def test_a_handshake_that_comes_by_two_ways_makes_no_other(wire: Any, pair: Any)
     assert wire.count(1) == before + 1
 
 
-def test_after_an_hour_of_sleep_the_first_packet_makes_a_handshake_and_follows_it(wire: Any, pair: Any) -> None:
+def test_after_an_hour_of_suspend_the_first_packet_is_delivered_after_a_new_handshake(wire: Any, pair: Any) -> None:
     alice, bob = pair
     wire.now += 3600
     assert alice.say(bob) is None
@@ -88,7 +88,7 @@ def test_after_an_hour_of_sleep_the_first_packet_makes_a_handshake_and_follows_i
     talk(wire, alice, bob, 10)
 
 
-def test_keys_from_before_an_hour_of_sleep_open_nothing(wire: Any, pair: Any, packet: Any) -> None:
+def test_a_datagram_from_before_an_hour_of_suspend_is_dropped(wire: Any, pair: Any, packet: Any) -> None:
     alice, bob = pair
     sealed = alice.knows(bob).current.seal(packet(alice.address, bob.address))
     wire.now += 3600

@@ -1,4 +1,4 @@
-"""A process that gives up its rights, tried in processes of its own: there is no way back."""
+"""Confinement of the data plane. Each test uses a subprocess, since dropped privileges cannot be regained."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 
 def output_of(source: str) -> str:
-    """Run a program after it has given up everything, and return what it says."""
+    """Run Python source in a confined subprocess, and return its output."""
     program = (
         "import os, socket, sys\n"
         "from kairos_net_vpn.dataplane import confinement\n"
@@ -36,15 +36,15 @@ def output_of(source: str) -> str:
     ],
     ids=["read", "write", "truncate", "remove", "list", "make", "run"],
 )
-def test_no_file_can_be_reached_any_more(tmp_path: Path, attempt: str) -> None:
+def test_a_confined_process_cannot_access_files(tmp_path: Path, attempt: str) -> None:
     secret = tmp_path / "secret"
     secret.write_text("kept")
     body = attempt.format(file=str(secret), directory=str(tmp_path))
     source = f"try:\n    {body}\nexcept PermissionError:\n    print('barred')"
-    said = output_of(source)
-    if "barred" not in said and not has_landlock():
-        pytest.skip("this kernel has no Landlock, which is what bars files")
-    assert said.endswith("barred\n")
+    output = output_of(source)
+    if "barred" not in output and not has_landlock():
+        pytest.skip("this kernel has no Landlock")
+    assert output.endswith("barred\n")
     assert secret.read_text() == "kept"
 
 
@@ -57,11 +57,11 @@ def test_no_file_can_be_reached_any_more(tmp_path: Path, attempt: str) -> None:
     ],
     ids=["signal", "connect", "listen"],
 )
-def test_no_other_process_can_be_reached_any_more(attempt: str) -> None:
-    said = output_of(f"try:\n    {attempt}\nexcept PermissionError:\n    print('barred')")
-    if "barred" not in said and kernel() < (6, 12):
-        pytest.skip("Landlock bars signals since Linux 6.12, TCP since 6.7")
-    assert said.endswith("barred\n")
+def test_a_confined_process_cannot_send_signals_or_use_tcp(attempt: str) -> None:
+    output = output_of(f"try:\n    {attempt}\nexcept PermissionError:\n    print('barred')")
+    if "barred" not in output and kernel() < (6, 12):
+        pytest.skip("Landlock blocks signals since Linux 6.12, TCP since 6.7")
+    assert output.endswith("barred\n")
 
 
 def kernel() -> tuple[int, ...]:
@@ -74,39 +74,39 @@ def has_landlock() -> bool:
 
 
 def test_sockets_and_inherited_descriptors_still_work() -> None:
-    said = output_of(
+    output = output_of(
         "a, b = socket.socket(socket.AF_INET, socket.SOCK_DGRAM), socket.socket(socket.AF_INET, socket.SOCK_DGRAM)\n"
         "b.bind(('127.0.0.1', 0))\n"
         "a.sendto(b'across', b.getsockname())\n"
         "print(b.recv(100))\n"
         "print(socket.if_nametoindex('lo'))\n"
     )
-    assert "b'across'" in said
+    assert "b'across'" in output
 
 
 def test_a_confined_process_opens_its_own_pidfd_on_any_python() -> None:
-    said = output_of(
+    output = output_of(
         "vars(os).pop('pidfd_open', None)\n"
         "pidfd = confinement.open_own_pidfd()\n"
         "print(os.readlink(f'/proc/self/fd/{pidfd}'), os.get_inheritable(pidfd))\n"
     )
-    assert "pidfd" in said
-    assert said.endswith(" False\n")
+    assert "pidfd" in output
+    assert output.endswith(" False\n")
 
 
-def test_a_module_that_is_needed_late_is_still_found() -> None:
+def test_a_confined_process_can_still_import_modules() -> None:
     assert output_of("print('later' if 'colorsys' not in sys.modules else 'before')\nimport colorsys\n").endswith(
         "later\n"
     )
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root has something to give up")
-def test_root_gives_up_everything_without_a_refusal() -> None:
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root has privileges to drop")
+def test_root_drops_all_privileges_without_an_error() -> None:
     assert output_of("").splitlines()[0] == "[]"
 
 
-def test_what_is_refused_is_said_and_stops_nothing() -> None:
-    """A user who is not root may not touch the bounding set."""
+def test_a_privilege_that_cannot_be_dropped_is_reported_and_is_not_fatal() -> None:
+    """Without CAP_SETPCAP, a process may not change its bounding set."""
     plain = ("setpriv", "--bounding-set=-all", "--inh-caps=-all") if os.geteuid() == 0 else ()
     program = "from kairos_net_vpn.dataplane import confinement; print(*confinement.give_up_privileges(), sep='\\n')"
     done = subprocess.run(

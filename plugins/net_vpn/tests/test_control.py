@@ -48,20 +48,20 @@ class Plane:
         self.control.accept_claims(self.handover, LINGER)
 
     def turn(self) -> list[Message]:
-        """Serve until there is nothing to do."""
-        heard: list[Message] = []
+        """Handle events until none is left."""
+        received: list[Message] = []
         while events := self.control.poller.poll(0):
             for source, event in events:
-                heard += self.control.serve(source, event, self.now)
-        return heard
+                received += self.control.serve(source, event, self.now)
+        return received
 
-    def connect(self, said: bytes = b"") -> socket.socket:
+    def connect(self, sent: bytes = b"") -> socket.socket:
         claimant = socket.socket(socket.AF_UNIX)
         claimant.settimeout(5)
         claimant.connect(self.path)
         self.claimants.append(claimant)
-        if said:
-            claimant.sendall(said)
+        if sent:
+            claimant.sendall(sent)
         self.turn()
         return claimant
 
@@ -101,7 +101,7 @@ NEWER = CLAIM.replace(b'"v":1', b'"v":2')
 LEAVE = messages.encode(Leave())
 
 
-def test_an_agent_that_vanishes_leaves_a_minute_and_one_that_leaves_does_not(plane: Plane) -> None:
+def test_the_data_plane_keeps_running_for_the_linger_time_after_its_agent_crashes(plane: Plane) -> None:
     assert plane.control.ends_at == NEVER
     plane.agent.close()
     plane.turn()
@@ -109,13 +109,13 @@ def test_an_agent_that_vanishes_leaves_a_minute_and_one_that_leaves_does_not(pla
     assert plane.control.ends_at == plane.now + LINGER
 
 
-def test_an_agent_that_leaves_takes_the_data_plane_along(plane: Plane) -> None:
+def test_a_leave_message_stops_the_data_plane(plane: Plane) -> None:
     plane.agent.sendall(LEAVE)
     plane.turn()
     assert plane.control.is_over
 
 
-def test_without_a_handover_socket_the_data_plane_ends_with_its_agent(plane: Plane) -> None:
+def test_without_a_handover_socket_the_data_plane_exits_with_its_agent(plane: Plane) -> None:
     plane.control._handover_socket = None
     plane.agent.close()
     plane.turn()
@@ -123,7 +123,7 @@ def test_without_a_handover_socket_the_data_plane_ends_with_its_agent(plane: Pla
     plane.handover_socket.close()
 
 
-def test_the_next_agent_gets_the_descriptors_and_is_heard(plane: Plane) -> None:
+def test_the_next_agent_gets_the_descriptors_and_controls_the_data_plane(plane: Plane) -> None:
     plane.agent.close()
     plane.turn()
     following = plane.connect(CLAIM)
@@ -141,16 +141,16 @@ def test_the_next_agent_gets_the_descriptors_and_is_heard(plane: Plane) -> None:
 
 
 @pytest.mark.parametrize("said", [OTHER, NEWER, LEAVE], ids=["other configuration", "other version", "leave"])
-def test_the_data_plane_ends_for_an_agent_with_another_configuration_or_version(plane: Plane, said: bytes) -> None:
+def test_the_data_plane_exits_for_an_agent_with_another_configuration_or_version(plane: Plane, sent: bytes) -> None:
     plane.agent.close()
     plane.turn()
-    plane.connect(said)
+    plane.connect(sent)
     assert plane.control.is_over
 
 
 @pytest.mark.parametrize("said", [CLAIM, OTHER, NEWER, LEAVE], ids=["same", "other", "version", "leave"])
-def test_while_an_agent_is_connected_claims_are_refused(plane: Plane, said: bytes) -> None:
-    claimant = plane.connect(said)
+def test_while_an_agent_is_connected_claims_are_refused(plane: Plane, sent: bytes) -> None:
+    claimant = plane.connect(sent)
     assert is_closed(claimant)
     assert not plane.control.is_over
     plane.agent.sendall(messages.encode(Ask()))
@@ -165,20 +165,20 @@ def test_a_silent_client_is_replaced_by_the_next_one(plane: Plane) -> None:
     assert is_closed(silent)
 
 
-def test_a_stranger_of_another_user_is_sent_away(plane: Plane, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_handover_client_of_another_user_is_disconnected(plane: Plane, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control, "_user_of", lambda claimant: 65534)
     plane.agent.close()
     plane.turn()
     assert is_closed(plane.connect())
 
 
-def test_nonsense_of_the_agent_is_counted_and_what_follows_is_heard(plane: Plane) -> None:
+def test_invalid_messages_from_the_agent_are_counted_and_later_ones_are_handled(plane: Plane) -> None:
     plane.agent.sendall(b"nonsense\n\xff\n{}\n" + messages.encode(Ask()))
     assert plane.turn() == [Ask()]
     assert plane.control.drops == {VpnDrop.BAD_MESSAGE: 3}
 
 
-def test_a_line_without_an_end_costs_the_agent_its_connection(plane: Plane, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_overlong_line_disconnects_the_agent(plane: Plane, monkeypatch: pytest.MonkeyPatch) -> None:
     plane.control._lines = LineBuffer(1000)
     plane.agent.sendall(b"x" * 2000)
     plane.turn()
@@ -187,7 +187,7 @@ def test_a_line_without_an_end_costs_the_agent_its_connection(plane: Plane, monk
     assert plane.control.ends_at == plane.now + LINGER
 
 
-def test_an_agent_that_does_not_read_holds_up_nothing(plane: Plane) -> None:
+def test_an_agent_that_does_not_read_does_not_block_the_data_plane(plane: Plane) -> None:
     for _ in range(200):
         plane.control.reply(DataPlaneReady("x" * 10_000))
     plane.agent.sendall(messages.encode(Ask()))
@@ -196,7 +196,7 @@ def test_an_agent_that_does_not_read_holds_up_nothing(plane: Plane) -> None:
     assert plane.control.serve(source, event, plane.now) == [Ask()]
 
 
-def test_an_agent_that_never_reads_its_answers_is_cut_off(plane: Plane) -> None:
+def test_an_agent_that_never_reads_its_replies_is_disconnected(plane: Plane) -> None:
     while plane.control.ends_at == NEVER:
         plane.control.reply(DataPlaneReady("x" * 100_000))
         assert len(plane.control._unsent) <= messages.MAX_LINE
@@ -206,7 +206,7 @@ def test_an_agent_that_never_reads_its_answers_is_cut_off(plane: Plane) -> None:
     assert plane.control._unsent == b""
 
 
-def test_what_came_with_the_configuration_is_not_lost() -> None:
+def test_messages_that_arrive_with_the_configuration_are_kept() -> None:
     with tempfile.TemporaryDirectory() as directory:
         plane = Plane(Path(directory))
         try:
@@ -233,39 +233,39 @@ LINES = st.sampled_from(
         b"[" * 3000 + b"\n",
     ]
 )
-BYTES = st.one_of(LINES, st.binary(max_size=200), st.binary(max_size=50).map(lambda said: said + b"\n"))
+BYTES = st.one_of(LINES, st.binary(max_size=200), st.binary(max_size=50).map(lambda sent: sent + b"\n"))
 STEPS = st.lists(st.tuples(st.sampled_from(["agent", "connect", "claimant", "hang up", "crash"]), BYTES), max_size=30)
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None, max_examples=200)
 @given(steps=STEPS)
-def test_no_words_in_any_order_crash_it_or_make_it_grow(steps: list[tuple[str, bytes]]) -> None:
+def test_arbitrary_control_input_causes_no_crash_and_no_unbounded_buffer(steps: list[tuple[str, bytes]]) -> None:
     with tempfile.TemporaryDirectory() as directory:
         plane = Plane(Path(directory))
         try:
             plane.configure()
-            for who, said in steps:
-                speak(plane, who, said)
+            for who, sent in steps:
+                speak(plane, who, sent)
                 assert len(plane.control._lines._rest) <= messages.MAX_LINE
                 assert len(plane.control._claimant_lines._rest) <= MAX_CLAIM
             agent, ends = plane.control._agent, plane.control.ends_at
-            assert agent is not None or ends < NEVER  # without an agent an end is set, whatever was said
+            assert agent is not None or ends < NEVER  # without an agent, an exit time is always set
         finally:
             plane.close()
 
 
-def speak(plane: Plane, who: str, said: bytes) -> None:
+def speak(plane: Plane, who: str, sent: bytes) -> None:
     claimants = [each for each in plane.claimants if each.fileno() >= 0]
     speakers: dict[str, Any] = {"agent": plane.agent, "claimant": claimants[-1] if claimants else None}
     try:
         if who == "connect":
-            plane.connect(said)
+            plane.connect(sent)
         elif who == "hang up" and claimants:
             claimants[-1].close()
         elif who == "crash":
             plane.agent.close()
         elif speakers.get(who) is not None and speakers[who].fileno() >= 0:
-            speakers[who].sendall(said)
+            speakers[who].sendall(sent)
     except (BrokenPipeError, ConnectionResetError):
         pass
     for message in plane.turn():
@@ -273,14 +273,14 @@ def speak(plane: Plane, who: str, said: bytes) -> None:
 
 
 @given(st.lists(st.binary(max_size=30), max_size=20))
-def test_lines_come_out_as_they_went_in_however_they_were_cut(parts: list[bytes]) -> None:
+def test_lines_are_reassembled_however_the_bytes_are_split(parts: list[bytes]) -> None:
     lines = LineBuffer(1000)
-    heard = [line for part in parts for line in lines.feed(part)]
-    assert b"\n".join([*heard, lines._rest]) == b"".join(parts)
+    received = [line for part in parts for line in lines.feed(part)]
+    assert b"\n".join([*received, lines._rest]) == b"".join(parts)
 
 
 @given(st.data())
-def test_no_error_shows_a_key_of_a_message_that_was_altered(data: Any) -> None:
+def test_the_error_for_a_corrupted_message_does_not_reveal_a_key(data: Any) -> None:
     line = bytearray(messages.encode(CONFIGURE))
     for _ in range(data.draw(st.integers(1, 3))):
         at = data.draw(st.integers(0, len(line) - 1))
@@ -293,7 +293,7 @@ def test_no_error_shows_a_key_of_a_message_that_was_altered(data: Any) -> None:
         assert "private key" not in shown
 
 
-def test_a_digest_tells_configurations_apart_and_nothing_of_the_keys() -> None:
+def test_configuration_digests_differ_and_do_not_contain_the_keys() -> None:
     same = Configure(KEY, PSK, "10.1.0.7", "10.1.0.0/24", 1420)
     others = [
         Configure(PSK, PSK, "10.1.0.7", "10.1.0.0/24", 1420),

@@ -1,4 +1,4 @@
-"""Retransmit requests are decoded as they were encoded, or refused."""
+"""Encoding and decoding of retransmit requests."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from kairos_net_vpn.records.drops import Refused, VpnDrop
         max_size=control_frames.MAX_REQUESTS,
     )
 )
-def test_a_question_is_read_as_it_was_written(wanted: list[RetransmitRequest]) -> None:
+def test_retransmit_requests_round_trip(wanted: list[RetransmitRequest]) -> None:
     assert decode_retransmit(encode_retransmit(wanted)) == wanted
 
 
 @given(st.binary(max_size=300))
-def test_any_request_is_decoded_or_refused(rest: bytes) -> None:
+def test_arbitrary_bytes_decode_as_retransmit_requests_or_are_rejected(rest: bytes) -> None:
     try:
         wanted = decode_retransmit(bytes([control_frames.RETRANSMIT]) + rest)
     except Refused as refused:

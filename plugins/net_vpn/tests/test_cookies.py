@@ -1,4 +1,4 @@
-"""Cookies: the reply by the paper's formulas, and two tunnels of which one is under load."""
+"""WireGuard cookies: the reply format, rate limits, and handshakes with a node under load."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def loaded_checker(now: float = 10.0) -> CookieChecker:
     return checker
 
 
-def test_a_reply_is_what_the_paper_says() -> None:
+def test_a_cookie_reply_matches_the_wireguard_paper() -> None:
     reply = loaded_checker().admit(MESSAGE, SOURCE, HOST, 10.0)
     assert reply is not None
     secret = entropy(32)
@@ -36,7 +36,9 @@ def test_a_reply_is_what_the_paper_says() -> None:
     key = hashlib.blake2s(b"cookie--" + PUBLIC).digest()
     nonce = reply[8:32]
     assert reply[:8] == b"\x03\0\0\0\x07\0\0\0"
-    assert int.from_bytes(nonce) == int.from_bytes(entropy(24)) + 1, "that which made it busy got the first cookie"
+    assert int.from_bytes(nonce) == int.from_bytes(entropy(24)) + 1, (
+        "the message that caused the load got the first cookie"
+    )
     assert xchacha.open_sealed(key, nonce, reply[32:], bytes(range(16))) == cookie
     assert len(reply) == spec.COOKIE_SIZE
 
@@ -78,13 +80,13 @@ def test_a_host_with_a_cookie_still_has_a_rate_limit() -> None:
     assert refused.value.drop is VpnDrop.FLOODED
 
 
-def test_the_load_ends_a_second_after_the_flood() -> None:
+def test_the_under_load_state_ends_a_second_after_a_flood() -> None:
     checker = loaded_checker(10.0)
     assert checker.is_under_load(10.9)
     assert checker.admit(MESSAGE, SOURCE, HOST, 11.1) is None
 
 
-def test_a_flood_gets_so_many_cookies_and_no_more() -> None:
+def test_cookie_replies_to_a_flood_are_rate_limited() -> None:
     checker, given_out, refused = loaded_checker(), 0, 0
     for step in range(20_000):
         try:
@@ -112,19 +114,19 @@ def test_replies_run_out_only_under_load_and_for_messages_without_mac2() -> None
     assert not checker.is_exhausted(MESSAGE, 11.1), "it is quiet again"
 
 
-def test_a_host_where_a_peer_is_gets_cookies_when_strangers_get_none() -> None:
+def test_the_host_of_a_peer_still_gets_cookies_when_the_general_limit_is_reached() -> None:
     checker = exhausted_checker()
     checker.peer_hosts = {HOST}
     assert checker.has_reply_for(HOST, 10.0)
     assert checker.admit(MESSAGE, SOURCE, HOST, 10.0) is not None
-    stranger = b"203.0.113.66"
-    assert not checker.has_reply_for(stranger, 10.0)
+    unknown = b"203.0.113.66"
+    assert not checker.has_reply_for(unknown, 10.0)
     with pytest.raises(Refused) as refused:
-        checker.admit(MESSAGE, b"203.0.113.66 7000", stranger, 10.0)
+        checker.admit(MESSAGE, b"203.0.113.66 7000", unknown, 10.0)
     assert refused.value.drop is VpnDrop.FLOODED
 
 
-def test_a_flood_from_the_address_of_a_peer_gets_the_rate_for_peers_and_no_more() -> None:
+def test_a_flood_from_the_address_of_a_peer_is_limited_to_the_peer_reply_rate() -> None:
     checker = exhausted_checker()
     checker.peer_hosts = {HOST}
     replies = [checker.admit(MESSAGE, SOURCE, HOST, 10.0) for _ in range(int(cookies.PEER_REPLY_RATE))]
@@ -134,7 +136,7 @@ def test_a_flood_from_the_address_of_a_peer_gets_the_rate_for_peers_and_no_more(
         checker.admit(MESSAGE, SOURCE, HOST, 10.0)
 
 
-def test_no_two_replies_have_one_nonce_also_when_the_secret_has_changed() -> None:
+def test_cookie_reply_nonces_are_unique_across_secret_changes() -> None:
     from random import Random
 
     checker, nonces = CookieChecker(PUBLIC, Random(1).randbytes), set()
@@ -154,20 +156,20 @@ def test_the_secret_of_cookies_changes_every_two_minutes() -> None:
     cookie_jar.add_mac2(MESSAGE, 10.0)
     cookie_jar.receive_reply(checker.admit(MESSAGE, SOURCE, HOST, 10.0) or b"", 10.0)
     proven = cookie_jar.add_mac2(MESSAGE, 10.0)
-    checker._entropy = bytes  # the next secret is another
+    checker._entropy = bytes  # makes the next secret different
     while not checker.is_under_load(130.5):
         checker.admit(MESSAGE, SOURCE, HOST, 130.5)
     assert checker.admit(proven, SOURCE, HOST, 130.5) is not None
 
 
 @given(st.integers(0, spec.COOKIE_SIZE - 1), st.integers(1, 255))
-def test_no_altered_reply_is_taken(position: int, mask: int) -> None:
+def test_a_modified_cookie_reply_is_rejected(position: int, mask: int) -> None:
     cookie_jar = CookieJar(PUBLIC)
     cookie_jar.add_mac2(MESSAGE, 10.0)
     reply = bytearray(loaded_checker().admit(MESSAGE, SOURCE, HOST, 10.0) or b"")
     reply[position] ^= mask
     if position < 8:
-        return  # type and receiver: looked at before the jar
+        return  # type and receiver index are checked elsewhere
     with pytest.raises(Refused) as refused:
         cookie_jar.receive_reply(bytes(reply), 10.0)
     assert refused.value.drop is VpnDrop.UNSEAL
@@ -175,7 +177,7 @@ def test_no_altered_reply_is_taken(position: int, mask: int) -> None:
 
 
 def flood(node: Any, count: int = 300) -> None:
-    """Send initiations of strangers that know the node's key, until the node is under load."""
+    """Send initiations from unknown hosts with a valid mac1, to put the node under load."""
     from kairos_net_vpn.wireguard.noise import RemoteKeys
 
     for number in range(count):
@@ -185,7 +187,7 @@ def flood(node: Any, count: int = 300) -> None:
         node.tunnel.take_outbox()
 
 
-def test_peers_meet_through_a_flood(wire: Any) -> None:
+def test_peers_complete_a_handshake_during_a_flood(wire: Any) -> None:
     alice, bob, _ = wire.add(), wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice, is_eager=False)
@@ -194,25 +196,25 @@ def test_peers_meet_through_a_flood(wire: Any) -> None:
         wire.run(0.1)
     assert bob.tunnel.drops[VpnDrop.COOKIE] > 1000
     assert alice.knows(bob).current is not None
-    assert wire.count(spec.COOKIE) == 1  # the second initiation was proven
+    assert wire.count(spec.COOKIE) == 1  # the second initiation had the cookie
     alice.say(bob)
     wire.run(0.1)
     assert len(bob.arrived) == 1
 
 
-def test_most_of_a_large_flood_is_refused_unread(wire: Any) -> None:
+def test_most_of_a_large_flood_is_dropped_without_checking_mac1(wire: Any) -> None:
     bob, _ = wire.add(), wire.add()
     flood(bob, 300 + int(cookies.REPLY_RATE))
     before = bob.tunnel.drops.copy()
     not_for_bob = spec.INITIATION.to_bytes(4, "little") + bytes(144)
     bob.receive(not_for_bob, ("203.0.113.9", 9))
-    assert bob.tunnel.drops - before == {VpnDrop.FLOODED: 1}, "a hash would have told that its mac1 is wrong"
+    assert bob.tunnel.drops - before == {VpnDrop.FLOODED: 1}, "checking mac1 would have counted bad_mac"
     wire.run(1.1)
     bob.receive(not_for_bob, ("203.0.113.9", 9))
     assert bob.tunnel.drops[VpnDrop.BAD_MAC] == 1
 
 
-def test_a_peer_gets_in_through_a_flood_that_takes_all_cookies(wire: Any) -> None:
+def test_a_peer_connects_during_a_flood_that_exhausts_the_cookie_replies(wire: Any) -> None:
     alice, bob, _ = wire.add(), wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice, is_eager=False)
@@ -224,7 +226,7 @@ def test_a_peer_gets_in_through_a_flood_that_takes_all_cookies(wire: Any) -> Non
     assert alice.knows(bob).current is not None
 
 
-def test_a_peer_of_which_the_node_hears_in_a_flood_is_spared_a_second_later(wire: Any) -> None:
+def test_a_peer_that_is_added_during_a_flood_can_connect(wire: Any) -> None:
     alice, bob, _ = wire.add(), wire.add(), wire.add()
     alice.meet(bob, is_eager=False)
     flood(bob, 2 * int(cookies.REPLY_RATE))
@@ -236,7 +238,7 @@ def test_a_peer_of_which_the_node_hears_in_a_flood_is_spared_a_second_later(wire
     assert alice.knows(bob).current is not None
 
 
-def test_an_initiator_under_load_gets_its_response_proven(wire: Any) -> None:
+def test_an_initiator_under_load_requires_a_cookie_from_the_responder(wire: Any) -> None:
     alice, bob, _ = wire.add(), wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice, is_eager=False)
@@ -247,7 +249,7 @@ def test_an_initiator_under_load_gets_its_response_proven(wire: Any) -> None:
     assert alice.knows(bob).current is not None
 
 
-def test_a_cookie_that_nobody_asked_for_is_dropped(wire: Any, pair: Any) -> None:
+def test_an_unsolicited_cookie_reply_is_dropped(wire: Any, pair: Any) -> None:
     alice, bob = pair
     bob.receive(spec.COOKIE.to_bytes(4, "little") + bytes(60), alice.endpoint)
     index = bob.knows(alice).current.index.to_bytes(4, "little")

@@ -1,4 +1,4 @@
-"""Peers that a relay outside the network reaches too, on virtual time: when the detour is taken, and when left."""
+"""Switching between a direct path and a relay server, on virtual time."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ meshes: Any = import_module("meshes")
 
 
 class Relayed:
-    """Two hosts with a detour to each other. It is quicker than the direct path, and is no reason to stay with it."""
+    """Two hosts that can also reach each other through a relay server, which is faster than their direct path."""
 
     def __init__(self, wire: Any, packet: Any) -> None:
         self.is_up = True
@@ -57,7 +57,7 @@ def relayed(wire: Any, packet: Any) -> Iterator[Relayed]:
         host.writer.close()
 
 
-def test_the_detour_carries_packets_where_no_direct_path_does(relayed: Relayed) -> None:
+def test_a_relay_server_is_used_when_there_is_no_direct_path(relayed: Relayed) -> None:
     one, other = relayed.net.hosts
     relayed.net.part(one, other)
     relayed.meet()
@@ -68,7 +68,7 @@ def test_the_detour_carries_packets_where_no_direct_path_does(relayed: Relayed) 
     assert one.node.tunnel.paths.reflexive_endpoints() == ()
 
 
-def test_a_direct_path_is_taken_within_seconds_and_kept_though_the_detour_is_quicker(relayed: Relayed) -> None:
+def test_a_direct_path_replaces_a_relay_server_even_if_the_relay_is_faster(relayed: Relayed) -> None:
     one, other = relayed.net.hosts
     relayed.net.part(one, other)
     relayed.meet()
@@ -82,7 +82,7 @@ def test_a_direct_path_is_taken_within_seconds_and_kept_though_the_detour_is_qui
         assert relayed.net.talks(other, one, 2)
 
 
-def test_the_detour_takes_over_within_four_seconds(relayed: Relayed) -> None:
+def test_a_relay_server_takes_over_within_four_seconds_when_the_direct_path_fails(relayed: Relayed) -> None:
     one, other = relayed.net.hosts
     relayed.meet()
     relayed.net.wire.run(2)
@@ -93,7 +93,7 @@ def test_the_detour_takes_over_within_four_seconds(relayed: Relayed) -> None:
     assert one.way_to(other) == relayed.detour(other)
 
 
-def test_a_relay_that_returns_carries_packets_again(relayed: Relayed) -> None:
+def test_traffic_resumes_when_the_relay_server_recovers(relayed: Relayed) -> None:
     one, other = relayed.net.hosts
     relayed.net.part(one, other)
     relayed.meet()

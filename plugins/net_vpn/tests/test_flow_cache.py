@@ -1,4 +1,4 @@
-"""The flow cache: a cached flow gives what the slow path gives, and ends in time."""
+"""The flow cache: a cached flow gives the same result as the slow path, and expires in time."""
 
 from __future__ import annotations
 
@@ -77,17 +77,17 @@ class CachingSealer:
     st.sampled_from([0, 0xFFFF_FFF0]),
 )
 def test_a_cached_layout_gives_the_record_that_a_new_one_gives(
-    wishes: list[tuple[bytes, int, int]], counter: int
+    records: list[tuple[bytes, int, int]], counter: int
 ) -> None:
     sealer = CachingSealer(counter)
     for _ in range(2):
-        for frame, size, members in wishes:
+        for frame, size, members in records:
             fresh = CachingSealer(sealer.sealer.counter)
             assert sealer.seal(frame, size, members) == fresh.seal(frame, size, members)
             assert sealer.sealer.counter == fresh.sealer.counter
 
 
-def test_what_is_no_super_packet_is_refused_after_one_that_looks_like_it() -> None:
+def test_a_malformed_super_packet_is_rejected_although_a_similar_one_is_cached() -> None:
     sealer, good = CachingSealer(), tcp(5000)
     sealer.seal(good, 1472, 8)
     for place, value in ((0, 0), (1, 9), (4, 0), (6, 21), (19, UDP), (42, 0x40)):
@@ -109,7 +109,7 @@ def test_a_record_with_too_many_datagrams_is_refused_each_time() -> None:
 
 
 class Stream:
-    """Super-packets from one node to another, whose tunnels are real and whose system calls are not."""
+    """Sends super-packets between two real tunnels, with fake system calls."""
 
     def __init__(self, one: Any, other: Any) -> None:
         self.one, self.other = one, other
@@ -122,7 +122,7 @@ class Stream:
         self.inbound: Any = InboundPipeline(other.tunnel, self.kernel, self.answers, back)  # type: ignore[arg-type]
 
     def frame(self, number: int, length: int = 58000) -> bytes:
-        """Return a super-packet from one node to the other that is told from others by its number."""
+        """Return a super-packet from one node to the other, marked with `number`."""
         addresses = ip_address(self.one.address).packed + ip_address(self.other.address).packed
         frame = bytearray(tcp(length))
         frame[22:30] = addresses
@@ -130,14 +130,14 @@ class Stream:
         return bytes(frame)
 
     def send(self, number: int, length: int = 58000) -> Any:
-        """Send one; return where to, None when it was not."""
+        """Send a super-packet; return its destination, or None if it was not sent."""
         self.device.frames = [self.frame(number, length)]
         self.cable.sent.clear()
         self.outbound.read(self.one.wire.now)
         return self.cable.sent[0][2] if self.cable.sent else None
 
     def carry(self, number: int, length: int = 58000, source: Any = None) -> bool:
-        """Carry one to the other node; say whether it came out as it was."""
+        """Send a super-packet to the other node; return True if it arrived unchanged."""
         self.send(number, length)
         self.kernel.written.clear()
         for wire, size, _ in self.cable.sent:
@@ -162,7 +162,7 @@ def stream(pair: Any) -> Stream:
     return stream
 
 
-def test_a_stream_is_known_at_both_ends(stream: Stream, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stream_uses_the_flow_cache_at_both_ends(stream: Stream, monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(stream.one.tunnel.flows.outbound) == 1
     assert len(stream.inbound_flows) == 1
     monkeypatch.setattr(stream.outbound, "_find_flow", None)
@@ -176,7 +176,7 @@ def test_a_stream_is_known_at_both_ends(stream: Stream, monkeypatch: pytest.Monk
     assert not stream.one.tunnel.drops + stream.other.tunnel.drops
 
 
-def test_a_stream_is_known_behind_a_gap_and_what_comes_late_is_taken_once(
+def test_a_cached_flow_survives_a_gap_and_a_late_record_is_accepted_once(
     stream: Stream, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stream.send(1)
@@ -192,14 +192,14 @@ def test_a_stream_is_known_behind_a_gap_and_what_comes_late_is_taken_once(
         assert stream.other.tunnel.drops == drops
 
 
-def test_a_read_says_whether_it_found_a_super_packet(stream: Stream) -> None:
+def test_is_streaming_is_set_only_after_reading_a_super_packet(stream: Stream) -> None:
     stream.send(1)
     assert stream.outbound.is_streaming
     stream.outbound.read(stream.one.wire.now)  # nothing is left
     assert not stream.outbound.is_streaming
 
 
-def test_of_sizes_few_are_known(stream: Stream) -> None:
+def test_the_flow_cache_is_bounded_with_many_packet_sizes(stream: Stream) -> None:
     for length in range(50000, 50000 + 3 * MAX_FLOWS):
         assert stream.carry(1, length)
         assert stream.carry(2, length)
@@ -222,27 +222,27 @@ def test_a_cached_flow_follows_endpoint_and_sizes(stream: Stream) -> None:
     assert stream.one.tunnel.drops == {VpnDrop.NO_ENDPOINT: 1}
 
 
-def test_nothing_is_sent_to_who_has_lost_the_address(stream: Stream) -> None:
+def test_a_cached_flow_stops_sending_when_the_peer_loses_its_address(stream: Stream) -> None:
     peer = stream.one.knows(stream.other).peer
     stream.one.tunnel.table.set_routes(peer, frozenset())
     assert stream.send(1) is None
     assert stream.one.tunnel.drops == {VpnDrop.NO_ROUTE: 1}
 
 
-def test_nothing_is_taken_from_who_has_lost_the_address(stream: Stream) -> None:
+def test_a_cached_flow_stops_accepting_when_the_peer_loses_its_address(stream: Stream) -> None:
     stream.other.tunnel.table.set_routes(stream.other.knows(stream.one).peer, frozenset())
     assert not stream.carry(1)
     assert stream.kernel.written == []
     assert stream.other.tunnel.drops == {VpnDrop.SOURCE_MISMATCH: 1}
 
 
-def test_a_peer_that_moves_is_followed(stream: Stream) -> None:
+def test_a_cached_flow_updates_the_endpoint_of_a_roaming_peer(stream: Stream) -> None:
     moved = ("198.51.100.9", 7000)
     assert stream.carry(1, source=moved)
     assert stream.other.knows(stream.one).peer.endpoint == moved
 
 
-def test_a_session_that_is_too_old_carries_nothing(stream: Stream) -> None:
+def test_an_expired_session_neither_sends_nor_receives(stream: Stream) -> None:
     wire = stream.one.wire
     session = stream.one.knows(stream.other).current
     wire.now = session.born + Timing().reject_after
@@ -257,7 +257,7 @@ def test_a_session_that_is_too_old_carries_nothing(stream: Stream) -> None:
     assert stream.other.tunnel.drops == {VpnDrop.EXPIRED: 1}
 
 
-def test_who_initiated_asks_for_a_new_session_in_time(stream: Stream) -> None:
+def test_the_initiator_rekeys_in_time_on_a_cached_flow(stream: Stream) -> None:
     for one, other in ((stream.one, stream.other), (stream.other, stream.one)):
         if one.knows(other).current.is_initiator:
             way = Stream(one, other)
@@ -268,7 +268,7 @@ def test_who_initiated_asks_for_a_new_session_in_time(stream: Stream) -> None:
 
 
 @pytest.mark.parametrize("place", [0, 4, 5, 6, 7, 8, 10, 16, 100, 1472, 1480, 30000, -1])
-def test_an_altered_record_is_refused_and_the_next_is_taken(stream: Stream, place: int) -> None:
+def test_a_modified_record_is_dropped_and_the_next_is_accepted(stream: Stream, place: int) -> None:
     stream.send(1)
     (sent,) = stream.cable.sent
     wire = bytearray(sent[0])
@@ -277,10 +277,10 @@ def test_an_altered_record_is_refused_and_the_next_is_taken(stream: Stream, plac
     stream.deliver(wire, sent[1])
     assert stream.kernel.written == []
     assert stream.other.tunnel.drops.total() + len(stream.other.knows(stream.one).current.opener.waiting) > 0
-    assert stream.carry(2) or place >= 1472  # there what comes next may wait for the rest of the group
+    assert stream.carry(2) or place >= 1472  # the next record may be held for the incomplete group
 
 
-def test_a_record_that_comes_twice_is_taken_once(stream: Stream) -> None:
+def test_a_duplicate_record_is_delivered_once(stream: Stream) -> None:
     assert stream.carry(1)
     (sent,) = stream.cable.sent
     stream.kernel.written.clear()
@@ -289,7 +289,7 @@ def test_a_record_that_comes_twice_is_taken_once(stream: Stream) -> None:
     assert stream.other.tunnel.drops[VpnDrop.REPLAYED] > 0
 
 
-def test_what_the_peer_may_not_send_is_refused_after_what_it_may(stream: Stream) -> None:
+def test_a_forbidden_frame_is_dropped_although_its_flow_is_cached(stream: Stream) -> None:
     for place, value in ((22, 77), (29, 99), (19, UDP), (13, 1), (42, 0x60)):
         frame = bytearray(stream.frame(1))
         frame[place] = value

@@ -1,4 +1,4 @@
-"""The datagrams of a group, in any order and in any receives, are reassembled."""
+"""The datagrams of a group are reassembled, whatever their order and batching."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def whole_of(fragments: FragmentBuffer) -> bytes:
 
 
 def draw_group(data: st.DataObject) -> tuple[int, int, bytes]:
-    """Return how many members a group has, how many bytes each but the last, and all of it."""
+    """Draw a group: its number of datagrams, their size (except the last), and its bytes."""
     members = data.draw(st.integers(2, 64))
     size = 8 * data.draw(st.integers(2 * members, 129))
     return members, size, Random(members).randbytes((members - 1) * size + data.draw(st.integers(1, size)))
@@ -40,7 +40,7 @@ def draw_group(data: st.DataObject) -> tuple[int, int, bytes]:
 
 @settings(max_examples=200, deadline=None)
 @given(st.data())
-def test_members_in_any_order_and_pieces_make_the_group(data: st.DataObject) -> None:
+def test_a_group_is_reassembled_from_pieces_in_any_order(data: st.DataObject) -> None:
     members, size, whole = draw_group(data)
     cuts = sorted({0, members, *data.draw(st.lists(st.integers(1, members - 1), max_size=8))})
     pieces = data.draw(st.permutations(list(itertools.pairwise(cuts))))
@@ -57,7 +57,7 @@ def test_members_in_any_order_and_pieces_make_the_group(data: st.DataObject) -> 
 
 @settings(max_examples=200, deadline=None)
 @given(st.data())
-def test_members_that_come_in_receives_with_gaps_make_the_group(data: st.DataObject) -> None:
+def test_a_group_is_reassembled_from_batches_with_gaps(data: st.DataObject) -> None:
     members, size, whole = draw_group(data)
     place_of = data.draw(st.lists(st.integers(0, 3), min_size=members, max_size=members))
     datagrams = [whole[at : at + size] for at in range(0, len(whole), size)]
@@ -80,7 +80,7 @@ def test_members_that_come_in_receives_with_gaps_make_the_group(data: st.DataObj
     assert whole_of(fragments) == whole
 
 
-def test_it_says_what_is_missing(fragments: Callable[[int], FragmentBuffer]) -> None:
+def test_a_fragment_buffer_lists_its_missing_datagrams(fragments: Callable[[int], FragmentBuffer]) -> None:
     some = fragments(6)
     some.add_members(1, 2, memoryview(bytes(208)), 104)
     some.add_members(4, 1, memoryview(bytes(104)), 104)
@@ -98,7 +98,7 @@ def test_it_says_what_is_missing(fragments: Callable[[int], FragmentBuffer]) -> 
         (1, 3, 90000, 30000),  # more than any group has
     ],
 )
-def test_what_does_not_fit_is_refused_and_changes_nothing(
+def test_datagrams_of_the_wrong_size_are_rejected_and_change_nothing(
     fragments: Callable[[int], FragmentBuffer], first: int, count: int, length: int, size: int
 ) -> None:
     some = fragments(5)
@@ -111,7 +111,7 @@ def test_what_does_not_fit_is_refused_and_changes_nothing(
 
 
 @pytest.mark.parametrize("size", [HEADER_SIZE * 5 - 8, 100, 101, 30000])
-def test_sizes_in_which_no_headers_can_lie_over_the_group_are_refused(
+def test_datagram_sizes_that_cannot_hold_the_headers_are_rejected(
     fragments: Callable[[int], FragmentBuffer], size: int
 ) -> None:
     some = fragments(5)
@@ -121,7 +121,7 @@ def test_sizes_in_which_no_headers_can_lie_over_the_group_are_refused(
     assert not some
 
 
-def test_a_last_member_that_is_too_long_is_refused(fragments: Callable[[int], FragmentBuffer]) -> None:
+def test_an_oversized_last_datagram_of_a_group_is_rejected(fragments: Callable[[int], FragmentBuffer]) -> None:
     some = fragments(2)
     some.add_members(1, 1, memoryview(bytes(MAX_GROUP - 40000 + 2 * HEADER_SIZE + 1)), 40000)
     some.add_members(0, 1, memoryview(bytes(40000)), 40000)
@@ -129,7 +129,7 @@ def test_a_last_member_that_is_too_long_is_refused(fragments: Callable[[int], Fr
         some.close()
 
 
-def test_the_pool_reuses_buffers_and_holds_few() -> None:
+def test_the_buffer_pool_reuses_buffers_and_is_bounded() -> None:
     buffers = BufferPool()
     taken = [buffers.take() for _ in range(2 * MAX_SPARE_BUFFERS)]
     for buffer in taken:

@@ -1,4 +1,4 @@
-"""Hostile bytes in any order: nothing is raised, nothing unauthentic comes out, nothing grows without end."""
+"""Arbitrary input never raises an exception, delivers an unauthenticated packet, or grows a table without bound."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ STEPS = st.lists(
     st.tuples(st.integers(0, 1000), st.integers(0, 200), st.integers(0, 255), st.integers(0, 160), st.booleans()),
     max_size=40,
 )
-"""Which datagram that was seen, which byte of it, what is done to it, where it is cut, and whether time passes."""
+"""Each step: a recorded datagram, a byte position, an XOR mask, bytes to truncate, and whether time passes."""
 
 
 def seen_on(wire: Any) -> list[bytes]:
@@ -38,7 +38,7 @@ def seen_on(wire: Any) -> list[bytes]:
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(steps=STEPS)
-def test_altered_datagrams_in_any_order_change_nothing_for_the_peers(wire: Any, pair: Any, steps: Any) -> None:
+def test_corrupted_datagrams_in_any_order_do_not_disturb_a_session(wire: Any, pair: Any, steps: Any) -> None:
     alice, bob = pair
     alice.say(bob)
     wire.run(0.05)
@@ -58,9 +58,9 @@ def test_altered_datagrams_in_any_order_change_nothing_for_the_peers(wire: Any, 
     assert len(bob.arrived) == arrived + 1
 
 
-def test_a_million_handshakes_of_strangers_leave_nothing_behind(wire: Any, pair: Any) -> None:
+def test_a_flood_of_invalid_handshakes_leaves_no_state(wire: Any, pair: Any) -> None:
     _, bob = pair
-    table, checker = bob.tunnel.table, bob.tunnel._handshakes._cookie_checker  # looks at what must not grow
+    table, checker = bob.tunnel.table, bob.tunnel._handshakes._cookie_checker  # neither may grow
     before = (len(table), len(table.sessions), len(table.pending))
     for number in range(20_000):
         initiation = spec.INITIATION.to_bytes(4, "little") + number.to_bytes(144, "little")
@@ -79,7 +79,7 @@ JSON: Any = st.recursive(
 
 
 @given(st.sampled_from(ONE_OF_EACH), st.data())
-def test_a_control_message_with_another_value_is_a_message_or_a_value_error(message: Any, data: Any) -> None:
+def test_a_control_message_with_an_arbitrary_field_value_decodes_or_raises_value_error(message: Any, data: Any) -> None:
     document = json.loads(messages.encode(message))
     field = data.draw(st.sampled_from(sorted(document)))
     document[field] = data.draw(JSON)

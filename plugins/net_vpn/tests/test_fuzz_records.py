@@ -1,4 +1,4 @@
-"""Records of hostile members in any order, and all inputs that the fuzzer kept: see fuzz/ for moves and promises."""
+"""Random records from malicious members, and the fuzzer's corpus. The actions and invariants are in fuzz/."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ surfaces: Any = import_module("surfaces")
 frames: Any = import_module("frames")
 
 LIKELY = st.integers(0, 7) | st.integers(0, 255)
-"""A choice: the first options of each are the usual ones."""
+"""One fuzzer choice, biased towards the first options, which are the common cases."""
 MOVES = st.lists(LIKELY, min_size=1, max_size=300).map(bytes)
 
 
 @settings(max_examples=150, deadline=None)
 @given(MOVES)
 @example(b"")
-def test_whatever_members_seal_and_strangers_alter_nothing_foreign_comes_out(moves: bytes) -> None:
+def test_malicious_or_corrupted_records_never_deliver_a_forged_packet(moves: bytes) -> None:
     hostile.attack(moves)
 
 
 @pytest.mark.parametrize("file", sorted((FUZZ / "corpus").iterdir()), ids=lambda file: file.name)
-def test_the_fuzzers_corpus_is_borne(file: Path) -> None:
+def test_each_input_of_the_fuzzer_corpus_passes(file: Path) -> None:
     surfaces.play(file.read_bytes())
 
 
 def test_the_inputs_of_the_fuzzer_reach_the_device_and_the_socket() -> None:
-    """A harness in which all is refused would find nothing."""
+    """A harness that rejects every input would find no bugs."""
     reached: set[str] = set()
     for file in sorted((FUZZ / "corpus").iterdir()):
         surface, *moves = file.read_bytes()
@@ -48,7 +48,7 @@ def test_the_inputs_of_the_fuzzer_reach_the_device_and_the_socket() -> None:
     assert reached == {"packets", "super-packets", "relayed", "answered"}
 
 
-def test_the_oracle_tells_what_nobody_sealed() -> None:
+def test_the_fuzzer_oracle_detects_forged_and_malformed_frames() -> None:
     packet = b"\x45\0\0\x1e" + bytes(4) + b"\x40\xfd\0\0" + b"\x0a\1\0\1\x0a\1\0\x09"
     frame = bytes(10) + packet + b"ABCDEFGHIJ"
     assert frames.is_made_of(frame, [b"xx" + frame])

@@ -34,14 +34,14 @@ def tcp(length: int, fill: int = 7) -> bytes:
 
 
 class Ends:
-    """A sealer, and an opener that gets its records as the socket would bring them."""
+    """A sealer, and an opener that receives its records as from a socket."""
 
     def __init__(self, *, chacha: bool = False) -> None:
         self.sealer = Sealer(KEY, 0xAABBCCDD, chacha=chacha)
         self.opener = Opener(KEY, Counter(), BufferPool())
 
     def seal(self, frame: bytes, members: int = 8) -> bytes:
-        """Return the datagrams of a frame, one behind the other."""
+        """Return the datagrams of a frame, concatenated."""
         return bytes(sealing.SendBuffers().seal(self.sealer, frame, SIZE, members))
 
     def open_by_template(self, wire: bytes) -> bytes | None:
@@ -64,7 +64,7 @@ class Ends:
         return [] if frame is None else [bytes(frame)]
 
     def _open(self, wire: ReceiveBuffer) -> list[bytes]:
-        whole = wire.tail >= HEADER_SIZE  # else there is no header: no record, and never handed to the opener
+        whole = wire.tail >= HEADER_SIZE  # a datagram shorter than a header never reaches the opener
         span = Span(0, wire.count, wire.tail) if whole else Span(0, wire.count - 1, SIZE)
         return [bytes(frame) for frame in self.opener.open(wire, span)]
 
@@ -83,14 +83,14 @@ def test_the_next_record_of_a_stream_matches_the_template(chacha: bool, members:
     assert not ends.opener.drops
 
 
-def test_a_shape_knows_records_that_end_a_little_sooner_or_later() -> None:
+def test_a_header_template_matches_records_of_slightly_different_length() -> None:
     ends = Ends()
     ends.open(ends.seal(tcp(58000)))
     for length in (57990, 58001):
         assert ends.open_by_template(ends.seal(tcp(length))) == tcp(length)
 
 
-def test_what_came_before_is_refused_and_counted_where_all_is_counted() -> None:
+def test_a_replayed_record_fails_the_template_and_is_counted_by_the_slow_path() -> None:
     ends = Ends()
     ends.open(ends.seal(tcp(58000)))
     wire = ends.seal(tcp(58000))
@@ -102,8 +102,7 @@ def test_what_came_before_is_refused_and_counted_where_all_is_counted() -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.data())
-def test_an_altered_record_gives_the_same_with_and_without_templates(data: st.DataObject) -> None:
-    """An altered record leaves two openers in the same state, of which one tries its templates first."""
+def test_a_corrupted_record_has_the_same_effect_with_and_without_templates(data: st.DataObject) -> None:
     templated, parsing = Ends(), Ends()
     length, members = data.draw(st.sampled_from([5000, 20000, 58000])), data.draw(st.sampled_from([2, 8, 64]))
     first, wire = templated.seal(tcp(length), members), bytearray(templated.seal(tcp(length), members))
@@ -161,7 +160,7 @@ def test_an_incomplete_record_is_completed_as_without_a_template(data: st.DataOb
 
 
 @pytest.mark.parametrize("runt", range(HEADER_SIZE))
-def test_a_record_with_a_runt_behind_it_is_taken_and_remembered(runt: int) -> None:
+def test_a_record_followed_by_a_truncated_datagram_is_accepted_and_cached(runt: int) -> None:
     ends = Ends()
     frame = tcp(8 * (SIZE - HEADER_SIZE) - TAG - 50)  # a record that ends with a whole datagram
     for _ in range(2):
@@ -171,7 +170,7 @@ def test_a_record_with_a_runt_behind_it_is_taken_and_remembered(runt: int) -> No
     assert ends.open_by_template(ends.seal(frame)) == frame
 
 
-def test_shapes_are_remembered_of_a_few_sizes_only() -> None:
+def test_the_header_template_cache_is_bounded() -> None:
     ends = Ends()
     for count in range(2, 2 * MAX_TEMPLATES):
         ends.open(ends.seal(tcp(count * (SIZE - HEADER_SIZE) - 200)))

@@ -1,6 +1,6 @@
-"""What a hostile member, or a stranger who saw a session's name, once could do with records, and can no longer.
+"""Regression tests for records from a malicious member, or from a non-member that has seen a session index.
 
-The member seals with true keys what no honest one would; see fuzz/victim.py for what stands around the victim.
+The member encrypts invalid content with valid keys. The test harness is in fuzz/victim.py.
 """
 
 from __future__ import annotations
@@ -35,18 +35,18 @@ def virtio(flags: int, kind: int, gso_size: int, start: int, offset: int) -> byt
 
 
 def tcp(packet: Any, payload: bytes) -> bytes:
-    """Return a packet of alice's for the victim, with a TCP header of 20 bytes."""
+    """Return a TCP packet from alice to the victim, with a TCP header of 20 bytes."""
     whole = bytearray(packet("10.1.0.1", "10.1.0.9", bytes(12) + b"\x50\x10" + bytes(6) + payload))
     whole[9] = vnet.TCP
     return bytes(whole)
 
 
-# -- strangers
+# -- non-members
 
 
 @pytest.mark.parametrize("size", range(1, 17))
 @pytest.mark.parametrize("count", [2, 64])
-def test_datagrams_shorter_than_a_header_that_come_together_are_counted(size: int, count: int) -> None:
+def test_a_batch_of_datagrams_shorter_than_a_header_is_counted_as_drops(size: int, count: int) -> None:
     victim = victims.Victim()
     wire = ALICE.indices[1].to_bytes(4, "little").ljust(size, b"\1")[:size] * count
     victim.receive(wire, size, ("203.0.113.1", 1))
@@ -56,7 +56,7 @@ def test_datagrams_shorter_than_a_header_that_come_together_are_counted(size: in
 
 
 @pytest.mark.parametrize("size", [1296, 1472, 9000, 20000, 32000])
-def test_datagrams_of_any_size_are_taken(packet: Any, size: int) -> None:
+def test_datagrams_of_any_size_are_accepted(packet: Any, size: int) -> None:
     victim = victims.Victim()
     frame = entry(NO_OFFLOADS + packet("10.1.0.1", "10.1.0.9", bytes(size - 64)))
     sealed = [ALICE.seal_true(1, Head(PACKETS), frame, 32700)[0] for _ in range(2)]
@@ -65,7 +65,7 @@ def test_datagrams_of_any_size_are_taken(packet: Any, size: int) -> None:
     assert len(victim.device.frames) == 2
 
 
-def test_small_datagrams_that_come_together_cost_the_next_large_ones_nothing(packet: Any) -> None:
+def test_a_batch_of_small_datagrams_does_not_affect_a_later_batch_of_large_ones(packet: Any) -> None:
     victim = victims.Victim()
     small = entry(NO_OFFLOADS + packet("10.1.0.1", "10.1.0.9"))
     sealed = [ALICE.seal_true(1, Head(PACKETS), small, 1456)[0] for _ in range(3)]
@@ -93,7 +93,7 @@ def test_a_packet_shorter_than_any_header_is_refused(version: int, size: int) ->
 
 @pytest.mark.parametrize("vnet_header", [True, False])
 @pytest.mark.parametrize(("start", "offset"), [(0, 12), (0, 16), (12, 0), (19, 0), (20, 1000), (0xFFFF, 0xFFFF)])
-def test_no_checksum_is_written_over_the_addresses_or_behind_the_packet(
+def test_a_checksum_offload_outside_the_payload_is_rejected(
     packet: Any, vnet_header: bool, start: int, offset: int
 ) -> None:
     victim = victims.Victim(vnet=vnet_header)
@@ -114,7 +114,7 @@ def test_a_super_packet_among_small_ones_is_checked_like_any_other(packet: Any, 
     assert victim.tunnel.drops == {VpnDrop.MALFORMED: 1}
 
 
-def test_a_super_packet_that_is_cut_to_its_length_is_checked_after_that(packet: Any) -> None:
+def test_a_super_packet_is_validated_after_its_padding_is_removed(packet: Any) -> None:
     victim = victims.Victim()
     short = bytearray(tcp(packet, bytes(40)))
     short[2:4] = (30).to_bytes(2)
@@ -125,8 +125,8 @@ def test_a_super_packet_that_is_cut_to_its_length_is_checked_after_that(packet: 
 
 
 @pytest.mark.parametrize(("at", "byte"), [(10, 0x55), (10, 0x35), (10, 0x44), (10, 0x65), (19, vnet.UDP)])
-def test_a_malformed_slice_of_a_super_packet_ends_nothing(packet: Any, at: int, byte: int) -> None:
-    """Such a part has to be mended, and to write into a header that is not there was the end of the process."""
+def test_a_malformed_slice_of_a_super_packet_is_dropped_without_a_crash(packet: Any, at: int, byte: int) -> None:
+    """The headers of a slice must be corrected, and writing to a missing header would crash the data plane."""
     frame = bytearray(virtio(NEEDS_CSUM, GSO_TCPV4, 10, 20, 16) + tcp(packet, bytes(40)))
     assert check_super(memoryview(frame)) == 50
     frame[at] = byte
@@ -137,7 +137,7 @@ def test_a_malformed_slice_of_a_super_packet_ends_nothing(packet: Any, at: int, 
     victim.check_dave()
 
 
-def test_no_super_packet_is_larger_than_its_header_can_say(packet: Any) -> None:
+def test_a_super_packet_larger_than_the_ip_length_field_allows_is_rejected(packet: Any) -> None:
     frame = virtio(NEEDS_CSUM, GSO_TCPV4, 10, 20, 16) + tcp(packet, bytes(40))
     largest = bytearray(frame.ljust(vnet.MAX_FRAME, b"\0"))
     assert check_super(memoryview(largest)) == 50
@@ -146,7 +146,7 @@ def test_no_super_packet_is_larger_than_its_header_can_say(packet: Any) -> None:
 
 
 @pytest.mark.parametrize("stride", [1441, 5000, 60000])
-def test_no_gap_between_the_slices_shows_what_lay_in_the_buffer(packet: Any, stride: int) -> None:
+def test_a_gap_between_slices_cannot_expose_old_buffer_content(packet: Any, stride: int) -> None:
     victim = victims.Victim()
     whole = bytearray(virtio(NEEDS_CSUM, GSO_TCPV4, 1360, 20, 16) + tcp(packet, bytes(1440 - 50)))
     whole[12:14] = (len(whole) - 10 + stride).to_bytes(2)
@@ -158,8 +158,8 @@ def test_no_gap_between_the_slices_shows_what_lay_in_the_buffer(packet: Any, str
     assert victim.tunnel.drops == {VpnDrop.MALFORMED: 1}
 
 
-def test_a_fragmented_group_is_no_larger_than_any_other() -> None:
-    """Two parts of 64 KiB each were within the bound of one, and a relay would have passed on more than fits."""
+def test_the_size_limit_of_a_group_also_applies_when_it_is_fragmented() -> None:
+    """Each fragment is within the limit, but a relay would forward more than fits in a group."""
     victim = victims.Victim()
     plain = control_frames.encode_relay_frame(
         control_frames.RELAY,
@@ -173,8 +173,8 @@ def test_a_fragmented_group_is_no_larger_than_any_other() -> None:
 
 
 @pytest.mark.parametrize("alone", [True, False])
-def test_a_last_fragment_longer_than_any_group_had_is_refused(packet: Any, alone: bool) -> None:
-    """It is known how groups are cut, so parts are put where they belong before anybody looks at what is in them."""
+def test_an_oversized_last_fragment_does_not_disturb_the_receiver(packet: Any, alone: bool) -> None:
+    """With a cached template, fragments are copied into place before they are authenticated."""
     victim = victims.Victim()
     frame = virtio(NEEDS_CSUM, GSO_TCPV4, 1360, 20, 16) + tcp(packet, bytes(64000))
     for _ in range(2):
@@ -193,8 +193,8 @@ def test_a_last_fragment_longer_than_any_group_had_is_refused(packet: Any, alone
 
 
 @pytest.mark.parametrize("kind", [control_frames.RELAY, control_frames.RELAYED])
-def test_no_more_datagrams_are_relayed_at_once_than_one_send_has(kind: int) -> None:
-    """Each is compared with those behind it, so 3,800 in one message would have taken seconds."""
+def test_a_relay_frame_with_too_many_datagrams_is_rejected(kind: int) -> None:
+    """Each datagram is compared with the following ones, so 3,800 in one frame would take seconds."""
     victim = victims.Victim()
     for count, drops in ((MAX_DATAGRAMS, 0), (MAX_DATAGRAMS + 1, 1)):
         relayed = RelayFrame(CAROL.local.public, 100, bytes(100 * count))
@@ -203,8 +203,8 @@ def test_no_more_datagrams_are_relayed_at_once_than_one_send_has(kind: int) -> N
         assert victim.tunnel.drops[VpnDrop.MALFORMED] == drops
 
 
-def test_all_datagrams_of_one_size_come_whole_however_many_they_are() -> None:
-    """A kernel that puts together more datagrams than there are places for must not have them misread."""
+def test_a_batch_with_more_datagrams_than_a_record_can_have_is_delivered_completely() -> None:
+    """The kernel may coalesce more than MAX_DATAGRAMS datagrams into one receive call."""
     victim = victims.Victim()
     frame = NO_OFFLOADS + b"\x45\0\0\x14" + bytes(4) + b"\x40\xfd\0\0" + b"\x0a\1\0\1\x0a\1\0\x09"
     for _ in range(2):

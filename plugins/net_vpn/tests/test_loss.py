@@ -1,4 +1,4 @@
-"""How losses are counted, reported, and answered by smaller groups."""
+"""Counting and reporting packet loss, and adapting the group size to it."""
 
 from kairos_net_vpn.records.loss import (
     INITIAL_LOSS,
@@ -12,7 +12,7 @@ from kairos_net_vpn.records.loss import (
 )
 
 
-def test_what_is_missing_between_two_reports_is_lost() -> None:
+def test_groups_missing_between_two_reports_are_counted_as_lost() -> None:
     losses = LossCounter()
     assert not losses.is_due(5.0)
     losses.note(2, 3, 24)
@@ -25,13 +25,13 @@ def test_what_is_missing_between_two_reports_is_lost() -> None:
     assert losses.datagrams == 64
 
 
-def test_what_waits_is_not_lost_yet_and_counts_when_it_is() -> None:
+def test_an_incomplete_group_counts_as_lost_only_after_it_is_abandoned() -> None:
     losses = LossCounter()
-    losses.note(9, 7, 56)  # three are missing, of which two wait
+    losses.note(9, 7, 56)  # three are missing, two of them incomplete
     assert losses.take(1.0, 2) == (1, 56)
-    losses.note(5, 1, 8)  # one has become whole
+    losses.note(5, 1, 8)  # one of those was completed
     losses.note(10, 1, 8)
-    assert losses.take(2.0) == (1, 16), "and one has not"
+    assert losses.take(2.0) == (1, 16), "the other group was lost"
 
 
 def test_sent_datagrams_are_stored_until_nothing_was_lost_for_a_while() -> None:
@@ -45,7 +45,7 @@ def test_sent_datagrams_are_stored_until_nothing_was_lost_for_a_while() -> None:
     assert estimate.stores_sent
 
 
-def test_a_peer_may_ask_for_a_share_of_what_it_was_sent() -> None:
+def test_retransmits_are_limited_to_a_fraction_of_the_datagrams_sent() -> None:
     estimate = LossEstimate()
     assert not estimate.take_credit()
     estimate.note_stored(1600)
@@ -54,7 +54,7 @@ def test_a_peer_may_ask_for_a_share_of_what_it_was_sent() -> None:
     assert sum(estimate.take_credit() for _ in range(1000)) == MAX_RETRANSMIT_CREDIT
 
 
-def test_what_comes_late_makes_no_negative_loss() -> None:
+def test_late_datagrams_do_not_make_the_loss_count_negative() -> None:
     losses = LossCounter()
     losses.note(9, 1, 1)
     assert losses.take(1.0) == (9, 1)
@@ -63,7 +63,7 @@ def test_what_comes_late_makes_no_negative_loss() -> None:
     assert losses.take(3.0) == (0, 9)
 
 
-def test_groups_are_large_without_loss_and_small_with_much() -> None:
+def test_the_group_size_shrinks_as_the_loss_rate_grows() -> None:
     estimate, seen = LossEstimate(), []
     for lost in (0, 5, 50, 300, 700):
         for _ in range(10):
@@ -77,7 +77,7 @@ def test_groups_are_large_without_loss_and_small_with_much() -> None:
     assert seen[-1] == 64
 
 
-def test_one_loss_among_few_datagrams_says_little() -> None:
+def test_one_loss_among_few_datagrams_barely_changes_the_estimate() -> None:
     estimate = LossEstimate()
     at_first = estimate.members
     estimate.learn(1, 3)
@@ -88,7 +88,7 @@ def test_one_loss_among_few_datagrams_says_little() -> None:
     assert estimate.members >= at_first
 
 
-def test_an_empty_report_changes_nothing() -> None:
+def test_an_empty_loss_report_does_not_change_the_estimate() -> None:
     estimate = LossEstimate()
     at_first = estimate.members
     estimate.learn(0, 0)
@@ -96,7 +96,7 @@ def test_an_empty_report_changes_nothing() -> None:
     assert (estimate.members, estimate.share) == (at_first, INITIAL_LOSS)
 
 
-def test_a_probe_that_is_lost_says_nothing_of_the_path() -> None:
+def test_lost_mtu_probes_are_not_counted_as_packet_loss() -> None:
     estimate = LossEstimate()
     for _ in range(10):
         estimate.learn(0, 10_000)
@@ -109,7 +109,7 @@ def test_a_probe_that_is_lost_says_nothing_of_the_path() -> None:
     assert estimate.stores_sent
 
 
-def test_probes_hide_a_bounded_number_of_losses() -> None:
+def test_mtu_probes_hide_only_a_bounded_number_of_losses() -> None:
     estimate = LossEstimate()
     for _ in range(10_000):
         estimate.note_probe()

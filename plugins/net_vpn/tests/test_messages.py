@@ -1,4 +1,4 @@
-"""What the plugin and the data plane say to each other."""
+"""The encoding of messages between the agent and the data plane."""
 
 import pytest
 from hypothesis import given
@@ -35,31 +35,31 @@ MESSAGES: list[Message] = [
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_every_message_survives_the_way_on_one_line(message: Message) -> None:
+def test_every_message_round_trips_as_one_line(message: Message) -> None:
     line = messages.encode(message)
     assert line.count(b"\n") == 1
     assert messages.decode(line.rstrip(b"\n")) == message
 
 
 @given(st.binary(max_size=100))
-def test_nonsense_is_a_value_error_that_shows_none_of_it(line: bytes) -> None:
+def test_an_invalid_line_raises_value_error_without_quoting_it(line: bytes) -> None:
     with pytest.raises(ValueError) as error:
         messages.decode(line)
     assert str(error.value) == "invalid message between the agent and the VPN's data plane"
 
 
 @pytest.mark.parametrize("line", [b"[]", b'{"v":1}', b'{"v":1,"kind":"set"}', b'{"v":1,"kind":"ask","more":1}'])
-def test_a_json_that_is_no_message_is_a_value_error(line: bytes) -> None:
-    with pytest.raises(ValueError, match="not a message"):
+def test_json_that_is_not_a_message_raises_value_error(line: bytes) -> None:
+    with pytest.raises(ValueError, match="invalid message"):
         messages.decode(line)
 
 
-def test_another_version_says_what_to_do() -> None:
+def test_a_version_mismatch_advises_restarting_the_agent() -> None:
     with pytest.raises(ValueError, match="restart the agent"):
         messages.decode(messages.encode(Ask()).replace(b'"v":1', b'"v":2'))
 
 
-def test_keys_are_in_no_repr() -> None:
+def test_the_repr_of_a_configuration_hides_its_keys() -> None:
     shown = repr(MESSAGES[0])
     assert "private_key" not in shown
     assert "psk" not in shown

@@ -1,4 +1,4 @@
-"""The MSS of flows that cross the tunnel."""
+"""MSS clamping of TCP connections through the tunnel."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def segment(options: bytes, *, flags: int = 0x02, version: int = 4, partial: boo
 
 
 def is_sound(frame: bytearray) -> bool:
-    """Say whether the checksum is right."""
+    """Return True if the TCP checksum is correct."""
     at, addresses = (30, frame[22:30]) if frame[10] >> 4 == 4 else (50, frame[18:50])
     return (
         ones_complement_sum(bytes(addresses) + (len(frame) - at).to_bytes(4) + (6).to_bytes(4) + bytes(frame[at:]))
@@ -43,7 +43,7 @@ def is_sound(frame: bytearray) -> bool:
 
 @pytest.mark.parametrize(("version", "limit"), [(4, 1380), (6, 1360)])
 @pytest.mark.parametrize("before", [b"", b"\1", b"\1\1", b"\3\3\7", b"\4\2"])
-def test_a_syn_allows_no_more_than_fits(version: int, limit: int, before: bytes) -> None:
+def test_the_mss_of_a_syn_is_clamped_to_the_mtu(version: int, limit: int, before: bytes) -> None:
     for flags in (0x02, 0x12):
         frame = segment(before + OPTION + (1460).to_bytes(2), flags=flags, version=version)
         assert is_sound(frame)
@@ -52,7 +52,7 @@ def test_a_syn_allows_no_more_than_fits(version: int, limit: int, before: bytes)
         assert is_sound(frame)
 
 
-def test_a_partial_checksum_stays() -> None:
+def test_clamping_leaves_a_partial_checksum_unchanged() -> None:
     frame = segment(OPTION + (1460).to_bytes(2), partial=True)
     checksum = frame[46:48]
     clamp(memoryview(frame), 1420)
@@ -72,14 +72,14 @@ def test_a_partial_checksum_stays() -> None:
         segment(b"\2\3\5\xb4"),
     ],
 )
-def test_all_else_is_left_as_it_is(frame: bytearray) -> None:
+def test_clamping_leaves_other_segments_unchanged(frame: bytearray) -> None:
     before = bytes(frame)
     clamp(memoryview(frame), 1420)
     assert frame == before
 
 
 @given(st.binary(min_size=40, max_size=120), st.sampled_from([4, 6]))
-def test_any_packet_is_survived(body: bytes, version: int) -> None:
+def test_clamping_an_arbitrary_packet_never_raises(body: bytes, version: int) -> None:
     packet = bytearray(body)
     packet[0] = version << 4 | packet[0] & 15
     packet[9 if version == 4 else 6] = 6
@@ -89,7 +89,7 @@ def test_any_packet_is_survived(body: bytes, version: int) -> None:
     assert len(frame) == size
 
 
-def test_flows_of_networks_behind_nodes_are_clamped_outbound_and_inbound(wire: Any) -> None:
+def test_connections_to_routed_subnets_are_clamped_in_both_directions(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     bob.forwards = ("10.8.0.0/24",)
     bob.restart()
@@ -112,12 +112,12 @@ def test_the_longest_super_packet_of_a_connection_fits_one_send(mss: int, versio
     assert is_sound(frame)
     agreed = int.from_bytes(frame[-2:])
     assert mss - 64 <= agreed <= mss
-    data = agreed - 12  # beside its timestamps
+    data = agreed - 12  # without the timestamp option
     longest = len(frame) - 4 + 12 + (65535 - 40) // data * data
     assert longest <= MAX_ONE_SEND
 
 
-def test_what_is_no_syn_keeps_its_bytes() -> None:
+def test_fit_one_send_leaves_frames_without_a_syn_unchanged() -> None:
     for frame in (segment(OPTION + (1360).to_bytes(2), flags=0x10), bytearray(10), bytearray(b"\0" * 10 + b"\x45")):
         before = bytes(frame)
         fit_one_send(memoryview(frame))

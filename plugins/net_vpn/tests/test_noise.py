@@ -75,7 +75,7 @@ def test_the_responder_learns_the_initiators_key_and_timestamp() -> None:
     assert noise.authenticate(received, RemoteKeys(BOB, ALICE.public)) == vectors.TIMESTAMP
 
 
-def test_another_token_fails_at_the_response() -> None:
+def test_a_handshake_with_a_different_token_fails_at_the_response() -> None:
     message, handshake = initiation()
     answer, _ = response(message, local(vectors.STATIC_RESPONDER, psk=bytes(32)))
     with pytest.raises(Refused) as refused:
@@ -83,13 +83,13 @@ def test_another_token_fails_at_the_response() -> None:
     assert refused.value.drop is VpnDrop.UNSEAL
 
 
-def test_a_psk_of_two_peers_takes_the_place_of_the_networks() -> None:
+def test_a_per_peer_psk_replaces_the_network_psk() -> None:
     alone = bytes(range(32))
     remote = RemoteKeys(ALICE, BOB.public, alone)
     message, handshake = noise.initiate(
         ALICE, remote, seed=vectors.EPHEMERAL_INITIATOR, timestamp=vectors.TIMESTAMP, index=7
     )
-    refused_answer, _ = response(message)  # under the network's
+    refused_answer, _ = response(message)  # with the network's PSK
     with pytest.raises(Refused):
         noise.read_response(ALICE, handshake, refused_answer)
     received = noise.read_initiation(BOB, message)
@@ -108,7 +108,7 @@ def test_a_refused_response_leaves_the_handshake_open_for_the_right_one() -> Non
     assert noise.read_response(ALICE, handshake, good).remote_index == 9
 
 
-def test_a_message_for_another_key_is_refused_by_one_hash() -> None:
+def test_a_handshake_for_another_public_key_fails_the_mac1_check() -> None:
     with pytest.raises(Refused) as refused:
         noise.check(ALICE, initiation()[0], spec.INITIATION_SIZE)
     assert refused.value.drop is VpnDrop.BAD_MAC
@@ -121,14 +121,14 @@ def test_a_key_without_a_shared_secret_is_refused() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes_are_refused_by_name(data: bytes) -> None:
+def test_random_bytes_are_rejected_as_a_handshake(data: bytes) -> None:
     for size in (spec.INITIATION_SIZE, spec.RESPONSE_SIZE):
         with pytest.raises(Refused):
             noise.check(BOB, data, size)
 
 
 @given(st.integers(0, 148 + MAC_END - 1), st.integers(1, 255))
-def test_no_altered_initiation_is_admitted(position: int, mask: int) -> None:
+def test_a_modified_initiation_fails_the_mac1_check(position: int, mask: int) -> None:
     message = bytearray(initiation()[0])
     message[position] ^= mask
     with pytest.raises(Refused) as refused:
@@ -137,7 +137,7 @@ def test_no_altered_initiation_is_admitted(position: int, mask: int) -> None:
 
 
 @given(st.integers(8, 148 + MAC_START - 1), st.integers(1, 255))
-def test_no_initiation_with_a_right_mac_and_altered_content_is_admitted(position: int, mask: int) -> None:
+def test_a_modified_initiation_with_a_valid_mac1_is_rejected(position: int, mask: int) -> None:
     message = bytearray(initiation()[0][:MAC_START])
     message[position] ^= mask
     remade = RemoteKeys(ALICE, BOB.public).with_macs(bytes(message))
@@ -147,18 +147,18 @@ def test_no_initiation_with_a_right_mac_and_altered_content_is_admitted(position
 
 
 @given(st.floats(0, 4e9), st.floats(0, 4e9))
-def test_labels_of_time_sort_as_the_times_do(one: float, other: float) -> None:
+def test_tai64n_labels_sort_in_time_order(one: float, other: float) -> None:
     if one < other:
         assert noise.tai64n(one) <= noise.tai64n(other)
     assert len(noise.tai64n(one)) == 12
 
 
-def test_label_of_a_known_second() -> None:
+def test_the_tai64n_label_of_the_unix_epoch_is_correct() -> None:
     # 1970-01-01 00:00:00 is TAI second 10 after 2^62 (Bernstein, TAI64).
     assert noise.tai64n(0.0).hex() == "400000000000000a00000000"
 
 
-def test_secrets_are_in_no_repr() -> None:
+def test_the_repr_of_handshake_objects_hides_secrets() -> None:
     message, handshake = initiation()
     _, keys = response(message)
     shown = repr((ALICE, RemoteKeys(ALICE, BOB.public), keys, handshake, noise.read_initiation(BOB, message)))

@@ -1,4 +1,4 @@
-"""The packet path with real sockets: a socket pair stands for the TUN device of a kernel without virtio headers."""
+"""The packet path with real sockets. A socket pair replaces a TUN device without virtio headers."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class NodePath:
             self.outbound.read(self.node.wire.now)
 
     def receive(self) -> list[bytes]:
-        """Take what waits at the socket, and return what the kernel gets."""
+        """Process the queued datagrams, and return the packets written to the TUN device."""
         for _ in range(20):
             self.inbound.read(self.node.wire.now)
         packets = []
@@ -61,7 +61,7 @@ class NodePath:
 
 @pytest.fixture(params=[Offloads(), Offloads(gso=False, gro=False, aes=False)], ids=["offloads", "none"])
 def paths(pair: Any, request: Any) -> Iterator[tuple[NodePath, NodePath]]:
-    """Two nodes with a session, that know where the other's socket is and speak records."""
+    """Two nodes with a session that exchange records over loopback sockets."""
     one, other = (NodePath(node, request.param) for node in pair)
     for here, there in ((one, other), (other, one)):
         peer = here.node.knows(there.node).peer
@@ -83,9 +83,9 @@ class Counted:
         return self._function(*arguments)
 
 
-def test_a_packet_after_a_pause_is_not_followed_by_a_look_for_more(paths: Any, packet: Any) -> None:
+def test_after_a_pause_only_one_packet_is_read(paths: Any, packet: Any) -> None:
     one, other = paths
-    looks = one.tun.read, other.underlay.receive = Counted(one.tun.read), Counted(other.underlay.receive)
+    reads = one.tun.read, other.underlay.receive = Counted(one.tun.read), Counted(other.underlay.receive)
     wire, asked = one.node.wire, packet(one.node.address, other.node.address)
     for turn in range(1, 9):
         wire.now += 0.1
@@ -93,39 +93,39 @@ def test_a_packet_after_a_pause_is_not_followed_by_a_look_for_more(paths: Any, p
         one.outbound.read(wire.now)
         other.inbound.read(wire.now)
         assert other.kernel.recv(1 << 16) == asked
-        assert [look.calls for look in looks] == [turn, turn]
+        assert [read.calls for read in reads] == [turn, turn]
 
 
-def test_an_answer_that_is_there_at_once_leaves_with_the_packet_that_it_answers(paths: Any, packet: Any) -> None:
+def test_an_immediate_reply_is_sent_in_the_same_call_that_delivers_the_request(paths: Any, packet: Any) -> None:
     one, other = paths
     wire, answer = one.node.wire, packet(other.node.address, one.node.address)
     for _ in range(3):
         wire.now += 0.1
         one.send(packet(one.node.address, other.node.address))
-        other.kernel.send(answer)  # before the packet is taken, as the kernel does while it is
+        other.kernel.send(answer)  # queued in advance; the kernel would do it during the write
         other.inbound.read(wire.now)
         assert one.receive() == [answer]
 
 
-def test_after_several_datagrams_the_outbound_path_has_its_own_turn(paths: Any, packet: Any) -> None:
+def test_receiving_several_datagrams_does_not_read_the_tun_device(paths: Any, packet: Any) -> None:
     one, other = paths
     other.inbound._read_at = one.node.wire.now
     one.send(*[packet(one.node.address, other.node.address)] * 3)
-    look = other.tun.read = Counted(other.tun.read)
+    read = other.tun.read = Counted(other.tun.read)
     assert len(other.receive()) == 3
-    assert look.calls == 0
+    assert read.calls == 0
 
 
-def test_a_burst_after_a_pause_is_read_in_ever_more_at_a_time(paths: Any, packet: Any) -> None:
+def test_the_read_batch_size_grows_during_a_burst_after_a_pause(paths: Any, packet: Any) -> None:
     one, other = paths
     for _ in range(2):
         one.node.wire.now += 0.1
         for _ in range(80):
             one.kernel.send(packet(one.node.address, other.node.address))
-        look = one.tun.read = Counted(one.tun.read)
-        for looks in (1, 2, 6, 22, 81):  # the last finds nothing
+        read = one.tun.read = Counted(one.tun.read)
+        for reads in (1, 2, 6, 22, 81):  # the last read is empty
             one.outbound.read(one.node.wire.now)
-            assert look.calls == looks
+            assert read.calls == reads
         assert len(other.receive()) == 80
 
 
@@ -144,7 +144,7 @@ def test_a_packet_as_large_as_the_mtu_passes(paths: Any, packet: Any) -> None:
     assert other.receive() == [sent]
 
 
-def test_a_foreign_source_and_a_foreign_destination_are_dropped_by_name(paths: Any, packet: Any) -> None:
+def test_packets_with_a_wrong_source_or_destination_are_counted_as_drops(paths: Any, packet: Any) -> None:
     one, other = paths
     session = one.node.knows(other.node).current
     good = packet(one.node.address, other.node.address)
@@ -156,7 +156,9 @@ def test_a_foreign_source_and_a_foreign_destination_are_dropped_by_name(paths: A
     assert other.node.tunnel.drops == drops
 
 
-def test_a_record_moves_the_peer_but_not_one_out_of_the_tunnel(paths: Any, packet: Any, monkeypatch: Any) -> None:
+def test_a_record_updates_the_peer_endpoint_unless_it_came_through_the_tunnel(
+    paths: Any, packet: Any, monkeypatch: Any
+) -> None:
     one, other = paths
     peer = other.node.knows(one.node).peer
     peer.endpoint = ("203.0.113.66", 66)
@@ -171,7 +173,7 @@ def test_a_record_moves_the_peer_but_not_one_out_of_the_tunnel(paths: Any, packe
     assert other.node.tunnel.drops == {VpnDrop.LOOPED: 1}
 
 
-def test_a_record_under_an_old_or_unknown_session_is_dropped_by_name(paths: Any, packet: Any) -> None:
+def test_a_record_for_an_expired_or_unknown_session_is_counted_as_a_drop(paths: Any, packet: Any) -> None:
     one, other = paths
     session = one.node.knows(other.node).current
     iov = session.sealer.seal_bundles([b"\x0b\0" + bytes(11)], 1472, Buffer(1 << 18))
@@ -188,7 +190,7 @@ def bundle_of(*packets: bytes) -> bytes:
     return b"".join((10 + len(each)).to_bytes(2, "little") + bytes(10) + each for each in packets)
 
 
-def test_packets_of_a_known_session_are_examined_each(paths: Any, packet: Any) -> None:
+def test_each_datagram_of_a_cached_session_is_still_validated(paths: Any, packet: Any) -> None:
     one, other = paths
     sealer, to = one.node.knows(other.node).current.sealer, other.udp.getsockname()
     good = packet(one.node.address, other.node.address)
@@ -216,7 +218,7 @@ def test_packets_of_a_known_session_are_examined_each(paths: Any, packet: Any) -
         (bytes(altered), [], VpnDrop.UNSEAL),
         (first[:31], [], VpnDrop.TRUNCATED),
         (first[:32], [], VpnDrop.REPLAYED),
-        (first[:10] + b"\xff" * 6 + first[16:], [], VpnDrop.REPLAYED),  # no counter is so high
+        (first[:10] + b"\xff" * 6 + first[16:], [], VpnDrop.REPLAYED),  # above MAX_COUNTER
         (seal(bundle_of(good) + b"\xff\0abc"), [good], VpnDrop.MALFORMED),
         (seal(b"\3\0abc"), [], VpnDrop.MALFORMED),
         (seal(bundle_of(foreign, good)), [good], VpnDrop.SOURCE_MISMATCH),
@@ -229,7 +231,7 @@ def test_packets_of_a_known_session_are_examined_each(paths: Any, packet: Any) -
     assert not other.node.tunnel.drops
 
 
-def test_bundles_that_look_alike_are_examined_each(paths: Any, packet: Any) -> None:
+def test_each_bundle_that_resembles_a_cached_template_is_still_validated(paths: Any, packet: Any) -> None:
     one, other = paths
     sealer, to = one.node.knows(other.node).current.sealer, other.udp.getsockname()
 
@@ -260,8 +262,8 @@ def test_bundles_that_look_alike_are_examined_each(paths: Any, packet: Any) -> N
     assert other.node.tunnel.drops == {VpnDrop.SOURCE_MISMATCH: 5}
 
 
-def test_the_second_bundle_of_a_record_is_none_of_the_known(paths: Any, packet: Any) -> None:
-    """Its number is one more than the first one's: taken for the first, it would be taken for replayed."""
+def test_the_second_bundle_of_a_record_does_not_use_the_cached_flow(paths: Any, packet: Any) -> None:
+    """Its counter is one higher than the first bundle's, so the cached flow would mistake it for a replay."""
     one, other = paths
     sealer, good = one.node.knows(other.node).current.sealer, packet(one.node.address, other.node.address)
     for _ in range(3):
@@ -271,18 +273,18 @@ def test_the_second_bundle_of_a_record_is_none_of_the_known(paths: Any, packet: 
     assert not other.node.tunnel.drops
 
 
-def test_strange_datagrams_are_dropped_by_name(paths: Any) -> None:
+def test_garbage_datagrams_of_any_size_are_counted_as_drops(paths: Any) -> None:
     _, other = paths
-    stranger = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    with stranger:
+    sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    with sender:
         for size in (0, 1, 3, 4, 15, 16, 17, 1472, 1473, 9000, 60000):
-            stranger.sendto(b"\xff" * size, other.udp.getsockname())
-        stranger.sendto(b"\x09\0\0\0", other.udp.getsockname())
+            sender.sendto(b"\xff" * size, other.udp.getsockname())
+        sender.sendto(b"\x09\0\0\0", other.udp.getsockname())
     assert other.receive() == []
     assert other.node.tunnel.drops.total() == 12
 
 
-def test_records_that_come_cut_altered_twice_and_in_any_order_are_taken_once(paths: Any, packet: Any) -> None:
+def test_truncated_corrupted_duplicated_and_reordered_records_deliver_each_packet_once(paths: Any, packet: Any) -> None:
     one, other = paths
     chance = random.Random(1)
     line = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -311,14 +313,14 @@ def test_records_that_come_cut_altered_twice_and_in_any_order_are_taken_once(pat
 
 
 @pytest.mark.parametrize("size", [4, 10])
-def test_datagrams_too_short_for_a_header_that_come_together_are_counted(paths: Any, packet: Any, size: int) -> None:
-    """The kernel puts datagrams of any size together; whoever had seen a session's name could end the process."""
+def test_a_batch_of_datagrams_shorter_than_a_header_is_counted_as_drops(paths: Any, packet: Any, size: int) -> None:
+    """The kernel coalesces datagrams of any size. Anyone who has seen a session index could send such a batch."""
     one, other = paths
     index = other.node.knows(one.node).current.index.to_bytes(4, "little")
-    stranger = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    with stranger:
+    sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    with sender:
         segment = [(SOL_UDP, UDP_SEGMENT, struct.pack("=H", size))]
-        stranger.sendmsg([index.ljust(size, b"\0") * 50], segment, 0, other.udp.getsockname())
+        sender.sendmsg([index.ljust(size, b"\0") * 50], segment, 0, other.udp.getsockname())
     assert other.receive() == []
     assert other.node.tunnel.drops == {VpnDrop.UNKNOWN_KIND: 50}
     sent = packet(one.node.address, other.node.address)
@@ -326,7 +328,7 @@ def test_datagrams_too_short_for_a_header_that_come_together_are_counted(paths: 
     assert other.receive() == [sent]
 
 
-def test_after_small_datagrams_that_came_together_large_ones_come_whole(paths: Any, packet: Any) -> None:
+def test_large_datagrams_arrive_intact_after_a_batch_of_small_ones(paths: Any, packet: Any) -> None:
     one, other = paths
     sealer = one.node.knows(other.node).current.sealer
     for size, count in ((20, 3), (1300, 40), (20, 3), (1300, 40)):
@@ -336,7 +338,7 @@ def test_after_small_datagrams_that_came_together_large_ones_come_whole(paths: A
         assert other.receive() == [frame[10:]] * count
 
 
-def test_while_data_flows_the_receiver_reports_once_a_second(paths: Any, packet: Any) -> None:
+def test_the_receiver_sends_loss_reports_while_data_flows(paths: Any, packet: Any) -> None:
     one, other = paths
     members = one.node.knows(other.node).peer.loss
     for _ in range(3):
@@ -370,7 +372,7 @@ def test_the_first_frame_of_a_new_session_confirms_it(wire: Any, packet: Any) ->
 
 @pytest.mark.parametrize("size", [60, 64, 104])
 @pytest.mark.parametrize("length", [520, 530, 535])
-def test_headers_and_datagrams_of_a_receive_are_those_that_were_sent(size: int, length: int) -> None:
+def test_a_receive_buffer_returns_the_headers_and_datagrams_that_were_sent(size: int, length: int) -> None:
     wire = os.urandom(length)
     received, sent = ReceiveBuffer.copy(wire, size), [wire[at : at + size] for at in range(0, length, size)]
     assert (received.count, received.tail) == (len(sent), len(sent[-1]))
@@ -382,7 +384,7 @@ def test_headers_and_datagrams_of_a_receive_are_those_that_were_sent(size: int, 
     ("text", "has"),
     [("flags\t\t: fpu aes avx\n", True), ("Features\t: fp aes\n", True), ("flags: fpu vaes\n", False), ("", False)],
 )
-def test_the_processor_says_whether_it_has_aes(tmp_path: Path, text: str, has: bool) -> None:
+def test_aes_support_is_detected_from_cpuinfo(tmp_path: Path, text: str, has: bool) -> None:
     file = tmp_path / "cpuinfo"
     file.write_text(text)
     assert has_aes(file) is has

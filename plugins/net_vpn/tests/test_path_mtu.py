@@ -1,4 +1,4 @@
-"""The search for a path's MTU, without a path."""
+"""The path MTU search, against a simulated path."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kairos_net_vpn.peers.path_mtu import (
 def search_on(
     carries: Callable[[int], bool], search: PathMtuSearch | None = None, now: float = 0.0
 ) -> tuple[PathMtuSearch, float, int]:
-    """Search a path until the search rests; return it, the seconds it took, and the bytes it sent."""
+    """Run a search to its end; return it, the seconds it took, and the bytes it sent."""
     search = search or PathMtuSearch()
     began, sent = now, 0
     search.start(now)
@@ -37,7 +37,7 @@ def search_on(
 
 
 @given(st.integers(MIN_PATH_MTU, MAX_PATH_MTU))
-def test_what_the_path_carries_is_found_and_never_more(mtu: int) -> None:
+def test_the_path_mtu_is_found_and_never_overestimated(mtu: int) -> None:
     search, seconds, sent = search_on(lambda size: size <= mtu)
     assert search.found is not None
     assert mtu - mtu // PRECISION <= search.found <= mtu
@@ -46,7 +46,7 @@ def test_what_the_path_carries_is_found_and_never_more(mtu: int) -> None:
 
 
 @pytest.mark.parametrize("mtu", [1280, 1400, 1420, 1500, 9000])
-def test_usual_paths_are_found_exactly(mtu: int) -> None:
+def test_common_path_mtus_are_found_exactly(mtu: int) -> None:
     search, seconds, sent = search_on(lambda size: size <= mtu)
     assert search.found == mtu
     if mtu in (1500, 9000):
@@ -54,7 +54,7 @@ def test_usual_paths_are_found_exactly(mtu: int) -> None:
         assert sent < 50_000
 
 
-def test_one_lost_datagram_of_each_size_changes_nothing() -> None:
+def test_one_lost_probe_of_each_size_does_not_change_the_path_mtu() -> None:
     seen: set[int] = set()
 
     def carries(size: int) -> bool:
@@ -66,14 +66,14 @@ def test_one_lost_datagram_of_each_size_changes_nothing() -> None:
     assert search_on(carries)[0].found == 1492
 
 
-def test_a_dead_path_says_nothing_about_its_width() -> None:
+def test_a_dead_path_keeps_its_last_known_mtu() -> None:
     search, _, _ = search_on(lambda size: size <= 1400)
     search, _, _ = search_on(lambda size: False, search, now=100.0)
     assert search.found == 1400
     assert search.due == pytest.approx(100 + 2 * PROBE_TIMEOUT + MIN_SEARCH_INTERVAL)
 
 
-def test_a_path_that_has_shrunk_or_grown_is_found_out_by_the_next_search() -> None:
+def test_the_next_search_detects_a_changed_path_mtu() -> None:
     search, _, _ = search_on(lambda size: size <= 1500)
     search, _, _ = search_on(lambda size: size <= 1400, search, now=100.0)
     assert search.found == 1400
@@ -81,7 +81,7 @@ def test_a_path_that_has_shrunk_or_grown_is_found_out_by_the_next_search() -> No
     assert search.found == MAX_PATH_MTU
 
 
-def test_a_search_is_not_begun_twice_in_ten_seconds() -> None:
+def test_an_mtu_search_does_not_restart_within_ten_seconds() -> None:
     search = PathMtuSearch()
     search.start(0.0)
     search.sizes_to_probe(0.0)
@@ -90,13 +90,13 @@ def test_a_search_is_not_begun_twice_in_ten_seconds() -> None:
     assert search.due == due
 
 
-def test_a_path_is_searched_again_after_ten_minutes() -> None:
+def test_the_path_mtu_is_searched_again_after_ten_minutes() -> None:
     search, seconds, _ = search_on(lambda size: size <= 1500)
     assert search.due == seconds + RAISE_INTERVAL
     assert search.sizes_to_probe(search.due)
 
 
-def test_another_path_is_another_search() -> None:
+def test_a_change_of_path_resets_the_mtu_search() -> None:
     search, _, _ = search_on(lambda size: size <= 1400)
     search.forget()
     assert search.found is None

@@ -1,4 +1,4 @@
-"""Ways to peers on virtual time: relays, their death, the direct way back. The real packet path on a wire in memory."""
+"""Path selection on virtual time: relaying, failover, and the return to a direct path. Uses the real packet path."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def mesh(wire: Any, packet: Any) -> Any:
         host.writer.close()
 
 
-def test_two_nodes_behind_a_wall_talk_through_the_third(mesh: Any) -> None:
+def test_two_nodes_separated_by_a_firewall_communicate_through_a_third(mesh: Any) -> None:
     net = mesh()
     alice, bob, carol = net.hosts
     net.part(alice, bob)
@@ -42,10 +42,10 @@ def test_two_nodes_behind_a_wall_talk_through_the_third(mesh: Any) -> None:
     assert net.talks(alice, bob)
     assert net.talks(bob, alice)
     assert alice.way_to(bob) == via
-    assert carol.heard() == 0  # what she passes on is not for her, and she cannot read it
+    assert carol.heard() == 0  # the relay delivers none of the forwarded packets to itself
 
 
-def test_the_direct_way_is_taken_within_five_seconds_of_its_opening(mesh: Any) -> None:
+def test_the_direct_path_is_used_within_five_seconds_of_becoming_available(mesh: Any) -> None:
     net = mesh()
     alice, bob, _ = net.hosts
     net.part(alice, bob)
@@ -60,7 +60,7 @@ def test_the_direct_way_is_taken_within_five_seconds_of_its_opening(mesh: Any) -
     assert alice.way_to(bob) == bob.node.endpoint
 
 
-def test_a_wall_that_goes_up_later_is_walked_around_within_four_seconds(mesh: Any) -> None:
+def test_a_newly_blocked_path_fails_over_to_a_relay_within_four_seconds(mesh: Any) -> None:
     net = mesh()
     alice, bob, _ = net.hosts
     net.meet()
@@ -71,7 +71,7 @@ def test_a_wall_that_goes_up_later_is_walked_around_within_four_seconds(mesh: An
 
 
 @pytest.mark.parametrize("wall", [(1, 2), (2, 1)])
-def test_a_wall_in_one_direction_only_is_walked_around_too(mesh: Any, wall: tuple[int, int]) -> None:
+def test_a_path_blocked_in_one_direction_fails_over_to_a_relay(mesh: Any, wall: tuple[int, int]) -> None:
     net = mesh()
     alice, bob, _ = net.hosts
     net.meet()
@@ -96,7 +96,7 @@ def test_a_relay_that_dies_is_replaced_within_four_seconds(mesh: Any) -> None:
     assert alice.way_to(bob).relay != relay
 
 
-def test_who_is_gone_is_asked_for_less_and_less_and_again_with_new_data(mesh: Any) -> None:
+def test_pings_to_a_dead_peer_stop_and_resume_with_new_data(mesh: Any) -> None:
     net = mesh(2)
     alice, bob = net.hosts
     net.meet()
@@ -109,7 +109,7 @@ def test_who_is_gone_is_asked_for_less_and_less_and_again_with_new_data(mesh: An
     path = alice.node.knows(bob.node).peer.path
 
     def asked_in(seconds: float) -> int:
-        """Return how often she asks for him meanwhile, beside the search for the path MTU."""
+        """Return how many PINGs alice sends to bob in this time, excluding path MTU probes."""
         began = net.wire.now
         net.wire.run(seconds)
         return sum(asked.at > began and not asked.size for asked in path.pings.values())
@@ -139,7 +139,7 @@ def test_a_session_is_renewed_through_the_relay(mesh: Any) -> None:
 
 
 @pytest.mark.parametrize("mtu", [1280, 1400, 1500, 9000])
-def test_the_size_of_datagrams_follows_the_path(mesh: Any, mtu: int) -> None:
+def test_the_datagram_size_follows_the_path_mtu(mesh: Any, mtu: int) -> None:
     net = mesh(2)
     net.wire.mtu = mtu - 20  # the endpoints count as IPv6, whose header is 20 bytes longer than what Port adds
     alice, bob = net.hosts
@@ -160,12 +160,14 @@ def test_a_packet_that_waited_for_the_handshake_starts_the_search_of_the_path_mt
     net.open()
     while not bob.heard():
         net.wire.run(0.1)
-    bob.say(alice, net._packet(bob.node.address, alice.node.address))  # without an answer, a check of the path does it
+    bob.say(
+        alice, net._packet(bob.node.address, alice.node.address)
+    )  # without a reply, a path check would start the search
     net.wire.run(3)
     assert alice.node.knows(bob.node).peer.path.mtu.found is not None
 
 
-def test_an_idle_pair_sends_nothing_though_its_path_could_be_probed(mesh: Any) -> None:
+def test_an_idle_pair_sends_no_probes(mesh: Any) -> None:
     net = mesh(2)
     net.meet()
     net.wire.run(2)
@@ -174,7 +176,7 @@ def test_an_idle_pair_sends_nothing_though_its_path_could_be_probed(mesh: Any) -
     assert len(net.wire.sent) == before
 
 
-def test_an_idle_relayed_pair_looks_for_the_direct_way_less_and_less(mesh: Any) -> None:
+def test_an_idle_relayed_pair_probes_the_direct_path_less_often(mesh: Any) -> None:
     net = mesh()
     alice, bob, _ = net.hosts
     net.part(alice, bob)
@@ -184,13 +186,13 @@ def test_an_idle_relayed_pair_looks_for_the_direct_way_less_and_less(mesh: Any) 
     net.wire.run(70)
     before = len(net.wire.sent)
     net.wire.run(30)
-    assert len(net.wire.sent) - before <= 2 * 2 * 2  # each side asks twice, and finds a wall
+    assert len(net.wire.sent) - before <= 2 * 2 * 2  # each side probes twice, without success
     net.open()
     net.wire.run(16)
     assert alice.way_to(bob) == bob.node.endpoint
 
 
-def test_a_node_learns_where_others_see_it(mesh: Any) -> None:
+def test_a_node_learns_its_external_endpoint_from_its_peers(mesh: Any) -> None:
     net = mesh()
     alice, bob, carol = net.hosts
     net.meet()
@@ -200,10 +202,10 @@ def test_a_node_learns_where_others_see_it(mesh: Any) -> None:
     assert alice.node.tunnel.paths.reflexive_endpoints() == ("192.0.2.1:7000",)
 
 
-def test_one_liar_among_several_peers_is_not_heard(mesh: Any) -> None:
+def test_an_external_endpoint_reported_by_only_one_of_several_peers_is_ignored(mesh: Any) -> None:
     paths = mesh(1).hosts[0].node.tunnel.paths
     paths.reflexive = {b"liar": "198.51.100.9:53"}
-    assert paths.reflexive_endpoints() == ("198.51.100.9:53",)  # nobody knows better
+    assert paths.reflexive_endpoints() == ("198.51.100.9:53",)  # the only report
     paths.reflexive |= {b"a": "203.0.113.5:1", b"b": "203.0.113.5:1", b"c": ""}
     assert paths.reflexive_endpoints() == ("203.0.113.5:1",)
     paths.forget(b"a")
@@ -228,7 +230,7 @@ def send_control_frame(net: Any, one: Any, other: Any, plain: bytes) -> None:
     net.wire.run(0.1)
 
 
-def test_nothing_is_relayed_to_whom_we_do_not_reach_or_back_to_the_sender(mesh: Any) -> None:
+def test_relaying_to_an_unknown_peer_the_sender_or_the_relay_itself_is_refused(mesh: Any) -> None:
     net = met(mesh)
     alice, _, carol = net.hosts
     for key in (bytes(32), alice.node.local.public, carol.node.local.public):
@@ -238,7 +240,7 @@ def test_nothing_is_relayed_to_whom_we_do_not_reach_or_back_to_the_sender(mesh: 
     assert carol.drops(VpnDrop.RELAY_REFUSED) == 3
 
 
-def test_nothing_is_relayed_to_a_stock_peer(mesh: Any) -> None:
+def test_nothing_is_relayed_to_a_standard_wireguard_peer(mesh: Any) -> None:
     net = met(mesh)
     alice, bob, carol = net.hosts
     carol.node.meet(bob.node, records=False)
@@ -251,7 +253,7 @@ def test_nothing_is_relayed_to_a_stock_peer(mesh: Any) -> None:
     assert carol.drops(VpnDrop.RELAY_REFUSED) == 1
 
 
-def test_a_relayed_datagram_cannot_ask_to_be_relayed(mesh: Any) -> None:
+def test_a_relayed_datagram_is_not_relayed_again(mesh: Any) -> None:
     net = met(mesh)
     alice, bob, carol = net.hosts
     inner = alice.node.knows(bob.node).current.sealer.seal_control_frame(
@@ -266,10 +268,10 @@ def test_a_relayed_datagram_cannot_ask_to_be_relayed(mesh: Any) -> None:
         control_frames.encode_relay_frame(control_frames.RELAY, RelayFrame(bob.node.local.public, len(wire), wire)),
     )
     assert bob.drops(VpnDrop.RELAY_LOOP) == 1
-    assert not carol.node.tunnel.drops  # nobody sent it on
+    assert not carol.node.tunnel.drops  # it was not forwarded
 
 
-def test_a_relay_cannot_say_that_a_datagram_is_from_somebody_else(mesh: Any) -> None:
+def test_a_relay_cannot_forge_the_origin_of_a_datagram(mesh: Any) -> None:
     net = met(mesh, 4)
     alice, bob, carol, dave = net.hosts
     sealed = b"".join(
@@ -302,7 +304,7 @@ def test_a_relay_cannot_say_that_a_datagram_is_from_somebody_else(mesh: Any) -> 
     assert bob.way_to(alice) == alice.node.endpoint
 
 
-def test_a_relay_replays_or_alters_in_vain(mesh: Any, packet: Any) -> None:
+def test_datagrams_that_a_relay_replays_or_modifies_are_dropped(mesh: Any, packet: Any) -> None:
     net = met(mesh)
     alice, bob, carol = net.hosts
     alice.say(bob, packet(alice.node.address, bob.node.address))
@@ -322,7 +324,7 @@ def test_a_relay_replays_or_alters_in_vain(mesh: Any, packet: Any) -> None:
     assert bob.drops(VpnDrop.REPLAYED) == 2  # an altered tag on a counter that was used
 
 
-def test_pings_are_answered_up_to_a_bound(mesh: Any) -> None:
+def test_replies_to_pings_are_rate_limited(mesh: Any) -> None:
     net = met(mesh, 2)
     alice, bob = net.hosts
     session = alice.node.knows(bob.node).current
@@ -332,7 +334,7 @@ def test_pings_are_answered_up_to_a_bound(mesh: Any) -> None:
     assert bob.drops(VpnDrop.PROBE_FLOOD) >= 2 * PING_RATE - 1
 
 
-def test_an_answer_that_nobody_waits_for_changes_nothing(mesh: Any) -> None:
+def test_an_unsolicited_pong_is_dropped(mesh: Any) -> None:
     net = met(mesh, 2)
     alice, bob = net.hosts
     send_control_frame(net, alice, bob, control_frames.encode_pong(bytes(8), "192.0.2.1:1"))

@@ -1,4 +1,4 @@
-"""The digest by which an agent knows whether a running data plane has the installed version of the package."""
+"""The source digest, with which an agent detects that a running data plane is outdated."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tunnel on virtual time: what it refuses, by name."""
+"""The packets and datagrams that the tunnel drops, and their drop reasons. Uses virtual time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.wireguard import spec
 
 
-def test_a_packet_from_an_address_of_somebody_else_is_dropped(wire: Any, pair: Any, packet: Any) -> None:
+def test_a_packet_with_a_spoofed_source_address_is_dropped(wire: Any, pair: Any, packet: Any) -> None:
     alice, bob = pair
     alice.send(packet("10.1.0.77", bob.address))
     wire.run(0.1)
@@ -21,7 +21,7 @@ def test_a_packet_from_an_address_of_somebody_else_is_dropped(wire: Any, pair: A
     assert bob.knows(alice).peer.refused == 1
 
 
-def test_a_packet_for_somebody_else_is_dropped(wire: Any, pair: Any, packet: Any) -> None:
+def test_a_packet_for_another_node_is_dropped(wire: Any, pair: Any, packet: Any) -> None:
     alice, bob = pair
     session = alice.knows(bob).current
     bob.receive(session.seal(packet(alice.address, "10.1.0.99")), alice.endpoint)
@@ -31,21 +31,21 @@ def test_a_packet_for_somebody_else_is_dropped(wire: Any, pair: Any, packet: Any
 @pytest.mark.parametrize(
     ("inner", "drop"),
     [
-        (b"\x60" + bytes(60), VpnDrop.SOURCE_MISMATCH),  # of ::, which nobody owns
+        (b"\x60" + bytes(60), VpnDrop.SOURCE_MISMATCH),  # from ::, which no peer owns
         (b"\x60" + bytes(20), VpnDrop.NOT_IP),  # shorter than an IPv6 header
         (b"\x10" + bytes(60), VpnDrop.NOT_IP),
         (b"\x45\0\0\x10" + bytes(60), VpnDrop.NOT_IP),  # shorter than a header
-        (b"\x45\0\xff\xff" + bytes(60), VpnDrop.NOT_IP),  # longer than what came
+        (b"\x45\0\xff\xff" + bytes(60), VpnDrop.NOT_IP),  # longer than the packet
     ],
     ids=["ipv6", "short ipv6", "version 1", "too short", "too long"],
 )
-def test_authentic_nonsense_is_dropped_by_name(pair: Any, inner: bytes, drop: VpnDrop) -> None:
+def test_an_authenticated_but_invalid_packet_is_counted_as_a_drop(pair: Any, inner: bytes, drop: VpnDrop) -> None:
     alice, bob = pair
     bob.receive(alice.knows(bob).current.seal(inner), alice.endpoint)
     assert bob.tunnel.drops == {drop: 1}
 
 
-def test_what_this_machine_sends_astray_is_dropped_by_name(pair: Any, packet: Any) -> None:
+def test_unroutable_or_invalid_outbound_packets_are_counted_as_drops(pair: Any, packet: Any) -> None:
     alice, _ = pair
     alice.send(packet(alice.address, "10.1.0.99"))
     alice.send(b"\x60" + bytes(40))
@@ -55,7 +55,7 @@ def test_what_this_machine_sends_astray_is_dropped_by_name(pair: Any, packet: An
     assert alice.tunnel.drops == {VpnDrop.NO_ROUTE: 2, VpnDrop.NOT_IP: 3}
 
 
-def test_a_peer_without_an_underlay_address_is_named(wire: Any, packet: Any) -> None:
+def test_a_packet_for_a_peer_without_an_endpoint_is_dropped_as_no_endpoint(wire: Any, packet: Any) -> None:
     alice, bob = wire.add(), wire.add()
     owned = frozenset({bytes([10, 1, 0, 2])})
     alice.tunnel.set_peer(PeerState(bob.local.public, (), owned, is_eager=True), wire.now)
@@ -63,7 +63,7 @@ def test_a_peer_without_an_underlay_address_is_named(wire: Any, packet: Any) -> 
     assert alice.tunnel.drops == {VpnDrop.NO_ENDPOINT: 1}
 
 
-def test_a_replayed_datagram_is_dropped_and_moves_nobody(wire: Any, pair: Any) -> None:
+def test_a_replayed_datagram_is_dropped_and_does_not_change_the_endpoint(wire: Any, pair: Any) -> None:
     alice, bob = pair
     datagram = alice.say(bob)
     wire.run(0.1)
@@ -73,7 +73,7 @@ def test_a_replayed_datagram_is_dropped_and_moves_nobody(wire: Any, pair: Any) -
     assert bob.knows(alice).endpoint == alice.endpoint
 
 
-def test_a_replayed_initiation_is_dropped_also_when_the_clock_stood_still(wire: Any, pair: Any) -> None:
+def test_a_replayed_initiation_is_dropped_as_stale(wire: Any, pair: Any) -> None:
     alice, bob = pair
     ((number, initiation, _),) = [sent for sent in wire.sent if sent[1][0] == spec.INITIATION]
     receiver = bob if number == alice.number else alice
@@ -107,7 +107,7 @@ def test_handshakes_of_one_peer_too_close_together_are_dropped(wire: Any) -> Non
     assert bob.tunnel.drops[VpnDrop.FLOODED] == 2
 
 
-def test_a_stranger_with_another_token_gets_nothing(wire: Any, packet: Any) -> None:
+def test_nodes_with_different_tokens_get_no_session(wire: Any, packet: Any) -> None:
     alice, eve = wire.add(), wire.add(psk=bytes(32))
     alice.meet(eve)
     eve.meet(alice)
@@ -120,7 +120,7 @@ def test_a_stranger_with_another_token_gets_nothing(wire: Any, packet: Any) -> N
     assert alice.tunnel.drops[VpnDrop.UNSEAL] + eve.tunnel.drops[VpnDrop.UNSEAL] > 0
 
 
-def test_a_datagram_out_of_the_tunnel_itself_is_not_followed(wire: Any, pair: Any, packet: Any) -> None:
+def test_a_datagram_from_inside_the_tunnel_is_dropped_as_looped(wire: Any, pair: Any, packet: Any) -> None:
     alice, bob = pair
     inside = ("10.1.0.1", 7000)
     datagram = alice.knows(bob).current.seal(packet(alice.address, bob.address))
@@ -130,13 +130,13 @@ def test_a_datagram_out_of_the_tunnel_itself_is_not_followed(wire: Any, pair: An
     assert bob.knows(alice).endpoint == alice.endpoint
 
 
-def test_a_public_key_without_a_secret_is_refused(wire: Any) -> None:
+def test_a_public_key_that_yields_no_shared_secret_is_rejected(wire: Any) -> None:
     alice = wire.add()
     with pytest.raises(Refused):
         alice.tunnel.set_peer(PeerState(bytes(32), (), frozenset(), is_eager=True), wire.now)
 
 
-def test_an_address_that_changes_hands_belongs_to_the_last(wire: Any, pair: Any, packet: Any) -> None:
+def test_a_reassigned_address_belongs_to_the_peer_that_got_it_last(wire: Any, pair: Any, packet: Any) -> None:
     alice, bob = pair
     carol = wire.add()
     carol.address = bob.address
@@ -148,7 +148,7 @@ def test_an_address_that_changes_hands_belongs_to_the_last(wire: Any, pair: Any,
     assert alice.tunnel.drops[VpnDrop.SOURCE_MISMATCH] == 1
 
 
-def test_a_forgotten_peer_leaves_nothing(wire: Any, pair: Any, packet: Any) -> None:
+def test_removing_a_peer_removes_its_sessions_routes_and_timers(wire: Any, pair: Any, packet: Any) -> None:
     alice, bob = pair
     alice.tunnel.forget_peer(bob.local.public)
     alice.tunnel.forget_peer(bob.local.public)
@@ -168,7 +168,7 @@ def test_padding_hides_lengths_but_never_exceeds_the_mtu(pair: Any) -> None:
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.binary(max_size=300), kind=st.integers(0, 5))
-def test_random_datagrams_are_dropped_by_name_and_change_nothing(pair: Any, data: bytes, kind: int) -> None:
+def test_random_datagrams_are_dropped_and_do_not_affect_the_session(pair: Any, data: bytes, kind: int) -> None:
     alice, bob = pair
     before, session = bob.tunnel.drops.total(), bob.knows(alice).current
     bob.receive(bytes([kind, 0, 0, 0]) + data, ("203.0.113.66", 66))
@@ -180,7 +180,7 @@ def test_random_datagrams_are_dropped_by_name_and_change_nothing(pair: Any, data
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(position=st.integers(0, 10_000), mask=st.integers(1, 255), cut=st.integers(0, 60))
-def test_no_altered_or_cut_datagram_is_taken(pair: Any, position: int, mask: int, cut: int) -> None:
+def test_a_modified_or_truncated_datagram_is_dropped(pair: Any, position: int, mask: int, cut: int) -> None:
     alice, bob = pair
     datagram = bytearray(alice.knows(bob).current.seal(b"\x45" + bytes(50)))
     datagram[position % len(datagram)] ^= mask

@@ -25,12 +25,12 @@ def test_each_counter_is_accepted_once_in_any_order_within_the_window(counters: 
 
 
 @given(jumps)
-def test_jumps_over_many_windows_forget_nothing_that_counts(counters: list[int]) -> None:
+def test_the_replay_window_is_correct_across_large_counter_jumps(counters: list[int]) -> None:
     run(counters)
 
 
 @given(st.integers(0, 10 * WINDOW_SIZE), st.permutations(range(64)))
-def test_reordering_of_neighbours_loses_nothing(start: int, order: list[int]) -> None:
+def test_slightly_reordered_counters_are_all_accepted(start: int, order: list[int]) -> None:
     window = ReplayWindow()
     for offset in order:
         assert window.is_fresh(start + offset)
@@ -38,13 +38,13 @@ def test_reordering_of_neighbours_loses_nothing(start: int, order: list[int]) ->
     assert not any(window.is_fresh(start + offset) for offset in order)
 
 
-def test_asking_changes_nothing() -> None:
+def test_is_fresh_does_not_mark_a_counter_as_received() -> None:
     window = ReplayWindow()
     assert window.is_fresh(5)
     assert window.is_fresh(5)
 
 
-def test_a_jump_of_whole_rings_leaves_no_bit_of_before() -> None:
+def test_a_jump_beyond_the_window_clears_all_old_bits() -> None:
     for rings in (1, 2, 3):
         window = ReplayWindow()
         for counter in range(64):
@@ -55,7 +55,7 @@ def test_a_jump_of_whole_rings_leaves_no_bit_of_before() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 10_000), st.integers(1, 255)), max_size=20))
-def test_accepting_many_at_once_is_accepting_each(spans: list[tuple[int, int]]) -> None:
+def test_accept_all_equals_accepting_each_counter(spans: list[tuple[int, int]]) -> None:
     one, other = ReplayWindow(), ReplayWindow()
     for first, count in spans:
         one.accept_all(first, count)

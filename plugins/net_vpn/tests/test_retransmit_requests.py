@@ -37,16 +37,16 @@ HEADERS = 50
 
 
 def tcp(number: int) -> bytes:
-    """Return a super-packet of TCP, 14 datagrams, that is told from others by its number."""
+    """Return a TCP super-packet of 14 datagrams, marked with `number`."""
     ip = struct.pack("!BBHHHBBHII", 0x45, 0, 40 + LENGTH, 0, 0x4000, 64, TCP, 0, 1, 2)
     header = VNET_FIELDS.pack(NEEDS_CSUM, GSO_TCPV4, 40, 1360, 20, 16)
     return header + ip + bytes(12) + b"\x50\x10" + bytes(6) + bytes([number % 256]) * LENGTH
 
 
 class Line:
-    """A sender, a receiver, and a path that loses what `loses` says, by the place in all that is sent.
+    """A sender, a receiver, and a path that drops the nth datagram if `loses(n)` is true.
 
-    What is left of a group comes in one receive, or `splits` at each loss, as it does in IPv4.
+    The rest of a group arrives in one receive call, or with `splits` in a new one after each loss, as in IPv4.
     """
 
     uses_templates = True
@@ -78,7 +78,7 @@ class Line:
         self.answer()
 
     def answer(self) -> None:
-        """Answer the requests that have been on their way for long enough."""
+        """Answer the requests whose path delay has passed."""
         while self._under_way and self._under_way[0][0] <= self.now:
             _, wanted = self._under_way.popleft()
             again = [
@@ -89,11 +89,11 @@ class Line:
             self._carry([datagram for datagram in again if datagram])
 
     def find(self, number: int, group: int, member: int) -> bytes:
-        """Return a datagram from the retransmit buffer; nothing when it is not there."""
+        """Return a datagram from the retransmit buffer, or empty bytes if it is not there."""
         return bytes(self.stored.find(SESSION, number, group, member) or b"")
 
     def rest(self, seconds: float = 0.1) -> None:
-        """Let time pass, as the data plane does."""
+        """Advance time, and run the timers as the data plane does."""
         end = self.now + seconds
         while self.now < end:
             self.now += 0.0005
@@ -146,7 +146,7 @@ class Line:
 
 
 @pytest.mark.parametrize("splits", [False, True])
-def test_a_lost_datagram_comes_again_and_the_stream_stays_in_order(splits: bool) -> None:
+def test_a_lost_datagram_is_retransmitted_and_the_stream_stays_in_order(splits: bool) -> None:
     line = Line(lambda place: place in (5, 90, 110), splits=splits)
     frames = [tcp(number) for number in range(12)]
     for frame in frames:
@@ -154,7 +154,7 @@ def test_a_lost_datagram_comes_again_and_the_stream_stays_in_order(splits: bool)
     line.rest()
     assert sorted(line.frames) == sorted(frames)
     assert [(each.number, each.members) for each in line.asked] == [(0, b"\4"), (6, b"\4"), (7, b"\n")]
-    assert line.frames[5:] == frames[5:], "once an answer has come it is known that answers come soon"
+    assert line.frames[5:] == frames[5:], "after the first answer, frames are held to keep their order"
     assert not line.opener.drops
     assert line.opener.take_report(line.now) == (0, 12 * 14)
 
@@ -168,7 +168,7 @@ def test_a_lost_datagram_comes_again_and_the_stream_stays_in_order(splits: bool)
     splits=st.booleans(),
     uses_templates=st.booleans(),
 )
-def test_at_random_losses_every_packet_comes_once_and_whole(
+def test_with_random_loss_nearly_all_data_arrives_and_none_twice(
     seed: int, share: float, members: int, delay: float, *, splits: bool, uses_templates: bool
 ) -> None:
     random = Random(seed)
@@ -186,12 +186,12 @@ def test_at_random_losses_every_packet_comes_once_and_whole(
     assert got.total() >= 0.97 * LENGTH * len(frames), "without retransmits much more is lost"
     if members == 64:
         hopeless = line.opener.drops[VpnDrop.INCOMPLETE]
-        assert len(got) >= len(frames) - hopeless - 1, "what nothing came behind is not known to be lost"
+        assert len(got) >= len(frames) - hopeless - 1, "a loss at the very end cannot be detected"
     assert not line.opener.held
 
 
-def test_an_answer_that_is_lost_is_asked_for_again() -> None:
-    line = Line(lambda place: place in (3, 71))  # of the first packet, and the answer
+def test_a_lost_retransmission_is_requested_again() -> None:
+    line = Line(lambda place: place in (3, 71))  # a datagram of the first packet, and its retransmission
     frames = [tcp(number) for number in range(12)]
     for frame in frames:
         line.send(frame)
@@ -200,7 +200,7 @@ def test_an_answer_that_is_lost_is_asked_for_again() -> None:
     assert [(each.number, each.members) for each in line.asked] == [(0, b"\2")] * 2
 
 
-def test_what_is_lost_again_and_again_is_given_up() -> None:
+def test_a_group_is_abandoned_after_repeated_unanswered_requests() -> None:
     line = Line(lambda place: place == 3, delay=10.0)  # no answer comes
     for number in range(40):
         line.send(tcp(number))
@@ -209,10 +209,10 @@ def test_what_is_lost_again_and_again_is_given_up() -> None:
         line.send(tcp(number))
     assert len(line.asked) == retransmit_requests.MAX_GROUP_REQUESTS
     assert line.opener.drops == {VpnDrop.INCOMPLETE: 1}
-    assert len(line.frames) == 79, "nothing waits for what does not come"
+    assert len(line.frames) == 79, "later frames are not held forever"
 
 
-def test_losses_in_a_row_are_congestion_and_not_asked_for() -> None:
+def test_a_long_loss_burst_is_treated_as_congestion_and_not_requested() -> None:
     most = retransmit_requests.MAX_MISSING
     for count in (most, most + 1):
         line = Line(lambda place, count=count: 3 <= place < 3 + count)
@@ -224,7 +224,7 @@ def test_losses_in_a_row_are_congestion_and_not_asked_for() -> None:
         assert line.opener.check_requests_at(line.now) is None, "nothing is waited for"
 
 
-def test_much_loss_is_not_hidden() -> None:
+def test_heavy_loss_is_not_hidden_from_tcp() -> None:
     line = Line(lambda place: place % 8 == 0)
     for number in range(400):
         line.send(tcp(number))
@@ -233,7 +233,7 @@ def test_much_loss_is_not_hidden() -> None:
     assert line.opener.drops[VpnDrop.INCOMPLETE] + len(line.opener.waiting) > 200
 
 
-def test_a_queue_on_the_path_ends_the_asking_for_a_while() -> None:
+def test_a_standing_queue_pauses_retransmit_requests() -> None:
     line = Line(lambda place: place % 50 == 0)
     for number in range(20):
         line.send(tcp(number))
@@ -246,7 +246,7 @@ def test_a_queue_on_the_path_ends_the_asking_for_a_while() -> None:
     for number in range(40):
         line.send(tcp(number))
         line.rest(0.01)
-    assert len(line.asked) <= asked + retransmit_requests.MAX_GROUP_REQUESTS, "TCP hears of what is lost"
+    assert len(line.asked) <= asked + retransmit_requests.MAX_GROUP_REQUESTS, "losses must reach TCP"
     line.delay = 0.0003
     line.rest(retransmit_requests.CONGESTION_PAUSE)
     asked = len(line.asked)
@@ -258,8 +258,8 @@ def test_a_queue_on_the_path_ends_the_asking_for_a_while() -> None:
 @pytest.mark.parametrize(
     "late", [0.8 * retransmit_requests.REORDER_TIMEOUT, 3 * retransmit_requests.STANDING_DELAY], ids=["little", "much"]
 )
-def test_answers_that_are_late_now_and_then_end_nothing(late: float) -> None:
-    """The path has no queue, but at times the machines at its ends have other work."""
+def test_occasional_late_answers_do_not_pause_retransmit_requests(late: float) -> None:
+    """The path has no queue, but the machines at its ends are sometimes busy."""
     line, busy = Line(lambda place: place % 40 == 0), set[bytes]()
     for number in range(250):
         line.delay = 0.0003
@@ -275,7 +275,7 @@ def test_answers_that_are_late_now_and_then_end_nothing(late: float) -> None:
     assert not missing or late > retransmit_requests.REORDER_TIMEOUT
 
 
-def test_super_packets_wait_longer_where_answers_take_longer_on_a_short_path() -> None:
+def test_super_packets_are_held_longer_when_answers_are_slow_on_a_short_path() -> None:
     line = Line(lambda place: place % 40 == 0)
     for number in range(250):
         line.delay = 2 * retransmit_requests.REORDER_TIMEOUT if number % 2 else 0.0003
@@ -285,8 +285,8 @@ def test_super_packets_wait_longer_where_answers_take_longer_on_a_short_path() -
     assert line.frames[-120:] == [tcp(number) for number in range(130, 250)]
 
 
-def test_the_end_of_a_group_that_was_asked_for_is_asked_for_too() -> None:
-    line = Line(lambda place: place in (3, 14))  # nothing comes behind the second, so only time tells
+def test_a_lost_last_datagram_of_a_requested_group_is_requested_after_a_timeout() -> None:
+    line = Line(lambda place: place in (3, 14))  # no datagram follows the second loss, so only a timeout detects it
     line.send(tcp(0))
     line.rest(3 * retransmit_requests.MAX_RTT)
     assert [each.members for each in line.asked] == [b"\2", b"\r"]
@@ -294,23 +294,23 @@ def test_the_end_of_a_group_that_was_asked_for_is_asked_for_too() -> None:
     assert line.opener.check_requests_at(line.now) is None
 
 
-def test_what_is_only_overtaken_becomes_whole_however_much_it_is() -> None:
+def test_a_heavily_reordered_group_is_completed_without_requests() -> None:
     line = Line()
     line._carry, carry = lambda _: None, line._carry  # type: ignore[method-assign]
     line.send(tcp(0))
     sent = [line.find(0, 0, member) for member in range(14)]
-    carry(sent[10:12] + sent[:1])  # nine are missing before the last that came
+    carry(sent[10:12] + sent[:1])  # nine are missing before the last one received
     assert not line.asked
     carry(sent[1:10])
     carry(sent[12:])
     assert line.frames == [tcp(0)]
 
 
-def test_what_comes_twice_since_it_was_asked_for_is_no_replay() -> None:
+def test_a_duplicate_caused_by_a_retransmission_is_not_counted_as_a_replay() -> None:
     line = Line(lambda place: place == 3)
     line.send(tcp(0))
     again = line.find(0, 0, 2)
-    line._receive([again])  # it comes by itself, and then as the answer
+    line._receive([again])  # the delayed original; the retransmission follows
     line.rest()
     assert line.frames == [tcp(0)]
     assert line.opener.drops == {VpnDrop.UNNEEDED: 1}
@@ -321,7 +321,7 @@ def test_what_comes_twice_since_it_was_asked_for_is_no_replay() -> None:
     assert line.opener.drops == {VpnDrop.UNNEEDED: 2, VpnDrop.REPLAYED: 1}
 
 
-def test_only_super_packets_are_asked_for() -> None:
+def test_retransmits_are_requested_only_for_super_packets() -> None:
     opener, sealer = Opener(KEY, Counter(), BufferPool()), Sealer(KEY, 1 << 20, chacha=False)
     first, _, last = sealer.seal_control_frame(bytes(4000), SIZE)
     wire = ReceiveBuffer.copy(bytes(first) + last, SIZE)
@@ -330,7 +330,7 @@ def test_only_super_packets_are_asked_for() -> None:
     assert opener.choose_requests(1.0) == []
 
 
-def test_a_datagram_of_an_opened_group_does_not_wait_for_the_rest() -> None:
+def test_a_duplicate_datagram_of_a_completed_group_is_dropped_as_replayed() -> None:
     line = Line()
     line.send(tcp(1))
     first = line.find(0, 0, 0)
@@ -339,10 +339,10 @@ def test_a_datagram_of_an_opened_group_does_not_wait_for_the_rest() -> None:
     assert line.opener.drops == {VpnDrop.REPLAYED: 1}
 
 
-# -- what is kept
+# -- the retransmit buffer
 
 
-def test_the_buffer_has_the_last_super_packets_and_no_more() -> None:
+def test_the_retransmit_buffer_keeps_only_the_latest_super_packets() -> None:
     line = Line()
     for number in range(MAX_RECORDS + 3):
         line.send(tcp(number), members=4)
@@ -353,7 +353,7 @@ def test_the_buffer_has_the_last_super_packets_and_no_more() -> None:
 
 
 @pytest.mark.parametrize("members", [1, 3, 4, 64])
-def test_every_datagram_is_found_by_its_name_and_nothing_else(members: int) -> None:
+def test_a_stored_datagram_is_found_only_by_its_session_record_group_and_position(members: int) -> None:
     line = Line()
     carried: list[list[bytes]] = []
     line._carry = carried.append  # type: ignore[method-assign]
@@ -380,7 +380,7 @@ def test_a_stored_buffer_is_exchanged_for_a_free_one(members: int) -> None:
         assert id(line._buffers.record) not in held
 
 
-def test_a_record_that_fits_no_buffer_is_not_stored_and_harms_nothing() -> None:
+def test_a_record_too_large_for_the_retransmit_buffer_is_not_stored() -> None:
     store = RetransmitBuffer(lambda: Buffer(4000))
     for number in range(2 * MAX_RECORDS):
         length = 4001 if number % 2 else 4000

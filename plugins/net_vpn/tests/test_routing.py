@@ -1,4 +1,4 @@
-"""The tunnel on virtual time: where a packet goes, and who may send it."""
+"""Routing in the tunnel, on virtual time: which peer gets a packet, and which source addresses a peer may use."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def prefixes(*texts: str) -> tuple[Prefix, ...]:
 
 @pytest.fixture
 def send(packet: Any, packet6: Any) -> Any:
-    """Make a node send a packet from one address to another, and let it arrive."""
+    """Return a function that sends a packet from a node, and waits for its delivery."""
 
     def send(node: Any, source: str, destination: str) -> bytes:
         made: bytes = (packet6 if ":" in source else packet)(source, destination)
@@ -45,7 +45,7 @@ def test_a_forged_source_is_dropped_over_ipv4_and_ipv6(pair: Any, send: Any, sou
     assert bob.tunnel.drops == {VpnDrop.SOURCE_MISMATCH: 1}
 
 
-def test_an_ipv6_packet_for_somebody_else_is_dropped(pair: Any, packet6: Any) -> None:
+def test_an_ipv6_packet_for_another_node_is_dropped(pair: Any, packet6: Any) -> None:
     alice, bob = pair
     bob.receive(alice.knows(bob).current.seal(packet6(alice.ipv6, "fd00::99")), alice.endpoint)
     assert bob.tunnel.drops == {VpnDrop.NOT_OURS: 1}
@@ -64,7 +64,7 @@ def test_a_host_behind_a_node_is_reached_and_answers(pair: Any, send: Any) -> No
     assert not alice.tunnel.drops
 
 
-def test_what_comes_from_behind_a_node_is_refused_unless_its_route_is_accepted(pair: Any, send: Any) -> None:
+def test_packets_from_a_subnet_are_dropped_unless_its_route_is_accepted(pair: Any, send: Any) -> None:
     alice, bob = pair
     send(bob, "192.168.5.7", alice.address)
     assert alice.tunnel.drops == {VpnDrop.SOURCE_MISMATCH: 1}
@@ -72,7 +72,7 @@ def test_what_comes_from_behind_a_node_is_refused_unless_its_route_is_accepted(p
     assert alice.tunnel.drops[VpnDrop.NO_ROUTE] == 1
 
 
-def test_a_node_forwards_only_to_what_it_advertises(pair: Any, send: Any) -> None:
+def test_a_node_forwards_only_to_subnets_that_it_advertises(pair: Any, send: Any) -> None:
     alice, bob = pair
     alice.meet(bob, routes=prefixes("192.168.5.0/24"))
     send(alice, alice.address, "192.168.5.7")
@@ -80,35 +80,35 @@ def test_a_node_forwards_only_to_what_it_advertises(pair: Any, send: Any) -> Non
     assert bob.tunnel.drops == {VpnDrop.NOT_OURS: 1}
 
 
-def carrier_of(node: Any, address: str) -> Any:
+def next_hop(node: Any, address: str) -> Any:
     """Return the peer to which a node sends packets for an address."""
     return node.tunnel.table.find_route(b"\x45" + bytes(15) + ip_address(address).packed)
 
 
-def test_the_more_specific_route_wins_and_the_other_takes_over_when_it_goes(wire: Any) -> None:
+def test_the_most_specific_route_wins_and_the_wider_one_takes_over_when_it_is_removed(wire: Any) -> None:
     alice, bob, carol = (wire.add() for _ in range(3))
     alice.meet(bob, routes=prefixes("192.168.0.0/16"))
     alice.meet(carol, routes=prefixes("192.168.5.0/24"))
-    assert carrier_of(alice, "192.168.5.7") is alice.knows(carol).peer
-    assert carrier_of(alice, "192.168.6.7") is alice.knows(bob).peer
-    assert carrier_of(alice, "192.169.0.1") is None
+    assert next_hop(alice, "192.168.5.7") is alice.knows(carol).peer
+    assert next_hop(alice, "192.168.6.7") is alice.knows(bob).peer
+    assert next_hop(alice, "192.169.0.1") is None
     alice.tunnel.forget_peer(carol.local.public)
-    assert carrier_of(alice, "192.168.5.7") is alice.knows(bob).peer
+    assert next_hop(alice, "192.168.5.7") is alice.knows(bob).peer
 
 
-def test_a_route_moves_to_another_peer_in_whichever_order_it_is_told(wire: Any) -> None:
+def test_a_route_moves_to_another_peer_in_either_order_of_updates(wire: Any) -> None:
     alice, bob, carol = (wire.add() for _ in range(3))
     route = prefixes("192.168.5.0/24")
     alice.meet(bob, routes=route)
     alice.meet(carol, routes=route)
     alice.meet(bob)
-    assert carrier_of(alice, "192.168.5.7") is alice.knows(carol).peer
+    assert next_hop(alice, "192.168.5.7") is alice.knows(carol).peer
     alice.meet(carol)
     alice.meet(bob, routes=route)
-    assert carrier_of(alice, "192.168.5.7") is alice.knows(bob).peer
+    assert next_hop(alice, "192.168.5.7") is alice.knows(bob).peer
 
 
-def test_a_standby_router_may_send_but_gets_nothing(pair: Any, send: Any) -> None:
+def test_a_standby_router_may_send_from_a_subnet_but_receives_no_traffic_for_it(pair: Any, send: Any) -> None:
     alice, bob = pair
     alice.meet(bob, standby=prefixes("192.168.5.0/24"))
     assert send(bob, "192.168.5.7", alice.address) in alice.arrived
@@ -116,7 +116,7 @@ def test_a_standby_router_may_send_but_gets_nothing(pair: Any, send: Any) -> Non
     assert alice.tunnel.drops == {VpnDrop.NO_ROUTE: 1}
 
 
-def test_a_router_for_everything_cannot_speak_for_another_node(pair: Any, send: Any) -> None:
+def test_an_exit_node_cannot_spoof_the_address_of_another_node(pair: Any, send: Any) -> None:
     alice, bob = pair
     alice.meet(bob, routes=prefixes("0.0.0.0/0", "::/0"))
     assert send(bob, "198.51.100.1", alice.address) in alice.arrived
@@ -125,7 +125,7 @@ def test_a_router_for_everything_cannot_speak_for_another_node(pair: Any, send: 
     assert alice.tunnel.drops == {VpnDrop.SOURCE_MISMATCH: 3}
 
 
-def test_pods_talk_through_the_tunnel_and_are_known_again(pair: Any, send: Any) -> None:
+def test_pods_communicate_through_the_tunnel_and_their_flow_is_cached(pair: Any, send: Any) -> None:
     alice, bob = pair
     for node, own, others in ((alice, "10.42.0.0/24", "10.42.1.0/24"), (bob, "10.42.1.0/24", "10.42.0.0/24")):
         node.tunnel.table.set_own_pods(prefixes(own))
@@ -133,7 +133,7 @@ def test_pods_talk_through_the_tunnel_and_are_known_again(pair: Any, send: Any) 
     for _ in range(2):
         assert send(alice, "10.42.0.5", "10.42.1.7") in bob.arrived
         assert send(bob, "10.42.1.7", "10.42.0.5") in alice.arrived
-    assert len(alice.tunnel.flows.hosts) == 1, "the way to a pod is looked up once"
+    assert len(alice.tunnel.flows.hosts) == 1, "the route to a pod is looked up once"
     send(alice, "10.42.2.5", "10.42.1.7")
     assert bob.tunnel.drops == {VpnDrop.SOURCE_MISMATCH: 1}
     bob.tunnel.table.set_own_pods(())
@@ -141,7 +141,7 @@ def test_pods_talk_through_the_tunnel_and_are_known_again(pair: Any, send: Any) 
     assert bob.tunnel.drops[VpnDrop.NOT_OURS] == 1
 
 
-def test_a_scan_of_all_pods_leaves_no_more_than_a_bound(
+def test_the_host_flow_cache_stays_bounded_during_a_scan_of_pod_addresses(
     pair: Any, packet: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(table, "MAX_HOST_FLOWS", 50)

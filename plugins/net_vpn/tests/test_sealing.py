@@ -1,7 +1,4 @@
-"""The record codec: what is sealed comes out as it was, or not at all.
-
-Longer than other files: what builds and reads frames by the book is here, beside all the tests that use it.
-"""
+"""The record codec: sealed data is opened unchanged or not at all. Includes independent packet builders and parsers."""
 
 from __future__ import annotations
 
@@ -80,7 +77,7 @@ def super_packet(version: int, protocol: int, payload: bytes, gso_size: int, *, 
 
 
 class Parsed(NamedTuple):
-    """A packet, checked in all its sums."""
+    """A parsed packet whose checksums were verified."""
 
     version: int
     protocol: int
@@ -91,7 +88,7 @@ class Parsed(NamedTuple):
 
 
 def parse(packet: bytes) -> Parsed:
-    """Read a packet and check its lengths and checksums by the book."""
+    """Parse a packet, and verify its lengths and checksums."""
     version = packet[0] >> 4
     if version == 4:
         assert int.from_bytes(packet[2:4]) == len(packet)
@@ -173,7 +170,7 @@ def test_a_super_packet_arrives_in_one_piece_byte_for_byte(
     assert not opener.drops
 
 
-def test_what_is_in_a_header_is_what_the_layout_says() -> None:
+def test_datagram_headers_match_the_documented_format() -> None:
     sealer, _ = pair(chacha=True)
     sealer.counter = 0x0102030405
     sent = seal(sealer, super_packet(4, vnet.TCP, bytes(12900), 1360), members=8)
@@ -199,7 +196,7 @@ def test_no_nonce_repeats_between_kinds_of_records() -> None:
         seen |= heads
 
 
-def test_the_ciphers_and_the_session_have_keys_of_their_own() -> None:
+def test_each_record_cipher_has_a_key_distinct_from_the_session_key() -> None:
     nonce, plain = bytes(12), bytes(64)
     aes = derive_cipher(KEY, chacha=False).encrypt(nonce, plain, None)
     chacha = derive_cipher(KEY, chacha=True).encrypt(nonce, plain, None)
@@ -209,7 +206,7 @@ def test_the_ciphers_and_the_session_have_keys_of_their_own() -> None:
 
 
 @pytest.mark.parametrize("template", SHAPES)
-def test_of_a_record_with_a_group_lost_the_rest_arrives_mended(template: tuple[int, int]) -> None:
+def test_when_a_group_is_lost_the_rest_of_the_record_arrives_with_corrected_headers(template: tuple[int, int]) -> None:
     frame = super_packet(*template, random.Random(1).randbytes(50000), 1360, flags=0x99)
     whole = segments(frame)
     for lost in range(35):
@@ -229,7 +226,7 @@ def test_of_a_record_with_a_group_lost_the_rest_arrives_mended(template: tuple[i
     cuts=st.sets(st.integers(1, 34), max_size=6),
     again=st.sets(st.integers(0, 34), max_size=3),
 )
-def test_a_record_that_comes_in_several_receives_arrives_whole(
+def test_a_record_split_across_receive_calls_arrives_completely(
     template: tuple[int, int], members: int, cuts: set[int], again: set[int]
 ) -> None:
     frame = super_packet(*template, random.Random(2).randbytes(50000), 1360)
@@ -237,7 +234,7 @@ def test_a_record_that_comes_in_several_receives_arrives_whole(
     sent = seal(sealer, frame, members=members)
     pieces: list[Parsed] = []
     for start, end in itertools.pairwise((0, *sorted(cuts), len(sent))):
-        twice = [sent[i] for i in sorted(again) if start <= i < end]  # the network doubles some
+        twice = [sent[i] for i in sorted(again) if start <= i < end]  # the network duplicates some
         for received in (sent[start:end], *([one] for one in twice)):
             pieces += [piece for one in opened(opener, received, 1472) for piece in segments(one)]
     check_pieces(pieces, segments(frame))
@@ -245,7 +242,7 @@ def test_a_record_that_comes_in_several_receives_arrives_whole(
 
 
 def check_pieces(pieces: list[Parsed], whole: list[Parsed]) -> None:
-    """Check that what came is part of what was sent: for TCP each byte in its place, for UDP whole packets."""
+    """Check that the received data was sent: for TCP each byte at its offset, for UDP whole packets."""
     if whole[0].protocol == vnet.UDP:
         assert not Counter((p.payload, p.identification) for p in pieces) - Counter(
             (p.payload, p.identification) for p in whole
@@ -269,7 +266,7 @@ def check_pieces(pieces: list[Parsed], whole: list[Parsed]) -> None:
     length=st.integers(1, 60000),
     cut=st.tuples(st.integers(50, 1125), st.integers(1, 64), st.integers(100, 1400)),
 )
-def test_through_loss_reordering_and_duplication_nothing_comes_out_altered_or_twice(
+def test_loss_reordering_and_duplication_never_corrupt_or_duplicate_data(
     data: Any, template: tuple[int, int], chacha: bool, length: int, cut: tuple[int, int, int]
 ) -> None:
     words, members, gso_size = cut
@@ -302,7 +299,7 @@ def damage(sent: list[bytes], source: random.Random) -> None:
         sent.insert(source.randrange(len(sent)), sent.pop(source.randrange(len(sent))))
 
 
-def test_datagrams_one_by_one_and_in_any_order_give_all_of_it() -> None:
+def test_single_datagrams_in_any_order_yield_the_whole_payload() -> None:
     sealer, opener = pair()
     frame = super_packet(4, vnet.TCP, random.Random(2).randbytes(60000), 1360)
     sent = seal(sealer, frame)
@@ -312,7 +309,7 @@ def test_datagrams_one_by_one_and_in_any_order_give_all_of_it() -> None:
     assert sum(len(piece.payload) for piece in pieces) == 60000
 
 
-def test_a_record_that_comes_twice_is_taken_once() -> None:
+def test_a_duplicate_record_is_delivered_once() -> None:
     sealer, opener = pair()
     sent = seal(sealer, super_packet(4, vnet.TCP, bytes(60000), 1360))
     assert len(opened(opener, sent, 1472)) == 1
@@ -322,7 +319,7 @@ def test_a_record_that_comes_twice_is_taken_once() -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(which=st.integers(0, 100), position=st.integers(0, 1471), mask=st.integers(1, 255))
-def test_no_altered_byte_is_taken_and_the_other_groups_survive(which: int, position: int, mask: int) -> None:
+def test_a_group_with_a_modified_byte_is_never_delivered(which: int, position: int, mask: int) -> None:
     sealer, opener = pair()
     frame = super_packet(4, vnet.TCP, random.Random(4).randbytes(60000), 1360)
     sent = seal(sealer, frame)
@@ -333,7 +330,7 @@ def test_no_altered_byte_is_taken_and_the_other_groups_survive(which: int, posit
     sent[which] = bytes(altered)
     pieces = [piece for one in opened(opener, sent, 1472) for piece in segments(one)]
     check_pieces(pieces, segments(frame))
-    if position >= 4:  # before that it is the index, by which the session was found
+    if position >= 4:  # the first 4 bytes are the session index, which the opener does not check
         assert sum(len(piece.payload) for piece in pieces) < 60000
 
 
@@ -356,7 +353,7 @@ def test_garbage_is_counted_and_never_raises(
 
 @settings(max_examples=100, deadline=None)
 @given(kind=st.integers(0, 3), plain=st.binary(max_size=3000), chacha=st.booleans())
-def test_authentic_garbage_is_counted_and_never_raises(kind: int, plain: bytes, chacha: bool) -> None:
+def test_authenticated_garbage_never_raises(kind: int, plain: bytes, chacha: bool) -> None:
     sealer, opener = pair(chacha=chacha)
     sent = datagrams(sealer._seal_group((kind, 0), plain, 1472, (Buffer(SPARE), 0)))
     for frame in opened(opener, sent, 1472):
@@ -364,14 +361,14 @@ def test_authentic_garbage_is_counted_and_never_raises(kind: int, plain: bytes, 
         assert len(frame) > 10
 
 
-def test_a_counter_at_its_end_is_not_taken() -> None:
+def test_a_counter_at_its_maximum_is_rejected() -> None:
     sealer, opener = pair()
     sealer.counter = MAX_COUNTER
     assert opened(opener, datagrams(sealer.seal_bundles([b"\x0b\0" + bytes(11)], 1472, Buffer(SPARE))), 1472) == []
     assert opener.drops == {VpnDrop.REPLAYED: 1}
 
 
-def test_groups_that_never_become_whole_are_bounded() -> None:
+def test_the_number_of_incomplete_groups_is_bounded() -> None:
     sealer, opener = pair()
     for _ in range(100):
         opened(opener, seal(sealer, super_packet(4, vnet.TCP, bytes(9000), 1360))[:1], 1472)
@@ -379,7 +376,7 @@ def test_groups_that_never_become_whole_are_bounded() -> None:
     assert opener.drops == {VpnDrop.INCOMPLETE: 100 - MAX_WAITING}
 
 
-def test_what_fits_no_group_waits_for_nothing() -> None:
+def test_a_datagram_too_large_for_its_group_is_not_stored() -> None:
     _, opener = pair()
     for number in range(10):
         head = INDEX.to_bytes(4, "little") + bytes((1, 64, 0, 0)) + bytes(2) + number.to_bytes(6, "little")
@@ -388,8 +385,8 @@ def test_what_fits_no_group_waits_for_nothing() -> None:
     assert opener.drops == {VpnDrop.MALFORMED: 10}
 
 
-def test_nothing_of_an_earlier_packet_fills_a_group() -> None:
-    """UDP leaves room behind the last whole packet of a group: what lies there must not leave."""
+def test_group_padding_does_not_leak_an_earlier_packet() -> None:
+    """With UDP, a group has free space after its last whole packet. Old buffer content must not be sent in it."""
     sealer, _ = pair()
     buffers = sealing.SendBuffers()
     buffers.frame[:] = b"S" * len(buffers.frame)
@@ -459,7 +456,7 @@ def by_flow(frames: list[bytes]) -> dict[bytes, list[bytes]]:
     return flows
 
 
-def test_flows_that_take_turns_share_headers_too_and_arrive_in_a_few_frames() -> None:
+def test_interleaved_flows_are_merged_into_a_few_frames() -> None:
     sizes = (64, 320, 96, 512)
     frames = [udp(bytes([turn]) * size, turn, port) for turn in range(8) for port, size in enumerate(sizes)]
     arrived = through(frames)
@@ -475,7 +472,7 @@ def test_a_shorter_packet_ends_a_super_packet_of_its_flow_and_a_longer_one_begin
 
 
 def packets(frame: bytes) -> list[bytes]:
-    """Return the packets of a frame, without what identifies those that may not be fragmented."""
+    """Return the packets of a frame, with the IPv4 identification and header checksum zeroed."""
     plain = [bytearray(packet) for packet in vnet.segment(memoryview(bytearray(frame)))]
     for packet in plain:
         packet[4:6] = packet[10:12] = b"\0\0"
@@ -494,14 +491,14 @@ def test_packets_that_may_be_fragmented_keep_their_identification() -> None:
     assert through(frames) == frames
 
 
-def test_a_report_reaches_the_sender() -> None:
+def test_a_loss_report_round_trips() -> None:
     sealer, opener = pair()
     assert opened(opener, [sealer.seal_report(3, 1000)], 1472) == []
     assert opener.report == (3, 1000)
 
 
 @pytest.mark.parametrize("broken", [lambda f: f[:20], lambda f: f[:45], lambda f: bytes(f[:6]) + b"\xff\xff" + f[8:]])
-def test_a_broken_super_packet_of_our_kernel_is_refused(broken: Callable[[bytes], bytes]) -> None:
+def test_a_malformed_super_packet_from_the_local_kernel_is_rejected(broken: Callable[[bytes], bytes]) -> None:
     sealer, _ = pair()
     frame = bytearray(broken(bytes(super_packet(4, vnet.TCP, bytes(3000), 1360))))
     with pytest.raises(Refused):

@@ -1,4 +1,4 @@
-"""The tunnel on virtual time: how a mesh comes up and stays up."""
+"""The tunnel on virtual time: establishing and maintaining sessions."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.wireguard import spec
 from kairos_net_vpn.wireguard.spec import Timing
 
-# -- coming up
+# -- establishing sessions
 
 
-def test_nodes_that_know_each_other_have_a_session_before_the_first_packet(wire: Any, pair: Any) -> None:
+def test_eager_peers_have_a_session_before_the_first_packet(wire: Any, pair: Any) -> None:
     alice, bob = pair
     assert alice.say(bob) is not None
     assert bob.say(alice, b"answer") is not None
@@ -26,7 +26,7 @@ def test_one_handshake_is_enough_for_a_pair(wire: Any, pair: Any) -> None:
     assert (wire.count(spec.INITIATION), wire.count(spec.RESPONSE)) == (1, 1)
 
 
-def test_the_higher_key_goes_first_when_the_lower_cannot_reach_it(wire: Any) -> None:
+def test_the_node_with_the_higher_key_initiates_if_the_other_cannot_reach_it(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     lower = min(alice, bob, key=lambda node: node.local.public)
     wire.lose = lambda sender, datagram: sender is lower and datagram[0] == spec.INITIATION
@@ -37,7 +37,7 @@ def test_the_higher_key_goes_first_when_the_lower_cannot_reach_it(wire: Any) -> 
     assert bob.say(alice) is not None
 
 
-def test_a_peer_that_learns_of_us_late_is_reached_within_two_seconds(wire: Any) -> None:
+def test_a_peer_that_adds_this_node_late_connects_within_two_seconds(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     wire.run(5)
@@ -47,7 +47,7 @@ def test_a_peer_that_learns_of_us_late_is_reached_within_two_seconds(wire: Any) 
     assert bob.tunnel.drops[VpnDrop.UNKNOWN_PEER] >= 1
 
 
-def test_the_packet_that_starts_a_handshake_arrives_and_only_one_waits(wire: Any) -> None:
+def test_only_the_latest_packet_is_queued_during_a_handshake(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob, is_eager=False)
     bob.meet(alice, is_eager=False)
@@ -58,7 +58,7 @@ def test_the_packet_that_starts_a_handshake_arrives_and_only_one_waits(wire: Any
     assert alice.tunnel.drops == {VpnDrop.NO_SESSION: 1}
 
 
-def test_two_nodes_that_initiate_at_once_get_a_working_session(wire: Any) -> None:
+def test_two_nodes_that_initiate_simultaneously_get_a_working_session(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     for one, other in ((alice, bob), (bob, alice)):
         one.meet(other, is_eager=False)
@@ -73,7 +73,7 @@ def test_two_nodes_that_initiate_at_once_get_a_working_session(wire: Any) -> Non
     assert VpnDrop.UNKNOWN_INDEX not in alice.tunnel.drops + bob.tunnel.drops
 
 
-def test_a_mesh_comes_up_through_loss(wire: Any) -> None:
+def test_a_mesh_connects_despite_packet_loss(wire: Any) -> None:
     nodes = [wire.add() for _ in range(5)]
     wire.lose = lambda sender, datagram: wire.random.random() < 0.3
     for one in nodes:
@@ -89,7 +89,7 @@ def test_a_mesh_comes_up_through_loss(wire: Any) -> None:
     assert sum(len(node.arrived) for node in nodes) == len(pairs)
 
 
-def test_initiations_slow_down_and_end_when_nobody_answers(wire: Any) -> None:
+def test_unanswered_initiations_back_off_and_stop(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob, is_eager=False)
     alice.say(bob)
@@ -99,7 +99,7 @@ def test_initiations_slow_down_and_end_when_nobody_answers(wire: Any) -> None:
     assert not alice.tunnel.table.pending
 
 
-def test_towards_a_living_peer_initiations_never_end_but_are_rare(wire: Any) -> None:
+def test_initiations_to_an_eager_peer_continue_at_a_low_rate(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     wire.run(1000)
@@ -108,11 +108,11 @@ def test_towards_a_living_peer_initiations_never_end_but_are_rare(wire: Any) -> 
     assert 8 <= wire.count(spec.INITIATION) - before <= 10
 
 
-# -- staying up
+# -- maintaining sessions
 
 
 def converse(wire: Any, pair: Any, times: int, pause: float) -> None:
-    """Let one say something and the other answer, with as many seconds after each."""
+    """Exchange a request and a reply `times` times, waiting `pause` seconds after each."""
     alice, bob = pair
     for _ in range(times):
         alice.say(bob)
@@ -138,7 +138,7 @@ def test_a_session_is_renewed_when_the_initiator_only_listens(wire: Any, pair: A
     assert len(initiator.arrived) == 400
 
 
-def test_an_idle_pair_is_silent_and_forgets_its_keys(wire: Any, pair: Any) -> None:
+def test_an_idle_pair_sends_nothing_and_erases_its_keys(wire: Any, pair: Any) -> None:
     alice, bob = pair
     before = len(wire.sent)
     wire.run(1000)
@@ -150,7 +150,7 @@ def test_an_idle_pair_is_silent_and_forgets_its_keys(wire: Any, pair: Any) -> No
     assert len(bob.arrived) == 1
 
 
-def test_who_received_and_has_no_answer_says_so_once_after_ten_seconds(wire: Any, pair: Any) -> None:
+def test_an_idle_receiver_sends_one_keepalive_after_ten_seconds(wire: Any, pair: Any) -> None:
     alice, bob = pair
     alice.say(bob)
     before = len(wire.sent)
@@ -162,7 +162,7 @@ def test_who_received_and_has_no_answer_says_so_once_after_ten_seconds(wire: Any
     assert len(keepalive[1]) == spec.TRANSPORT_OVERHEAD
 
 
-def test_an_answer_makes_the_keepalive_needless(wire: Any, pair: Any) -> None:
+def test_a_reply_makes_the_keepalive_unnecessary(wire: Any, pair: Any) -> None:
     alice, bob = pair
     alice.say(bob)
     wire.run(1)
@@ -170,10 +170,10 @@ def test_an_answer_makes_the_keepalive_needless(wire: Any, pair: Any) -> None:
     before = len(wire.sent)
     wire.run(60)
     (keepalive,) = wire.sent[before:]
-    assert keepalive[0] == alice.number  # she did not answer the answer
+    assert keepalive[0] == alice.number  # only the reply is unanswered
 
 
-def test_a_peer_that_restarted_is_back_within_two_seconds(wire: Any, pair: Any) -> None:
+def test_a_restarted_peer_reconnects_within_two_seconds(wire: Any, pair: Any) -> None:
     for restarted, other in (pair, pair[::-1]):
         restarted.restart()
         restarted.meet(other)
@@ -186,9 +186,9 @@ def test_a_peer_that_restarted_is_back_within_two_seconds(wire: Any, pair: Any) 
         assert len(other.arrived) == 1
 
 
-def test_silence_starts_a_new_handshake(wire: Any, pair: Any) -> None:
+def test_unanswered_data_starts_a_new_handshake_after_fifteen_seconds(wire: Any, pair: Any) -> None:
     alice, bob = pair
-    bob.tunnel.forget_peer(alice.local.public)  # bob lost the session and says nothing
+    bob.tunnel.forget_peer(alice.local.public)  # bob lost the session and does not reply
     alice.say(bob)
     before = wire.count(spec.INITIATION)
     wire.run(14.9)
@@ -198,7 +198,7 @@ def test_silence_starts_a_new_handshake(wire: Any, pair: Any) -> None:
     assert bob.tunnel.drops[VpnDrop.UNKNOWN_INDEX] >= 1
 
 
-def test_silence_counts_from_the_first_packet_that_got_no_answer(wire: Any, pair: Any) -> None:
+def test_the_handshake_timeout_counts_from_the_first_unanswered_packet(wire: Any, pair: Any) -> None:
     alice, bob = pair
     converse(wire, pair, 60, 0.1)
     bob.tunnel.forget_peer(alice.local.public)
@@ -211,7 +211,7 @@ def test_silence_counts_from_the_first_packet_that_got_no_answer(wire: Any, pair
     assert wire.count(spec.INITIATION) > before
 
 
-def test_after_a_conversation_only_its_last_packet_is_confirmed(wire: Any, pair: Any) -> None:
+def test_after_an_exchange_only_the_last_packet_gets_a_keepalive(wire: Any, pair: Any) -> None:
     alice, _ = pair
     converse(wire, pair, 60, 0.1)
     before = len(wire.sent)
@@ -222,7 +222,7 @@ def test_after_a_conversation_only_its_last_packet_is_confirmed(wire: Any, pair:
     assert keepalive[0] == alice.number
 
 
-def test_nothing_leaves_or_enters_on_a_session_past_its_age(wire: Any) -> None:
+def test_an_expired_session_neither_sends_nor_receives(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice)
@@ -237,7 +237,7 @@ def test_nothing_leaves_or_enters_on_a_session_past_its_age(wire: Any) -> None:
     assert bob.tunnel.drops[VpnDrop.EXPIRED] == 1
 
 
-def test_a_session_that_has_used_its_messages_up_is_not_used(wire: Any, pair: Any) -> None:
+def test_a_session_is_not_used_after_its_message_limit(wire: Any, pair: Any) -> None:
     alice, bob = pair
     alice.knows(bob).current.sent = spec.REKEY_AFTER_MESSAGES
     before = wire.count(spec.INITIATION)
@@ -247,7 +247,7 @@ def test_a_session_that_has_used_its_messages_up_is_not_used(wire: Any, pair: An
     assert alice.say(bob) is None
 
 
-def test_a_peer_that_moves_is_followed_by_what_it_sends(wire: Any, pair: Any) -> None:
+def test_the_endpoint_of_a_roaming_peer_is_learned_from_its_packets(wire: Any, pair: Any) -> None:
     alice, bob = pair
     bob.endpoint = ("198.51.100.9", 9)
     bob.say(alice)
@@ -258,7 +258,7 @@ def test_a_peer_that_moves_is_followed_by_what_it_sends(wire: Any, pair: Any) ->
     assert len(bob.arrived) == 1
 
 
-def test_a_peer_that_moved_silently_is_found_at_its_new_candidates(wire: Any, pair: Any) -> None:
+def test_an_idle_roaming_peer_is_found_at_its_new_candidate_endpoints(wire: Any, pair: Any) -> None:
     alice, bob = pair
     bob.endpoint = ("198.51.100.9", 9)
     alice.meet(bob)
@@ -266,7 +266,7 @@ def test_a_peer_that_moved_silently_is_found_at_its_new_candidates(wire: Any, pa
     assert alice.knows(bob).endpoint == bob.endpoint
 
 
-def test_a_peer_that_moves_and_has_nothing_to_say_is_followed_when_it_greets(wire: Any, pair: Any) -> None:
+def test_an_idle_roaming_peer_announces_its_new_endpoint_with_keepalives(wire: Any, pair: Any) -> None:
     alice, bob = pair
     bob.endpoint = ("198.51.100.9", 9)
     lost = iter([True, True])
@@ -275,10 +275,10 @@ def test_a_peer_that_moves_and_has_nothing_to_say_is_followed_when_it_greets(wir
     bob.flush()
     wire.run(0.1)
     assert alice.knows(bob).endpoint == bob.endpoint
-    assert wire.count(spec.INITIATION) == 1, "the session goes on"
+    assert wire.count(spec.INITIATION) == 1, "the session is kept"
 
 
-def test_nobody_is_greeted_without_a_session(wire: Any) -> None:
+def test_an_address_change_is_not_announced_to_peers_without_a_session(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob, is_eager=False)
     alice.tunnel.announce_move(wire.now)
@@ -286,7 +286,7 @@ def test_nobody_is_greeted_without_a_session(wire: Any) -> None:
     assert wire.sent == []
 
 
-def test_small_constants_renew_in_seconds(wire: Any) -> None:
+def test_sessions_are_renewed_without_loss_with_short_timers(wire: Any) -> None:
     quick = Timing(rekey_after=2, reject_after=3, keepalive=0.2, rekey_timeout=0.1)
     alice, bob = wire.add(timing=quick), wire.add(timing=quick)
     alice.meet(bob)

@@ -8,7 +8,7 @@ from kairos_net_vpn.wireguard import xchacha
 
 KEY = bytes(range(0x80, 0xA0))
 NONCE = bytes(range(0x40, 0x58))
-SAID = bytes.fromhex("50515253c0c1c2c3c4c5c6c7")
+ASSOCIATED = bytes.fromhex("50515253c0c1c2c3c4c5c6c7")
 PLAINTEXT = (
     b"Ladies and Gentlemen of the class of '99: If I could offer you only one tip for the future, "
     b"sunscreen would be it."
@@ -42,36 +42,36 @@ def by_the_draft(key: bytes, nonce: bytes) -> bytes:
     return b"".join(word.to_bytes(4, "little") for word in words[:4] + words[12:])
 
 
-def test_the_subkey_is_that_of_the_draft() -> None:
+def test_the_hchacha20_subkey_matches_the_test_vector() -> None:
     nonce = bytes.fromhex("000000090000004a0000000031415927")  # section 2.2.1
     subkey = "82413b4227b27bfed30e42508a877d73a0f9e4d58a74a853c12ec41326d3ecdc"
     assert xchacha.hchacha20(bytes(range(32)), nonce).hex() == subkey
 
 
 @given(st.binary(min_size=32, max_size=32), st.binary(min_size=16, max_size=16))
-def test_the_subkey_is_what_the_rounds_in_python_give(key: bytes, nonce: bytes) -> None:
+def test_the_hchacha20_subkey_matches_a_pure_python_implementation(key: bytes, nonce: bytes) -> None:
     assert xchacha.hchacha20(key, nonce) == by_the_draft(key, nonce)
 
 
-def test_what_is_sealed_is_that_of_the_draft() -> None:
-    assert xchacha.CountingCipher(KEY, NONCE).seal(PLAINTEXT, SAID) == (NONCE, SEALED)  # appendix A.3.1
-    assert xchacha.open_sealed(KEY, NONCE, SEALED, SAID) == PLAINTEXT
+def test_the_xchacha_ciphertext_matches_the_test_vector() -> None:
+    assert xchacha.CountingCipher(KEY, NONCE).seal(PLAINTEXT, ASSOCIATED) == (NONCE, SEALED)  # appendix A.3.1
+    assert xchacha.open_sealed(KEY, NONCE, SEALED, ASSOCIATED) == PLAINTEXT
 
 
 @given(st.integers(0, len(SEALED) - 1), st.integers(1, 255))
-def test_nothing_altered_opens(position: int, mask: int) -> None:
+def test_modified_ciphertext_or_associated_data_fails_to_decrypt(position: int, mask: int) -> None:
     altered = bytearray(SEALED)
     altered[position] ^= mask
-    for sealed, said in ((bytes(altered), SAID), (SEALED, SAID[:-1])):
+    for sealed, associated in ((bytes(altered), ASSOCIATED), (SEALED, ASSOCIATED[:-1])):
         with pytest.raises(Refused) as refused:
-            xchacha.open_sealed(KEY, NONCE, sealed, said)
+            xchacha.open_sealed(KEY, NONCE, sealed, associated)
         assert refused.value.drop is VpnDrop.UNSEAL
 
 
 @pytest.mark.parametrize("first", [NONCE, NONCE[:16] + b"\xff" * 8], ids=["somewhere", "at the end of the numbers"])
-def test_a_series_repeats_no_nonce_and_each_plaintext_opens(first: bytes) -> None:
+def test_a_counting_cipher_never_repeats_a_nonce_and_each_message_decrypts(first: bytes) -> None:
     series = xchacha.CountingCipher(KEY, first)
-    sealed = [series.seal(PLAINTEXT, SAID) for _ in range(300)]
+    sealed = [series.seal(PLAINTEXT, ASSOCIATED) for _ in range(300)]
     assert len({nonce for nonce, _ in sealed}) == 300
     assert all(nonce[:16] == first[:16] for nonce, _ in sealed)
-    assert all(xchacha.open_sealed(KEY, nonce, ciphertext, SAID) == PLAINTEXT for nonce, ciphertext in sealed)
+    assert all(xchacha.open_sealed(KEY, nonce, ciphertext, ASSOCIATED) == PLAINTEXT for nonce, ciphertext in sealed)

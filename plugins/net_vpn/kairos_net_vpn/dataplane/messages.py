@@ -56,7 +56,7 @@ class SetPeer:
     """Add a peer, or replace its configuration: public key, possible endpoints, inner addresses.
 
     Packets for `routes` and `pods` go to the peer; packets from `standby` are accepted from it. `eager` asks for a
-    session without waiting for a packet. `records` marks a peer that supports records. `psk` is a pre-shared key for this
+    session without waiting for a packet. `records` marks a Kairos node. `psk` is a pre-shared key for this
     peer instead of the network's. `keepalive` is the interval of persistent keepalives in seconds (0: none).
     """
 

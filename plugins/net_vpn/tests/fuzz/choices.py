@@ -1,4 +1,4 @@
-"""An input of the fuzzer, read as a row of choices. The unit tests read theirs in the same way."""
+"""Reads a fuzzer input as a sequence of choices. The unit tests read their inputs the same way."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ Option = TypeVar("Option")
 
 
 class Choices:
-    """Takes each choice from the next bytes of an input; when they are used up, each is the first one."""
+    """Reads each choice from the next bytes of an input. Once they are used up, every choice is the first option."""
 
     def __init__(self, data: bytes) -> None:
         self._data, self._at = data, 0

@@ -1,4 +1,4 @@
-"""What a frame for the device must be like, whoever it is from."""
+"""The invariants of every frame that is written to the TUN device."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from kairos_net_vpn.records.vnet import GSO_NONE, NEEDS_CSUM, TCP, UDP, VNET_FIE
 
 
 def check_frame(frame: bytes) -> tuple[bytes, bytes]:
-    """Return source and destination of a frame; fail when it is not sound.
+    """Assert that a frame is well formed, and return its source and destination.
 
-    Its packet is as long as it says, and its virtio header asks the kernel for nothing outside of the packet's payload.
+    The IP length must be correct, and the virtio header must request no offload outside the payload.
     """
     packet = frame[VNET_HEADER:]
     version = packet[0] >> 4
@@ -32,9 +32,9 @@ def check_frame(frame: bytes) -> tuple[bytes, bytes]:
 
 
 def is_made_of(frame: bytes, sealed: Sequence[bytes]) -> bool:
-    """Say whether a frame is part of one plaintext, or its payload made of a piece of each of some.
+    """Return True if a frame is part of one plaintext, or its payload consists of pieces of several.
 
-    The headers of a super-packet are mended, and the MSS of a SYN may be lowered: so they are not compared.
+    Super-packet headers may be corrected, and the MSS of a SYN lowered, so those are not compared.
     """
     if any(frame in plain for plain in sealed):
         return True
@@ -49,7 +49,7 @@ def is_made_of(frame: bytes, sealed: Sequence[bytes]) -> bool:
 
 
 def _payload(frame: bytes) -> int:
-    """Return where the payload of a frame begins, behind all that may be mended."""
+    """Return the offset of a frame's payload, after all headers that may be corrected."""
     packet = frame[VNET_HEADER:]
     at, protocol = ((packet[0] & 15) * 4, packet[9]) if packet[0] >> 4 == 4 else (40, packet[6])
     flags, _, _, _, start, offset = VNET_FIELDS.unpack_from(frame)
@@ -61,7 +61,7 @@ def _payload(frame: bytes) -> int:
 
 
 def _common(payload: bytes, plain: bytes) -> int:
-    """Return how many bytes from the payload's first on are somewhere in a plaintext."""
+    """Return the length of the longest prefix of the payload that occurs in a plaintext."""
     low, high = 0, min(len(payload), len(plain))
     while low < high:
         middle = (low + high + 1) // 2

@@ -1,7 +1,7 @@
-"""Records that a stranger or a hostile member can send: whatever is sealed with right keys, and whatever becomes of it.
+"""Fuzzes records: arbitrary content encrypted with valid keys, and arbitrary corruption of it.
 
-An input is a row of moves: the members seal something, datagrams that they sealed are put together, altered and
-delivered, or time passes. See victim.py for what must hold after each.
+An input is a sequence of actions: a member encrypts something, its datagrams are batched, modified and delivered, or
+time passes. victim.py has the invariants that must hold after each action.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ _MAX_POOL = 256
 
 
 class Attack:
-    """One input's moves against one victim."""
+    """Runs the actions of one fuzzer input against one victim."""
 
     def __init__(self, data: bytes) -> None:
         self.choices = choices = Choices(data)
         lacks_vnet, lacks_offloads, behind, relayed = (choices.chance() for _ in range(4))
         self.victim = Victim(vnet=not lacks_vnet, offloads=not lacks_offloads, behind=behind, relayed=relayed)
         self.pool: list[bytes] = []
-        """Datagrams that the members have sealed, for each to be sent once, twice or never."""
+        """Datagrams that the members have encrypted. Each may be delivered once, twice or never."""
 
     def run(self) -> None:
-        """Make all moves, at most 64."""
+        """Run all actions, at most 64."""
         moves = (
             *(self.seal, self.seal_super, self.deliver, self.deliver_altered),
             *(self.deliver_raw, self.deliver_parts, self.pass_time),
@@ -42,13 +42,13 @@ class Attack:
         self.victim.check()
         self.victim.check_dave()
 
-    # -- what is sealed
+    # -- encrypting
 
     def _member(self) -> tuple[Member, int]:
         return self.choices.pick((ALICE, CAROL)), self.choices.pick((1, 0, 2)) % SESSIONS
 
     def _head(self, right: Head) -> Head:
-        """Return a header that is right, or lies in one field."""
+        """Return a header that is valid, or wrong in one field."""
         choices = self.choices
         lie = choices.below(16)
         if lie == 1:
@@ -79,7 +79,7 @@ class Attack:
         member.numbers[session] += 1
 
     def seal_super(self) -> None:
-        """Seal a super-packet in up to six groups, each with headers of its own where the input says so."""
+        """Encrypt a super-packet in up to six groups; the input may give each group different headers."""
         choices = self.choices
         member, session = self._member()
         flags, members = SUPER | choices.pick((0, CHACHA)), 1 + choices.below(4)
@@ -104,24 +104,24 @@ class Attack:
             self._put(member, session, what, plain, chunk)
         member.numbers[session] += groups
 
-    # -- what is delivered
+    # -- delivering
 
     def _source(self) -> Endpoint:
         stranger, inside = (f"203.0.113.{self.choices.below(256)}", 1), ("10.1.0.1", 7000)
         return self.choices.pick((ALICE.endpoint, ALICE.endpoint, CAROL.endpoint, stranger, inside))
 
     def _name(self) -> bytes:
-        """Return the name of a session, as it is in a datagram."""
+        """Return a session index as it appears in a datagram."""
         return self.choices.pick(MEMBERS).indices[self.choices.below(SESSIONS)].to_bytes(4, "little")
 
     def deliver(self) -> None:
-        """Deliver all that waits, in order, as a kernel would put it together."""
+        """Deliver all pending datagrams in order, batched as the kernel would."""
         source, together = self._source(), self.choices.chance()
         pool, self.pool = self.pool, self.pool[-8:] if self.choices.chance() else []
         self._send(pool, source, together=not together)
 
     def deliver_altered(self) -> None:
-        """Deliver some of it: out of order, twice, altered, cut short, under another session's name."""
+        """Deliver some pending datagrams: reordered, duplicated, modified, truncated, or with another session index."""
         choices = self.choices
         chosen = [choices.pick(self.pool) for _ in range(1 + choices.below(8)) if self.pool]
         for at, datagram in enumerate(chosen):
@@ -139,7 +139,7 @@ class Attack:
         self._send(chosen, self._source(), together=choices.chance())
 
     def deliver_raw(self) -> None:
-        """Deliver bytes that nobody sealed, of any size, under the name of a session or not."""
+        """Deliver unauthenticated bytes of any size, with or without a valid session index."""
         choices = self.choices
         size = 1 + choices.below(choices.pick((20, 100, 2000)))
         index = self._name()
@@ -149,7 +149,7 @@ class Attack:
         self.victim.receive(wire[: len(wire) - choices.below(size)], size, self._source())
 
     def deliver_parts(self) -> None:
-        """Deliver the first parts of more groups than may wait, and of some all the others."""
+        """Deliver the first fragments of more groups than can be stored, then the rest of some."""
         member, session = self._member()
         groups = []
         for _ in range(1 + self.choices.below(24)):
@@ -172,12 +172,12 @@ class Attack:
                 run.append(datagram)
 
     def pass_time(self) -> None:
-        """Let time pass, and the victim say something."""
+        """Advance time, and make the victim send a packet."""
         self.victim.wait(self.choices.pick((0.1, 0.6, 2.5, 20.0, 100.0, 200.0)))
         if self.choices.chance():
             self.victim.say(self.choices.pick((ALICE, CAROL)))
 
 
 def attack(data: bytes) -> None:
-    """Play an input; fail when the victim does not bear it."""
+    """Run a fuzzer input; fail if the victim violates an invariant."""
     Attack(data).run()

@@ -12,7 +12,7 @@ from kairos_net_vpn.peers.path import Via
 
 
 class Device:
-    """Stands for `os` and for FileIO in kairos_net_vpn.tun: keeps every frame that is written, and has none to read."""
+    """Replaces `os` and FileIO in dataplane/tun.py: records every written frame, and has none to read."""
 
     def __init__(self) -> None:
         self.frames: list[bytes] = []
@@ -31,7 +31,7 @@ class Device:
 
 
 class Port:
-    """A UDP socket: what waits in it comes as a kernel with UDP_GRO gives it; of what leaves, sizes and places."""
+    """A fake UDP socket. Returns queued datagrams as UDP_GRO does, and records the size and target of each send."""
 
     def __init__(self) -> None:
         self.waiting: deque[tuple[bytes, int, Any]] = deque()

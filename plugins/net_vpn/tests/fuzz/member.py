@@ -1,4 +1,4 @@
-"""Another node, whose keys the fuzzer holds: it seals whatever it likes, under headers that say whatever it likes."""
+"""A malicious peer whose keys the fuzzer holds: it can encrypt any content under any header."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from kairos_net_vpn.records.headers import CHACHA, HEADER
 from kairos_net_vpn.wireguard.noise import LocalKeys
 
 BEHIND = ip_network("10.9.0.0/16")
-"""The network behind the first member, where it has one."""
+"""The subnet behind the first member, if it has one."""
 SESSIONS = 3
 
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """The header of a group, as its sealer wants it; `members` is not always how many datagrams there are."""
+    """The header fields of a group, as the attacker chooses them; `members` may differ from the real datagram count."""
 
     kind: int
     members: int = 1
@@ -42,7 +42,7 @@ class Member:
         self.indices = tuple(number * 0x01010000 + session for session in range(SESSIONS))
         self.numbers = [0] * SESSIONS
         self.sealed: list[bytes] = []
-        """Every plaintext it has sealed: what comes out as its own must be made of these."""
+        """Every plaintext that this member has encrypted. Frames attributed to it must consist of these."""
         keys = [bytes([number, session]) * 16 for session in range(SESSIONS)]
         self.keys = keys
         self._ciphers: list[tuple[Cipher, Cipher]] = [
@@ -50,7 +50,7 @@ class Member:
         ]
 
     def forget(self) -> None:
-        """Begin anew."""
+        """Reset the member for the next input."""
         self.numbers, self.sealed = [0] * SESSIONS, []
 
     def owns(self, source: bytes, *, behind: bool) -> bool:
@@ -59,7 +59,7 @@ class Member:
     def seal(self, session: int, head: Head, plain: bytes, chunk: int) -> list[bytes]:
         """Return the datagrams of a group, each with `chunk` bytes beside its header but the last, at most 64.
 
-        Where the headers have no place over the ciphertext they are put before each part.
+        If the headers cannot overlay the ciphertext, they are prepended to each part.
         """
         self.sealed.append(plain)
         index = self.indices[session]
@@ -80,7 +80,7 @@ class Member:
         return [bytes(wire[at : at + size]) for at in range(0, len(wire), size)][:64]
 
     def seal_true(self, session: int, head: Head, plain: bytes, chunk: int) -> list[bytes]:
-        """Return the same with the number and the members that are right."""
+        """Like `seal`, but with the correct record number and datagram count."""
         members = -(-(len(plain) + 16) // chunk)
         right = replace(head, members=min(members, 64), number=self.numbers[session])
         self.numbers[session] += 1

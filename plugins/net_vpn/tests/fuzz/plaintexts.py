@@ -1,4 +1,4 @@
-"""The plaintexts of a hostile member: packets, super-packets, reports, control frames, altered as an input says."""
+"""The plaintexts of a malicious member: packets, super-packets, reports and control frames, mutated by the input."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def headers(choices: Choices, number: int, size: int, gso_size: int) -> bytes:
 
 
 def frame(choices: Choices, number: int) -> bytes:
-    """Return a frame: a packet, a super-packet, or what the input says."""
+    """Return a frame: a packet, a super-packet, or arbitrary bytes from the input."""
     if choices.below(8) == 1:
         return choices.octets(choices.below(80))
     size = choices.pick(_LENGTHS)
@@ -60,7 +60,7 @@ def frame(choices: Choices, number: int) -> bytes:
 
 
 def bundle(choices: Choices, number: int) -> bytes:
-    """Return the plaintext of PACKETS."""
+    """Return the plaintext of a PACKETS group."""
     entries = b""
     for _ in range(choices.pick((1, 2, 3, 30))):
         entry = frame(choices, number)
@@ -70,7 +70,7 @@ def bundle(choices: Choices, number: int) -> bytes:
 
 
 def wish(choices: Choices) -> control_frames.RetransmitRequest:
-    """Return datagrams to ask for: of the first records, or of none."""
+    """Return retransmit requests, for the first records or for nonexistent ones."""
     number = choices.pick((choices.below(4), choices.below(1 << 48)))
     return control_frames.RetransmitRequest(number, choices.below(3), choices.octets(choices.below(5)))
 
@@ -104,7 +104,7 @@ def control_frame(choices: Choices, peer: Peer, inner: list[bytes]) -> bytes:
 
 
 def relayed(choices: Choices, key: bytes, inner: list[bytes]) -> RelayFrame:
-    """Return datagrams of one size, the last of which may be shorter, or what is not that."""
+    """Return datagrams of one size (the last may be shorter), or a malformed batch."""
     size = choices.pick((17, 60, 148, 700, 1472))
     if inner and choices.chance():
         first = choices.below(len(inner))
@@ -117,7 +117,7 @@ def relayed(choices: Choices, key: bytes, inner: list[bytes]) -> RelayFrame:
 
 
 def plaintext(choices: Choices, kind: int, member: Member, peer: Peer, inner: list[bytes]) -> bytes:
-    """Return the plaintext of a group of a kind that is no super-packet, usually of its format."""
+    """Return the plaintext of a group other than a super-packet, usually well formed."""
     if choices.below(8) == 1:
         return choices.octets(choices.below(200))
     if kind == PACKETS:

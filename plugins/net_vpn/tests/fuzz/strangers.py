@@ -1,8 +1,7 @@
-"""What strangers can send: datagrams of WireGuard's kinds, and lines of the control protocol.
+"""Fuzzes unauthenticated input: WireGuard datagrams, and lines of the control protocol.
 
-A datagram is one that two nodes have exchanged (with right indices and, if wished, a right mac1, so that nobody need
-guess hashes), altered where the input says. Nothing may be raised, no packet come out that nobody sealed, and no table
-grow.
+Each datagram is a mutation of one that two nodes have exchanged. It gets valid indices and optionally a valid mac1, so
+that the fuzzer need not guess hashes. No exception may be raised, no forged packet delivered, and no table may grow.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ def datagram_of(world: World, choices: Choices) -> bytes:
 
 
 def check(world: World, arrived: int) -> None:
-    """Fail when something came out of the tunnel or a table holds more than it may."""
+    """Fail if the tunnel delivered a packet, or a table exceeds its limit."""
     table = world.bob.tunnel.table
     assert len(world.bob.arrived) == arrived, "a packet that nobody sealed"
     assert len(table) == 1
@@ -64,7 +63,7 @@ def check(world: World, arrived: int) -> None:
 
 
 def send_datagrams(data: bytes) -> None:
-    """Play an input; fail when a node does not bear it."""
+    """Run a fuzzer input; fail if a node violates an invariant."""
     choices, world = Choices(data), World()
     arrived = len(world.bob.arrived)
     while choices:
@@ -76,7 +75,7 @@ def send_datagrams(data: bytes) -> None:
 
 
 def send_line(line: bytes) -> None:
-    """Read a line of the control protocol: it is a message, which can be written, or a ValueError."""
+    """Decode a line of the control protocol. It must yield a message that can be encoded again, or raise ValueError."""
     try:
         message = messages.decode(line)
     except ValueError:

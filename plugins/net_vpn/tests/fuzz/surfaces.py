@@ -1,4 +1,4 @@
-"""The surfaces that can be attacked, by the first byte of an input."""
+"""The attack surfaces. The first byte of a fuzzer input selects one."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from hostile import attack
 from strangers import send_datagrams, send_line
 
 SURFACES: tuple[Callable[[bytes], None], ...] = (send_line, send_datagrams, attack, attack, attack)
-"""Most inputs are for records, where most can go wrong."""
+"""Most inputs go to the records, the most complex surface."""
 
 
 def play(data: bytes) -> None:
-    """Play an input. Raises what the code under attack raises, and AssertionError for what it should not do."""
+    """Run a fuzzer input. Propagates exceptions of the code under test; a violated invariant raises AssertionError."""
     if data:
         SURFACES[data[0] % len(SURFACES)](data[1:])

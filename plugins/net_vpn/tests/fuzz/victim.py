@@ -1,6 +1,6 @@
-"""The node under attack: the real packet path between a device and a socket that a test holds, on virtual time.
+"""The node under attack: the real packet path with a fake TUN device and socket, on virtual time.
 
-Two members may be hostile, alone or together: `alice` and `carol`. `dave` is honest, and must never notice.
+The members `alice` and `carol` may be malicious, alone or together. `dave` is honest, and must never be affected.
 """
 
 from __future__ import annotations
@@ -42,19 +42,19 @@ from member import BEHIND, SESSIONS, Head, Member
 from kairos_core.rate_limit import MAX_BUCKETS
 
 OFFERED = ip_network("172.16.0.0/12")
-"""The network behind the victim, where it has one."""
+"""The subnet behind the victim, if it has one."""
 STALE = b"\xc5\x3a\x91\x7e\x08\xd2"
-"""What lies in the victim's buffers: somebody else's, so it may come out nowhere."""
+"""The marker that fills the victim's buffers. It represents another peer's data, and must never be output."""
 ALICE, CAROL, DAVE = MEMBERS = tuple(Member(number) for number in (1, 2, 3))
 LOCAL = LocalKeys(X25519PrivateKey.from_private_bytes(bytes([9]) * 32), bytes(32))
 NOWHERE = 1 << 30
-"""A descriptor that no process has: what is written goes to `Device`."""
+"""An unused file descriptor number; writes go to `Device` instead."""
 SLACK = 4096
-"""Bytes that the victim may send without having received as many: handshakes it begins, reports."""
+"""Bytes that the victim may send beyond what it received, for its own handshakes and reports."""
 
 
 class StaleBuffers(BufferPool):
-    """Buffers in which something lay before, whoever takes one."""
+    """A buffer pool whose buffers always contain stale data."""
 
     __slots__ = ()
 
@@ -69,7 +69,7 @@ def _make_stale(memory: memoryview) -> None:
 
 
 class Victim:
-    """A node with three members. `check` says whether it bears what it got."""
+    """A node with three peers. `check` asserts its invariants."""
 
     outbound_path: OutboundPipeline | None = None
 
@@ -96,10 +96,10 @@ class Victim:
         if relayed:
             self.peer(ALICE).endpoint = Via(CAROL.local.public, ALICE.local.public)
         self.reached: set[str] = set()
-        """What an input brought about: else the fuzzer might find nothing because all is refused."""
+        """The code paths that an input reached, to verify that the harness does not reject everything."""
         self.heard_of_dave = self.received = self.answered = 0
         self.written = self.allowed = 0
-        """Frames that receives have brought to the device, and the most that all of them may: some wait for others."""
+        """Frames written to the device so far, and their cumulative limit, since some frames are held for a while."""
 
     def _tunnel(self) -> Tunnel:
         endpoints = Endpoints(socket.AF_INET)
@@ -119,7 +119,8 @@ class Victim:
         )
 
     def _outbound(self) -> OutboundPipeline:
-        """Return the outbound path with the buffers of the last victim: to allocate 8 MB would take longest of all."""
+        """Return an outbound path that reuses the last victim's buffers, since allocating 8 MB would dominate the run
+        time."""
         outbound = Victim.outbound_path
         if outbound is None:
             outbound = Victim.outbound_path = OutboundPipeline(self.tunnel, self.tun, self.underlay)
@@ -148,10 +149,10 @@ class Victim:
         assert peer is not None
         return peer
 
-    # -- what happens to it
+    # -- input
 
     def receive(self, wire: bytes, size: int, source: Endpoint) -> None:
-        """Take what one receive brings: datagrams of `size` bytes, the last of which may be shorter."""
+        """Handle one receive call: datagrams of `size` bytes, the last of which may be shorter."""
         assert len(wire) <= 65535
         self.port.waiting.append((wire, max(1, size), source))
         before, sent = len(self.device.frames), len(self.port.sent)
@@ -188,10 +189,10 @@ class Victim:
             action()
             self.underlay.flush(self.tunnel.take_outbox())
 
-    # -- how it bears it
+    # -- invariants
 
     def check(self) -> None:
-        """Fail when a frame came out that may not, or when something holds more than it may."""
+        """Fail if a forbidden frame was delivered, or a table or buffer exceeds its limit."""
         for frame in self.device.frames:
             self._check_frame(frame)
             self.reached.add("super-packets" if self.vnet and frame[1] else "packets")
@@ -234,7 +235,7 @@ class Victim:
         assert len(set(map(id, buffers))) == len(buffers), "two use one buffer"
 
     def check_dave(self) -> None:
-        """Fail when the honest member has noticed anything, or when it no longer gets through."""
+        """Fail if the honest member was affected, or can no longer deliver packets."""
         peer = self.peer(DAVE)
         assert peer.endpoint == DAVE.endpoint
         if not (peer.current and self.tunnel._handshakes.has_session(peer, self.now)):
