@@ -140,7 +140,7 @@ def test_the_next_agent_gets_the_descriptors_and_controls_the_data_plane(plane: 
     assert take(plane.connect(CLAIM))[1] == 4
 
 
-@pytest.mark.parametrize("said", [OTHER, NEWER, LEAVE], ids=["other configuration", "other version", "leave"])
+@pytest.mark.parametrize("sent", [OTHER, NEWER, LEAVE], ids=["other configuration", "other version", "leave"])
 def test_the_data_plane_exits_for_an_agent_with_another_configuration_or_version(plane: Plane, sent: bytes) -> None:
     plane.agent.close()
     plane.turn()
@@ -148,7 +148,7 @@ def test_the_data_plane_exits_for_an_agent_with_another_configuration_or_version
     assert plane.control.is_over
 
 
-@pytest.mark.parametrize("said", [CLAIM, OTHER, NEWER, LEAVE], ids=["same", "other", "version", "leave"])
+@pytest.mark.parametrize("sent", [CLAIM, OTHER, NEWER, LEAVE], ids=["same", "other", "version", "leave"])
 def test_while_an_agent_is_connected_claims_are_refused(plane: Plane, sent: bytes) -> None:
     claimant = plane.connect(sent)
     assert is_closed(claimant)

@@ -30,10 +30,11 @@ def test_another_interpreter_changes_the_digest(tmp_path: Path, monkeypatch: pyt
     assert name_of_program(tmp_path) != before
 
 
-def test_a_change_in_the_prefix_table_of_the_core_changes_the_digest(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("module", ["prefixes", "rate_limit"])
+def test_a_change_in_a_core_module_of_the_data_plane_changes_the_digest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: str
 ) -> None:
-    before, changed = name_of_program(), tmp_path / "prefixes.py"
+    before, changed = name_of_program(), tmp_path / "changed.py"
     changed.write_text("new")
-    monkeypatch.setattr("kairos_core.prefixes.__file__", str(changed))
+    monkeypatch.setattr(f"kairos_core.{module}.__file__", str(changed))
     assert name_of_program() != before
