@@ -24,8 +24,8 @@ from kairos_net_vpn.records.sealing import Sealer
 from kairos_net_vpn.records.vnet import GSO_NONE, GSO_UDP_L4, NEEDS_CSUM, TCP, UDP, VNET_FIELDS, check_super, segment
 
 sys.path.insert(0, str(Path(__file__).parent))
-stand_ins: Any = import_module("stand_ins")
-Cable, Tun = stand_ins.Cable, stand_ins.Tun
+fake_devices: Any = import_module("fake_devices")
+Cable, Tun = fake_devices.Cable, fake_devices.Tun
 KEY = bytes(range(32))
 SIZE = 1472
 ROOM = SIZE - HEADER_SIZE - TAG

@@ -23,8 +23,8 @@ from kairos_net_vpn.wireguard.spec import Timing
 
 sys.path.insert(0, str(Path(__file__).parent))
 sealing: Any = import_module("sealing")
-stand_ins: Any = import_module("stand_ins")
-Cable, Tun = stand_ins.Cable, stand_ins.Tun
+fake_devices: Any = import_module("fake_devices")
+Cable, Tun = fake_devices.Cable, fake_devices.Tun
 KEY = bytes(range(32))
 
 

@@ -111,7 +111,7 @@ _KEY_AT, _ISSUER_AT = _SAMPLE.index(b"P" * 32), _SAMPLE.index(b"I" * 20)
 
 
 def peer_of(leaf: bytes | None) -> PeerId:
-    """Return the peer ID in a leaf certificate. Raises ProtocolError (`Drop.STRANGER`) unless it has the exact format.
+    """Return the peer ID in a leaf certificate. Raises ProtocolError unless it has the exact format.
 
     The signature is not checked here: TLS has verified the chain before.
     """

@@ -27,7 +27,7 @@ class TlsStream(Stream):
     """A stream to one peer. One task may receive, any number may send."""
 
     def __init__(self, lane: TlsConnection, address: Address) -> None:
-        """Wrap an established TLS connection. Raises ProtocolError (`Drop.STRANGER`, `Drop.BAD_HELLO`)."""
+        """Wrap an established TLS connection. Raises ProtocolError for a wrong certificate or ALPN protocol."""
         self.address, self.takes_datagrams = address, lane.is_over_datagrams
         self._tls, self._reader, self._writer = lane, lane.reader, lane.writer
         self._decoder = FrameDecoder(MAX_GREETING)

@@ -4,7 +4,7 @@
     python plugins/net_vpn/tests/fuzz/fuzz_tunnel.py plugins/net_vpn/tests/fuzz/corpus -max_total_time=600
 
 The first byte of an input chooses the surface: a line of the control protocol, WireGuard's datagrams (both in
-strangers.py), or records (hostile.py). `-merge=1 NEW OLD` minimizes the corpus without losing coverage. To rerun a
+unauthenticated.py), or records (hostile.py). `-merge=1 NEW OLD` minimizes the corpus at equal coverage. To rerun a
 failing input, pass its file. The unit tests run the whole corpus.
 """
 

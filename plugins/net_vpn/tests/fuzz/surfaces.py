@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from hostile import attack
-from strangers import send_datagrams, send_line
+from unauthenticated import send_datagrams, send_line
 
 SURFACES: tuple[Callable[[bytes], None], ...] = (send_line, send_datagrams, attack, attack, attack)
 """Most inputs go to the records, the most complex surface."""
