@@ -66,7 +66,7 @@ def _confirm(client: ApiClient, masters: str) -> None:
 @click.argument("node")
 @api_option
 def confirm(node: str, api: str | None) -> None:
-    """Declare the cluster of NODE, a machine that you trust, the valid one. Any other cluster is fenced off."""
+    """Confirm that NODE's cluster is the valid one. Name a machine that you trust: other clusters are fenced off."""
     from kairos_core.cli.signing import Signer
 
     signer = Signer.require(ApiClient(api), "confirm a cluster")

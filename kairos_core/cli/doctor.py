@@ -23,15 +23,14 @@ _STATE = Path("/var/lib/kairos")
 @click.option(
     "--bundle",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Write a support bundle (tar.gz) with logs and diagnostics to this file. Secrets are redacted.",
+    help="Write a support bundle (tar.gz) with logs and diagnostics, without secrets.",
 )
 @api_option
 @json_option
 def doctor(paths: tuple[Path, ...], bundle: Path | None, api: str | None, as_json: bool) -> None:
     """Check this node and its network, and suggest fixes.
 
-    Runs checks on this machine and fetches the agent's findings. With --api and without --config, only the agent's
-    findings are shown.
+    Checks this machine (unless --api is given without --config) and fetches the agent's findings.
     """
     answer = _agent(api)
     agent = [_document(answer)] if isinstance(answer, Finding) else answer
@@ -85,9 +84,7 @@ def _check_machine(documents: list[tuple[str, str]], *, has_agent: bool) -> Iter
         )
         return
     if config.p2p is None:
-        yield Finding(
-            "configuration", Severity.WRONG, "no network is configured (no p2p block)", "kairos create-config"
-        )
+        yield Finding("configuration", Severity.WRONG, "the configuration has no p2p block", "kairos create-config")
         return
     warnings = [Finding("configuration", Severity.NOTE, warning) for warning in config.warnings]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"

@@ -108,8 +108,7 @@ def restart(paths: tuple[Path, ...]) -> None:
 def configured_engine(paths: Sequence[str | Path]) -> Engine | None:
     """Create the configured engine. If the configuration is unreadable, warn and create the default engine.
 
-    An engine finds its service through a record on disk, so it can be stopped even with a broken configuration. Raises
-    PluginError.
+    An engine finds its service by its record on disk, so it can be stopped in either case. Raises PluginError.
     """
     from kairos_core.agent.assembly import make_engine
 

@@ -156,7 +156,7 @@ def _report(outcome: Outcome, init: Init) -> None:
         )
     elif outcome.written:
         click.echo(f"The {init.program} starts at the next boot, under {init.name}")
-    elif not outcome.written:
+    else:
         click.echo("nothing to change")
 
 

@@ -28,7 +28,7 @@ def operator() -> None:
 
 @operator.command()
 def create() -> None:
-    """Create the operator key if there is none, and print the configuration that adds it to an existing network."""
+    """Create the operator key if there is none. Prints the configuration that adds it to an existing network."""
     click.echo(f"p2p:\n  operator: {ensure_key().peer_id}")
 
 
@@ -47,7 +47,7 @@ def show() -> None:
 
 @operator.command()
 def recover() -> None:
-    """Restore the operator key from its recovery phrase, typed at a prompt or read from standard input."""
+    """Restore the operator key from its recovery phrase. Prompts for it, or reads it from standard input."""
     is_typed = sys.stdin.isatty()
     phrase = click.prompt("Recovery phrase", hide_input=True, err=True) if is_typed else sys.stdin.read(MAX_PHRASE)
     seed = parse_phrase(phrase)

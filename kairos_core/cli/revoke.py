@@ -64,9 +64,7 @@ def revoke(node: str, without: tuple[str, ...], force: bool, yes: bool, api: str
     click.echo("\n".join(map(printable, _outcome(subject, _await_report(signer, subject)))))
     click.echo(f"{LIMITS}\n{OF_A_MASTER}" if subject["is_master"] else LIMITS)
     if plan is None:
-        raise ControlError(
-            "the secret was not rotated, so the machine can rejoin with a new identity. See: kairos rotate"
-        )
+        raise ControlError("the secret was not rotated: the machine can rejoin with a new identity. See: kairos rotate")
 
 
 def _find(signer: Signer, text: str) -> Subject:

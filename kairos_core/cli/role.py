@@ -42,7 +42,7 @@ def list_roles(network_id: str | None, api: str | None, as_json: bool) -> None:
 @api_option
 @json_option
 def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_json: bool) -> None:
-    """Set the role of NODE: a machine name, a peer id, or the last eight characters of a peer id.
+    """Set the role of NODE. NODE is a machine name, a peer id, or the last eight characters of a peer id.
 
     ROLE is master, master/clusterinit, master/ha, worker, none, or auto to let the network decide.
     """

@@ -40,9 +40,7 @@ class RotationPlan:
 
 
 @click.command("rotate")
-@click.option(
-    "--without", multiple=True, metavar="NODE", help="Exclude this machine; it then needs approval to rejoin."
-)
+@click.option("--without", multiple=True, metavar="NODE", help="Exclude this machine; it then needs approval.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @api_option
 def rotate_command(without: tuple[str, ...], yes: bool, api: str | None) -> None:
@@ -65,8 +63,7 @@ def rotate_command(without: tuple[str, ...], yes: bool, api: str | None) -> None
 
 
 def plan_rotation(signer: Signer, without: Collection[PeerId] = ()) -> RotationPlan:
-    """Choose the recipients of a new secret, without changing anything. Raises ControlError if it would lock out
-    members."""
+    """Choose the recipients of a new secret; change nothing. Raises ControlError if members would be locked out."""
     state = signer.client.get("members")
     _check_agent(state)
     excluded = {*without, *signer.book.revoked}
@@ -117,9 +114,7 @@ def rotate(signer: Signer, plan: RotationPlan) -> None:
     else:
         click.echo("The secret is rotated, and every live member has it.")
     if not signer.client.get("members")["needs_approval"]:
-        click.echo(
-            "Members keep their cloud-config. New machines need a new one: kairos create-config --renew OLD-FILE"
-        )
+        click.echo("Only new machines need a new cloud-config: kairos create-config --renew OLD-FILE")
 
 
 def await_secret(client: ApiClient, rows: Sequence[Row]) -> list[Row]:

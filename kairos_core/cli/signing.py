@@ -109,8 +109,7 @@ class Signer:
 
     @staticmethod
     def signed_values(client: ApiClient, prefix: str) -> Mapping[str, Any]:
-        """Return the values signed with the operator key, like `JobHost.signed_values`. Needs no key. Raises
-        KairosError."""
+        """Return the signed values, like `JobHost.signed_values`. Needs no key. Raises KairosError."""
         book = read_book(client)
         return book.signed_values(prefix) if book is not None else {}
 

@@ -193,10 +193,8 @@ def _progress(it: Situation) -> Finding:
     if stopped:
         names = it.names_of(stopped)
         return Finding(NETWORK, Severity.NOTE, f"Kubernetes was stopped on {names}", f"on {names}: kairos engine start")
-    count = len(it.nodes)
-    return Finding(
-        NETWORK, Severity.OK, f"all {count} machines are ready" if count > 1 else "the only machine is ready"
-    )
+    message = f"all {len(it.nodes)} machines are ready" if len(it.nodes) > 1 else "the only machine is ready"
+    return Finding(NETWORK, Severity.OK, message)
 
 
 def _awaits_vote(it: Situation) -> bool:

@@ -54,8 +54,7 @@ class Installation:
     def uninstall(self, *, purge: bool) -> list[str]:
         """Stop and remove the service; return the steps done. Idempotent. Raises ServiceError.
 
-        `purge` also removes files that the user has edited. A service that Kairos did not write is kept, but `purge`
-        stops it.
+        `purge` also removes user-edited files. A service that Kairos did not write is kept, but `purge` stops it.
         """
         done = self.stop() if purge or self.is_installed() else []
         for part in reversed(self._init.parts(self._init.blank)):

@@ -44,7 +44,7 @@ def _modules(root: Path, modules: Mapping[str, str]) -> Finding:
         needs = ", ".join(f"{name} ({modules[name]})" for name in missing)
         message = f"the kernel has no module {needs}"
         return Finding("kernel modules", Severity.WRONG, message, "install the distribution's full kernel")
-    return Finding("kernel modules", Severity.OK, f"no required module is missing: {', '.join(modules)}")
+    return Finding("kernel modules", Severity.OK, f"none is missing: {', '.join(modules)}")
 
 
 def _has_module(root: Path, name: str) -> bool | None:

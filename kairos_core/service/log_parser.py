@@ -24,8 +24,7 @@ _LOGRUS = re.compile(rf"level=(fatal|error|warning|info) msg={_QUOTED}(?: .*?\be
 _FIELDS = re.compile(rf"{_QUOTED}(?: .*?\berr={_QUOTED})?")
 _LOGIN = re.compile(r"://[^\s/@:]*:[^\s/@]*@")
 _RANKS = {"fatal": 2, "error": 1}
-# Matches an IPv4 address, which matters when messages are compared, or another number (a port, a duration), which does
-# not.
+# An IPv4 address, which matters when messages are compared, or another number (a port, a duration), which does not.
 _NUMBER = re.compile(r"(\d+(?:\.\d+){3})|\d+")
 
 

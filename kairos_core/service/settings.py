@@ -24,9 +24,7 @@ def _named(value: dict[str, SecretStr]) -> dict[str, SecretStr]:
         if not _NAME.match(name):
             raise ValueError(f"{name!r} is not a valid variable name: use letters, digits and _ only")
         if "\0" in secret.get_secret_value():
-            raise ValueError(
-                f"the value of {name} contains a NUL byte, which is not allowed in an environment variable"
-            )
+            raise ValueError(f"the value of {name} contains a NUL byte, which is not allowed")
     return value
 
 
