@@ -22,9 +22,9 @@ AGENT = """
 import asyncio, sys
 from pathlib import Path
 from kairos_core import Home
-from kairos_core.service.child_process import Child
+from kairos_core.service.child_process import ChildProcess
 async def agent():
-    await Child(Home("/var/lib/kairos/engine_example", "/etc/example"), Path(sys.argv[1])).start("example")
+    await ChildProcess(Home("/var/lib/kairos/engine_example", "/etc/example"), Path(sys.argv[1])).start("example")
     print("started", flush=True)
     await asyncio.sleep(60)
 asyncio.run(agent())
