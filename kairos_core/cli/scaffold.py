@@ -113,7 +113,7 @@ def _class_words(name: str, pattern: Pattern) -> dict[str, str]:
     interface = pattern.interface.__name__
     body = "\n\n".join(_method(method) for method in _abstract_methods(pattern.interface))
     module, _, check = pattern.check.partition(".")
-    words = {word for word in re.findall(r"\w+", body) if word in kairos_core.__all__}
+    words = set(re.findall(r"\w+", body)) & set(vars(kairos_core)["__all__"])  # the type stub has no __all__
     ours = {word for word in words if not word.endswith("Error")}  # errors appear only in docstrings
     standard = {(home, word) for word, home in _STANDARD.items() if re.search(rf"\b{word}\b", body)}
     made = f"{''.join(part.title() for part in name.split('_'))}{interface}"
