@@ -1,4 +1,4 @@
-"""What a guest (a stock WireGuard peer) may reach: the rules of `kairos vpn peer add --allow`. Pure.
+"""Access rules for a guest (a standard WireGuard client), set by `kairos vpn peer add --allow`. Pure.
 
 A rule is `TARGET[:PORTS[/PROTOCOL]]`, such as `nodes:80,443`, `192.168.1.0/24`, `10.1.0.5:5000-5010/udp` or
 `[fd00::/64]:22`. A guest may ping every target that it has a rule for.
@@ -18,10 +18,10 @@ from kairos_core.port_ranges import PortRanges
 NODES, INTERNET = "nodes", "internet"
 
 DEFAULT_RULE = "nodes:53,80,443,30000-32767"
-"""DNS, ingress and NodePort Services. It lists open ports, not closed ones, since Kubernetes' ports are settings."""
+"""DNS, ingress and NodePort Services. This is an allowlist, because Kubernetes' own ports are configurable."""
 
 MAX_RULES = 16
-"""Rules of one guest. Raising it lets one member make the packet filter of every node longer."""
+"""Rules per guest. Limits how much one member can add to every node's packet filter."""
 MAX_RULE_LENGTH = 120
 
 _RULE = re.compile(r"(?:\[(?P<ipv6>.+)\]|(?P<target>[^:]+)):(?P<ports>[^:/]+)(?:/(?P<protocol>tcp|udp))?")
@@ -45,13 +45,13 @@ class AccessRule:
 
 @dataclass(frozen=True, slots=True)
 class GuestAccess:
-    """The rules of a guest; None for a guest without restrictions, as all were that older versions admitted."""
+    """A guest's access rules. `rules` is None for an unrestricted guest, such as one added by an older version."""
 
     rules: tuple[AccessRule, ...] | None = None
 
     @classmethod
     def parse(cls, texts: object) -> GuestAccess:
-        """Parse an operator's list of rules, which may include `default` and `all`. Raises ValueError."""
+        """Parse a user's list of rules, which may include `default` and `all`. Raises ValueError."""
         if not isinstance(texts, list | tuple) or len(texts) > MAX_RULES:
             raise ValueError(f"allow must be a list of up to {MAX_RULES} rules")
         rules = [_parse_rule(DEFAULT_RULE if text == "default" else text) for text in texts if text != "all"]
@@ -59,7 +59,7 @@ class GuestAccess:
 
     @classmethod
     def of(cls, guest: Mapping[str, Any]) -> GuestAccess:
-        """Read the field `allow` of a guest in the ledger or in an order. An invalid rule allows nothing."""
+        """Read a guest's field `allow` from the ledger or from a signed order. An invalid rule allows nothing."""
         if "allow" not in guest:
             return cls()
         texts, rules = guest["allow"], []
@@ -75,12 +75,12 @@ class GuestAccess:
 
     @property
     def texts(self) -> list[str]:
-        """The rules as `parse` takes them."""
+        """The rules as strings that `parse` accepts."""
         return ["all"] if self.rules is None else list(map(str, self.rules))
 
     @property
     def document(self) -> dict[str, Any]:
-        """The fields that `of` reads."""
+        """The rules as fields of a ledger entry, which `of` can read."""
         return {"allow": self.texts} if self.is_restricted else {}
 
     def check_routes(self, routes: Iterable[str]) -> None:
@@ -107,7 +107,7 @@ def write_guests(guests: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
 
 def _parse_rule(text: object) -> AccessRule:
     if not isinstance(text, str) or len(text) > MAX_RULE_LENGTH:
-        raise ValueError(f"a rule must be a text of up to {MAX_RULE_LENGTH} characters")
+        raise ValueError(f"a rule must be a string of up to {MAX_RULE_LENGTH} characters")
     try:
         if (match := _RULE.fullmatch(text)) is None:
             return AccessRule(target=_parse_target(text))
@@ -120,7 +120,7 @@ def _parse_rule(text: object) -> AccessRule:
 def _parse_target(text: str) -> str | IPv4Network | IPv6Network:
     if text in (NODES, INTERNET):
         return text
-    if "%" not in text:  # an IPv6 zone may be any text, and rules become commands of nft
+    if "%" not in text:  # an IPv6 zone can contain any text, and rules end up in nft commands
         with suppress(ValueError):
             return ip_network(text)
     raise ValueError(f"expected {NODES}, {INTERNET}, an IP address or a network, and optionally :PORTS")

@@ -23,16 +23,16 @@ NEVER_ROUTED: tuple[Prefix, ...] = tuple(
         *("::/127", "::ffff:0:0/96", "fe80::/10", "ff00::/8"),
     )
 )
-"""Prefixes that mean this machine, this link or a multicast group (RFC 6890): no packet between peers has them."""
+"""Loopback, link-local, multicast and reserved prefixes (RFC 6890). No packet between peers uses them."""
 
 
 def is_within(prefix: Prefix, whole: Prefix) -> bool:
-    """Say whether a prefix lies in the prefix `whole`; False where their IP versions differ."""
+    """Return True if `prefix` is a subnet of `whole`; False if their IP versions differ."""
     return prefix.version == whole.version and prefix.prefixlen >= whole.prefixlen and prefix.overlaps(whole)
 
 
 def read_prefixes(texts: Iterable[str]) -> Iterator[Prefix]:
-    """Yield a prefix for each text that is a network; skip the others."""
+    """Parse strings in CIDR notation, and skip the invalid ones."""
     for text in texts:
         with suppress(ValueError):
             yield ip_network(text)
@@ -40,7 +40,7 @@ def read_prefixes(texts: Iterable[str]) -> Iterator[Prefix]:
 
 @dataclass(frozen=True, slots=True)
 class ConnectedNetwork:
-    """A network that this machine reaches through an interface without a gateway, LAN or not."""
+    """A network that is directly connected to one of this machine's interfaces, physical or virtual."""
 
     interface: str
     prefix: Prefix
@@ -54,10 +54,10 @@ class ConnectedNetwork:
 
 
 class Prefixes(Generic[Value]):
-    """A table from IPv4 and IPv6 prefixes to values; the longest prefix that holds an address wins.
+    """A longest-prefix-match table from IPv4 and IPv6 prefixes to values.
 
-    A look-up reads one dictionary for each different prefix length, the longest first: 0.3 us, and 0.06 us for each
-    length. A cache of answers would save 0.2 us, and need a bound against a scan of the prefix.
+    A lookup reads one dictionary per distinct prefix length, longest first. It takes 0.3 us, plus 0.06 us per length. A
+    result cache would save 0.2 us, but would need a size limit against address scans.
     """
 
     __slots__ = ("_levels",)
@@ -66,7 +66,7 @@ class Prefixes(Generic[Value]):
         self._levels: dict[int, _Levels[Value]] = {4: _levels(entries, 4), 16: _levels(entries, 6)}
 
     def find(self, address: bytes) -> Value | None:
-        """Return the value for a packed address of 4 or 16 bytes; None when no prefix holds it."""
+        """Return the value for a packed address of 4 or 16 bytes; None if no prefix contains it."""
         number = int.from_bytes(address)
         for shift, values in self._levels.get(len(address), ()):
             value = values.get(number >> shift)

@@ -1,4 +1,4 @@
-"""The section `p2p.vpn` with its checks: every network that makes the VPN between the nodes reads it. Pure."""
+"""The settings `p2p.vpn` and their validation, shared by all VPN plugins. Pure."""
 
 from __future__ import annotations
 
@@ -16,27 +16,27 @@ MAX_MTU = 1500 - OVERHEAD
 """1420 bytes: an inner packet then fits an Ethernet frame over IPv4 and IPv6. A larger one would be fragmented wherever
 one link on the way has the usual MTU of 1500, which halves the throughput."""
 MIN_MTU = 1280
-"""1280 bytes, the least that IPv6 asks of a link. On a narrower underlay the outer datagrams are fragmented instead."""
+"""The minimum MTU of IPv6. If the underlay's MTU is too small for it, the outer datagrams are fragmented."""
 DEFAULT_ROUTES: tuple[Prefix, ...] = (IPv4Network("0.0.0.0/0"), IPv6Network("::/0"))
 MAX_ROUTES = 64
-"""Prefixes accepted from one node. Raising it lets one entry fill the routing tables of all nodes."""
+"""Routes accepted from one node. The limit keeps one entry from filling every node's routing table."""
 SHORTEST_PREFIX = {4: 8, 6: 16}
-"""The shortest prefix length accepted for each IP version. 0.0.0.0/1 and 128.0.0.0/1 together are a default route in
-disguise; 10.0.0.0/8 is the largest private network (RFC 1918)."""
+"""The shortest prefix length accepted for each IP version. 0.0.0.0/1 and 128.0.0.0/1 together would act as a default
+route; 10.0.0.0/8 is the largest private network (RFC 1918)."""
 
 
 def route_fault(route: Prefix) -> str:
-    """Return why no node may offer this network to others; the empty text when it may, as for a default route."""
+    """Return why this route must not be advertised; an empty string if it is allowed. A default route is allowed."""
     if not route.prefixlen:
         return ""
     if route.prefixlen < SHORTEST_PREFIX[route.version]:
         return f"{route} is shorter than /{SHORTEST_PREFIX[route.version]}; to route everything, write /0"
     barred = next((each for each in NEVER_ROUTED if each.version == route.version and each.overlaps(route)), None)
-    return f"{route} overlaps {barred}, which is never routed; leave it out" if barred else ""
+    return f"{route} overlaps {barred}, which is never routed; remove it" if barred else ""
 
 
 def _as_text(value: object) -> object:
-    """Turn YAML's scalars into text, as the reference does for environment values: `DHCP: false` means `"false"`."""
+    """Convert a YAML scalar to a string, as upstream Kairos does for `env` values: `DHCP: false` means `"false"`."""
     if isinstance(value, bool):
         return str(value).lower()
     return str(value) if isinstance(value, int | float) else value
@@ -45,14 +45,14 @@ def _as_text(value: object) -> object:
 _Text = Annotated[str, Before(_as_text)]
 
 
-# The functions for `Before` return text: from a file's values (strict JSON) the types accept nothing else.
+# `Before` functions return strings, because values from a file are validated as strict JSON.
 
 
 def _is_network(subnet: object) -> str:
     try:
         return str(IPv4Network(str(subnet)))
     except ValueError as error:
-        raise ValueError(f"{error}; write the network itself, like 10.1.0.0/24") from None
+        raise ValueError(f"{error}; expected a network address like 10.1.0.0/24") from None
 
 
 def _has_room(subnet: IPv4Network) -> IPv4Network:
@@ -71,7 +71,7 @@ def _as_prefix(text: object) -> str:
     try:
         return str(ip_network(str(text)))
     except ValueError as error:
-        raise ValueError(f"{error}; write the network itself, like 192.168.5.0/24") from None
+        raise ValueError(f"{error}; expected a network address like 192.168.5.0/24") from None
 
 
 def _as_policy(value: object) -> tuple[str, ...] | str:
@@ -80,14 +80,14 @@ def _as_policy(value: object) -> tuple[str, ...] | str:
     words: dict[str, tuple[str, ...]] = {"none": (), "all": tuple(map(str, DEFAULT_ROUTES))}
     if isinstance(value, str):
         if value not in words:
-            raise ValueError(f"{value!r} is not a policy: write none, all, approved, or a list of networks")
+            raise ValueError(f"{value!r} is not a valid policy: expected none, all, approved, or a list of networks")
         return words[value]
     return _as_prefixes(value)
 
 
 def _are_routes(routes: tuple[Prefix, ...]) -> tuple[Prefix, ...]:
     if len(routes) > MAX_ROUTES:
-        raise ValueError(f"{len(routes)} routes are too many: the other nodes take {MAX_ROUTES}; join neighbours")
+        raise ValueError(f"{len(routes)} routes are too many: the limit is {MAX_ROUTES}; merge adjacent networks")
     for route in routes:
         if fault := route_fault(route):
             raise ValueError(fault)
@@ -108,34 +108,33 @@ class VpnSettings(Settings):
     """The section `p2p.vpn`."""
 
     create: bool = True
-    """Whether to bring the VPN up at all."""
+    """Whether to create the VPN."""
     use: bool = True
-    """Whether Kubernetes uses it; otherwise it is there beside the cluster."""
+    """Whether Kubernetes runs over the VPN. If false, the VPN is created but the cluster does not use it."""
     env: dict[str, _Text] = setting(default_factory=dict)
-    """The reference's environment. `ADDRESS` (10.1.0.5/24) is the address wanted, and with `DHCP` "false" the
-    only one that will do. `ROUTER` (10.1.0.1) is the node that gets packets which nobody else has a route for.
-    Other names are accepted and have no effect here."""
+    """Variables as in upstream Kairos. `ADDRESS` (10.1.0.5/24) is the preferred VPN address; with `DHCP` "false" it is
+    required. `ROUTER` (10.1.0.1) is the node that receives packets with no other route. Other variables are accepted
+    and ignored."""
     subnet: _Subnet | None = None
-    """The pool of addresses; the same on every node. Unset: the network of env.ADDRESS, else 10.1.0.0/24."""
+    """The VPN's address pool; must be the same on every node. Default: the network of env.ADDRESS, or 10.1.0.0/24."""
     ipv6: bool = True
-    """Whether nodes have an IPv6 address too, which follows from the token and the lease."""
+    """Whether each node also gets an IPv6 address, derived from the token and its IPv4 address."""
     routes: _Routes = ()
-    """Networks behind this node that it offers to the others; 0.0.0.0/0 and ::/0 only to who names it ROUTER."""
+    """Subnets that this node advertises. 0.0.0.0/0 and ::/0 are used only by nodes whose env.ROUTER is this node."""
     accept_routes: _Policy = ()
-    """Which networks behind other nodes are reached through them: none, all, approved, or those within these."""
+    """Which subnet routes of other nodes to accept: none, all, approved, or a list of networks that contain them."""
     forward: bool = False
-    """Whether to switch the kernel's forwarding on (`net.ipv4.ip_forward`), which `routes` need."""
+    """Whether to enable IP forwarding (`net.ipv4.ip_forward`), which `routes` requires."""
     exit_node: bool = False
     """Whether other members may reach the internet through this node, which then forwards and masquerades IPv4."""
     interface: str = setting(default="kairos0", pattern=r"^[^\s/:%]{1,15}$")
     """The name of the tunnel's interface; Linux allows 15 characters."""
     port: int = setting(default=0, ge=0, le=65535)
-    """The UDP port of the tunnel; 0 takes a free one and keeps it over restarts where possible."""
+    """The tunnel's UDP port. 0 picks a free port, and reuses it after a restart if possible."""
     mtu: int | None = setting(default=None, ge=MIN_MTU, le=MAX_MTU)
-    """Bytes in an inner packet. Unset: the smallest MTU of this machine's LAN interfaces less 80, 1280 to
-    1420."""
+    """The tunnel's MTU, from 1280 to 1420. Default: the smallest MTU of this machine's LAN interfaces minus 80."""
     firewall: bool = False
-    """Whether to close Kubernetes' ports to everything but the VPN. The core does that, for any network."""
+    """Whether to block Kubernetes' ports for all traffic from outside the VPN. Works with any network plugin."""
 
     def __post_init__(self) -> None:
         address = self.wanted
@@ -145,21 +144,21 @@ class VpnSettings(Settings):
         elif self.subnet is not None and address not in self.subnet:
             raise ValueError(f"env.ADDRESS {address} is not in subnet {self.subnet}; change one of them")
         elif address in (self.pool.network_address, self.pool.broadcast_address):
-            raise ValueError(f"env.ADDRESS {address} is the first or last address of {self.pool}; take another")
+            raise ValueError(f"env.ADDRESS {address} is the first or last address of {self.pool}; choose another")
         if self.router is not None and self.router not in self.pool:
-            raise ValueError(f"env.ROUTER {self.router} is not in {self.pool}; name a node by its VPN address")
+            raise ValueError(f"env.ROUTER {self.router} is not in {self.pool}; set it to a node's VPN address")
         for route in self.routes:
             if route.prefixlen and route.version == 4 and route.overlaps(self.pool):
-                raise ValueError(f"routes: {route} overlaps {self.pool}, the VPN's own addresses; leave it out")
+                raise ValueError(f"routes: {route} overlaps {self.pool}, the VPN's own addresses; remove it")
 
     @property
     def accepted(self) -> tuple[Prefix, ...]:
-        """The networks within which routes are accepted. With `approved` the node shows a plugin no others."""
+        """The networks within which routes are accepted. With `approved`, the agent has already filtered the routes."""
         return DEFAULT_ROUTES if self.accept_routes == "approved" else self.accept_routes
 
     @property
     def leases(self) -> bool:
-        """Whether any free address will do (the reference's DHCP)."""
+        """Whether any free address is acceptable (`env.DHCP`)."""
         return self.env.get("DHCP", "true").strip().lower() not in ("false", "0", "f")
 
     @cached_property
@@ -170,21 +169,21 @@ class VpnSettings(Settings):
         try:
             return IPv4Interface(text if "/" in text else f"{text}/{(self.subnet or DEFAULT_SUBNET).prefixlen}")
         except ValueError:
-            raise ValueError(f"env.ADDRESS {text!r} is not an address; write it like 10.1.0.5/24") from None
+            raise ValueError(f"env.ADDRESS {text!r} is not a valid address; expected one like 10.1.0.5/24") from None
 
     @property
     def wanted(self) -> IPv4Address | None:
-        """The address that the operator asked for."""
+        """The address set in `env.ADDRESS`."""
         return self._static.ip if self._static else None
 
     @cached_property
     def router(self) -> IPv4Address | None:
-        """The VPN address of the node that gets packets without another way."""
+        """The address set in `env.ROUTER`: the node that receives packets with no other route."""
         text = self.env.get("ROUTER", "").strip().partition("/")[0]
         try:
             return IPv4Address(text) if text else None
         except ValueError:
-            raise ValueError(f"env.ROUTER {text!r} is not an address; write it like 10.1.0.1") from None
+            raise ValueError(f"env.ROUTER {text!r} is not a valid address; expected one like 10.1.0.1") from None
 
     @property
     def offered(self) -> tuple[Prefix, ...]:
@@ -193,9 +192,9 @@ class VpnSettings(Settings):
 
     @property
     def pool(self) -> IPv4Network:
-        """Where addresses are leased from: `subnet`, or the network that env.ADDRESS is written with."""
+        """The pool from which addresses are leased: `subnet`, or else the network of `env.ADDRESS`."""
         return self.subnet or (self._static.network if self._static else DEFAULT_SUBNET)
 
     def inner_mtu(self, underlay: int) -> int:
-        """Return the MTU of the tunnel on an underlay of this MTU; the operator's setting goes first."""
+        """Return the tunnel's MTU for a given underlay MTU. The setting `mtu` overrides it."""
         return self.mtu if self.mtu is not None else min(MAX_MTU, max(MIN_MTU, underlay - OVERHEAD))

@@ -40,7 +40,7 @@ def check_net_admin(root: Path) -> Finding:
     if capabilities >> _CAP_NET_ADMIN & 1:
         return Finding("CAP_NET_ADMIN", Severity.OK, "networks can be configured")
     remedy = "run as root (in a container: add the capability NET_ADMIN)"
-    return Finding("CAP_NET_ADMIN", Severity.WRONG, "this process may not configure networks", remedy)
+    return Finding("CAP_NET_ADMIN", Severity.WRONG, "this process lacks the capability to configure networks", remedy)
 
 
 def check_vpn_port(settings: VpnSettings, own_processes: frozenset[str], root: Path) -> Finding:
@@ -54,7 +54,9 @@ def check_pool(settings: VpnSettings, networks: Iterable[ConnectedNetwork]) -> I
     """Yield a finding if the VPN's address pool overlaps a network of this machine."""
     network = next((each for each in networks if each.overlaps(settings.pool)), None)
     if settings.create and network is not None:
-        message = f"the VPN's addresses {settings.pool} overlap the network {network}, so one would hide the other"
+        message = (
+            f"the VPN's addresses {settings.pool} overlap the network {network}, so part of one would be unreachable"
+        )
         yield Finding("VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes")
 
 
@@ -71,13 +73,13 @@ async def lease_address(host: NetworkHost, settings: VpnSettings) -> IPv4Address
     except NetworkError as error:
         if settings.wanted is None or not settings.leases:
             raise
-        _log.warning("taking another address, as env.DHCP allows: %s", error)
+        _log.warning("leasing a different address, because env.DHCP allows it: %s", error)
         return await host.lease(settings.pool)
     if settings.wanted is not None and not settings.leases and address != settings.wanted:
         holder = host.leases(settings.pool).get(settings.wanted)
         raise NetworkError(
             f"the VPN address {settings.wanted} is held by {holder or 'another node'}. "
-            'Set another one in p2p.vpn.env.ADDRESS, or take any free one with env.DHCP: "true".'
+            'Set another one in p2p.vpn.env.ADDRESS, or allow any free address with env.DHCP: "true".'
         )
     return address
 

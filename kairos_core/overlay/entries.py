@@ -28,7 +28,7 @@ MAX_ENTRY_HOSTS, MAX_ENTRY_SEEN = 8, 2
 
 @dataclass(frozen=True, slots=True)
 class VpnEntry:
-    """A node's entry of the topic `vpn`, checked. Without a port the node is not reachable now, but keeps its key."""
+    """A node's validated `vpn` entry. A node without a port is not reachable now, but keeps its key."""
 
     key: bytes
     port: int | None
@@ -41,7 +41,7 @@ class VpnEntry:
 
 
 def parse_entry(value: Mapping[str, Any]) -> VpnEntry | None:
-    """Parse a node's entry of the topic `vpn`; None when it is malformed. Fields of later versions are ignored."""
+    """Parse a node's `vpn` entry; return None if it is malformed. Unknown fields are ignored."""
     key, port, hosts = value.get("key"), value.get("port"), value.get("hosts", ())
     if not isinstance(key, bytes) or len(key) != KEY_SIZE:
         return None
@@ -68,7 +68,7 @@ def parse_entry(value: Mapping[str, Any]) -> VpnEntry | None:
 
 
 def _parse_seen(texts: Any) -> Iterator[Address]:
-    """Yield the endpoints at which other nodes see this node's datagrams; skip texts that are no endpoint."""
+    """Parse a node's external endpoints (the field `seen`), and skip the invalid ones."""
     for text in texts[:MAX_ENTRY_SEEN] if isinstance(texts, list | tuple) else ():
         with suppress(ValueError):
             if isinstance(text, str):

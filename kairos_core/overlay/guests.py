@@ -1,11 +1,12 @@
-"""Stock WireGuard peers (a phone, a router) that a node has admitted: their ledger entry and their keys. Pure.
+"""Parses and validates guests: standard WireGuard clients, such as phones and routers, that a node has added. Pure.
 
-A node's entry of the topic `vpn-peers`: `{"peers": {NAME: {"key": 32 bytes, "address": "10.1.0.9", "endpoint":
-"192.0.2.9:51820", "routes": ["192.168.7.0/24"], "keepalive": 25}}}`; only key and address are needed. The node that
-admitted the peer signs the entry, which stays until the node removes it, and leases the peer's address. So every node
-knows who admitted a stock peer, and the peer is out as soon as its entry or its lease is gone. While the admitting node
-is off, other nodes may remove its stock peers: `dismissed` in their own entries lists the admitting node's peer id and
-the stock peer's key, 64 bytes each. Peers that have rules (`"allow": ["nodes:443"]`) are listed under `restricted`.
+A node lists its guests in the ledger topic `vpn-peers`: `{"peers": {NAME: {"key": 32 bytes, "address": "10.1.0.9",
+"endpoint": "192.0.2.9:51820", "routes": ["192.168.7.0/24"], "keepalive": 25}}}`. Only `key` and `address` are required.
+Guests with access rules (`"allow": ["nodes:443"]`) are listed under `restricted`.
+
+The node signs the entry and leases the guest's address. The guest loses access when either is deleted. While that node
+is offline, another node can remove the guest: it adds the offline node's peer id and the guest's key (64 bytes
+together) to `dismissed` in its own entry.
 """
 
 from __future__ import annotations
@@ -27,11 +28,10 @@ from kairos_core.overlay.topology import RosterView
 
 GUESTS_TOPIC = "vpn-peers"
 MAX_GUESTS = 64
-"""Stock peers that one node may admit: what fits an entry of the ledger (16 KiB). Raising it lets one node fill the
-tables of all."""
+"""Guests that one node may add. This many fit into a ledger entry (16 KiB), and it limits every node's peer table."""
 MAX_DISMISSED = 32
-"""Stock peers of other nodes that one node may remove. Beyond it the oldest removal ends: that peer is admitted again
-if its node still lists it."""
+"""Guests of other nodes that one node may remove. Beyond this the oldest removal is dropped, and that guest regains
+access if its node still lists it."""
 MAX_PEER_ROUTES = 8
 MAX_KEEPALIVE = 3600
 NAME = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,61}[a-z0-9])?")
@@ -39,7 +39,7 @@ NAME = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,61}[a-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class Guest:
-    """A stock WireGuard peer. Without an endpoint it must send the first handshake. `routes` are networks behind it."""
+    """A standard WireGuard client. Without an endpoint, it must start the handshake. `routes` are subnets behind it."""
 
     key: bytes
     address: IPv4Address
@@ -50,7 +50,7 @@ class Guest:
 
     @property
     def document(self) -> dict[str, Any]:
-        """The peer as the ledger entry has it, without empty fields."""
+        """The guest's fields for the ledger entry. Empty fields are omitted."""
         fields: dict[str, Any] = {"key": self.key, "address": str(self.address), **self.access.document}
         fields |= {"endpoint": self.endpoint} if self.endpoint else {}
         fields |= {"routes": list(self.routes)} if self.routes else {}
@@ -59,7 +59,7 @@ class Guest:
 
 @dataclass(frozen=True, slots=True)
 class AdmittedGuest:
-    """A stock peer with its name, and the node that admitted it."""
+    """A guest with its name and the node that added it."""
 
     name: str
     admitted_by: PeerId
@@ -67,35 +67,32 @@ class AdmittedGuest:
 
 
 def parse_guest(value: object) -> Guest:
-    """Parse a stock peer of a ledger entry or of an operator's request.
-
-    Raises ValueError with a sentence for the operator.
-    """
+    """Parse a guest from a ledger entry or an admin request. Raises ValueError with a message for the user."""
     if not isinstance(value, Mapping):
-        raise ValueError("a peer is described by an object")
+        raise ValueError("a peer must be a JSON object")
     key, keepalive = value.get("key"), value.get("keepalive", 0)
     if not isinstance(key, bytes) or len(key) != KEY_SIZE:
-        raise ValueError("a public key has 32 bytes, written as 44 characters of base64; see: wg pubkey")
+        raise ValueError("invalid public key: expected 32 bytes (44 characters of base64), as printed by: wg pubkey")
     if type(keepalive) is not int or not 0 <= keepalive <= MAX_KEEPALIVE:
-        raise ValueError(f"keepalive {keepalive!r} is not 0 to {MAX_KEEPALIVE} seconds")
-    address = _parse(IPv4Address, value.get("address"), "address", "like 10.1.0.9")
+        raise ValueError(f"invalid keepalive {keepalive!r}: expected 0 to {MAX_KEEPALIVE} seconds")
+    address = _parse(IPv4Address, value.get("address"), "address", "an IPv4 address like 10.1.0.9")
     routes, access = _routes(value.get("routes", ())), GuestAccess.of(value)
     access.check_routes(routes)
     return Guest(key, address, _endpoint(value.get("endpoint")), routes, keepalive, access=access)
 
 
 def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:
-    """Parse a node's entry. Raises ValueError when any part is malformed: then none of its peers is admitted."""
+    """Parse a node's `vpn-peers` entry. Raises ValueError if any part is malformed, which rejects all its guests."""
     peers = read_guests(value)
     if not isinstance(value.get("peers"), Mapping) or len(peers) > MAX_GUESTS:
-        raise ValueError(f"an entry has an object of up to {MAX_GUESTS} peers")
+        raise ValueError(f"`peers` must be an object with at most {MAX_GUESTS} peers")
     if not all(isinstance(name, str) and NAME.fullmatch(name) for name in peers):
-        raise ValueError("a name has lower-case letters, digits, dots and hyphens")
+        raise ValueError("a peer's name may contain only lower-case letters, digits, dots and hyphens")
     return {name: parse_guest(each) for name, each in peers.items()}
 
 
 def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
-    """Return the stock peers that nodes have removed for others: the admitting node's peer id, then the peer's key."""
+    """Return the guests that another node has removed, each as the adding node's peer id followed by the guest's key."""
     found: set[bytes] = set()
     for entry in entries.values():
         listed = entry.get("dismissed")
@@ -107,10 +104,10 @@ def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
 def admitted_guests(
     entries: Mapping[PeerId, Mapping[str, Any]], leases: Mapping[IPv4Address, PeerId], node_keys: Collection[object]
 ) -> tuple[dict[bytes, AdmittedGuest], frozenset[PeerId]]:
-    """Return the admitted stock peers by public key, and the nodes whose entries are malformed.
+    """Return the valid guests by public key, and the nodes whose entries are malformed.
 
-    A stock peer is admitted while its node leases its address. Nobody can admit a key in `node_keys`. Where two nodes
-    admit one key, the lower peer id counts: so no node can take a stock peer away from another.
+    A guest is valid while its node leases its address. A key in `node_keys` is never a guest. If two nodes add the same
+    key, the lower peer id wins.
     """
     admitted: dict[bytes, AdmittedGuest] = {}
     gone = dismissed(entries)
@@ -129,7 +126,7 @@ def admitted_guests(
 
 
 def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> RosterView:
-    """Return a view with an entry, a lease and a link for each stock peer, whose peer id is its public key."""
+    """Return the view with an entry, a lease and a link for each guest. A guest's peer id is its public key."""
     entries, leases, links = dict(view.entries), dict(view.leases), list(view.links)
     for key, admission in admitted.items():
         peer_id, peer = PeerId(key), admission.peer
@@ -142,7 +139,7 @@ def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> Ro
 
 
 def guest_psk(secret: bytes, key: bytes) -> bytes:
-    """Derive a stock peer's pre-shared key from the network's: a lost phone then does not reveal the network's."""
+    """Derive a guest's pre-shared key from the network's key, so that a lost phone does not reveal the network's key."""
     return HKDF(SHA256(), length=32, salt=None, info=b"kairos vpn peer " + key).derive(secret)
 
 
@@ -150,9 +147,7 @@ def _endpoint(value: object) -> str | None:
     if value is None:
         return None
     host, _, port = str(value).rpartition(":")
-    address = _parse(
-        ip_address, host.strip("[]"), "endpoint", "as ADDRESS:PORT with an IP address, like 192.0.2.9:51820"
-    )
+    address = _parse(ip_address, host.strip("[]"), "endpoint", "ADDRESS:PORT with an IP address, like 192.0.2.9:51820")
     if not port.isascii() or not port.isdecimal() or not 0 < int(port) < 65536:
         raise ValueError(f"endpoint {value!r} needs a port from 1 to 65535, like 192.0.2.9:51820")
     return f"[{address}]:{int(port)}" if address.version == 6 else f"{address}:{int(port)}"
@@ -160,12 +155,12 @@ def _endpoint(value: object) -> str | None:
 
 def _routes(value: object) -> tuple[str, ...]:
     if not isinstance(value, list | tuple) or len(value) > MAX_PEER_ROUTES:
-        raise ValueError(f"routes are a list of up to {MAX_PEER_ROUTES} networks")
-    return tuple(str(_parse(ip_network, route, "route", "as a network, like 192.168.7.0/24")) for route in value)
+        raise ValueError(f"routes must be a list of up to {MAX_PEER_ROUTES} networks")
+    return tuple(str(_parse(ip_network, route, "route", "a network like 192.168.7.0/24")) for route in value)
 
 
 def _parse(kind: Any, value: object, what: str, form: str) -> Any:
     try:
         return kind(value if isinstance(value, str) else repr(value))
     except ValueError:
-        raise ValueError(f"{what} {value!r} cannot be read; write it {form}") from None
+        raise ValueError(f"invalid {what} {value!r}: expected {form}") from None

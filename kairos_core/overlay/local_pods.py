@@ -47,7 +47,7 @@ class LocalPods:
         found = self._reported()
         problem = next(self._problems(found, networks), "") if found.own else ""
         if problem and found.has_fallback:
-            found, problem = NO_PODS, f"pods are left to flannel, which is slower: {problem}"
+            found, problem = NO_PODS, f"pod traffic falls back to flannel, which is slower: {problem}"
         if problem and problem != self.trouble:
             _log.warning("%s", problem)
         self.trouble = problem

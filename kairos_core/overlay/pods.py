@@ -1,10 +1,10 @@
-"""Assigns Kubernetes' pod networks to nodes: packets for their pods then go through the VPN without flannel. Pure.
+"""Assigns Kubernetes pod networks to nodes, so that pod traffic uses the VPN directly, without flannel. Pure.
 
-The operator need not accept pod networks, unlike other networks behind nodes (subnets.py), because a claim counts only
-for what Kubernetes gives out: a prefix of the range from which this node has one itself, of the same size, claimed by
-one living node, which must be the one that flannel sends the packets to (flannel.py). In doubt the packets stay with
-flannel. Packets from a claimed network are still accepted from each node that claims it: nodes read the claims at
-different moments, and flannel's own tunnel checks no source.
+Unlike subnet routes (`subnets.py`), pod networks need no approval, because a claim is valid only if Kubernetes could
+have assigned it. The prefix must be in the same range as this node's and have the same size. Exactly one live node must
+claim it, and Kubernetes must not route it to another node. Otherwise the traffic stays with flannel. Packets from a
+claimed network are still accepted from every node that claims it: nodes read the claims at different times, and
+flannel's tunnel does not check source addresses either.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from kairos_core.model import PeerId
 from kairos_core.prefixes import Prefix, is_within, read_prefixes
 
 MAX_SHARES = 4
-"""Pod networks accepted from one node's entry: Kubernetes gives a node one for IPv4 and one for IPv6. Raising it lets
-one entry fill the routing tables of all nodes."""
+"""Pod networks accepted from one node; Kubernetes assigns one for IPv4 and one for IPv6. The limit keeps one entry from
+filling every node's routing table."""
 
 
 @dataclass(frozen=True, slots=True)
 class PodPrefixes:
-    """A node's own pod networks (Kubernetes' podCIDRs), and the ranges from which each node of the cluster has one.
+    """A node's pod networks (its podCIDRs), and the cluster's ranges from which they are allocated.
 
     `has_fallback` is `PodNetworks.has_fallback`. It is published so that a restarted agent knows it before the engine
     has reported again.
@@ -55,7 +55,7 @@ class PodClaim:
 
 @dataclass(frozen=True, slots=True)
 class PodAssignment:
-    """The pod networks of each peer: packets for `routes` go to it; from `standby` it may only send packets."""
+    """Each peer's pod networks. Traffic for `routes` is sent to the peer; `standby` is only accepted as a source."""
 
     routes: Mapping[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
     standby: Mapping[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
@@ -66,7 +66,7 @@ class PodAssignment:
 
 
 def parse_pod_prefixes(value: Any) -> PodPrefixes | None:
-    """Parse the field `pods` of a node's entry, without texts that are no network; None when it has another form."""
+    """Parse the field `pods` of a node's entry, skipping invalid networks. Return None if its structure is wrong."""
     if not isinstance(value, Mapping):
         return None
     lists = [value.get(name, ()) for name in ("own", "ranges")]
@@ -77,36 +77,36 @@ def parse_pod_prefixes(value: Any) -> PodPrefixes | None:
 
 
 def assign_pods(ours: PodPrefixes, claims: Iterable[PodClaim]) -> PodAssignment:
-    """Return which peer gets the packets for which pod network; none while this node has no pod network itself."""
+    """Decide which peer receives the traffic for each pod network. Empty until this node has a pod network itself."""
     if not ours.own:
         return PodAssignment()
     claims = list(claims)
-    # Living peers come first: a dead peer keeps a network only while no living one claims it.
+    # Live peers come first: a dead peer keeps a network only while no live peer claims it.
     holders: dict[Prefix, list[PeerId]] = {}
     for claim in sorted(claims, key=lambda claim: not claim.is_alive):
-        for prefix in _shares(claim, ours):
+        for prefix in _valid_claims(claim, ours):
             if prefix not in claim.denied and (claim.is_alive or prefix not in holders):
                 holders.setdefault(prefix, []).append(claim.peer)
     routes, standby = {}, {}
     for claim in claims:
-        shares = _shares(claim, ours)
+        shares = _valid_claims(claim, ours)
         routes[claim.peer] = tuple(prefix for prefix in shares if holders.get(prefix) == [claim.peer])
         standby[claim.peer] = tuple(prefix for prefix in shares if holders.get(prefix) != [claim.peer])
     return PodAssignment(routes, standby)
 
 
 def halves(prefixes: Iterable[Prefix]) -> frozenset[Prefix]:
-    """Return both halves of each network. The kernel prefers routes to them over flannel's route to the whole network,
-    which stays as the fallback (longest prefix match)."""
+    """Split each network into two halves. Routes to the halves win by longest-prefix match, while flannel's route to
+    the whole network stays as the fallback."""
     return frozenset(half for prefix in prefixes for half in prefix.subnets())
 
 
-def _shares(claim: PodClaim, ours: PodPrefixes) -> tuple[Prefix, ...]:
-    return tuple(prefix for prefix in dict.fromkeys(claim.shares[:MAX_SHARES]) if _is_share(prefix, ours))
+def _valid_claims(claim: PodClaim, ours: PodPrefixes) -> tuple[Prefix, ...]:
+    return tuple(prefix for prefix in dict.fromkeys(claim.shares[:MAX_SHARES]) if _could_be_assigned(prefix, ours))
 
 
-def _is_share(prefix: Prefix, ours: PodPrefixes) -> bool:
-    """Say whether Kubernetes may have given this network to another node: all nodes get networks of one size."""
+def _could_be_assigned(prefix: Prefix, ours: PodPrefixes) -> bool:
+    """Return True if Kubernetes could have assigned this network to another node. All nodes get the same size."""
     sizes = {own.version: own.prefixlen for own in ours.own}
     is_size = sizes.get(prefix.version) == prefix.prefixlen < prefix.max_prefixlen
     is_given = any(whole != prefix and is_within(prefix, whole) for whole in ours.ranges)

@@ -1,7 +1,7 @@
-"""Assigns each network behind nodes to one peer: which offers this node accepts, and which node carries it. Pure.
+"""Decides which advertised subnet routes this node accepts, and which peer each one is routed to. Pure.
 
-The operator's policy (`p2p.vpn.accept_routes`) decides what is accepted. Some rules hold under every policy: each stops
-a way in which one member could take over traffic that is not the VPN's.
+The setting `p2p.vpn.accept_routes` decides what is accepted. Some rules apply under every setting, so that a member
+cannot capture traffic that does not belong in the VPN.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from kairos_core.vpn_settings import DEFAULT_ROUTES, MAX_ROUTES, SHORTEST_PREFIX
 MAX_ACCEPTED = 1024
 """Prefixes accepted from all nodes together. Each is a route, which costs the kernel 200 bytes and the agent 20 us."""
 MAX_OFFERED = 4096
-"""Offered prefixes that are checked, with equal shares when more than 64 nodes offer some. A check takes 15 us for each
-prefix whenever the ledger changes."""
+"""Advertised prefixes that are checked. If more than 64 nodes advertise routes, each gets an equal share. Each check
+takes 15 us whenever the ledger changes."""
 
 
 @dataclass(frozen=True, slots=True)
 class SubnetOffer:
-    """The networks that one node offers. `is_router` says that this node's operator named it in `env.ROUTER`."""
+    """The subnet routes that one node advertises. `is_router` is True if this node's `env.ROUTER` points to it."""
 
     peer: PeerId
     routes: tuple[Prefix, ...]
@@ -35,8 +35,8 @@ class SubnetOffer:
 
 @dataclass(frozen=True)
 class RouteFilter:
-    """Accepts a prefix that lies in `accepted`, overlaps none that is `barred` (each with the reason), and holds no
-    address at which a peer is reached in the underlay."""
+    """The rules for accepting a route: it must be within `accepted`, must not overlap `barred` (prefixes with a
+    reason), and must not contain a peer's `underlay` address."""
 
     accepted: tuple[Prefix, ...]
     barred: tuple[tuple[Prefix, str], ...] = ()
@@ -46,13 +46,15 @@ class RouteFilter:
     @cached_property
     def underlay_addresses(self) -> list[tuple[int, int, str]]:
         """Peers' underlay addresses as (IP version, number, description), sorted for a binary search."""
-        return sorted((at.version, int(at), f"{at}, where {peer} is reached") for at, peer in self.underlay.items())
+        return sorted(
+            (at.version, int(at), f"{at}, the underlay address of {peer}") for at, peer in self.underlay.items()
+        )
 
 
 @dataclass(slots=True)
 class SubnetAssignment:
-    """The networks of each peer: packets for `routes` go to it; from `standby` it may only send packets. `refused` has
-    the reason for each prefix that is not accepted."""
+    """Each peer's subnet routes. Traffic for `routes` is sent to the peer; `standby` is only accepted as a source.
+    `refused` gives the reason for each rejected route."""
 
     routes: dict[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
     standby: dict[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
@@ -60,15 +62,15 @@ class SubnetAssignment:
 
     @property
     def prefixes(self) -> frozenset[Prefix]:
-        """The prefixes that get a route in the kernel's table: all but the default route, which the operator sets."""
+        """The prefixes that get a kernel route. The default route is left to the administrator."""
         return frozenset(prefix for routes in self.routes.values() for prefix in routes if prefix.prefixlen)
 
 
 def assign_subnets(offers: Iterable[SubnetOffer], route_filter: RouteFilter) -> SubnetAssignment:
-    """Assign each accepted prefix to the living peer with the lowest peer id among those that offer it.
+    """Assign each accepted prefix to the live peer with the lowest peer id that advertises it.
 
-    Where none of them lives, the lowest of all keeps the prefix: lost packets are better than packets that leave by the
-    machine's default route. Nodes with the same ledger make the same assignment.
+    If all of them are dead, the lowest keeps the prefix: dropping packets is safer than sending them out by the default
+    route. Nodes with the same ledger compute the same assignment.
     """
     assignment, taken = SubnetAssignment(), set[Prefix]()
     for offer in sorted(offers, key=lambda offer: (not offer.is_alive, offer.peer)):
@@ -84,7 +86,7 @@ def assign_subnets(offers: Iterable[SubnetOffer], route_filter: RouteFilter) -> 
                 assignment.refused[offer.peer, prefix] = reason
         if offer.is_router and not any(prefix.prefixlen == 0 for prefix in first):
             assignment.refused[offer.peer, DEFAULT_ROUTES[0]] = (
-                f"env.ROUTER names it, but it does not offer {DEFAULT_ROUTES[0]}"
+                f"env.ROUTER points to this peer, but it does not advertise {DEFAULT_ROUTES[0]}"
             )
         if first:
             assignment.routes[offer.peer] = tuple(first)
@@ -94,18 +96,22 @@ def assign_subnets(offers: Iterable[SubnetOffer], route_filter: RouteFilter) -> 
 
 
 def _refusal(prefix: Prefix, offer: SubnetOffer, route_filter: RouteFilter, *, is_full: bool) -> str | None:
-    """Return why a prefix is not accepted; None when it is, and the empty text when nobody needs to read why."""
+    """Return why a prefix is rejected: None if it is accepted, an empty string if the rejection is not worth logging."""
     if prefix.prefixlen == 0:
         return None if offer.is_router else ""
     if prefix.prefixlen < SHORTEST_PREFIX[prefix.version]:
-        return f"it is shorter than /{SHORTEST_PREFIX[prefix.version]}: a default route in disguise"
+        return f"it is shorter than /{SHORTEST_PREFIX[prefix.version]}, which is almost a default route"
     if not any(is_within(prefix, wide) for wide in route_filter.accepted):
         return "p2p.vpn.accept_routes does not allow it"
-    return f"{route_filter.limit} routes are accepted already" if is_full else _conflict(prefix, route_filter)
+    return (
+        f"{route_filter.limit} routes are already accepted, which is the limit"
+        if is_full
+        else _conflict(prefix, route_filter)
+    )
 
 
 def _conflict(prefix: Prefix, route_filter: RouteFilter) -> str | None:
-    """Return which barred prefix or underlay address a prefix overlaps, in words; None when there is none."""
+    """Describe the barred prefix or underlay address that a prefix overlaps; None if there is none."""
     never = ((each, "which is never routed") for each in NEVER_ROUTED)
     for barred, why in (*never, *route_filter.barred):
         if barred.version == prefix.version and barred.overlaps(prefix):
@@ -114,5 +120,5 @@ def _conflict(prefix: Prefix, route_filter: RouteFilter) -> str | None:
     addresses = route_filter.underlay_addresses
     at = bisect_left(addresses, (prefix.version, first))
     if at < len(addresses) and addresses[at][:2] <= (prefix.version, last):
-        return f"it holds {addresses[at][2]}: the tunnel would run through itself"
+        return f"it contains {addresses[at][2]}, which would cause a routing loop"
     return None

@@ -37,7 +37,7 @@ after 20 s, although RFC 4787 requires two minutes."""
 
 @dataclass(frozen=True, slots=True)
 class RoutePolicy:
-    """The operator's settings for networks behind nodes."""
+    """This node's settings for subnet routes."""
 
     accepted: tuple[Prefix, ...] = ()  # accept_routes
     router: IPv4Address | None = None  # env.ROUTER
@@ -47,7 +47,7 @@ class RoutePolicy:
 
 @dataclass(frozen=True, slots=True)
 class RosterView:
-    """The inputs of `make_roster`: what the ledger and this machine say at one moment."""
+    """A snapshot of the ledger and of this machine's networks, from which the VPN peers are derived."""
 
     me: PeerId
     own_key: bytes
@@ -59,12 +59,12 @@ class RosterView:
     ula: IPv6Network | None = None
     policy: RoutePolicy = RoutePolicy()
     networks: tuple[ConnectedNetwork, ...] = ()
-    routed: frozenset[Prefix] = frozenset()  # the routes into the tunnel that the last roster led to
+    routed: frozenset[Prefix] = frozenset()  # the current routes into the tunnel
     pods: PodPrefixes = NO_PODS
-    pod_nodes: Mapping[Ip, Ip] = field(default_factory=dict)  # flannel's node by first address of its pods
+    pod_nodes: Mapping[Ip, Ip] = field(default_factory=dict)  # node address by first address of its pod network
     other_clusters: frozenset[PeerId] = frozenset()  # nodes of other clusters, whose pods may have the same addresses
-    detours: Mapping[PeerId, Address] = field(default_factory=dict)  # to the VPN of peers that a relay reaches
-    psk: bytes | None = field(default=None, repr=False)  # among nodes: it changes with the network's secret
+    detours: Mapping[PeerId, Address] = field(default_factory=dict)  # relayed addresses of peers' VPN ports
+    psk: bytes | None = field(default=None, repr=False)  # between nodes; changes when the secret is rotated
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -188,7 +188,7 @@ def _assign_subnets(peers: Sequence[VpnPeer], view: RosterView) -> SubnetAssignm
 
 def _route_filter(view: RosterView) -> RouteFilter:
     barred = [(prefix, "the VPN's own addresses") for prefix in _own_prefixes(view)]
-    barred += [(route, "which this node offers itself") for route in view.policy.offered if route.prefixlen]
+    barred += [(route, "which this node advertises itself") for route in view.policy.offered if route.prefixlen]
     barred += [(each.prefix, f"a network of this machine ({each.interface})") for each in view.networks]
     # An address behind one of our own routes is not an underlay address: gossip reached that peer through the tunnel.
     routed = Prefixes(dict.fromkeys(view.routed, True))

@@ -10,11 +10,11 @@ from __future__ import annotations
 from ipaddress import IPv4Address, IPv6Address, IPv6Network
 
 ULA_PURPOSE = "vpn ula"
-"""The label under which the prefix's secret is derived from the token. Its 40 published bits reveal nothing of that."""
+"""The label under which the prefix's secret is derived from the token. The 40 public bits do not reveal the token."""
 
 
 def ula_subnet(secret: bytes) -> IPv6Network:
-    """Return the /64 prefix of a network's nodes. The operator may use the other 65535 of its /48 behind nodes."""
+    """Return the /64 prefix of the network's nodes. The other 65,535 subnets of the /48 are free for subnet routes."""
     return IPv6Network((b"\xfd" + secret[:5] + bytes(10), 64))
 
 

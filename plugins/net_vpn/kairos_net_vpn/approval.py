@@ -1,4 +1,4 @@
-"""Signs the orders that guests and routes need in a network with an operator's key."""
+"""Signs approvals for guests and routes, which are required in a network that has an operator key."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ GUEST, ROUTES = "guest", "routes"
 
 @contextmanager
 def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Iterator[None]:
-    """Approve a guest before a request, and after it withdraw other keys of that name; None approves none.
+    """Approve `guest` on entry, and revoke other keys with the same name on exit. None revokes all of them.
 
-    Sets the guest's `allow` to what was signed. Does nothing in a network without a key. Raises KairosError.
+    Sets the guest's `allow` to the signed rules. Does nothing without an operator key. Raises KairosError.
     """
-    signer = Signer.find(client, "admit or remove a guest")
+    signer = Signer.find(client, "add or remove a guest")
     if signer is None:
         yield
         return
@@ -28,7 +28,7 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
     if guest is not None:
         held = signer.book.get(GUEST, guest["key"])
         if held is not None and (other := held.body.get("name", name)) != name:
-            raise ConfigError(f"the public key is that of the peer {other!r}. Make one for the new peer.")
+            raise ConfigError(f"the public key is already used by the peer {other!r}. Generate a new key.")
         body = {"name": name, "routes": _networks(guest["routes"])}
         before = next((each.body for each in signer.book.of(GUEST).values() if each.body.get("name") == name), None)
         if before is None or "allow" in before:
@@ -54,15 +54,15 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
 @click.argument("routes", metavar="[CIDR]…", nargs=-1)
 @api_option
 def approve_routes(node: str, routes: tuple[str, ...], api: str | None) -> None:
-    """Let NODE offer these networks, and no others, to nodes with `p2p.vpn.accept_routes: approved`."""
+    """Approve exactly these routes of NODE, for nodes with `p2p.vpn.accept_routes: approved`."""
     signer, networks = Signer.require(ApiClient(api), "approve routes"), _networks(routes)
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(ROUTES, peer, {"routes": networks}))
-    click.echo(f"{peer} may offer {', '.join(networks) or 'no network'}.")
+    click.echo(f"{peer} may advertise {', '.join(networks) or 'no routes'}.")
 
 
 def _networks(routes: Iterable[str]) -> list[str]:
     try:
         return [str(ip_network(route)) for route in routes]
     except ValueError as error:
-        raise ConfigError(f"{error}; write the network itself, like 192.168.5.0/24.") from None
+        raise ConfigError(f"{error}; expected a network address like 192.168.5.0/24.") from None

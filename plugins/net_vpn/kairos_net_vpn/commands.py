@@ -1,4 +1,4 @@
-"""The command `kairos vpn`: shows the VPN's state and peers, and admits stock WireGuard peers."""
+"""The command `kairos vpn`: shows the VPN's status and peers, selects an exit node, and manages guests."""
 
 from __future__ import annotations
 
@@ -13,15 +13,17 @@ from kairos_core import ApiClient, ControlError, GuestAccess, api_option, format
 from kairos_net_vpn.approval import approve_routes, approving
 from kairos_net_vpn.members import wgquick
 
-_FIGURES = {"interface": "interface", "address": "address", "port": "UDP port", "mtu": "MTU", "peers": "peers",
+_STATUS_LABELS = {"interface": "interface", "address": "address", "port": "UDP port", "mtu": "MTU", "peers": "peers",
             "sessions": "sessions", "bytes_sent": "bytes sent", "bytes_received": "bytes received"}  # fmt: skip
 
-_via_option = click.option("--via", metavar="NODE", help="Beside a bridge: let this node do it, which stays.")
+_via_option = click.option(
+    "--via", metavar="NODE", help="On a bridge: make the change on NODE, so that it outlasts the bridge."
+)
 
 
 @click.group()
 def vpn() -> None:
-    """Show the VPN, and admit stock WireGuard peers."""
+    """Show the VPN's status, and manage WireGuard guests."""
 
 
 vpn.add_command(approve_routes)
@@ -31,12 +33,12 @@ vpn.add_command(approve_routes)
 @api_option
 @json_option
 def show_status(api: str | None, as_json: bool) -> None:
-    """Show this node's end of the VPN."""
+    """Show this node's VPN interface, traffic and dropped packets."""
     state = _state(api)
     if as_json:
         print_json({name: value for name, value in state.items() if name != "members"})
         return
-    rows = [(label, state[name]) for name, label in _FIGURES.items()]
+    rows = [(label, state[name]) for name, label in _STATUS_LABELS.items()]
     rows += [("path", ", ".join([*state["path"]["offloads"], state["path"]["cipher"]]))] if state["path"] else []
     rows += [("dropped", _pairs(state["drops"]) or "nothing")]
     click.echo("\n".join(f"{label:<14} {value}" for label, value in rows))
@@ -46,7 +48,7 @@ def show_status(api: str | None, as_json: bool) -> None:
 @api_option
 @json_option
 def show_peers(api: str | None, as_json: bool) -> None:
-    """List the peers of this node: state, endpoint, path and its MTU, last handshake, bytes, drops, way to its pods."""
+    """List this node's VPN peers with their state, endpoint, path, last handshake, traffic and pod routing."""
     state = _state(api)
     if as_json:
         print_json(state["members"])
@@ -82,7 +84,7 @@ def show_peers(api: str | None, as_json: bool) -> None:
 @api_option
 @json_option
 def choose_exit(node: str | None, api: str | None, as_json: bool) -> None:
-    """Reach the internet through NODE, or directly again with `off`. Without NODE: list the exit nodes."""
+    """Route internet traffic through NODE, or stop with `off`. Without NODE, list the exit nodes."""
     order = {"exit": None if node == "off" else node}
     state = _state(api) if node is None else ApiClient(api).post(order, "networks", "vpn")
     chosen, offers = state.get("exit"), state.get("exit_nodes", [])
@@ -91,33 +93,37 @@ def choose_exit(node: str | None, api: str | None, as_json: bool) -> None:
         return
     click.echo(f"this machine's exit node is {chosen!a}" if chosen else "this machine uses no exit node")
     if node is None:
-        click.echo(f"on offer: {', '.join(map(ascii, offers)) or 'none; set p2p.vpn.exit_node: true on a node'}")
+        click.echo(
+            f"available exit nodes: {', '.join(map(ascii, offers)) or 'none; set p2p.vpn.exit_node: true on a node'}"
+        )
 
 
 @vpn.group()
 def peer() -> None:
-    """Admit stock WireGuard peers: phones, routers, machines without Kairos."""
+    """Manage guests: phones, routers and other standard WireGuard clients."""
 
 
 @peer.command("add")
 @click.argument("name")
-@click.option("--public-key", metavar="KEY", help="The peer's public key, as `wg pubkey` prints it.")
-@click.option("--generate-key", is_flag=True, help="Make its key here; the private one stands only in what is printed.")
-@click.option("--endpoint", metavar="ADDRESS:PORT", help="Where it is reached. Without: it comes to the nodes.")
-@click.option("--address", metavar="ADDRESS", help="Its address in the VPN. Without: a free one.")
-@click.option("--routes", metavar="CIDR,…", help="Networks behind it, for nodes that accept them.")
+@click.option("--public-key", metavar="KEY", help="The guest's public key, as printed by `wg pubkey`.")
+@click.option("--generate-key", is_flag=True, help="Generate a key pair. The private key appears only in the output.")
+@click.option(
+    "--endpoint", metavar="ADDRESS:PORT", help="The guest's endpoint. Default: the guest connects to the nodes."
+)
+@click.option("--address", metavar="ADDRESS", help="The guest's VPN address. Default: any free address.")
+@click.option("--routes", metavar="CIDR,…", help="Subnets behind the guest, for nodes that accept routes.")
 @click.option(
     "--allow",
     metavar="TARGET[:PORTS]",
     multiple=True,
-    help="What it may reach; repeatable. TARGET is nodes, a node's name, an address, a network or internet. "
+    help="What the guest may reach; repeatable. TARGET is `nodes`, `internet`, a node name, an address or a CIDR. "
     "`default` is DNS, HTTP, HTTPS and NodePorts on all nodes, `all` is everything. "
-    "Without: `default`, or the rules that the peer already has.",
+    "If omitted, an existing guest keeps its rules and a new one gets `default`.",
 )
 @click.option(
-    "--keepalive", type=click.IntRange(0, 3600), default=0, help="Seconds between signs of life; 25 behind NAT."
+    "--keepalive", type=click.IntRange(0, 3600), default=0, help="Keepalive interval in seconds; use 25 behind NAT."
 )
-@click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write the file there (mode 0600).")
+@click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write to this file (mode 0600).")
 @_via_option
 @api_option
 @json_option
@@ -135,29 +141,29 @@ def add_peer(  # noqa: PLR0913, PLR0917 - one for each option
     as_json: bool,
     allow: tuple[str, ...] = (),
 ) -> None:
-    """Admit the peer NAME and print its wg-quick file. Again with another key or endpoint: changes it."""
+    """Add the guest NAME and print its wg-quick configuration. Run it again to change the key or endpoint."""
     if bool(public_key) is generate_key:
         raise click.UsageError("give either --public-key KEY or --generate-key.")
     if output is not None and output.exists():
-        raise ControlError(f"{output} exists. Move it away, or choose another --output.")
+        raise ControlError(f"{output} already exists. Move it, or choose another --output.")
     private_key, key = wgquick.generate_key() if generate_key else (None, public_key)
-    wish: dict[str, Any] = {"name": name, "key": key, "endpoint": endpoint, "address": address, "keepalive": keepalive}
-    wish["routes"] = [route.strip() for route in routes.split(",")] if routes else []
+    guest: dict[str, Any] = {"name": name, "key": key, "endpoint": endpoint, "address": address, "keepalive": keepalive}
+    guest["routes"] = [route.strip() for route in routes.split(",")] if routes else []
     if allow:
-        wish["allow"] = [_with_address(rule, api) for rule in allow]
-    with approving(ApiClient(api), name, wish):
-        answer = ApiClient(api).post({"peer_add": wish, **_via(via)}, "networks", "vpn")
-    _give(answer, private_key, output, as_json)
+        guest["allow"] = [_with_address(rule, api) for rule in allow]
+    with approving(ApiClient(api), name, guest):
+        answer = ApiClient(api).post({"peer_add": guest, **_via(via)}, "networks", "vpn")
+    _print_config(answer, private_key, output, as_json)
 
 
 @peer.command("show")
 @click.argument("name")
-@click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write the file there (mode 0600).")
+@click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write to this file (mode 0600).")
 @api_option
 @json_option
 def show_peer(name: str, output: Path | None, api: str | None, as_json: bool) -> None:
-    """Print the wg-quick file of the peer NAME anew, with the nodes of today, without its private key."""
-    _give(ApiClient(api).post({"peer_show": {"name": name}}, "networks", "vpn"), None, output, as_json)
+    """Print the current wg-quick configuration of the guest NAME, without its private key."""
+    _print_config(ApiClient(api).post({"peer_show": {"name": name}}, "networks", "vpn"), None, output, as_json)
 
 
 @peer.command("remove")
@@ -165,20 +171,20 @@ def show_peer(name: str, output: Path | None, api: str | None, as_json: bool) ->
 @_via_option
 @api_option
 def remove_peer(name: str, via: str | None, api: str | None) -> None:
-    """Let the peer NAME go: no node talks with it any more."""
+    """Remove the guest NAME from all nodes."""
     with approving(ApiClient(api), name, None):
         ApiClient(api).post({"peer_remove": {"name": name}, **_via(via)}, "networks", "vpn")
 
 
 def _with_address(rule: str, api: str | None) -> str:
-    """Replace a node's name in a rule by its VPN address: any member could take the name later."""
+    """Replace a node's name in a rule with its VPN address, because any member could claim that name later."""
     name, colon, ports = rule.partition(":")
     with suppress(ValueError):
         GuestAccess.parse([rule])
         return rule
     found = [each["address"] for each in ApiClient(api).get("machines") if each["name"] == name and each["address"]]
     if len(found) > 1:
-        raise ControlError(f"{len(found)} nodes are called {name!a}. Use the address from: kairos vpn peers")
+        raise ControlError(f"{len(found)} nodes are named {name!a}. Use the address from: kairos vpn peers")
     return f"{found[0]}{colon}{ports}" if found else rule
 
 
@@ -189,11 +195,11 @@ def _via(node: str | None) -> dict[str, str]:
 def _state(api: str | None) -> dict[str, Any]:
     state: dict[str, Any] = ApiClient(api).get("networks", "vpn")
     if not state:
-        raise ControlError("the VPN is not up on this node. See why with: kairos status")
+        raise ControlError("the VPN is not up on this node. For the reason, run: kairos status")
     return state
 
 
-def _give(answer: dict[str, Any], private_key: str | None, output: Path | None, as_json: bool) -> None:
+def _print_config(answer: dict[str, Any], private_key: str | None, output: Path | None, as_json: bool) -> None:
     text = wgquick.format_file(answer, private_key)
     if output is not None:
         _write(output, text)
@@ -208,7 +214,7 @@ def _write(output: Path, text: str) -> None:
         descriptor = os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
         raise ControlError(
-            f"cannot write {output}: {error.strerror}. The peer is admitted; see: kairos vpn peer show"
+            f"cannot write {output}: {error.strerror}. The guest was added; see: kairos vpn peer show"
         ) from None
     with os.fdopen(descriptor, "w") as file:
         file.write(text)

@@ -1,4 +1,4 @@
-"""The network `vpn`: leases this node's address, publishes its endpoints, sends the data plane the ledger's peers."""
+"""The network plugin `vpn`: leases this node's address, publishes its endpoints, and configures the data plane."""
 
 from __future__ import annotations
 
@@ -42,18 +42,18 @@ from kairos_net_vpn.supervision.supervisor import DataPlaneSupervisor
 from kairos_net_vpn.wireguard.spec import Timing
 
 KUBERNETES_LINGER = 3600.0
-"""Seconds for which the data plane goes on without an agent while Kubernetes runs on the VPN: pods then stay connected
-until the agent is repaired. Raising it keeps a machine whose agent was stopped for good in the network for longer. The
-machine's lease lasts for a day."""
+"""Seconds that the data plane keeps running without an agent while Kubernetes uses the VPN, so that pods stay connected
+until the agent is repaired. A higher value keeps a permanently stopped machine in the network longer. Its lease lasts a
+day."""
 UPKEEP_INTERVAL = 5.0
-"""Seconds between two readings of the data plane's statistics, and of this machine's addresses where the kernel sends
-no notice of a change. Lowering it costs about 1 ms more often."""
+"""Seconds between polls of the data plane's statistics, and of this machine's addresses in case the kernel sends no
+change event. Each poll costs about 1 ms."""
 
 _log = logging.getLogger(__name__)
 
 
 class VpnNetwork(Network):
-    """The plugin's network: an encrypted tunnel between all nodes, in which each node leases an address."""
+    """An encrypted tunnel between all nodes, in which each node leases an address."""
 
     def __init__(
         self, settings: VpnSettings | None = None, *, timing: Timing | None = None, allowed: Offloads | None = None
@@ -68,9 +68,9 @@ class VpnNetwork(Network):
         return self._attached.state() if self._attached is not None else {}
 
     async def order(self, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Choose an exit node (`{"exit": name or None}`), or pass on to `AdminRequests`. Raises NetworkError."""
+        """Select an exit node (`{"exit": name or None}`), or handle a guest request. Raises NetworkError."""
         if self._attached is None:
-            raise NetworkError("the VPN is not up on this node. See why with: kairos status")
+            raise NetworkError("the VPN is not up on this node. For the reason, run: kairos status")
         if order.keys() == {"exit"}:
             return self._attached.choose_exit(order["exit"])
         return await self._attached.admin_requests.handle(order)
@@ -164,9 +164,9 @@ class VpnNetwork(Network):
 
 
 class _AttachedNode:
-    """This node while it is attached: publishes its ledger entry, and makes peers and routes from other entries."""
+    """The running VPN of this node: publishes its ledger entry, and derives peers and routes from other entries."""
 
-    def __init__(  # noqa: PLR0913 - put together once, in _attach
+    def __init__(  # noqa: PLR0913 - constructed only in _attach
         self,
         host: NetworkHost,
         settings: VpnSettings,
@@ -199,19 +199,19 @@ class _AttachedNode:
         self.exits = Exits(host, settings, self._node)
         self._guests = GuestRules(GuestFilter(settings, host.state_directory, address=device.address.ip, ula=ula))
         self.outside = OutsideEndpoints()
-        self._awaited: dict[bytes, float] = {}  # living peers, and since when they are known
+        self._awaited: dict[bytes, float] = {}  # when each live peer was first seen
         self._dead_peers, self._drops = DeadPeerDetection(), RecentDrops(DROP_WINDOW)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Publish this node's entry and follow the ledger until the exit, which withdraws the node's endpoints."""
+        """Publish this node's entry and follow ledger changes. On exit, withdraw the node's endpoints."""
         self._address_monitor = AddressMonitor()
         filtering = partial(self._guests.maintain, self._refresh, self._supervisor.stats)
         tasks = [
-            asyncio.create_task(_persist("following the ledger", self._follow)),
-            asyncio.create_task(_persist("upkeep", self._maintain)),
-            asyncio.create_task(_persist("answering bridges", self.admin_requests.delegation.serve)),
-            asyncio.create_task(_persist("filtering guests", filtering)),
+            asyncio.create_task(_retry_forever("following the ledger", self._follow)),
+            asyncio.create_task(_retry_forever("maintenance", self._maintain)),
+            asyncio.create_task(_retry_forever("answering bridges", self.admin_requests.delegation.serve)),
+            asyncio.create_task(_retry_forever("filtering guests", filtering)),
         ]
         self._publish()
         try:
@@ -222,8 +222,8 @@ class _AttachedNode:
             await asyncio.gather(*tasks, return_exceptions=True)
             self._address_monitor.close()
             if not self._host.is_needed:
-                # The key never changes, so it stays. Without `port` no peer sends handshakes any more. The next start
-                # needs `last_port`: stock peers have that port in their wg-quick files.
+                # The key never changes, so it stays. Without `port`, peers stop sending handshakes. The next start
+                # reuses `last_port`, because guests have that port in their wg-quick files.
                 self._host.publish(VPN_TOPIC, {"key": self._key, "last_port": self._port})
 
     def _publish(self) -> None:
@@ -249,7 +249,7 @@ class _AttachedNode:
             self._device.set_persistent(is_needed)
             await self._address_monitor.wait(UPKEEP_INTERVAL)
             if self._device.made != made and self._host.is_needed:
-                _log.warning("%s was made anew: what Kubernetes had built on it is gone", self._device.name)
+                _log.warning("%s was recreated, so Kubernetes' routes and devices on it are lost", self._device.name)
                 self._host.renew()
             before, self._lan = self._lan, read_lan(self._device.name)
             if self._lan.hosts != before.hosts:
@@ -272,11 +272,11 @@ class _AttachedNode:
             self._publish()
 
     def _refresh(self) -> None:
-        """Make the peers and routes anew from the ledger, and pass them to the data plane and the kernel."""
+        """Rebuild the peers and routes from the ledger, and pass them to the data plane and the kernel."""
         self._publish_seen()
         host, links = self._host, self._host.links()
-        has_other_pods = self._pods.refresh(self._lan.networks)
-        if has_other_pods:
+        pods_changed = self._pods.refresh(self._lan.networks)
+        if pods_changed:
             self._supervisor.set_pods(map(str, self._pods.pods.own))
         view = RosterView(
             me=host.identity.peer_id,
@@ -299,12 +299,12 @@ class _AttachedNode:
         node_keys = [value.get("key") for value in view.entries.values()]
         self._admitted, malformed = admitted_guests(host.published(GUESTS_TOPIC), view.leases, node_keys)
         view = add_to_view(view, self._admitted)
-        if self._roster is None or self._roster[0] != view:  # most changes of the ledger do not concern the VPN
+        if self._roster is None or self._roster[0] != view:  # most ledger changes do not affect the VPN
             self._roster = view, make_roster(view)
         roster = self._roster[1]
         unusable = roster.unusable | malformed
         for peer in sorted(unusable - self._unusable):
-            _log.warning("peer %s published something that is not a VPN entry", peer)
+            _log.warning("peer %s published an invalid VPN entry", peer)
             host.dropped(f"vpn_{VpnDrop.BAD_TOPIC}")
         self._unusable = unusable
         peers = configure_guests(roster.peers, self._admitted, self._node.secret)
@@ -314,13 +314,13 @@ class _AttachedNode:
         self._supervisor.set_peers(peers, live=roster.live, may_keep=nodes if self._guests.filter.is_in_use else None)
         self._routes.update(roster.subnets, self._pods.routes(roster.pods), self._pods.fallback_ranges)
         self.exits.repair()
-        if has_other_pods:  # only now: the data plane already accepts packets from the others' pods
+        if pods_changed:  # publish last, when the data plane already accepts other nodes' pod traffic
             self._publish()
         now = asyncio.get_running_loop().time()
         self._awaited = {key: self._awaited.get(key, now) for key in roster.live}
 
     def choose_exit(self, name: object) -> dict[str, Any]:
-        """Use an exit node, or none; return the new state of exits. Raises NetworkError."""
+        """Select an exit node (None for none), and return the new exit node state. Raises NetworkError."""
         self.exits.choose(name)
         self._refresh()
         return self.exits.state()
@@ -335,7 +335,7 @@ class _AttachedNode:
         return report(self._host, self._node, self._admitted, data_plane, self._guests.filter) | self.exits.state()
 
     def examine(self) -> Iterator[Finding]:
-        """Yield the findings of `diagnose` on the running VPN."""
+        """Yield the health findings for the running VPN, its exit node and its guest filter."""
         supervisor, now = self._supervisor, asyncio.get_running_loop().time()
         condition = Condition(
             report=self.state(),
@@ -353,13 +353,13 @@ class _AttachedNode:
         yield from self._guests.filter.examine()
 
 
-async def _persist(what: str, work: Callable[[], Awaitable[None]]) -> None:
-    """Run background work again whenever it fails: an error in it must not freeze the network."""
+async def _retry_forever(what: str, work: Callable[[], Awaitable[None]]) -> None:
+    """Run a background task, and restart it whenever it fails, so that one error cannot freeze the network."""
     while True:
         try:
             await work()
         except Exception:
-            _log.exception("%s of the VPN failed; trying again in 1 s", what)
+            _log.exception("the VPN task '%s' failed; retrying in 1 s", what)
         await asyncio.sleep(1)
 
 

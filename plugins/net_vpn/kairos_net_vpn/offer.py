@@ -1,4 +1,4 @@
-"""The entry point that registers the command `kairos vpn`. Apart: `kairos --help` then does not import the network."""
+"""Registers the command `kairos vpn`. This is a separate module, so that `kairos --help` does not import the VPN."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The entry point that registers the network `vpn`. Not in the package's __init__, which the data plane imports too."""
+"""Registers the network plugin `vpn`. This is not in `__init__.py`, because the data plane imports that too."""
 
 from __future__ import annotations
 

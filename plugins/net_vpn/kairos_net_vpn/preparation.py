@@ -1,4 +1,4 @@
-"""Prepares an attachment: checks that this machine has room for the VPN's addresses, and opens its sockets."""
+"""Checks that the VPN address is unused on this machine, and opens the VPN's sockets."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def require_free_address(settings: VpnSettings, address: IPv4Address) -> None:
     interface = interface_of(address, settings.interface)
     if interface is not None:
         raise NetworkError(
-            f"the VPN address {address} is on {interface} of this machine already. Remove it there, or set another "
+            f"the VPN address {address} is already assigned to {interface} on this machine. Remove it there, or set another "
             "one in p2p.vpn.env.ADDRESS."
         )
 
@@ -29,7 +29,7 @@ def require_free_address(settings: VpnSettings, address: IPv4Address) -> None:
 def open_sockets(
     host: NetworkHost, settings: VpnSettings, running: RunningDataPlane | None
 ) -> Iterator[tuple[socket.socket, socket.socket | None]]:
-    """Yield the UDP socket and the handover socket: those of the running data plane, or new. Raises NetworkError."""
+    """Yield the UDP and handover sockets, reusing those of a running data plane. Raises NetworkError."""
     if running is not None:
         with running.udp, running.handover_socket:
             yield running.udp, running.handover_socket

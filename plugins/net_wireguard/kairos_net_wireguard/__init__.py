@@ -1,4 +1,4 @@
-"""Kairos network: the VPN between the nodes, carried by the kernel's own WireGuard."""
+"""The Kairos VPN, implemented with the Linux kernel's WireGuard."""
 
 from typing import TYPE_CHECKING
 
@@ -12,7 +12,7 @@ __all__ = ["WireGuardNetwork"]
 
 @hookimpl
 def register_network(register: Register[Network]) -> None:
-    """Offer the network "wireguard", configured by the section `p2p.vpn`, as the network "vpn" is."""
+    """Register the network plugin `wireguard`. Like `vpn`, it reads the settings in `p2p.vpn`."""
     register("wireguard", _make_network, settings=VpnSettings, section="p2p.vpn", feature="overlay")
 
 

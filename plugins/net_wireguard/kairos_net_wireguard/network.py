@@ -1,4 +1,4 @@
-"""The network `wireguard`: leases this node's address, and enters and leaves the VPN by the kernel's WireGuard."""
+"""The network plugin `wireguard`: leases this node's address, and creates and deletes the WireGuard interface."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class WireGuardNetwork(Network):
-    """The VPN between all nodes by the kernel's own WireGuard. Each node leases an address in it."""
+    """A VPN between all nodes that uses the kernel's WireGuard. Each node leases an address in it."""
 
     def __init__(self, settings: VpnSettings | None = None) -> None:
         self._settings = settings or VpnSettings()
@@ -63,7 +63,7 @@ class WireGuardNetwork(Network):
         settings = self._settings
         if not settings.create:
             if settings.interface in (name for _, name in socket.if_nameindex()):
-                await self.remove(host.state_directory)  # perhaps it was true when the agent before started
+                await self.remove(host.state_directory)  # `create` may have been true for the previous agent
             yield Attachment()
             return
         lan = read_lan(settings.interface)
@@ -88,7 +88,7 @@ class WireGuardNetwork(Network):
 
 
 def _kernel() -> Any:
-    """Import the module that talks with the kernel: its library takes 20 MB, which only an attached node needs."""
+    """Import the netlink code on first use. Its library takes 20 MB, which only a running VPN needs."""
     return import_module("kairos_net_wireguard.interface")
 
 

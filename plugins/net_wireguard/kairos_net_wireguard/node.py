@@ -1,4 +1,4 @@
-"""Keeps the kernel's peers and routes as the ledger says while this node is attached, and publishes its own entry."""
+"""Keeps the kernel's WireGuard peers and routes in sync with the ledger, and publishes this node's entry."""
 
 from __future__ import annotations
 
@@ -31,22 +31,22 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 PEERS_TOPIC = "peers"
-"""The ledger topic in which each node gives its name, and names its cluster (`network_id`)."""
+"""The ledger topic in which each node publishes its name."""
 UPKEEP_INTERVAL = 5.0
-"""Seconds between two readings of the kernel's peers, by which the next endpoint of a silent peer is tried, and changes
-of other programs are mended. Lowering it costs more often about half a millisecond for each peer."""
+"""Seconds between polls of the kernel's peers. A poll tries a silent peer's next endpoint and reverts changes made by
+other processes. It costs about 0.5 ms per peer."""
 DEBOUNCE = 0.2
-"""Seconds between a change of the ledger and its effect, since changes come in groups."""
+"""Seconds to wait after a ledger change before applying it, because changes arrive in bursts."""
 REST, LONGEST_REST = 20, 15.0
-"""How many times as long as a refresh takes, the next one waits, and for how many seconds at most: with a thousand
-peers the agent then needs a twentieth of a processor for them. Raising it lets peers come later in large networks."""
+"""The pause after a refresh, as a multiple of its duration, and the longest pause in seconds. This limits refreshes to
+5 % of a CPU with a thousand peers. Higher values delay new peers in large networks."""
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """This node's addresses in the VPN, the MTU there, and the pre-shared key of all its nodes."""
+    """This node's VPN addresses, the tunnel's MTU, and the network's pre-shared key."""
 
     address: IPv4Address
     ula: IPv6Network | None
@@ -55,7 +55,7 @@ class Place:
 
 
 class AttachedNode:
-    """Follows the ledger from `running` on. Calls of the interface block, so `thread` makes them, one by one."""
+    """Applies ledger changes to the interface while `running`. Interface calls block, so they run in `thread`."""
 
     def __init__(
         self, host: NetworkHost, settings: VpnSettings, place: Place, interface: Interface, thread: Executor
@@ -72,21 +72,21 @@ class AttachedNode:
         self._filter = GuestFilter(settings, host.state_directory, address=place.address, ula=place.ula)
         self._pod_routes: frozenset[Prefix] = frozenset()
         self._gateways: Mapping[Prefix, IPv4Address] = {}
-        self._since: dict[bytes, float] = {}  # living peers, and since when they are known
+        self._since: dict[bytes, float] = {}  # when each live peer was first seen
         self._published: Mapping[str, Any] | None = None
-        self._trouble = ""
+        self._error = ""
         self._changed = asyncio.Event()
 
     @property
     def made(self) -> str:
-        """The boot and the interface's index: they tell this interface from an earlier one of the same name."""
+        """The boot id and interface index, which distinguish this interface from an earlier one with the same name."""
         return f"{boot_id()}.{self._state.index}"
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Create the interface and keep it up to date until the exit, which withdraws the node's endpoint.
+        """Create the interface and keep it up to date. On exit, withdraw the node's endpoint.
 
-        Where Kubernetes goes on, the endpoint stays published. Raises NetworkError on entry.
+        If Kubernetes keeps running, the endpoint stays published. Raises NetworkError on entry.
         """
         self._state = await self._in_thread(self._interface.ensure)
         self._publish()
@@ -98,8 +98,8 @@ class AttachedNode:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
             if not self._host.is_needed:
-                # The key never changes, so it stays. Without `port` no peer sends handshakes any more; the next start
-                # takes `last_port` again where it is free.
+                # The key never changes, so it stays. Without `port`, peers stop sending handshakes. The next start
+                # reuses `last_port` if it is free.
                 self._host.publish(VPN_TOPIC, {"key": self._key, "last_port": self._state.port})
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
@@ -114,11 +114,11 @@ class AttachedNode:
         while True:
             began = clock()
             try:
-                self._note(await self._refresh())
+                self._set_error(await self._refresh())
             except KairosError as error:
-                self._note(str(error))
-            except Exception:  # a mistake here must not freeze the network
-                _log.exception("the upkeep of the VPN failed; trying again within %g s", UPKEEP_INTERVAL)
+                self._set_error(str(error))
+            except Exception:  # a bug here must not freeze the network
+                _log.exception("refreshing the VPN failed; retrying within %g s", UPKEEP_INTERVAL)
                 await asyncio.sleep(1)
             rest = max(DEBOUNCE, min(LONGEST_REST, REST * (clock() - began)))
             with suppress(TimeoutError):
@@ -128,18 +128,18 @@ class AttachedNode:
             self._changed.clear()
 
     async def _refresh(self) -> str:
-        """Tell the kernel what the ledger has and it has not. Returns what could not be done, or the empty text."""
+        """Apply the ledger's peers and routes to the kernel. Return the first route error, or an empty string."""
         state = await self._in_thread(self._interface.ensure_up)
         if state.index != self._state.index and self._host.is_needed:
-            _log.warning("%s was made anew: what Kubernetes had built on it is gone", self._settings.interface)
+            _log.warning("%s was recreated, so Kubernetes' routes and devices on it are lost", self._settings.interface)
             self._host.renew()
         self._state, self._lan = state, read_lan(self._settings.interface)
         self._pods.refresh(self._lan.connected)
         self._gateways = await self._in_thread(self._interface.gateways) if self._pods.pods.own else {}
         peers = self._read_ledger()
         now = asyncio.get_running_loop().time()
-        living = (key for key, peer in peers.items() if peer.keepalive and key not in self._admitted)
-        self._since = {key: self._since.get(key, now) for key in living}
+        alive = (key for key, peer in peers.items() if peer.keepalive and key not in self._admitted)
+        self._since = {key: self._since.get(key, now) for key in alive}
         guests = restricted(peers, self._admitted)
         peers = {**peers, **{key: replace(peers[key], allowed=frozenset()) for key in self._filter.blocked(guests)}}
         wanted = tuple(changes(peers, self._endpoints.choose(peers, state, now), state))
@@ -151,11 +151,11 @@ class AttachedNode:
         routes = {**dict.fromkeys(self._roster.subnets), **pods}
         failed = await self._in_thread(lambda: self._interface.set_routes(routes))
         self._pod_routes = frozenset(pods.keys() - failed.keys())
-        self._publish()  # only now: the kernel already accepts packets from the others' pods
+        self._publish()  # publish last, when the kernel already accepts other nodes' pod traffic
         return next((f"{prefix} cannot be routed into the VPN: {reason}" for prefix, reason in failed.items()), "")
 
     def _read_ledger(self) -> Mapping[bytes, WantedPeer]:
-        """Make the roster anew, and return the wanted peers."""
+        """Rebuild the roster from the ledger, and return the desired peers."""
         view, before = self._view(), self._roster
         node_keys = [entry.get("key") for entry in view.entries.values()]
         self._admitted, _ = admitted_guests(self._host.published(GUESTS_TOPIC), view.leases, node_keys)
@@ -199,16 +199,16 @@ class AttachedNode:
         entry |= {"hosts": list(self._lan.hosts), "ipv6": self._place.ula is not None}
         entry |= {"routes": list(map(str, self._settings.routes))}
         entry |= {"pods": self._pods.pods.document} if self._pods.pods.own else {}
-        if (forwarded := self._host.mapped(self._state.port)) is not None:  # asking keeps the mapping, too
+        if (forwarded := self._host.mapped(self._state.port)) is not None:  # this call also renews the port mapping
             entry["seen"] = [str(forwarded)]
         if entry != self._published:
             self._host.publish(VPN_TOPIC, entry)
             self._published = entry
 
-    def _note(self, trouble: str) -> None:
-        if trouble and trouble != self._trouble:
-            _log.warning("%s", trouble)
-        self._trouble = trouble
+    def _set_error(self, error: str) -> None:
+        if error and error != self._error:
+            _log.warning("%s", error)
+        self._error = error
 
     def _condition(self) -> Condition:
         names = {peer: str(entry.get("name", "")) for peer, entry in self._host.published(PEERS_TOPIC).items()}
@@ -225,7 +225,7 @@ class AttachedNode:
             access={key: self._filter.describe(guest.peer.access) for key, guest in self._admitted.items()},
             since={key: now - since for key, since in self._since.items()},
             pods=self._pod_routes,
-            trouble=self._trouble or self._pods.trouble,
+            trouble=self._error or self._pods.trouble,
             has_fallback=self._pods.pods.has_fallback,
         )
 
@@ -234,7 +234,7 @@ class AttachedNode:
         return report(self._condition(), time.time())
 
     def examine(self) -> tuple[Finding, ...]:
-        """Return the findings on the running VPN."""
+        """Return the health findings for the running VPN."""
         return (*diagnose(self._condition(), time.time()), *self._filter.examine())
 
 
@@ -243,9 +243,9 @@ def _has_key(entry: Mapping[str, Any]) -> bool:
 
 
 def _log_changes(before: Roster, after: Roster) -> None:
-    """Log each refusal once, not at each refresh."""
+    """Log newly rejected routes and newly invalid entries."""
     for (peer, prefix), reason in after.refused.items():
         if before.refused.get((peer, prefix)) != reason:
             _log.info("the route %s of peer %s is not accepted: %s", prefix, peer, reason)
     for peer in after.malformed - before.malformed:
-        _log.warning("peer %s published something that is not a VPN entry", peer)
+        _log.warning("peer %s published an invalid VPN entry", peer)

@@ -1,4 +1,4 @@
-"""Checks what the kernel's WireGuard needs of this machine before it is up: module, CAP_NET_ADMIN and port."""
+"""Preflight checks for the kernel's WireGuard: kernel module, CAP_NET_ADMIN and UDP port."""
 
 from __future__ import annotations
 
@@ -13,27 +13,32 @@ _MODULE = "wireguard"
 
 
 def examine(settings: VpnSettings, root: Path = Path("/")) -> Iterator[Finding]:
-    """Yield a finding for each thing that the network needs; none when `create` is false. Changes nothing."""
+    """Yield a finding for each requirement of the VPN, or nothing if `create` is false. Changes nothing."""
     if settings.create:
         yield _module(root)
         yield check_net_admin(root)
-        # The port of an interface that an agent has left belongs to the kernel, and to the next agent.
+        # If a previous agent left the interface, it holds the port, and the next agent reuses it.
         if settings.port and not (root / "sys/class/net" / settings.interface).exists():
             yield check_vpn_port(settings, frozenset({"kairos"}), root)
 
 
 def _module(root: Path) -> Finding:
-    """Look for the module, loaded, built in or to be loaded: the kernel loads it with the first interface."""
+    """Check that the module is loaded, built in or installed. The kernel loads it with the first interface."""
     release = platform.release()
-    folder = root / "lib/modules" / release
-    files = [*_lines(folder / "modules.builtin"), *(line.partition(":")[0] for line in _lines(folder / "modules.dep"))]
+    directory = root / "lib/modules" / release
+    files = [
+        *_lines(directory / "modules.builtin"),
+        *(line.partition(":")[0] for line in _lines(directory / "modules.dep")),
+    ]
     is_there = any(Path(file).name.partition(".")[0] == _MODULE for file in files)
     if is_there or (root / "sys/module" / _MODULE).exists():
-        return Finding("WireGuard", Severity.OK, f"Linux {release} has it")
+        return Finding("WireGuard", Severity.OK, f"Linux {release} supports WireGuard")
     remedy = "install the distribution's full kernel (Linux 5.6 or later), or set p2p.plugins.networks: [vpn]"
     if not files:
-        message = f"it cannot be seen from here whether Linux {release} has WireGuard"
-        return Finding("WireGuard", Severity.NOTE, message, f"run modprobe {_MODULE} on the host; else {remedy}")
+        message = f"cannot determine whether Linux {release} has WireGuard"
+        return Finding(
+            "WireGuard", Severity.NOTE, message, f"run modprobe {_MODULE} on the host; if that fails, {remedy}"
+        )
     return Finding("WireGuard", Severity.WRONG, f"Linux {release} has no module {_MODULE}", remedy)
 
 

@@ -1,6 +1,6 @@
-"""Makes the report on this node's end of the VPN, and the findings of `kairos doctor`, from the kernel's state. Pure.
+"""Builds this node's VPN report and the findings for `kairos doctor` from the kernel's state. Pure.
 
-The report has the keys of the network `vpn`, so that one dashboard serves both.
+The report has the same keys as that of the `vpn` plugin, so that the dashboard works with both.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from kairos_net_wireguard.kernel_state import SILENT_AFTER, KernelPeer, KernelSt
 from kairos_net_wireguard.roster import WantedPeer
 
 SESSION_GRACE = 30.0
-"""Seconds for which a living node may have no session: two endpoints are tried in that time."""
+"""Seconds that a live node may have no session before it is reported. Two endpoints are tried in that time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """This node's end of the VPN at one moment. `names` are nodes' names by public key, `guests` stock peers'."""
+    """A snapshot of this node's VPN. `names` and `guests` give the names of nodes and guests by public key."""
 
     interface: str
     address: str
@@ -30,15 +30,15 @@ class Condition:
     names: Mapping[bytes, str] = field(default_factory=dict)
     guests: Mapping[bytes, str] = field(default_factory=dict)
     since: Mapping[bytes, float] = field(default_factory=dict)
-    """For how many seconds each living peer has been wanted."""
+    """Seconds since each live peer was first seen."""
     pods: frozenset[Prefix] = frozenset()
-    """The routes to pods that the kernel has through the interface."""
+    """The kernel's routes to pod networks through the interface."""
     trouble: str = ""
-    """What is wrong with routing pods, or why the kernel refused a change; empty when all is well."""
+    """The problem with pod routing, or why the kernel rejected a change; empty if there is none."""
     has_fallback: bool = True
     """Whether flannel carries the pod traffic that the VPN does not."""
     access: Mapping[bytes, Mapping[str, Any]] = field(default_factory=dict, kw_only=True)
-    """What each stock peer may reach, as fields of the report."""
+    """Each guest's access rules, as fields of the report."""
 
 
 def report(condition: Condition, unix_now: float) -> dict[str, Any]:
@@ -66,7 +66,7 @@ def report(condition: Condition, unix_now: float) -> dict[str, Any]:
 def _describe(key: bytes, wanted: WantedPeer, condition: Condition, unix_now: float) -> dict[str, Any]:
     peer = condition.state.peers.get(key, KernelPeer(key))
     age = max(0.0, unix_now - peer.handshake) if peer.handshake else None
-    is_up = age is not None and age < SILENT_AFTER  # the session of an idle peer is renewed that late
+    is_up = age is not None and age < SILENT_AFTER  # an idle peer's session is renewed only at this age
     return {
         "name": condition.guests.get(key) or condition.names.get(key, ""),
         "kind": "guest" if key in condition.guests else "node",
@@ -82,21 +82,21 @@ def _describe(key: bytes, wanted: WantedPeer, condition: Condition, unix_now: fl
 
 
 def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
-    """Yield the findings on the running VPN."""
-    said = report(condition, unix_now)
-    port = f"UDP port {said['port']}"
-    yield Finding("VPN", Severity.OK, f"{said['interface']} is up with {said['address']}, by the kernel's WireGuard")
+    """Yield the health findings for the running VPN."""
+    state = report(condition, unix_now)
+    port = f"UDP port {state['port']}"
+    yield Finding("VPN", Severity.OK, f"{state['interface']} is up with {state['address']}, using kernel WireGuard")
     overdue = {base64.b64encode(key).decode() for key, age in condition.since.items() if age >= SESSION_GRACE}
     silent = [
         each["name"] or each["key"][:8]
-        for each in said["members"]
+        for each in state["members"]
         if each["state"] == "waiting" and each["key"] in overdue
     ]
     if silent:
-        message = f"no handshake with {', '.join(silent)}, though they live"
-        yield Finding("VPN peers", Severity.WRONG, message, f"let {port} through the firewalls between the nodes")
+        message = f"no handshake with {', '.join(silent)}, although gossip reports them alive"
+        yield Finding("VPN peers", Severity.WRONG, message, f"allow {port} in the firewalls between the nodes")
     else:
-        yield Finding("VPN peers", Severity.OK, f"{said['sessions']} of {said['peers']} have a session")
+        yield Finding("VPN peers", Severity.OK, f"{state['sessions']} of {state['peers']} have a session")
     if condition.trouble:
         verdict = Severity.NOTE if condition.has_fallback else Severity.WRONG
         yield Finding("VPN", verdict, condition.trouble, "see the agent's log")

@@ -11,33 +11,33 @@ from kairos_core.overlay.pods import halves
 from kairos_core.overlay.topology import ROUTED_KEEPALIVE, RosterView, Topology, VpnPeer, parse_address, read_topology
 
 LAN_KEEPALIVE = 25
-"""Seconds between two keepalives to a living peer in the LAN. The kernel then renews the session although nothing else
-is sent, which shows that the peer's endpoint works. Raising it finds a dead endpoint later."""
+"""Seconds between keepalives to a live peer in the LAN. They make the kernel renew an idle session, which shows that
+the peer's endpoint works. A higher value detects a dead endpoint later."""
 MAX_ENDPOINTS = 8
-"""Endpoints that are tried of one peer. Raising it finds a peer with many addresses later."""
+"""Endpoints tried per peer. A higher value makes one pass through a peer's addresses take longer."""
 
 
 @dataclass(frozen=True, slots=True)
 class WantedPeer:
-    """A WireGuard peer as the kernel shall have it. `endpoints` are tried in their order; a dead peer has none."""
+    """The desired state of a WireGuard peer. `endpoints` are tried in order; a dead peer has none."""
 
     key: bytes
     psk: bytes = field(repr=False)
     allowed: frozenset[Prefix] = frozenset()
     endpoints: tuple[Address, ...] = ()
     keepalive: int = 0
-    """Seconds between two keepalives; 0 for none, so that the kernel leaves the peer alone."""
+    """Seconds between keepalives; 0 disables them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The wanted peers by public key, and the routes that the kernel needs beside those to the VPN's own addresses."""
+    """The desired peers by public key, and the subnet and pod routes that the kernel needs."""
 
     peers: Mapping[bytes, WantedPeer] = field(default_factory=dict)
     subnets: frozenset[Prefix] = frozenset()
     pods: frozenset[Prefix] = frozenset()
     refused: Mapping[tuple[PeerId, Prefix], str] = field(default_factory=dict)
-    """Why a network behind a node is not accepted."""
+    """The reason for each rejected subnet route."""
     malformed: frozenset[PeerId] = frozenset()
 
 
@@ -75,7 +75,7 @@ def _endpoints(peer: VpnPeer, topology: Topology) -> Iterator[Address]:
 def _merge(one: WantedPeer, other: WantedPeer) -> WantedPeer:
     """Return one peer for two entries with the same public key.
 
-    Only the owner has the private key, so whoever copies it gains nothing, and the owner loses nothing.
+    Only the real owner has the private key, so copying a key gains nothing and does not harm the owner.
     """
     endpoints = tuple(dict.fromkeys(one.endpoints + other.endpoints))[:MAX_ENDPOINTS]
     return WantedPeer(one.key, one.psk, one.allowed | other.allowed, endpoints, max(one.keepalive, other.keepalive))

@@ -18,7 +18,7 @@ class Inside:
     """The addresses inside the tunnel: this node's, those of all nodes, and the networks to which this node forwards.
 
     `addresses` are this node's, packed; `subnets` hold all nodes' addresses; `routes` are the networks that this node
-    offers; `port` is the data plane's UDP port. The networks of this machine's pods come later, by `carry`.
+    advertises; `port` is the data plane's UDP port. `carry` adds this machine's pod networks later.
     """
 
     addresses: frozenset[bytes]
@@ -30,25 +30,25 @@ class Inside:
         self.carry(())
 
     def carry(self, pods: tuple[Prefix, ...]) -> None:
-        """Accept packets from the tunnel for pods in these networks, and for no other pods any more."""
+        """Replace the pod networks for which packets from the tunnel are accepted."""
         self._forwarded = self.sources((*self.routes, *pods))
 
     def is_ours(self, destination: bytes) -> bool:
-        """Say whether this node accepts a packet from the tunnel for this packed address."""
+        """Return True if this node accepts a packet from the tunnel for this packed address."""
         return destination in self.addresses or self._forwarded.find(destination) is True
 
     def holds(self, address: bytes) -> bool:
-        """Say whether a packed address is in the VPN's subnets, so that a datagram from it came through the tunnel."""
+        """Return True if a packed address is in the VPN's subnets: a datagram from it came through the tunnel."""
         return self._nodes.find(address) is True
 
     def sources(self, prefixes: Iterable[Prefix]) -> Prefixes[bool]:
-        """Return the source addresses that these prefixes allow. Nodes' addresses are never among them: no node may
-        send in the name of another."""
+        """Return the source addresses that these prefixes allow. Node addresses are excluded, so that a peer cannot
+        impersonate another node."""
         barred = dict.fromkeys((*NEVER_ROUTED, *self.subnets), False)
         return Prefixes({**dict.fromkeys(prefixes, True), **barred})
 
     def is_own_datagram(self, packet: bytes | memoryview) -> bool:
-        """Say whether a packet is a datagram of the data plane itself, which a route has led back into the tunnel."""
+        """Return True if a packet is the data plane's own datagram, routed back into the tunnel."""
         if packet[0] >> 4 == 4:
             protocol, header = packet[9], (packet[0] & 15) * 4
         else:

@@ -1,1 +1,1 @@
-"""The members of the VPN as the agent knows them: nodes, stock WireGuard peers (phones), their addresses and state."""
+"""The agent's view of the VPN's members: nodes and guests, with their addresses and state."""

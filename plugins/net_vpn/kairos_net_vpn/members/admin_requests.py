@@ -1,6 +1,6 @@
-"""Handles the requests of `kairos vpn peer`: leases an address for a phone, publishes its key, shows it, removes it.
+"""Handles `kairos vpn peer` requests, which add, show and remove guests.
 
-The requests arrive by the agent's API, at `Network.order`.
+The requests arrive through the agent's API, at `Network.order`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class ThisNode:
     port: int
     mtu: int
     secret: bytes
-    """The network's pre-shared key, from which those of stock peers are derived."""
+    """The network's pre-shared key, from which the guests' keys are derived."""
     ula: IPv6Network | None = None
     """The prefix of all IPv6 addresses in the VPN; None when this node has none."""
 
@@ -41,9 +41,9 @@ class ThisNode:
 
 
 class AdminRequests:
-    """Adds, shows and removes stock peers: a request has one key, `peer_add`, `peer_show` or `peer_remove`.
+    """Adds, shows and removes guests. A request has one key: `peer_add`, `peer_show` or `peer_remove`.
 
-    On a bridge, a second key `via` names the node that shall carry the request out.
+    On a bridge, a second key `via` selects the node that executes the request.
     """
 
     def __init__(self, host: NetworkHost, node: ThisNode) -> None:
@@ -51,7 +51,7 @@ class AdminRequests:
         self.delegation = Delegation(host, self.handle)
 
     async def handle(self, request: Mapping[str, Any]) -> dict[str, Any]:
-        """Carry out a request and return the answer for the operator. Raises NetworkError."""
+        """Execute a request and return the response. Raises NetworkError."""
         match dict(request):
             case {"via": str(via), **asked}:
                 return await self._delegate(self.delegation.find_node(via), asked)
@@ -62,7 +62,7 @@ class AdminRequests:
             case {"peer_remove": {"name": str(name), **more}, **others} if not (others or more):
                 return self._remove(name)
         raise NetworkError(
-            'the VPN takes {"peer_add": {"name", "key", …}}, {"peer_show": {"name"}}, {"peer_remove": …}'
+            'invalid VPN request; expected {"peer_add": {"name", "key", …}}, {"peer_show": {"name"}}, {"peer_remove": …}'
         )
 
     async def _delegate(self, node: PeerId, request: Mapping[str, Any]) -> dict[str, Any]:
@@ -77,7 +77,7 @@ class AdminRequests:
                     asked["allow"] = peer.access.texts
                 elif peer.access.is_restricted:
                     raise NetworkError(
-                        f"{node.short} cannot admit a restricted peer: it runs an older Kairos, or another VPN. "
+                        f"{node.short} cannot add a restricted peer: it runs an older Kairos or another VPN plugin. "
                         "Choose another node, or use --allow all"
                     )
 
@@ -92,18 +92,18 @@ class AdminRequests:
             case {"peer_remove": {"name": str(name)}}:
                 await self.delegation.ask(node, request, lambda: name not in admitted())
                 return {"name": name}
-        raise NetworkError('"via" goes with "peer_add", "peer_show" or "peer_remove", each with a "name"')
+        raise NetworkError('"via" requires "peer_add", "peer_show" or "peer_remove", each with a "name"')
 
     def own_peers(self) -> dict[str, Guest]:
-        """Return the stock peers that this node has admitted, by name."""
+        """Return the guests that this node has added, by name."""
         return self._admitted().get(self._host.identity.peer_id, {})
 
     def _admitted(self) -> dict[PeerId, dict[str, Guest]]:
-        """Return each node's stock peers by name, without those that another node has removed."""
+        """Return each node's guests by name, except those that another node has removed."""
         entries = self._host.published(GUESTS_TOPIC)
         gone = guests.dismissed(entries)
         return {
-            node: {name: peer for name, peer in _readable(entry).items() if node.public_key + peer.key not in gone}
+            node: {name: peer for name, peer in _valid_guests(entry).items() if node.public_key + peer.key not in gone}
             for node, entry in entries.items()
         }
 
@@ -128,25 +128,27 @@ class AdminRequests:
             raise NetworkError(f"the name {name!r} must have up to 63 lower-case letters, digits, dots and hyphens")
         unknown = sorted(fields.keys() - _FIELDS)
         if unknown:
-            raise NetworkError(f"a peer has no {unknown[0]!r}; it has: {', '.join(sorted(_FIELDS))}")
+            raise NetworkError(f"unknown peer field {unknown[0]!r}; valid fields: {', '.join(sorted(_FIELDS))}")
         if name not in own and len(own) >= MAX_GUESTS:
-            raise NetworkError(f"this node has admitted {MAX_GUESTS} peers already. Admit the next on another node")
+            raise NetworkError(
+                f"this node already has the maximum of {MAX_GUESTS} guests. Add this one on another node"
+            )
 
     def _wanted(self, text: object) -> IPv4Address | None:
-        """Return the address that the operator asks for; None when any free one will do. Raises NetworkError."""
+        """Parse the requested guest address; None means any free address. Raises NetworkError."""
         if text is None:
             return None
         pool = self._node.pool
         try:
             address = IPv4Address(str(text))
         except ValueError:
-            raise NetworkError(f"the address {text!r} cannot be read; write it like {self._node.address}") from None
+            raise NetworkError(f"invalid address {text!r}: expected one like {self._node.address}") from None
         if address not in pool or address in (pool.network_address, pool.broadcast_address):
-            raise NetworkError(f"the address {address} is not one that a peer of {pool} can have")
+            raise NetworkError(f"the address {address} is not a host address in the VPN subnet {pool}")
         return address
 
     def _parse(self, fields: Mapping[str, Any], address: IPv4Address, before: Guest | None) -> Guest:
-        """Parse a request. Without `allow`, a peer that exists keeps its rules, and a new one gets the default."""
+        """Parse a request. Without `allow`, an existing guest keeps its rules, and a new one gets the default."""
         try:
             key = base64.b64decode(str(fields.get("key", "")), validate=True)
         except binascii.Error:
@@ -159,21 +161,23 @@ class AdminRequests:
             raise NetworkError(str(error)) from None
 
     def _check_key(self, name: str, key: bytes) -> None:
-        """Refuse a public key that belongs to a node or to another stock peer, or that was removed elsewhere."""
+        """Reject a public key that belongs to a node or to another guest, or that another node has removed."""
         me = self._host.identity.peer_id
         for node, entry in self._host.published(VPN_TOPIC).items():
             if entry.get("key") == key:
-                raise NetworkError(f"the public key belongs to the node {node}: make one for the new peer")
+                raise NetworkError(f"the public key belongs to the node {node}. Generate a new key")
         for node, admitted in self._admitted().items():
             for other, peer in admitted.items():
                 if peer.key == key and (node, other) != (me, name):
-                    raise NetworkError(f"the public key is that of the peer {other!r}, which {node} has admitted")
+                    raise NetworkError(f"the public key is already used by the peer {other!r}, added on node {node}")
         if me.public_key + key in guests.dismissed(self._host.published(GUESTS_TOPIC)):
-            raise NetworkError("the public key was let go on another node while this one was off: make a new one")
+            raise NetworkError(
+                "the public key was removed on another node while this node was offline. Generate a new key"
+            )
 
     def _remove(self, name: str) -> dict[str, Any]:
         own = self.own_peers()
-        if name not in own and (removed := self._admitted_by_absent(name)):
+        if name not in own and (removed := self._find_on_offline_node(name)):
             self._publish(own, removed)
             return {"name": name}
         self._find(name)
@@ -181,14 +185,14 @@ class AdminRequests:
         self._host.release(self._node.pool, name)
         return {"name": name}
 
-    def _admitted_by_absent(self, name: str) -> bytes | None:
-        """Return the stock peer of this name whose admitting node is off, in the form of the field `dismissed`."""
-        living = {link.peer for link in self._host.links() if link.alive}
+    def _find_on_offline_node(self, name: str) -> bytes | None:
+        """Find the guest with this name that an offline node added, and return its item for the field `dismissed`."""
+        alive = {link.peer for link in self._host.links() if link.alive}
         others = ((node, admitted[name]) for node, admitted in self._admitted().items() if name in admitted)
-        return next((node.public_key + peer.key for node, peer in others if node not in living), None)
+        return next((node.public_key + peer.key for node, peer in others if node not in alive), None)
 
     def _publish(self, own: Mapping[str, Guest], removed: bytes | None = None) -> None:
-        """Write this node's ledger entry: its stock peers, and those of other nodes that it has removed."""
+        """Write this node's ledger entry: its guests, and the guests of other nodes that it has removed."""
         before = self._host.published(GUESTS_TOPIC).get(self._host.identity.peer_id, {})
         gone = [*([removed] if removed else []), *before.get("dismissed", ())][: guests.MAX_DISMISSED]
         value = {
@@ -203,11 +207,11 @@ class AdminRequests:
             return own[name]
         for node, admitted in self._admitted().items():
             if name in admitted:
-                raise NetworkError(f"the peer {name!r} was admitted by {node}: only there can this be done")
-        raise NetworkError(f"no peer is called {name!r}; admitted here: {', '.join(sorted(own)) or 'none'}")
+                raise NetworkError(f"the peer {name!r} was added on node {node}. Run this command there")
+        raise NetworkError(f"no peer is named {name!r}; added on this node: {', '.join(sorted(own)) or 'none'}")
 
     def _answer(self, name: str, peer: Guest) -> dict[str, Any]:
-        """Return what the stock peer's wg-quick file needs. Its pre-shared key is in it: for the operator alone."""
+        """Return the data for a guest's wg-quick file. It includes the pre-shared key, so treat it as a secret."""
         ula = self._node.ula
         return {
             "name": name,
@@ -243,7 +247,7 @@ class AdminRequests:
 
 
 def _is_address(host: str) -> bool:
-    """Say whether a host is an IP address without a zone: it goes into a file whose commands wg-quick runs as root."""
+    """Return True for an IP address without a zone. Other text could inject commands that wg-quick runs as root."""
     try:
         ip_address(host)
     except ValueError:
@@ -256,8 +260,8 @@ def names_of(host: NetworkHost) -> dict[PeerId, str]:
     return {peer: str(entry.get("name", "")) for peer, entry in host.published("peers").items()}
 
 
-def _readable(entry: Mapping[str, Any]) -> dict[str, Guest]:
-    """Return the stock peers of a node's entry; none when the entry is malformed."""
+def _valid_guests(entry: Mapping[str, Any]) -> dict[str, Guest]:
+    """Return the guests in a node's entry; empty if the entry is malformed."""
     try:
         return guests.parse_guests(entry)
     except ValueError:

@@ -1,7 +1,7 @@
-"""Lets a bridge have a stock peer added or removed by a node, so that the peer outlives the bridge.
+"""Lets a bridge ask a node to add or remove a guest, so that the guest outlasts the bridge.
 
-The bridge publishes `{"to": PEER, "id": TEXT, "request": {…}}`. The node carries the request out once, and publishes
-`{ID: refusal}`, where an empty refusal means done. Then both entries are deleted. Neither holds a secret.
+The bridge publishes `{"to": PEER, "id": TEXT, "request": {…}}`. The node executes the request once and publishes `{ID:
+error}`, where an empty error means success. Then both entries are deleted. Neither contains a secret.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from kairos_core import NetworkError, NetworkHost, PeerId
 REQUESTS_TOPIC, ANSWERS_TOPIC = "vpn-requests", "vpn-answers"
 
 ANSWER_TIMEOUT = 20.0
-"""Seconds that a bridge waits for the node. Raising it lets a command's own request to the bridge time out first."""
+"""Seconds that a bridge waits for the node. Must be shorter than the timeout of the command's request to the bridge."""
 
 MAX_REQUESTS = 16
-"""Open requests that a node answers. Keeps the answers within one entry of the ledger."""
+"""Pending requests that a node answers. The limit keeps the answers within one ledger entry."""
 
 MAX_REFUSAL = 200
-"""Characters of a refusal, which may quote the request."""
+"""The maximum length of an error message, which may quote the request."""
 
 _ID_LENGTH = 16
 
@@ -31,48 +31,48 @@ Request = Mapping[str, Any]
 
 
 class Delegation:
-    """Sends a bridge's requests to a node, and on a node answers them with `carry_out`."""
+    """On a bridge, sends requests to a node. On a node, executes them with `carry_out`."""
 
     def __init__(self, host: NetworkHost, carry_out: Callable[[Request], Awaitable[object]]) -> None:
         self._host, self._carry_out, self._me = host, carry_out, host.identity.peer_id
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     def find_node(self, text: str) -> PeerId:
-        """Return the living node with this name, peer id or short peer id. Raises NetworkError."""
+        """Return the live node with this name, peer id or short peer id. Raises NetworkError."""
         if not self._is_bridge(self._me):
-            raise NetworkError("only a bridge asks another node. Run the command without --via, on that node")
+            raise NetworkError("--via works only on a bridge. Run the command on that node, without --via")
         entries = self._host.published("peers")
-        living = (link.peer for link in self._host.links() if link.alive)
-        found = [peer for peer in living if text in (str(peer), peer.short, entries.get(peer, {}).get("name"))]
+        alive = (link.peer for link in self._host.links() if link.alive)
+        found = [peer for peer in alive if text in (str(peer), peer.short, entries.get(peer, {}).get("name"))]
         if len(found) != 1:
-            who = f"{len(found)} nodes are" if found else "no node that answers is"
-            raise NetworkError(f"{who} called {text!r}. Give the peer id of one; see: kairos status")
+            subject = f"{len(found)} nodes are" if found else "no live node is"
+            raise NetworkError(f"{subject} named {text!r}. Use a peer id instead; see: kairos status")
         return found[0]
 
     async def ask(self, node: PeerId, request: Request, is_done: Callable[[], bool]) -> None:
-        """Send a request; return when the node agrees and `is_done` sees the effect here. Raises NetworkError."""
+        """Send a request, and wait until the node confirms it and `is_done` returns True. Raises NetworkError."""
         name = secrets.token_hex(_ID_LENGTH // 2)
-        async with self._turn:
+        async with self._lock:
             self._host.publish(REQUESTS_TOPIC, {"to": str(node), "id": name, "request": request})
             try:
                 async with asyncio.timeout(ANSWER_TIMEOUT):
                     async for _ in self._host.changes():
                         refusal = self._host.published(ANSWERS_TOPIC).get(node, {}).get(name)
                         if refusal:
-                            raise NetworkError(f"{node.short} refuses: {str(refusal)[:MAX_REFUSAL]}")
+                            raise NetworkError(f"{node.short} rejected the request: {str(refusal)[:MAX_REFUSAL]}")
                         if refusal == "" and is_done():
                             return
             except TimeoutError:
                 raise NetworkError(
-                    f"{node.short} has not answered within {ANSWER_TIMEOUT:g} s: it may run an older Kairos, or "
-                    "another VPN. Choose another node, or run the command there"
+                    f"{node.short} has not answered within {ANSWER_TIMEOUT:g} s: it may run an older Kairos or "
+                    "another VPN plugin. Choose another node, or run the command there"
                 ) from None
             finally:
                 self._host.publish(REQUESTS_TOPIC, None)
 
     async def serve(self) -> None:
         """Answer the requests to this node, until cancelled."""
-        given = dict(self._host.published(ANSWERS_TOPIC).get(self._me, {}))  # a restart repeats none
+        given = dict(self._host.published(ANSWERS_TOPIC).get(self._me, {}))  # not executed again after a restart
         async for _ in self._host.changes():
             asked = dict(islice(self._requests().items(), MAX_REQUESTS))
             if asked.keys() != given.keys():
@@ -81,10 +81,10 @@ class Delegation:
 
     def _requests(self) -> dict[str, Request]:
         found: dict[str, Request] = {}
-        for asker, entry in self._host.published(REQUESTS_TOPIC).items():
+        for sender, entry in self._host.published(REQUESTS_TOPIC).items():
             match entry:
                 case {"to": to, "id": str(name), "request": dict(request)} if to == str(self._me):
-                    if len(name) == _ID_LENGTH and self._is_bridge(asker):
+                    if len(name) == _ID_LENGTH and self._is_bridge(sender):
                         found[name] = request
         return found
 

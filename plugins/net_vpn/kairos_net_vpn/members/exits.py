@@ -1,6 +1,6 @@
-"""Exit nodes: this node's offer to be one, and its choice of another, which is kept over restarts.
+"""Exit nodes: advertises this node as one, and routes its traffic through the selected one, also after a restart.
 
-To the data plane an exit node is a peer with a default route, as the one that `env.ROUTER` names.
+For the data plane, an exit node is a peer with a default route, like the node in `env.ROUTER`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
 
 CHOICE_FILE = "vpn-exit"
-"""A link in the state directory whose target is the peer id of the chosen node; a link is never half written."""
+"""A symlink in the state directory whose target is the exit node's peer id. A symlink is written atomically."""
 
 OFFER_FILE = "vpn-exit-offered"
 """Exists while this node masquerades, so that the next agent can clean up after one that was killed."""
@@ -37,7 +37,7 @@ def remove_leftovers(state_directory: Path) -> None:
 
 
 class Exits:
-    """Both sides of the feature on one attached node. `is_offered` says that this node masquerades for others."""
+    """Acts as an exit node, or uses one. `is_offered` is True while this node masquerades for others."""
 
     def __init__(self, host: NetworkHost, settings: VpnSettings, node: ThisNode) -> None:
         self._host, self._settings, self._node = host, settings, node
@@ -49,7 +49,7 @@ class Exits:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Make the offer and take up the saved choice; the machine routes as before when the context ends."""
+        """Start acting as an exit node if configured, and load the saved selection. On exit, restore routing."""
         with suppress(OSError, ValueError):
             self._chosen = PeerId.parse(str(self._file.readlink()))
         try:
@@ -74,7 +74,7 @@ class Exits:
         """Use the exit node with this name, VPN address or peer id; None: use none. Raises NetworkError."""
         peer = None if name is None else self._find(str(name))
         if peer is not None and (fault := self._fault(peer)):
-            raise NetworkError(f"{self._name(peer)!a} {fault}. Those that can be used: kairos vpn exit")
+            raise NetworkError(f"{self._name(peer)!a} {fault}. To list the exit nodes, run: kairos vpn exit")
         try:
             self._save(peer)
         except OSError as error:
@@ -88,9 +88,9 @@ class Exits:
             raise NetworkError(f"{failure}. An exit node needs a kernel with policy routing")
 
     def repair(self) -> None:
-        """Write the routing rules, also where another program has removed them.
+        """Install the routing rules, or restore them if another process has removed them.
 
-        After a start they wait until the exit node answers: to find it may take DNS, or the right time.
+        After a start, wait until the exit node is reachable: finding it may require DNS or time synchronization.
         """
         if self._chosen is None or (not self._is_routed and self._fault(self._chosen)):
             return
@@ -102,16 +102,16 @@ class Exits:
             self._route_error = f"cannot route into {self._node.interface}: {error}"
 
     def policy(self, configured: RoutePolicy) -> RoutePolicy:
-        """Return the policy for routes, with the chosen node in place of `env.ROUTER`."""
+        """Return the route policy, with the selected exit node in place of `env.ROUTER`."""
         if self._chosen is None:
             return configured
         leases = self._host.leases(self._node.pool)
-        told = self._host.published(VPN_TOPIC).get(self._chosen, {}).get("address")  # its other leases are of guests
-        own = (address for address, peer in leases.items() if peer == self._chosen and str(address) == told)
+        own_ip = self._host.published(VPN_TOPIC).get(self._chosen, {}).get("address")  # its other leases are guests'
+        own = (address for address, peer in leases.items() if peer == self._chosen and str(address) == own_ip)
         return replace(configured, router=next(own, None))
 
     def state(self) -> dict[str, Any]:
-        """Return the name of the chosen node, and those of the other nodes that offer to be one."""
+        """Return the names of the selected exit node and of all available exit nodes."""
         offers = [peer for peer, entry in self._host.published(VPN_TOPIC).items() if entry.get("exit") is True]
         names = names_of(self._host) if offers else {}
         return {
@@ -122,14 +122,14 @@ class Exits:
         }
 
     def examine(self) -> Iterator[Finding]:
-        """Yield findings on the offer and the choice, where there is one."""
+        """Yield findings about acting as an exit node and about the selected exit node."""
         if self._offer_error:
             yield Finding(_CHECK, Severity.WRONG, self._offer_error, "install nftables, then restart the agent")
         if self._chosen is None:
             return
         name = ascii(self._name(self._chosen))
         if fault := self._fault(self._chosen):
-            effect = "reaches no internet" if self._is_routed else "goes to the internet directly"
+            effect = "has no internet access" if self._is_routed else "accesses the internet directly"
             yield Finding(_CHECK, Severity.WRONG, f"this machine {effect}: {name} {fault}", "kairos vpn exit off")
         elif self._route_error:
             yield Finding(_CHECK, Severity.WRONG, self._route_error, "kairos vpn exit off")
@@ -139,8 +139,8 @@ class Exits:
     async def _offer(self) -> None:
         try:
             await masquerade.enable(self._settings)
-        except NetworkError as error:  # the cluster needs the VPN all the same
-            self._offer_error = f"this node is no exit node: {error}"
+        except NetworkError as error:  # not fatal: the cluster still needs the VPN
+            self._offer_error = f"this node cannot act as an exit node: {error}"
             _log.warning("%s", self._offer_error)
         else:
             ensure_forwarding(DEFAULT_ROUTES[:1], enable=True)
@@ -161,7 +161,7 @@ class Exits:
         draft.replace(self._file)
 
     def _find(self, name: str) -> PeerId:
-        """Return the one node that a text stands for. No node can take another's id or address by its name."""
+        """Find a node by peer id, VPN address or name, in that order, so that a name cannot imitate an id."""
         names, leases = names_of(self._host), self._host.leases(self._node.pool)
         found = (
             [peer for peer in names if str(peer) == name]
@@ -169,13 +169,13 @@ class Exits:
             or [peer for peer in names if names[peer] == name]
         )
         if not found:
-            raise NetworkError(f"no node is called {name[:80]!a}. Those that can be used: kairos vpn exit")
+            raise NetworkError(f"no node is named {name[:80]!a}. To list the exit nodes, run: kairos vpn exit")
         if len(found) > 1:
-            raise NetworkError(f"{len(found)} nodes are called {name[:80]!a}. Give the address from: kairos vpn peers")
+            raise NetworkError(f"{len(found)} nodes are named {name[:80]!a}. Use the address from: kairos vpn peers")
         return found[0]
 
     def _fault(self, peer: PeerId) -> str:
-        """Say why a node cannot be this node's exit now; the empty text when it can."""
+        """Return why a node cannot be used as the exit node now; an empty string if it can."""
         if peer == self._host.identity.peer_id:
             return "is this machine"
         value = self._host.published(VPN_TOPIC).get(peer, {})
@@ -183,9 +183,9 @@ class Exits:
         if entry is None or entry.port is None or not is_alive:
             return "does not answer"
         if value.get("exit") is not True:
-            return "does not offer to be an exit node; that takes p2p.vpn.exit_node: true in its configuration"
+            return "is not an exit node; set p2p.vpn.exit_node: true in its configuration"
         route = str(DEFAULT_ROUTES[0])
-        return "" if route in entry.routes else f"lacks the operator's approval of the route {route}"
+        return "" if route in entry.routes else f"has no signed approval for the route {route}"
 
     def _name(self, peer: PeerId) -> str:
         return names_of(self._host).get(peer, "")[:80] or str(peer)

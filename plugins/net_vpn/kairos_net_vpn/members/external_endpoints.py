@@ -1,4 +1,4 @@
-"""The field `seen` of this node's entry: the endpoints at which peers outside of its LAN reach it. Pure."""
+"""Selects this node's external endpoints, at which peers outside its LAN reach it (the field `seen`). Pure."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ class OutsideEndpoints:
     """This node's external endpoints, as DHT nodes and peers report them."""
 
     mirrored: Address | None = None
-    """Where DHT nodes see the socket: counts until a peer reports an endpoint."""
+    """The endpoint that DHT nodes observe. Used until a peer reports one."""
     reported: tuple[str, ...] = ()
-    """Where peers see this node."""
+    """The endpoints that peers observe."""
     seen: tuple[str, ...] = ()
     """The endpoints that this node has published."""
 
     def told(self, mapped: Address | None, own_hosts: Collection[str]) -> tuple[str, ...]:
-        """Return the endpoints to publish, without this node's own addresses: the rest are a NAT's.
+        """Return the NAT endpoints to publish. This node's own addresses are omitted.
 
-        First comes the one from which a router forwards (`mapped`): it alone is the same for all peers, whatever the
-        NAT does, and peers read only the first few.
+        A port forwarded by the router (`mapped`) comes first: only it is the same for all peers with any kind of NAT,
+        and peers read only the first few endpoints.
         """
         seen = self.reported or ((str(self.mirrored),) if self.mirrored is not None else ())
         outside = dict.fromkeys((*((str(mapped),) if mapped is not None else ()), *seen))

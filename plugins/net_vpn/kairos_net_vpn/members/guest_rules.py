@@ -1,4 +1,4 @@
-"""Gives the data plane a restricted stock peer's addresses only while the kernel filters its packets."""
+"""Configures guests for the data plane. A restricted guest gets its addresses only while the kernel filters it."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ CHECK_INTERVAL = 5.0
 def configure_guests(
     peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedGuest], secret: bytes
 ) -> dict[bytes, SetPeer]:
-    """Return the roster's peers, in which each stock peer has a pre-shared key of its own and its keepalive.
+    """Return the peers, with each guest's own pre-shared key and keepalive.
 
-    The data plane sends a stock peer a handshake only when there is a packet for it, or when it has an endpoint and a
-    keepalive: a phone is often away.
+    Phones are often offline. So the data plane starts a handshake with a guest only when it has a packet for it, or
+    when the guest has both an endpoint and a keepalive.
     """
     configured = dict(peers)
     for key, admission in admitted.items():
@@ -35,7 +35,7 @@ def configure_guests(
 
 
 class GuestRules:
-    """Drives a `GuestFilter` from the roster."""
+    """Keeps the packet filter (`GuestFilter`) in sync with the current guests."""
 
     def __init__(self, guest_filter: GuestFilter) -> None:
         self.filter = guest_filter
@@ -68,6 +68,6 @@ class GuestRules:
                 async with asyncio.timeout(CHECK_INTERVAL if self.filter.is_in_use else None):
                     await self._changed.wait()
             self._changed.clear()
-            await flush()  # a removed guest must be gone before its rules are
+            await flush()  # remove a guest from the data plane before deleting its rules
             if not self._changed.is_set() and await self.filter.load(self._guests):
                 refresh()

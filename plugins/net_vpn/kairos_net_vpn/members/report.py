@@ -1,4 +1,4 @@
-"""Makes the report of `kairos vpn status` and `kairos vpn peers`, in JSON types, without secrets."""
+"""Builds the report for `kairos vpn status` and `kairos vpn peers`, in JSON types and without secrets."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class DataPlaneState:
     age: float
     timing: Timing
     unrouted: Mapping[str, str] = field(default_factory=dict)
-    """For the address of each node that has pods, what to report unless the VPN routes them."""
+    """The pod status to report for a node whose pods the VPN does not route, by node address."""
 
 
 def report(
@@ -58,7 +58,7 @@ _UNKNOWN = {"name": "", "kind": "node", "peer": None, "admitted_by": None}
 
 
 def _owners_by_key(host: NetworkHost, admitted: Mapping[bytes, AdmittedGuest]) -> dict[bytes, dict[str, Any]]:
-    """Return name, kind and peer id of the node or stock peer that has each public key."""
+    """Return the name, kind and peer id of each node and guest, by public key."""
     names, owners = names_of(host), {}
     for peer, entry in host.published(VPN_TOPIC).items():
         if isinstance(entry.get("key"), bytes):
@@ -70,7 +70,7 @@ def _owners_by_key(host: NetworkHost, admitted: Mapping[bytes, AdmittedGuest]) -
 
 
 def _packet_path(stats: Stats) -> dict[str, Any]:
-    """Return the kernel's offloads that packets use, and the cipher of the records."""
+    """Return the kernel offloads and the record cipher that are in use."""
     used = [name for name, is_used in asdict(stats.offloads).items() if is_used and name != "aes"]
     return {"offloads": used, "cipher": stats.offloads.cipher}
 

@@ -15,14 +15,14 @@ from kairos_net_vpn.peers.path import MAX_CANDIDATES
 keep_old_names(__name__)
 
 NEIGHBORS = 4
-"""Peers on each side of this node, in the order of public keys, to which it opens tunnels in advance; they show whether
-the VPN works, and can relay. Other tunnels within a LAN open on demand, which delays their first packet by one round
-trip. Tunnels across a router always open in advance, because both ends must send to get through a NAT."""
+"""This node opens tunnels in advance to this many peers on each side of it, in public key order. They show whether the
+VPN works, and can relay. Other tunnels within a LAN open on demand, which delays their first packet by one round trip.
+Tunnels across a router always open in advance, because both ends must send to get through a NAT."""
 
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The data plane's peers by public key, and which of them carries which networks and pods."""
+    """The data plane's peers by public key, and the subnets and pod networks that are routed to each."""
 
     peers: Mapping[bytes, SetPeer]
     unusable: frozenset[PeerId]
@@ -34,10 +34,10 @@ class Roster:
 
 
 def make_roster(view: RosterView) -> Roster:
-    """Return this node's peers. The same view gives the same roster.
+    """Return this node's peers. The same view always gives the same roster.
 
-    Two nodes may publish one public key. Only the owner has the private key, so both entries become one peer: the
-    copyist gains nothing by it, and the owner loses nothing.
+    If two nodes publish the same public key, their entries become one peer. Only the real owner has the private key, so
+    copying a key gains nothing and does not harm the owner.
     """
     topology = read_topology(view)
     peers: dict[bytes, SetPeer] = {}

@@ -1,4 +1,4 @@
-"""Compares the data plane's statistics over time: finds peers that answer nothing, and counts recent drops. Pure."""
+"""Compares the data plane's statistics over time, to find unresponsive peers and count recent drops. Pure."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from kairos_net_vpn.dataplane.messages import PeerStats, Stats
 
 IDLE_AFTER = 60.0
-"""Seconds without a packet to a peer after which its session counts as idle, not as dead. The data plane repeats a
-handshake without answer every 30 s at least: lowering it below that takes a dead peer for an idle one."""
+"""Seconds without a packet to a peer after which it counts as idle, not dead. Must exceed 30 s, the longest interval
+between handshake retries, or a dead peer would look idle."""
 
 
 @dataclass(slots=True)
@@ -30,7 +30,7 @@ class DeadPeerDetection:
         self._silent: dict[bytes, _Silence] = {}
 
     def note(self, stats: Stats, now: float) -> None:
-        """Compare new statistics with the last ones."""
+        """Update the unresponsive peers from new statistics."""
         before, self._before = self._before, {peer.key: peer for peer in stats.peers}
         silent, self._silent = self._silent, {}
         for key, peer in self._before.items():
@@ -43,7 +43,7 @@ class DeadPeerDetection:
                 self._silent[key] = silence
 
     def unanswered(self, now: float) -> Mapping[bytes, float]:
-        """Return the peers that answer nothing, each with the seconds since the first packet without an answer."""
+        """Return the seconds since the first unanswered packet, for each unresponsive peer."""
         return {key: now - silence.since for key, silence in self._silent.items()}
 
 
@@ -55,7 +55,7 @@ class RecentDrops:
         self._counts: deque[tuple[float, Mapping[str, int]]] = deque()
 
     def note(self, stats: Stats, now: float) -> None:
-        """Add new statistics, and forget those older than the window."""
+        """Add new statistics, and discard those older than the window."""
         self._counts.append((now, stats.drops))
         while self._counts[0][0] < now - self._window:
             self._counts.popleft()

@@ -1,4 +1,4 @@
-"""Writes a stock peer's configuration, which wg-quick(8) and the WireGuard apps read, from the agent's answer."""
+"""Formats a guest's configuration file for wg-quick(8) and the WireGuard apps."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def format_file(answer: Mapping[str, Any], private_key: str | None = None) -> st
 
 
 def _comment(text: str) -> str:
-    """Return a name on one line: a node could call itself `x\\nPostUp = …`, which wg-quick would run as root."""
+    """Replace unprintable characters in a name. Otherwise `x\\nPostUp = …` would inject a command that runs as root."""
     return "".join(letter if letter.isprintable() else "?" for letter in text)
 
 

@@ -1,1 +1,1 @@
-"""Routes into the tunnel: to the networks behind nodes, and to Kubernetes' pods. Which node carries which, and why."""
+"""Kernel routes into the tunnel, for subnets behind other nodes and for pod networks."""

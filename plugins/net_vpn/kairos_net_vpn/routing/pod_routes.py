@@ -13,8 +13,8 @@ from kairos_net_vpn.host import reverse_path
 from kairos_net_vpn.routing.flannel import read_pod_nodes, read_sources
 
 FLANNEL_INTERVAL = 1.0
-"""Seconds between two readings of flannel's tables, which cost 5 us for each node. Raising it lets a node claim for
-longer the pods of another node that publishes none."""
+"""Seconds between reads of flannel's tables, which cost 5 us per node. For up to this long, a node can falsely claim
+the pod network of a node that publishes none."""
 
 
 class PodRoutes(LocalPods):
@@ -28,7 +28,7 @@ class PodRoutes(LocalPods):
 
     @property
     def fallback_ranges(self) -> frozenset[Prefix]:
-        """The current and former pod ranges in which a route can be removed at once, because flannel has another."""
+        """The current and former pod ranges in which a route can be removed immediately, because flannel has its own."""
         return self._ranges if self.pods.has_fallback else frozenset()
 
     def refresh(self, networks: Iterable[ConnectedNetwork]) -> bool:

@@ -1,4 +1,4 @@
-"""Writes the routes to networks behind nodes and to pods into the kernel's table, and logs each change and refusal."""
+"""Writes subnet routes and pod routes into the kernel's table, and logs each change and each rejected route."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Routes:
             self.repair()
 
     def repair(self) -> None:
-        """Write the wanted routes into the kernel's table again, in case another program changed it."""
+        """Write the desired routes into the kernel's table again, in case another process changed it."""
         failed = self._kernel.update(self.wanted, self._ranges)
         for prefix, reason in failed.items():
             if self._failed.get(prefix) != reason:

@@ -1,1 +1,1 @@
-"""The agent's side of the data plane's process: starts, restarts and takes over the process, and sends it the peers."""
+"""The agent's supervision of the data plane process: start, restart, takeover, and peer updates."""

@@ -1,8 +1,8 @@
-"""Takes over the data plane that the previous agent left running. Its side of the handover is `dataplane/control.py`.
+"""Takes over the data plane that the previous agent left running. The other side is `dataplane/control.py`.
 
-The data plane listens at the handover socket, a Unix socket in the node's state directory (`vpn-<interface>.sock`) for
-its user only. An agent with the same configuration takes over its TUN device, its UDP socket and all sessions; any
-other agent ends the data plane first.
+The data plane listens on the handover socket, a Unix socket in the state directory (`vpn-<interface>.sock`) that only
+its user can open. An agent with the same configuration takes over its TUN device, its UDP socket and all sessions. Any
+other agent stops the data plane first.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kairos_net_vpn.dataplane.messages import Configure, DataPlaneReady, Handove
 from kairos_net_vpn.host.device import remove_leftover
 
 CLAIM_TIMEOUT = 3.0
-"""Seconds that a data plane has to answer a claim. It answers between two bursts of packets, within a millisecond."""
+"""Seconds that a data plane has to answer a takeover request. It normally answers within a millisecond."""
 _DESCRIPTORS = 4
 _PREFIX, _SUFFIX = "vpn-", ".sock"
 
@@ -33,7 +33,7 @@ _log = logging.getLogger(__name__)
 class RunningDataPlane:
     """A data plane that was taken over: its connection and descriptors, which the new agent must close.
 
-    `process` is a pidfd; `code` names the program that the data plane runs.
+    `process` is a pidfd; `code` is the digest of the source code that the data plane runs.
     """
 
     control: socket.socket
@@ -51,24 +51,24 @@ async def claim(directory: Path, configure: Configure) -> RunningDataPlane | Non
     """
     running = await asyncio.to_thread(_claim, directory, configure)
     if running is not None:
-        _log.info("the VPN's data plane of the agent before goes on")
+        _log.info("took over the running VPN data plane from the previous agent")
     return running
 
 
 async def end_others(directory: Path, keep: str = "") -> None:
-    """End the data planes of earlier agents and delete their devices, but for those of the interface `keep`."""
-    await asyncio.to_thread(_end_others, directory, _name(keep))
+    """Stop the data planes of earlier agents and delete their devices, except for the interface `keep`."""
+    await asyncio.to_thread(_stop_others, directory, _name(keep))
 
 
 def has_socket(directory: Path, interface: str) -> bool:
-    """Say whether an earlier agent has left a handover socket for this interface."""
+    """Return True if an earlier agent has left a handover socket for this interface."""
     return (directory / _name(interface)).exists()
 
 
 def open_socket(directory: Path, interface: str) -> socket.socket | None:
-    """Create the handover socket, at which the next agent finds the data plane; None when that fails.
+    """Create the handover socket, through which the next agent finds the data plane; None if that fails.
 
-    Without the socket the data plane ends whenever its agent does.
+    Without the socket, the data plane exits together with its agent.
     """
     handover_socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
@@ -76,12 +76,14 @@ def open_socket(directory: Path, interface: str) -> socket.socket | None:
         with _short_path(directory / _name(interface)) as path:
             with suppress(FileNotFoundError):
                 os.unlink(path)
-            os.fchmod(handover_socket.fileno(), 0o600)  # Linux' bind gives the file this mode: others never have access
+            os.fchmod(handover_socket.fileno(), 0o600)  # bind() on Linux creates the file with this mode
             handover_socket.bind(path)
         handover_socket.listen(4)
     except OSError as error:
         handover_socket.close()
-        _log.warning("the VPN stops whenever the agent does: no socket in %s: %s", directory, error.strerror)
+        _log.warning(
+            "cannot create a socket in %s: %s; the VPN will stop when the agent stops", directory, error.strerror
+        )
         return None
     return handover_socket
 
@@ -105,10 +107,10 @@ def _claim(directory: Path, configure: Configure) -> RunningDataPlane | None:
         answer, descriptors, flags, _ = socket.recv_fds(connection, 4096, _DESCRIPTORS)
     except OSError as error:
         connection.close()
-        if _is_answered(directory / _name(configure.interface)):  # else the data plane was just ending
-            _log.warning("the VPN's data plane of the agent before does not answer: %s", error)
+        if _is_listening(directory / _name(configure.interface)):  # otherwise the data plane was just exiting
+            _log.warning("the previous agent's VPN data plane does not respond: %s", error)
         return None
-    for descriptor in descriptors:  # otherwise a Kubernetes that the agent starts would keep the device and port in use
+    for descriptor in descriptors:  # otherwise Kubernetes would inherit them and keep the device and port busy
         os.set_inheritable(descriptor, False)
     running = None if flags & socket.MSG_CTRUNC else _parse_ready(connection, answer, descriptors)
     if running is None:
@@ -133,14 +135,14 @@ def _parse_ready(connection: socket.socket, answer: bytes, descriptors: list[int
     )
 
 
-def _end_others(directory: Path, keep: str) -> None:
+def _stop_others(directory: Path, keep: str) -> None:
     for path in directory.glob(f"{_PREFIX}*{_SUFFIX}"):
         if path.name != keep:
-            _end_one(path)
+            _stop_one(path)
             remove_leftover(path.name.removeprefix(_PREFIX).removesuffix(_SUFFIX))
 
 
-def _end_one(path: Path) -> None:
+def _stop_one(path: Path) -> None:
     connection = _connect(path)
     if connection is not None:
         with connection, suppress(OSError):
@@ -150,8 +152,8 @@ def _end_one(path: Path) -> None:
         path.unlink()
 
 
-def _is_answered(path: Path) -> bool:
-    """Say whether a data plane still listens at this handover socket."""
+def _is_listening(path: Path) -> bool:
+    """Return True if a data plane still listens on this handover socket."""
     connection = _connect(path)
     if connection is not None:
         connection.close()
@@ -159,7 +161,7 @@ def _is_answered(path: Path) -> bool:
 
 
 def _connect(path: Path) -> socket.socket | None:
-    """Return a connection to the data plane that listens at this handover socket; None when none does."""
+    """Connect to the data plane that listens on this handover socket; None if there is none."""
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     connection.settimeout(CLAIM_TIMEOUT)
     try:
@@ -173,7 +175,7 @@ def _connect(path: Path) -> socket.socket | None:
 
 @contextmanager
 def _short_path(path: Path) -> Iterator[str]:
-    """Yield a path to the same file that fits the 108 bytes of a socket address, however long the directory's is."""
+    """Yield an equivalent path that fits into the 108 bytes of a Unix socket address."""
     directory = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield f"/proc/self/fd/{directory}/{path.name}"

@@ -1,6 +1,6 @@
-"""Waits for the data plane's process and kills it, whether this agent started it or the previous one.
+"""Waits for the data plane process and kills it, whether this agent or the previous one started it.
 
-Not asyncio's subprocess, which is killed when the event loop ends: the data plane must outlive the agent.
+An asyncio subprocess would be killed when the event loop closes, but the data plane must outlive the agent.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pathlib import Path
 from kairos_core import pidfd_open, pidfd_send_signal
 
 POLL_INTERVAL = 0.05
-"""Seconds between two checks whether the process has ended, on kernels without pidfd_open (before Linux 5.3)."""
+"""Seconds between checks whether the process has exited, on kernels without pidfd_open (before Linux 5.3)."""
 
 
 class Process(ABC):
@@ -25,15 +25,15 @@ class Process(ABC):
 
     pid: int | None
     returncode: int | None
-    """None while the process runs, and also afterwards when another process is its parent."""
+    """The exit code. None while the process runs, and always if this agent is not its parent."""
 
     @abstractmethod
     async def wait(self) -> int | None:
-        """Wait until the process has ended; return its exit code, or None when another process is its parent."""
+        """Wait until the process exits. Return its exit code, or None if this agent is not its parent."""
 
     @abstractmethod
     def kill(self) -> None:
-        """Kill the process (SIGKILL); do nothing when it has ended."""
+        """Kill the process with SIGKILL; do nothing if it has already exited."""
 
 
 class ChildProcess(Process):
@@ -51,10 +51,10 @@ class ChildProcess(Process):
         try:
             descriptor = pidfd_open(self._child.pid)
         except OSError:
-            while self._child.poll() is None:  # noqa: ASYNC110 - nobody would set an event
+            while self._child.poll() is None:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(POLL_INTERVAL)
         else:
-            await _ended(descriptor)
+            await _wait_for_exit(descriptor)
         self.returncode = self._child.wait()
         return self.returncode
 
@@ -63,16 +63,16 @@ class ChildProcess(Process):
 
 
 class AdoptedProcess(Process):
-    """A process that another agent started. Its pidfd names it (pidfd_open(2)): the kernel may reuse a pid."""
+    """A process that a previous agent started. It is identified by a pidfd, because the kernel may reuse a pid."""
 
     def __init__(self, descriptor: int) -> None:
         self.pid, self.returncode = _pid_of(descriptor), None
         self._descriptor = descriptor
 
     async def wait(self) -> None:
-        """Wait until the process has ended. The kernel gives the exit code to the parent only."""
+        """Wait until the process exits. The kernel gives the exit code only to the parent."""
         if self._descriptor >= 0:
-            await _ended(os.dup(self._descriptor))
+            await _wait_for_exit(os.dup(self._descriptor))
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
@@ -83,12 +83,12 @@ class AdoptedProcess(Process):
                 pidfd_send_signal(self._descriptor, signal.SIGKILL)
 
 
-async def _ended(descriptor: int) -> None:
-    """Wait until the process of a pidfd has ended, and close the pidfd."""
-    loop, ended = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(descriptor, ended.set)
+async def _wait_for_exit(descriptor: int) -> None:
+    """Wait until the process of a pidfd exits, and close the pidfd."""
+    loop, exited = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(descriptor, exited.set)
     try:
-        await ended.wait()
+        await exited.wait()
     finally:
         loop.remove_reader(descriptor)
         os.close(descriptor)

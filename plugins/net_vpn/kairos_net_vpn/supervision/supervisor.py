@@ -1,4 +1,4 @@
-"""Starts the data plane's process or takes over a running one, sends it the peers, and restarts it when it ends."""
+"""Starts the data plane process or takes over a running one, sends it the peers, and restarts it when it exits."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ ANSWER_TIMEOUT = 20.0
 """Seconds that the data plane has to start or to answer; then the agent kills it as hung. A packet takes 20 us, so only
 an overloaded machine comes near this limit."""
 EXIT_TIMEOUT = 2.0
-"""Seconds that the data plane has to end after the message Leave; then the agent kills it."""
+"""Seconds that the data plane has to exit after a Leave message; then the agent kills it."""
 RESTART_DELAYS = (0.0, 0.2, 1.0, 5.0)
-"""Seconds before each restart of the data plane; the last value repeats. After a minute of running they begin anew."""
+"""Seconds before each restart of the data plane. The last value repeats; a minute of uptime resets the sequence."""
 PREVIOUS_PEERS_KEPT = 30.0
-"""Seconds for which a data plane that was taken over keeps the peers that the ledger or gossip does not name: an agent
-that has just started does not know all peers yet. Raising it admits a removed peer for longer."""
+"""Seconds after a takeover during which the data plane keeps peers that are not in the ledger or gossip, because a new
+agent has not learned all peers yet. A removed peer keeps its access for this long."""
 MAX_ENDS = 64
-"""Times of the data plane's last ends that are kept: more than fit into a minute."""
+"""How many exit times of the data plane are kept. This is more than can occur in a minute."""
 
 _log = logging.getLogger(__name__)
 
@@ -48,8 +48,8 @@ _log = logging.getLogger(__name__)
 class DataPlaneSupervisor:
     """Runs one data plane process and sends it peers and settings. The caller owns the sockets and the device.
 
-    Without a `handover_socket` (see `handover`) the data plane ends whenever the agent does. `count_drop` gets the name
-    of a drop and how many there were.
+    Without a `handover_socket` (see `handover`), the data plane exits together with the agent. `count_drop` is called
+    with a drop reason and a count.
     """
 
     def __init__(
@@ -69,15 +69,15 @@ class DataPlaneSupervisor:
         self._linger = configure.timing.linger
         self._peers: dict[bytes, SetPeer] = {}
         self._pods: SetPods | None = None
-        self._previous_peers: frozenset[bytes] = frozenset()  # had by the data plane taken over, not named since
+        self._previous_peers: frozenset[bytes] = frozenset()  # inherited in a takeover, and not confirmed since
         self._kept_until = 0.0
         self._counted: Counter[str] = Counter()
         self.last_stats: Stats | None = None
         """The newest statistics."""
         self.last_stats_at = 0.0
-        """When the newest statistics came (the event loop's time)."""
+        """When the newest statistics arrived, in event loop time."""
         self.ends: deque[float] = deque(maxlen=MAX_ENDS)
-        """When the data plane ended, or failed to start (the event loop's time)."""
+        """When the data plane exited or failed to start, in event loop time."""
         self._asking = asyncio.Lock()
         self._process: Process | None = None
         self._reader: asyncio.StreamReader | None = None
@@ -105,15 +105,15 @@ class DataPlaneSupervisor:
             await self._launch()
         else:
             await self._adopt(running)
-        self._watcher = asyncio.create_task(self._restart_whenever_it_ends())
+        self._watcher = asyncio.create_task(self._restart_on_exit())
 
     async def close(self) -> None:
-        """End the data plane; on return it has closed the device."""
+        """Stop the data plane. On return, it has closed the device."""
         await self._stop_watching()
-        await self._end()
+        await self._stop()
 
     async def detach(self) -> None:
-        """Disconnect from the data plane, which goes on for the next agent."""
+        """Disconnect from the data plane, and leave it running for the next agent."""
         await self._stop_watching()
         self._reader = None
         if self._writer is not None:
@@ -142,11 +142,11 @@ class DataPlaneSupervisor:
         self._send(*map(ForgetPeer, gone), *changed)
 
     def _kept_peers(self) -> frozenset[bytes]:
-        """Return the previous agent's peers that the data plane keeps although neither ledger nor gossip names them."""
+        """Return the previous agent's peers that the data plane still keeps, although they are not confirmed yet."""
         return self._previous_peers if asyncio.get_running_loop().time() < self._kept_until else frozenset()
 
     def set_linger(self, seconds: float) -> None:
-        """Set for how many seconds the data plane goes on without an agent."""
+        """Set how many seconds the data plane keeps running without an agent."""
         if seconds != self._linger:
             self._linger = seconds
             self._send(Linger(seconds))
@@ -160,13 +160,13 @@ class DataPlaneSupervisor:
         self._send(self._pods)
 
     def report_address_change(self) -> None:
-        """Tell the data plane that this machine's addresses have changed: it then sends packets to its peers."""
+        """Notify the data plane that this machine's addresses have changed, so that it contacts its peers."""
         self._send(Moved())
 
     async def stats(self) -> Stats | None:
-        """Ask the data plane for statistics and count its new drops; None while there is no data plane.
+        """Request statistics from the data plane and count its new drops; None while there is no data plane.
 
-        A data plane that does not answer within ANSWER_TIMEOUT is killed, and so started again.
+        A data plane that does not answer within ANSWER_TIMEOUT is killed and restarted.
         """
         async with self._asking:
             reader, process = self._reader, self._process
@@ -178,10 +178,10 @@ class DataPlaneSupervisor:
                 async with asyncio.timeout(ANSWER_TIMEOUT):
                     answer = messages.decode(await reader.readuntil(b"\n"))
             except TimeoutError:
-                _log.error("the VPN's data plane did not answer for %.0f s; starting it again", ANSWER_TIMEOUT)
+                _log.error("the VPN's data plane did not answer for %.0f s; restarting it", ANSWER_TIMEOUT)
                 _kill(process)
                 return None
-            except (EOFError, OSError, ValueError):  # the data plane ended, or its answer is malformed
+            except (EOFError, OSError, ValueError):  # the data plane exited, or its answer is malformed
                 _kill(process)
                 return None
         if not isinstance(answer, Stats):
@@ -196,7 +196,7 @@ class DataPlaneSupervisor:
         self._counted = drops
 
     def _send(self, *sent: messages.Message) -> None:
-        """Send messages to the data plane; drop them while there is none, since `_launch` sends all anew."""
+        """Send messages to the data plane. If none is running, drop them: `_launch` sends the full state."""
         if self._writer is not None and sent:
             self._writer.write(b"".join(messages.encode(message) for message in sent))
 
@@ -220,13 +220,13 @@ class DataPlaneSupervisor:
         self._reader = reader
 
     async def _adopt(self, running: RunningDataPlane) -> None:
-        """Connect to a running data plane; one of another version of the program is replaced, on the same device."""
+        """Connect to a running data plane. If it runs another version, restart it on the same device."""
         self._process = AdoptedProcess(running.process)
         control = running.control
         self._reader, self._writer = await asyncio.open_connection(sock=control, limit=messages.MAX_LINE)
         if running.code != name_of_program():
-            _log.info("the VPN's data plane is of another version of the program; starting it anew")
-            await self._end()
+            _log.info("the VPN's data plane runs another version; restarting it")
+            await self._stop()
             await self._launch()
             return
         self._send(Linger(self._linger), *self._known_pods())
@@ -236,11 +236,11 @@ class DataPlaneSupervisor:
             self._kept_until = asyncio.get_running_loop().time() + PREVIOUS_PEERS_KEPT
 
     def _known_pods(self) -> tuple[SetPods, ...]:
-        """Return the message about pods, if any. Without it, a data plane that was taken over keeps its networks."""
+        """Return the SetPods message, if any. Without it, a data plane that was taken over keeps its pod networks."""
         return (self._pods,) if self._pods is not None else ()
 
     async def _expect_ready(self, reader: asyncio.StreamReader) -> None:
-        reason = "it ended at once"
+        reason = "it exited immediately"
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT):
                 answer = messages.decode(await reader.readuntil(b"\n"))
@@ -250,13 +250,13 @@ class DataPlaneSupervisor:
             reason = f"it was not ready within {ANSWER_TIMEOUT:.0f} s"
         except (EOFError, OSError, ValueError):
             pass
-        await self._end()
+        await self._stop()
         raise NetworkError(
-            f"the VPN's data plane cannot be started: {reason}. Its own words are on the agent's standard "
-            "error; set p2p.vpn.create: false to do without."
+            f"the VPN's data plane cannot be started: {reason}. Its error output is on the agent's standard "
+            "error. To run without the VPN, set p2p.vpn.create: false."
         )
 
-    async def _restart_whenever_it_ends(self) -> None:
+    async def _restart_on_exit(self) -> None:
         loop, failures = asyncio.get_running_loop(), 0
         while self._process is not None:
             started = loop.time()
@@ -264,13 +264,13 @@ class DataPlaneSupervisor:
             failures = 0 if loop.time() - started > 60 else failures
             self._count_drop(VpnDrop.DATAPLANE_DIED, 1)
             self.ends.append(loop.time())
-            _log.error("the VPN's data plane ended (%s); starting it again", "code unknown" if code is None else code)
+            _log.error("the VPN's data plane exited (%s); restarting it", "code unknown" if code is None else code)
             failures = await self._relaunch(failures)
 
     async def _relaunch(self, failures: int) -> int:
-        """Start the data plane, again and again until it runs; return the failures so far, which set the next delay."""
+        """Retry starting the data plane until it runs. Return the failure count, which sets the next delay."""
         while True:
-            await self._end()
+            await self._stop()
             await asyncio.sleep(RESTART_DELAYS[min(failures, len(RESTART_DELAYS) - 1)])
             failures += 1
             try:
@@ -281,8 +281,8 @@ class DataPlaneSupervisor:
             else:
                 return failures
 
-    async def _end(self) -> None:
-        """Send the data plane Leave, and kill its process when it has not ended within EXIT_TIMEOUT."""
+    async def _stop(self) -> None:
+        """Send Leave to the data plane, and kill it if it has not exited within EXIT_TIMEOUT."""
         self._reader = None
         self._send(Leave())
         if self._writer is not None:
