@@ -1,4 +1,4 @@
-"""The rules of guests as the operator writes them, and as the ledger stores them."""
+"""Guest access rules: parsing user input, and storing the rules in the ledger."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kairos_core import GuestAccess
         ("[fd00::/64]:22/tcp", "[fd00::/64]:22/tcp"),
     ],
 )
-def test_a_rule_is_stored_in_a_form_that_reads_back_the_same(written: str, stored: str) -> None:
+def test_a_guest_rule_is_unchanged_after_a_round_trip_through_the_ledger(written: str, stored: str) -> None:
     access = GuestAccess.parse([written])
     assert access.texts == [stored]
     assert GuestAccess.of(access.document) == access
@@ -28,13 +28,13 @@ def test_a_rule_is_stored_in_a_form_that_reads_back_the_same(written: str, store
 @pytest.mark.parametrize(
     "rule", ["", "node", "nodes:", "nodes:65536", "nodes:9-1", "nodes:1/icmp", "10.0.0.1/8", "fe80::%eth0/64", 22]
 )
-def test_an_invalid_rule_is_refused_and_allows_nothing_in_the_ledger(rule: object) -> None:
+def test_an_invalid_guest_rule_is_rejected_as_input_and_allows_nothing_in_the_ledger(rule: object) -> None:
     with pytest.raises(ValueError, match="rule"):
         GuestAccess.parse([rule, "all"])
     assert GuestAccess.of({"allow": [rule, "nodes:22"]}).texts == ["nodes:22"]
 
 
 @pytest.mark.parametrize("allow", [None, "all", ["all"], {}, []])
-def test_only_a_guest_without_the_field_is_unrestricted(allow: object) -> None:
+def test_only_a_guest_without_the_allow_field_is_unrestricted(allow: object) -> None:
     assert GuestAccess.of({"allow": allow}).rules == ()
     assert not GuestAccess.of({}).is_restricted

@@ -25,14 +25,14 @@ _tables = st.lists(_ipv4 | _ipv6, max_size=20, unique=True).map(
 
 
 @given(_tables, _number)
-def test_the_longest_prefix_wins_as_in_a_linear_search(table: dict[Prefix, int], number: int) -> None:
+def test_longest_prefix_match_agrees_with_a_linear_search(table: dict[Prefix, int], number: int) -> None:
     prefixes = Prefixes(table)
     for address in (IPv4Address(number), IPv6Address(number << 96 | number)):
         assert prefixes.find(address.packed) == longest(table, address)
 
 
 @given(_tables, st.binary(max_size=20))
-def test_any_bytes_find_an_answer(table: dict[Prefix, int], address: bytes) -> None:
+def test_a_prefix_lookup_with_arbitrary_bytes_does_not_raise(table: dict[Prefix, int], address: bytes) -> None:
     found = Prefixes(table).find(address)
     assert found is None or len(address) in (4, 16)
 

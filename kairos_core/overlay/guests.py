@@ -92,7 +92,7 @@ def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:
 
 
 def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
-    """Return the guests that another node has removed, each as the adding node's peer id followed by the guest's key."""
+    """Return the guests that another node has removed, each as its own node's peer id followed by its key."""
     found: set[bytes] = set()
     for entry in entries.values():
         listed = entry.get("dismissed")
@@ -139,7 +139,7 @@ def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> Ro
 
 
 def guest_psk(secret: bytes, key: bytes) -> bytes:
-    """Derive a guest's pre-shared key from the network's key, so that a lost phone does not reveal the network's key."""
+    """Derive a guest's pre-shared key from the network's key, which a lost phone must not reveal."""
     return HKDF(SHA256(), length=32, salt=None, info=b"kairos vpn peer " + key).derive(secret)
 
 

@@ -96,7 +96,7 @@ def assign_subnets(offers: Iterable[SubnetOffer], route_filter: RouteFilter) -> 
 
 
 def _refusal(prefix: Prefix, offer: SubnetOffer, route_filter: RouteFilter, *, is_full: bool) -> str | None:
-    """Return why a prefix is rejected: None if it is accepted, an empty string if the rejection is not worth logging."""
+    """Return why a prefix is rejected: None if it is accepted, an empty string if the rejection is not logged."""
     if prefix.prefixlen == 0:
         return None if offer.is_router else ""
     if prefix.prefixlen < SHORTEST_PREFIX[prefix.version]:

@@ -1,4 +1,4 @@
-"""The ledger entries of other nodes, whose bytes may be anything."""
+"""Parsing of other nodes' untrusted `vpn` ledger entries."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ENTRY = {
 }  # fmt: skip
 
 
-def test_an_entry_of_the_network_vpn_is_read() -> None:
+def test_a_complete_vpn_entry_is_parsed() -> None:
     entry = parse_entry(ENTRY)
     assert entry is not None
     assert (entry.key, entry.port, entry.hosts, entry.has_ipv6) == (KEY, 40000, ("192.0.2.7",), True)
@@ -40,7 +40,7 @@ def test_a_node_that_has_left_keeps_its_key() -> None:
     [{"key": "text"}, {"key": KEY[1:]}, {"port": 0}, {"port": True}, {"port": "7"}, {"hosts": "a"},
      {"routes": None}, {"pods": []}, {"pods": {"own": 7}}],
 )  # fmt: skip
-def test_a_malformed_entry_is_none(fault: dict[str, Any]) -> None:
+def test_a_malformed_vpn_entry_is_parsed_as_none(fault: dict[str, Any]) -> None:
     assert parse_entry({**ENTRY, **fault}) is None
 
 
@@ -53,7 +53,7 @@ _values = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(sorted(ENTRY)), _values), st.booleans())
-def test_whatever_a_node_writes_is_read_within_bounds(entry: dict[str, Any], has_key: bool) -> None:
+def test_parsing_an_arbitrary_vpn_entry_respects_the_size_limits(entry: dict[str, Any], has_key: bool) -> None:
     found = parse_entry({**entry, "key": KEY} if has_key else entry)
     if found is not None:
         assert len(found.key) == 32

@@ -1,4 +1,4 @@
-"""Whose pods are reached through the tunnel, and what of an entry counts."""
+"""Assignment of pod networks to VPN peers, and parsing of the `pods` field."""
 
 from __future__ import annotations
 
@@ -45,43 +45,43 @@ def test_each_node_gets_the_packets_for_its_own_pods() -> None:
         *("10.42.0.0/24", "fd42:0:0:1::/64"),  # our own
     ],
 )
-def test_nothing_is_taken_but_a_share_as_large_as_ours_of_the_same_range(text: str) -> None:
+def test_a_pod_network_is_accepted_only_with_our_prefix_length_and_in_our_range(text: str) -> None:
     assignment = assign_pods(OURS, [claim(A, text)])
     assert not assignment.prefixes
     assert not any(assignment.standby.values())
 
 
-def test_a_node_without_pods_routes_none() -> None:
+def test_a_node_without_a_pod_network_routes_no_pod_traffic() -> None:
     assert not assign_pods(PodPrefixes(), [claim(A, "10.42.1.0/24")]).prefixes
 
 
-def test_what_two_living_nodes_claim_is_left_to_flannel_but_may_come_from_either() -> None:
+def test_a_pod_network_claimed_by_two_live_nodes_is_not_routed_but_is_accepted_from_both() -> None:
     assignment = assign_pods(OURS, [claim(A, "10.42.1.0/24"), claim(B, "10.42.1.0/24", "10.42.2.0/24")])
     assert assignment.prefixes == set(prefixes("10.42.2.0/24"))
     assert assignment.standby == {A: prefixes("10.42.1.0/24"), B: prefixes("10.42.1.0/24")}
 
 
-def test_who_claims_what_flannel_knows_of_another_gets_nothing_and_takes_nothing_away() -> None:
-    thief = claim(B, "10.42.1.0/24", "10.42.3.0/24", denied=("10.42.1.0/24", "10.42.3.0/24"))
-    assert routed(claim(A, "10.42.1.0/24"), thief) == {A: prefixes("10.42.1.0/24")}
+def test_a_claim_that_contradicts_flannel_is_ignored_and_the_owner_keeps_its_route() -> None:
+    attacker = claim(B, "10.42.1.0/24", "10.42.3.0/24", denied=("10.42.1.0/24", "10.42.3.0/24"))
+    assert routed(claim(A, "10.42.1.0/24"), attacker) == {A: prefixes("10.42.1.0/24")}
 
 
-def test_a_node_that_is_gone_keeps_its_pods_until_another_has_them() -> None:
+def test_a_dead_node_keeps_its_pod_network_until_a_live_node_claims_it() -> None:
     gone = claim(A, "10.42.1.0/24", is_alive=False)
     assert routed(gone) == {A: prefixes("10.42.1.0/24")}
     assert routed(gone, claim(B, "10.42.1.0/24")) == {B: prefixes("10.42.1.0/24")}
 
 
-def test_one_node_has_few_shares() -> None:
+def test_the_number_of_pod_networks_per_node_is_limited() -> None:
     many = claim(A, *(f"10.42.{number}.0/24" for number in range(1, 200)))
     assert len(routed(many)[A]) == MAX_SHARES
 
 
-def test_both_halves_win_over_a_route_to_the_whole() -> None:
+def test_a_pod_network_is_split_into_two_more_specific_routes() -> None:
     assert halves(prefixes("10.42.1.0/24")) == set(prefixes("10.42.1.0/25", "10.42.1.128/25"))
 
 
-def test_an_entry_says_what_it_was_made_of() -> None:
+def test_pod_networks_survive_a_round_trip_through_the_ledger_entry() -> None:
     assert parse_pod_prefixes(OURS.document) == OURS
     assert OURS.document.keys() == {"own", "ranges"}
     alone = PodPrefixes(OURS.own, OURS.ranges, has_fallback=False)
@@ -98,7 +98,7 @@ _ANYTHING = st.recursive(
 
 
 @given(st.one_of(_ANYTHING, st.fixed_dictionaries({"own": _ANYTHING, "ranges": _ANYTHING})))
-def test_whatever_an_entry_holds_is_read_or_refused(value: Any) -> None:
+def test_an_arbitrary_pods_field_is_parsed_within_limits_or_rejected(value: Any) -> None:
     found = parse_pod_prefixes(value)
     assert found is None or max(len(found.own), len(found.ranges)) <= MAX_SHARES
 

@@ -1,4 +1,4 @@
-"""Networks behind nodes: what is accepted, and who carries it."""
+"""Subnet routes: which are accepted, and to which peer each is routed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def offer(peer: PeerId, *texts: str, is_alive: bool = True, is_router: bool = Fa
     return SubnetOffer(peer, prefixes(*texts), is_alive, is_router)
 
 
-def test_the_lowest_of_the_living_carries_and_the_others_stand_by() -> None:
+def test_the_live_peer_with_the_lowest_id_gets_the_route_and_the_others_are_on_standby() -> None:
     offers = [offer(peer, str(SITE), is_alive=peer != LOW) for peer in (HIGH, LOW, MIDDLE)]
     assignment = assign_subnets(offers, ALL)
     assert assignment.routes == {MIDDLE: (SITE,)}
@@ -33,12 +33,12 @@ def test_the_lowest_of_the_living_carries_and_the_others_stand_by() -> None:
     assert assignment.prefixes == {SITE}
 
 
-def test_where_nobody_lives_the_route_stays_so_that_packets_do_not_leave_by_another_door() -> None:
+def test_a_route_is_kept_when_all_its_peers_are_dead_so_that_traffic_does_not_leak() -> None:
     assignment = assign_subnets([offer(peer, str(SITE), is_alive=False) for peer in (HIGH, LOW)], ALL)
     assert assignment.routes == {LOW: (SITE,)}
 
 
-def test_a_policy_accepts_what_lies_within_it_and_nothing_else() -> None:
+def test_only_routes_within_accept_routes_are_accepted() -> None:
     route_filter = RouteFilter(accepted=prefixes("192.168.0.0/16", "fd11::/32"))
     assignment = assign_subnets(
         [offer(LOW, "192.168.5.0/24", "192.0.0.0/8", "172.16.0.0/12", "fd11:0:5::/48", "fd12::/48")], route_filter
@@ -49,10 +49,10 @@ def test_a_policy_accepts_what_lies_within_it_and_nothing_else() -> None:
 
 
 @pytest.mark.parametrize(
-    ("route", "says"),
+    ("route", "reason"),
     [
-        ("0.0.0.0/1", "a default route in disguise"),
-        ("8000::/1", "a default route in disguise"),
+        ("0.0.0.0/1", "almost a default route"),
+        ("8000::/1", "almost a default route"),
         ("127.0.0.0/8", "never routed"),
         ("169.254.1.0/24", "never routed"),
         ("224.0.0.0/8", "never routed"),
@@ -62,32 +62,34 @@ def test_a_policy_accepts_what_lies_within_it_and_nothing_else() -> None:
         ("::1/128", "never routed"),
         ("10.1.0.128/25", "the VPN's own addresses"),
         ("10.0.0.0/8", "the VPN's own addresses"),
-        ("192.0.2.0/24", "is reached: the tunnel would run through itself"),
+        ("192.0.2.0/24", "which would cause a routing loop"),
     ],
 )
-def test_no_policy_accepts_what_would_take_over_other_traffic(route: str, says: str) -> None:
+def test_routes_that_would_capture_other_traffic_are_rejected_under_any_policy(route: str, reason: str) -> None:
     pool = (ip_network("10.1.0.0/24"), "the VPN's own addresses")
     route_filter = replace(ALL, barred=(pool,), underlay={ip_address("192.0.2.7"): HIGH})
     assignment = assign_subnets([offer(LOW, route)], route_filter)
     assert not assignment.routes
-    assert says in assignment.refused[LOW, ip_network(route)]
+    assert reason in assignment.refused[LOW, ip_network(route)]
 
 
-def test_a_default_route_is_taken_from_the_router_alone_and_stays_out_of_the_kernel() -> None:
+def test_a_default_route_is_accepted_only_from_the_router_and_gets_no_kernel_route() -> None:
     offers = [offer(LOW, "0.0.0.0/0", str(SITE)), offer(MIDDLE, "0.0.0.0/0", "::/0", is_router=True)]
     assignment = assign_subnets(offers, ALL)
     assert assignment.routes == {LOW: (SITE,), MIDDLE: prefixes("0.0.0.0/0", "::/0")}
     assert assignment.prefixes == {SITE}
-    assert not assignment.refused  # an offer that is not meant for us is no news
+    assert not assignment.refused  # a default route from a non-router is not logged
 
 
-def test_a_router_that_does_not_offer_to_be_one_is_named() -> None:
+def test_a_configured_router_that_advertises_no_default_route_is_reported() -> None:
     assignment = assign_subnets([offer(LOW, is_router=True)], ALL)
     assert not assignment.routes
-    assert assignment.refused == {(LOW, DEFAULT_ROUTES[0]): "env.ROUTER names it, but it does not offer 0.0.0.0/0"}
+    assert assignment.refused == {
+        (LOW, DEFAULT_ROUTES[0]): "env.ROUTER points to this peer, but it does not advertise 0.0.0.0/0"
+    }
 
 
-def test_neither_one_node_nor_all_can_fill_the_routing_table() -> None:
+def test_accepted_routes_are_limited_per_node_and_in_total() -> None:
     many = [f"10.{n >> 8}.{n & 255}.0/24" for n in range(MAX_ROUTES + 10)]
     assert len(assign_subnets([offer(LOW, *many)], ALL).routes[LOW]) == MAX_ROUTES
     crowd = [
@@ -96,7 +98,7 @@ def test_neither_one_node_nor_all_can_fill_the_routing_table() -> None:
     ]
     assignment = assign_subnets(crowd, ALL)
     assert len(assignment.prefixes) == MAX_ACCEPTED
-    assert set(assignment.refused.values()) == {f"{MAX_ACCEPTED} routes are accepted already"}
+    assert set(assignment.refused.values()) == {f"{MAX_ACCEPTED} routes are already accepted, which is the limit"}
 
 
 _route = st.sampled_from(prefixes("192.168.5.0/24", "192.168.0.0/16", "172.16.0.0/12", "fd11::/48", "0.0.0.0/0"))
@@ -110,7 +112,7 @@ _offer = st.builds(
 
 
 @given(st.lists(_offer, max_size=3, unique_by=lambda offer: offer.peer), st.randoms())
-def test_each_prefix_has_one_carrier_whatever_order_the_offers_come_in(
+def test_each_prefix_is_routed_to_one_peer_regardless_of_the_order_of_advertisements(
     offers: list[SubnetOffer], random: object
 ) -> None:
     assignment = assign_subnets(offers, ALL)

@@ -117,7 +117,7 @@ async def test_a_network_that_reaches_nobody_is_found(lab: Lab) -> None:
     async with asyncio.timeout(60):
         while "VPN peers" not in (found := await wrong(lab.machines[0])):  # noqa: ASYNC110
             await asyncio.sleep(1.0)
-    assert "node-2, the only other node here, cannot be reached" in found["VPN peers"]
+    assert "node-2, the only other live node, cannot be reached" in found["VPN peers"]
 
 
 async def test_a_kubernetes_that_an_agent_has_left_is_looked_after(lab: Lab) -> None:

@@ -63,10 +63,10 @@ async def test_a_machine_behind_a_router_goes_out_through_the_node_that_consents
         await prints(shop, f"{address}\n", sys.executable, "-c", VISIT, web.ipv4, source)
 
     await seen_as(shop.ipv4)
-    await prints(gate, "does not offer to be an exit node", "kairos", "vpn", "exit", "shop")
+    await prints(gate, "is not an exit node", "kairos", "vpn", "exit", "shop")
     await prints(gate, "is this machine", "kairos", "vpn", "exit", "gate")
-    await prints(shop, r"no node is called '\x1b'", "kairos", "vpn", "exit", "\x1b")
-    await prints(shop, "on offer: 'gate'", "kairos", "vpn", "exit")
+    await prints(shop, r"no node is named '\x1b'", "kairos", "vpn", "exit", "\x1b")
+    await prints(shop, "available exit nodes: 'gate'", "kairos", "vpn", "exit")
     await prints(shop, "exit node is 'gate'", "kairos", "vpn", "exit", "gate")
     await seen_as(gate.ipv4)
     await seen_as(shop.ipv4, source=INSIDE)
@@ -85,7 +85,7 @@ async def test_a_machine_behind_a_router_goes_out_through_the_node_that_consents
 
     await server.stop(signal.SIGTERM)
     assert "kairos" not in (await gate.run("nft", "list", "tables")).stdout
-    await prints(shop, "reaches no internet", "kairos", "doctor")
+    await prints(shop, "has no internet access", "kairos", "doctor")
     await seen_as("timed out")
     await (client.stop(signal.SIGTERM) if relay else shop.run("kairos", "vpn", "exit", "off"))
     await seen_as(shop.ipv4)

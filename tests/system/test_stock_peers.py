@@ -108,7 +108,7 @@ async def test_an_admitted_peer_talks_with_every_node_until_it_is_removed(lab: L
 
     elsewhere = await machines[0].run("kairos", "vpn", "peer", "remove", "phone", check=False)
     assert elsewhere.code == 1
-    assert "was admitted by" in elsewhere.stderr
+    assert "was added on node" in elsewhere.stderr
     await machines[1].run("kairos", "vpn", "peer", "remove", "phone")
     for address in addresses:
         await eventually(lambda address=address: _silent(phone, address), 10, f"{address} is silent")

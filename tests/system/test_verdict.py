@@ -68,7 +68,7 @@ async def test_a_data_plane_that_dies_again_and_again_is_told(lab: Lab) -> None:
     await until(agents, lambda seen: seen[0]["me"]["engine"] == "ready", FORMED, "a cluster of one")
     kill = "kill -KILL $(pgrep -f '[k]airos_net_vpn.dataplane')"
     async with asyncio.timeout(TOLD):
-        while "data plane has ended" not in (await judged(machine))["message"]:
+        while "data plane has exited" not in (await judged(machine))["message"]:
             await machine.run("sh", "-c", kill, check=False)
 
 

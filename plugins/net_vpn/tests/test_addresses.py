@@ -1,4 +1,4 @@
-"""Which address a node gets in the tunnel, and what it says when it cannot have the one it wants."""
+"""A node's VPN addresses, and the errors when the configured address is unavailable."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ POOL = IPv4Network("10.1.0.0/24")
 TAKEN = IPv4Address("10.1.0.5")
 
 
-def test_a_network_has_a_prefix_of_its_own_and_each_lease_an_address_in_it() -> None:
+def test_each_network_has_its_own_ipv6_prefix_and_each_lease_maps_into_it() -> None:
     subnet = ula_subnet(bytes.fromhex("123456789aff"))
     assert subnet == IPv6Network("fd12:3456:789a::/64")
     assert ula_address(subnet, TAKEN) == IPv6Address("fd12:3456:789a::a01:5")
 
 
 @given(st.binary(min_size=32, max_size=32), st.sets(st.ip_addresses(v=4), max_size=20))
-def test_different_leases_have_different_addresses_all_of_them_local(secret: bytes, leases: set[IPv4Address]) -> None:
+def test_different_leases_map_to_different_unique_local_ipv6_addresses(secret: bytes, leases: set[IPv4Address]) -> None:
     subnet = ula_subnet(secret)
     addresses = {ula_address(subnet, lease) for lease in leases}
     assert len(addresses) == len(leases)
@@ -36,7 +36,7 @@ def test_different_leases_have_different_addresses_all_of_them_local(secret: byt
 
 
 class StrictHost(FakeNetworkHost):
-    """A host that, as the real one, refuses a wanted address which another holds."""
+    """A fake host that, like the real one, refuses to lease an address that another node holds."""
 
     async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None) -> IPv4Address:
         holder = self.leases(pool).get(wanted) if wanted is not None else None
@@ -47,7 +47,7 @@ class StrictHost(FakeNetworkHost):
 
 @pytest.fixture(params=[FakeNetworkHost, StrictHost])
 def host(request: Any, tmp_path: Any) -> FakeNetworkHost:
-    """A host beside another node that holds 10.1.0.5."""
+    """A host in a network where another node holds 10.1.0.5."""
     ledger = SharedLedger()
     ledger.lease(POOL, TAKEN, ledger.host(2).identity.peer_id)
     made: FakeNetworkHost = request.param(ledger, ledger.host(1).identity, tmp_path)
@@ -78,4 +78,4 @@ async def test_a_pool_that_overlaps_a_network_of_this_machine_is_refused(
             pass
     for part in (prefix, "eth7", "10.1.0.0/24", "Set another p2p.vpn.subnet"):
         assert part in str(error.value)
-    assert host.identity.peer_id not in host.leases(POOL).values()  # nothing was taken for it
+    assert host.identity.peer_id not in host.leases(POOL).values()  # no address was leased

@@ -1,4 +1,4 @@
-"""Operators' requests: add, show and remove a stock peer; and its wg-quick file."""
+"""Admin requests that add, show and remove a guest, and the guest's wg-quick file."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def add(requests: AdminRequests, name: str = "phone", key: str = KEY, **fi
     return await requests.handle({"peer_add": {"name": name, "key": key, **fields}})
 
 
-async def test_an_admitted_peer_has_an_address_a_secret_and_the_nodes(
+async def test_adding_a_guest_returns_its_address_its_pre_shared_key_and_the_nodes(
     requests: AdminRequests, ledger: SharedLedger
 ) -> None:
     answer = await add(requests, keepalive=25)
@@ -64,7 +64,7 @@ async def test_an_admitted_peer_has_an_address_a_secret_and_the_nodes(
     assert guests.parse_guests(entry)["phone"].keepalive == 25
 
 
-async def test_where_there_is_ipv6_the_peer_has_an_address_of_it_too(ledger: SharedLedger) -> None:
+async def test_a_guest_gets_an_ipv6_address_when_ipv6_is_enabled(ledger: SharedLedger) -> None:
     _, host = make_requests(ledger, 1)
     said = host.published("vpn")[host.identity.peer_id]
     host.publish("vpn", {**said, "ipv6": True})
@@ -75,7 +75,7 @@ async def test_where_there_is_ipv6_the_peer_has_an_address_of_it_too(ledger: Sha
     assert answer["nodes"][0]["allowed"] == ["10.1.0.1/32", f"{ula_address(ula, IPv4Address('10.1.0.1'))}/128"]
 
 
-async def test_the_same_name_again_changes_the_peer_and_keeps_its_address(requests: AdminRequests) -> None:
+async def test_adding_an_existing_name_updates_the_guest_and_keeps_its_address(requests: AdminRequests) -> None:
     first = await add(requests)
     await add(requests, "tablet", OTHER_KEY)
     again = await add(requests, endpoint="192.0.2.77:51820")
@@ -84,7 +84,7 @@ async def test_the_same_name_again_changes_the_peer_and_keeps_its_address(reques
     assert (await requests.handle({"peer_show": {"name": "phone"}})) == again
 
 
-async def test_a_new_peer_gets_the_default_rules_and_keeps_its_rules_until_others_are_given(
+async def test_a_new_guest_gets_the_default_rules_and_keeps_its_rules_until_they_are_replaced(
     requests: AdminRequests, ledger: SharedLedger
 ) -> None:
     assert (await add(requests))["allow"] == ["nodes:53,80,443,30000-32767"]
@@ -97,30 +97,30 @@ async def test_a_new_peer_gets_the_default_rules_and_keeps_its_rules_until_other
     assert entry == {"peers": {"phone": {"key": bytes([9]) * 32, "address": "10.1.0.3", "keepalive": 25}}}
 
 
-async def test_a_wanted_address_is_taken_or_refused(requests: AdminRequests) -> None:
+async def test_a_requested_guest_address_is_leased_or_rejected(requests: AdminRequests) -> None:
     assert (await add(requests, address="10.1.0.5"))["addresses"] == ["10.1.0.5/29"]
     for address in ("10.1.0.0", "10.1.0.7", "10.2.0.1", "five"):
         with pytest.raises(NetworkError, match=address):
             await add(requests, "tablet", OTHER_KEY, address=address)
 
 
-async def test_a_removed_peer_leaves_neither_entry_nor_lease(requests: AdminRequests, ledger: SharedLedger) -> None:
+async def test_removing_a_guest_deletes_its_entry_and_its_lease(requests: AdminRequests, ledger: SharedLedger) -> None:
     await add(requests)
     await requests.handle({"peer_remove": {"name": "phone"}})
     assert not ledger.topics[guests.GUESTS_TOPIC]
     assert IPv4Address("10.1.0.3") not in ledger.leases[POOL]
-    with pytest.raises(NetworkError, match="no peer is called 'phone'"):
+    with pytest.raises(NetworkError, match="no peer is named 'phone'"):
         await requests.handle({"peer_remove": {"name": "phone"}})
 
 
-async def test_only_who_admitted_a_peer_removes_it_unless_he_is_off(
+async def test_only_the_node_that_added_a_guest_can_remove_it_unless_that_node_is_offline(
     requests: AdminRequests, ledger: SharedLedger
 ) -> None:
     (other, host), (_, admitting) = make_requests(ledger, 2), make_requests(ledger, 1)
     member = admitting.identity.peer_id
     await add(requests)
     ledger.links[member] = PeerLink(member, None, alive=True)
-    with pytest.raises(NetworkError, match="was admitted by 12D3KooW"):
+    with pytest.raises(NetworkError, match="was added on node 12D3KooW"):
         await other.handle({"peer_remove": {"name": "phone"}})
 
     def admitted() -> set[PeerId]:
@@ -133,7 +133,7 @@ async def test_only_who_admitted_a_peer_removes_it_unless_he_is_off(
     await other.handle({"peer_remove": {"name": "phone"}})
     assert admitted() == set()
     assert requests.own_peers() == {}, "nor when that machine is back"
-    with pytest.raises(NetworkError, match="let go on another node"):
+    with pytest.raises(NetworkError, match="removed on another node"):
         await add(requests)
     await add(other)
     assert admitted() == {host.identity.peer_id}
@@ -152,18 +152,20 @@ async def test_only_who_admitted_a_peer_removes_it_unless_he_is_off(
         ({"allow": ["nodes:0"]}, "invalid rule 'nodes:0'"),
         ({"allow": "all"}, "must be a list"),
         ({"routes": ["0.0.0.0/0"]}, "Add --allow all"),
-        ({"psk": "mine"}, "a peer has no 'psk'"),
+        ({"psk": "mine"}, "unknown peer field 'psk'"),
     ],
 )
-async def test_what_cannot_be_is_said(requests: AdminRequests, fields: dict[str, Any], sentence: str) -> None:
+async def test_an_invalid_guest_is_rejected_with_an_explanation(
+    requests: AdminRequests, fields: dict[str, Any], sentence: str
+) -> None:
     with pytest.raises(NetworkError, match=sentence):
         await requests.handle({"peer_add": {"name": "phone", "key": KEY, **fields}})
     assert not requests.own_peers()
 
 
-async def test_one_key_is_admitted_once(requests: AdminRequests) -> None:
+async def test_two_guests_cannot_use_the_same_public_key(requests: AdminRequests) -> None:
     await add(requests)
-    with pytest.raises(NetworkError, match="is that of the peer 'phone'"):
+    with pytest.raises(NetworkError, match="is already used by the peer 'phone'"):
         await add(requests, "tablet")
 
 
@@ -178,12 +180,14 @@ async def test_one_key_is_admitted_once(requests: AdminRequests) -> None:
         {"peer_show": {"name": 1}},
     ],
 )
-async def test_an_unknown_request_lists_the_known(requests: AdminRequests, unknown: dict[str, Any]) -> None:
+async def test_the_error_for_an_unknown_request_lists_the_valid_requests(
+    requests: AdminRequests, unknown: dict[str, Any]
+) -> None:
     with pytest.raises(NetworkError, match="peer_add"):
         await requests.handle(unknown)
 
 
-async def test_the_file_is_what_wg_quick_reads_and_no_name_gets_a_line_of_its_own(requests: AdminRequests) -> None:
+async def test_the_wg_quick_file_is_well_formed_and_a_name_cannot_inject_lines(requests: AdminRequests) -> None:
     private, public = wgquick.generate_key()
     answer = await add(requests, key=public, keepalive=25)
     text = wgquick.format_file(answer, private)
@@ -203,26 +207,26 @@ async def test_the_file_is_what_wg_quick_reads_and_no_name_gets_a_line_of_its_ow
     ("handshake", "eager", "state"),
     [(None, True, "waiting"), (None, False, "idle"), (10.0, True, "up"), (175.0, True, "idle")],
 )
-def test_a_peer_is_up_while_its_session_holds(handshake: float | None, eager: bool, state: str) -> None:
+def test_a_peer_is_reported_as_up_until_its_session_expires(handshake: float | None, eager: bool, state: str) -> None:
     peer = SetPeer(bytes(32), (), ("10.1.0.2",), eager=eager)
     stats = PeerStats(bytes(32), None, handshake, 1, 2)
     assert describe_peer(peer, stats, 6.0, Timing())["state"] == state
 
 
-def test_figures_count_peers_sessions_and_bytes() -> None:
+def test_metrics_count_peers_sessions_and_bytes() -> None:
     stats = Stats((PeerStats(bytes(32), None, 5.0, 10, 20), PeerStats(bytes(31), None, None, 1, 2)), {})
     assert metrics(stats, Timing()) == {"peers": 2, "sessions": 1, "bytes_sent": 11, "bytes_received": 22}
     assert set(metrics(None, Timing()).values()) == {0}
 
 
-def test_the_secret_is_in_no_repr() -> None:
+def test_repr_does_not_show_the_pre_shared_key() -> None:
     node = ThisNode("kairos0", IPv4Address("10.1.0.1"), POOL, 1, 1420, b"secret-secret")
     assert "secret" not in repr(node)
 
 
 @pytest.fixture
 async def bridge(ledger: SharedLedger) -> AsyncIterator[AdminRequests]:
-    """A bridge beside the node `stays`, which answers requests, and the node `old`, which does not."""
+    """A bridge and two nodes: `stays` answers requests, and `old` does not."""
     for number, name in ((3, "old"), (2, "stays")):
         node, host = make_requests(ledger, number)
         host.publish("peers", {"name": name, "kind": "node"})
@@ -235,7 +239,9 @@ async def bridge(ledger: SharedLedger) -> AsyncIterator[AdminRequests]:
     serving.cancel()
 
 
-async def test_a_bridge_has_a_node_admit_and_remove_a_peer(bridge: AdminRequests, ledger: SharedLedger) -> None:
+async def test_a_bridge_delegates_adding_and_removing_a_guest_to_a_node(
+    bridge: AdminRequests, ledger: SharedLedger
+) -> None:
     node = ledger.host(2)
     answer = await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY}})
     assert (answer["key"], set(node.published("vpn-peers"))) == (KEY, {node.identity.peer_id})
@@ -244,25 +250,33 @@ async def test_a_bridge_has_a_node_admit_and_remove_a_peer(bridge: AdminRequests
     assert not any(node.published(topic) for topic in ("vpn-peers", "vpn-requests", "vpn-answers"))
 
 
-async def test_a_bridge_tells_why_a_node_does_not_admit(bridge: AdminRequests, monkeypatch: pytest.MonkeyPatch) -> None:
-    for via, reason in (("nobody", "no node that answers"), ("stays", "refuses: the name"), ("old", "older Kairos")):
+async def test_a_bridge_reports_why_a_delegated_request_failed(
+    bridge: AdminRequests, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for via, reason in (
+        ("nobody", "no live node"),
+        ("stays", "rejected the request: the name"),
+        ("old", "older Kairos"),
+    ):
         monkeypatch.setattr(delegation, "ANSWER_TIMEOUT", 0 if via == "old" else 60)
         with pytest.raises(NetworkError, match=reason):
             await bridge.handle({"via": via, "peer_add": {"name": "Bad Name", "key": KEY}})
 
 
-async def test_a_bridge_does_not_ask_an_older_node_to_admit_a_restricted_peer(
+async def test_a_bridge_does_not_delegate_a_restricted_guest_to_an_older_node(
     bridge: AdminRequests, ledger: SharedLedger
 ) -> None:
     ledger.host(3).publish("vpn", {"key": bytes([3]) * 32})
-    with pytest.raises(NetworkError, match="cannot admit a restricted peer"):
+    with pytest.raises(NetworkError, match="cannot add a restricted peer"):
         await bridge.handle({"via": "old", "peer_add": {"name": "phone", "key": KEY}})
     for rules in (["nodes:22"], ["all"]):
         answer = await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY, "allow": rules}})
         assert answer["allow"] == rules
 
 
-async def test_a_node_does_not_act_for_another_node(bridge: AdminRequests, ledger: SharedLedger) -> None:
+async def test_a_node_ignores_delegated_requests_that_do_not_come_from_a_bridge(
+    bridge: AdminRequests, ledger: SharedLedger
+) -> None:
     await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY}})
     other, to = ledger.host(3), ledger.host(2).identity.peer_id
     other.publish("vpn-requests", {"to": str(to), "id": "0" * 16, "request": {"peer_remove": {"name": "phone"}}})

@@ -1,4 +1,4 @@
-"""What the VPN finds right and wrong with itself while it is up."""
+"""Health checks of the running VPN."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def found(it: Condition) -> dict[str, Finding]:
     return {finding.check: finding for finding in diagnose(it)}
 
 
-def test_where_all_is_well_all_is_well() -> None:
+def test_a_healthy_vpn_gives_only_ok_findings() -> None:
     findings = found(condition(member("node-1"), member("node-2"), drops={VpnDrop.NO_ROUTE: 10_000}))
     assert {name: each.verdict for name, each in findings.items()} == {
         "VPN tunnel": Severity.OK,
@@ -47,55 +47,55 @@ def test_where_all_is_well_all_is_well() -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
-        ({"is_up": False}, "kairos0 is down, or gone"),
-        ({"age": STATISTICS_OVERDUE + 1}, "has said nothing for 31 s"),
-        ({"ends": 2}, "has ended 2 times within a minute"),
+        ({"is_up": False}, "kairos0 is down or missing"),
+        ({"age": STATISTICS_OVERDUE + 1}, "has not responded for 31 s"),
+        ({"ends": 2}, "has exited 2 times within a minute"),
     ],
 )
-def test_a_tunnel_that_carries_nothing_is_wrong(changes: dict[str, Any], said: str) -> None:
+def test_a_down_interface_and_a_hung_or_crashing_data_plane_are_errors(changes: dict[str, Any], message: str) -> None:
     finding = found(condition(**changes))["VPN tunnel"]
-    assert (finding.verdict, said in finding.message, bool(finding.remedy)) == (Severity.WRONG, True, True)
+    assert (finding.verdict, message in finding.message, bool(finding.remedy)) == (Severity.WRONG, True, True)
 
 
-def test_a_data_plane_that_has_just_begun_is_not_silent() -> None:
+def test_a_data_plane_without_statistics_yet_is_not_reported_as_hung() -> None:
     assert found(condition(age=None))["VPN tunnel"].verdict is Severity.OK
 
 
 @pytest.mark.parametrize(
-    ("states", "said"),
+    ("states", "message"),
     [
-        (["waiting"], "node-1, the only other node here, cannot be reached"),
+        (["waiting"], "node-1, the only other live node, cannot be reached"),
         (["waiting", "up"], "node-1 cannot be reached through the VPN, 1 others can"),
-        (["waiting", "waiting"], "none of the others can be reached through the VPN; 2 are here"),
+        (["waiting", "waiting"], "no other node can be reached through the VPN; 2 are online"),
     ],
 )
-def test_nodes_that_live_and_are_not_reached_are_named(states: list[str], said: str) -> None:
+def test_live_nodes_that_are_unreachable_are_listed_by_name(states: list[str], message: str) -> None:
     members = [member(name, state, None) for name, state in zip(KEYS, states, strict=False)]
     finding = found(condition(*members))["VPN peers"]
-    assert (finding.verdict, finding.message.startswith(said)) == (Severity.WRONG, True), finding
+    assert (finding.verdict, finding.message.startswith(message)) == (Severity.WRONG, True), finding
     assert "UDP port 51820" in finding.remedy
 
 
-def test_a_node_that_has_just_come_or_that_is_gone_is_not_missed() -> None:
+def test_a_new_or_dead_node_is_not_reported_as_unreachable() -> None:
     fresh = condition(member("node-1", "waiting"), awaited={KEYS["node-1"]: SESSION_GRACE - 1})
     assert found(fresh)["VPN peers"].verdict is Severity.OK
     assert found(condition(member("node-1", "idle"), awaited={}))["VPN peers"].verdict is Severity.OK
 
 
-def test_a_tunnel_that_sleeps_is_well_and_one_that_is_sent_to_in_vain_is_not() -> None:
+def test_an_idle_tunnel_is_healthy_but_unanswered_traffic_is_an_error() -> None:
     asleep = condition(member("node-1", "idle"), member("node-2", "idle"))
-    assert found(asleep)["VPN peers"] == Finding("VPN peers", Severity.OK, "all 2 other nodes that live are reached")
+    assert found(asleep)["VPN peers"] == Finding("VPN peers", Severity.OK, "all 2 other live nodes are reachable")
     unheard = replace(asleep, unanswered={KEYS["node-1"]: UNANSWERED + 1, KEYS["node-2"]: UNANSWERED - 1})
     assert found(unheard)["VPN peers"].message == "node-1 cannot be reached through the VPN, 1 others can"
 
 
-def test_where_no_other_node_is_none_is_reached() -> None:
+def test_a_single_node_reports_that_no_other_node_is_online() -> None:
     assert "no other node" in found(condition())["VPN peers"].message
 
 
-def test_a_relay_is_a_note_that_names_it() -> None:
+def test_a_relayed_path_gives_a_note_that_names_the_relay() -> None:
     findings = found(condition(member("node-1"), member("node-2", path="relay node-1")))
     assert findings["VPN peers"].verdict is Severity.OK
     assert findings["VPN paths"].verdict is Severity.NOTE
@@ -103,7 +103,7 @@ def test_a_relay_is_a_note_that_names_it() -> None:
 
 
 @pytest.mark.parametrize("drop", list(ACTIONABLE_DROPS))
-def test_drops_that_grow_are_a_note_with_what_they_mean(drop: str) -> None:
+def test_frequent_drops_give_a_note_with_the_count_and_a_fix(drop: str) -> None:
     finding = found(condition(drops={drop: MANY_DROPS}))["VPN drops"]
     assert finding.verdict is Severity.NOTE
     assert f"{drop}: {MANY_DROPS} in a minute" in finding.message
@@ -111,7 +111,7 @@ def test_drops_that_grow_are_a_note_with_what_they_mean(drop: str) -> None:
     assert "VPN drops" not in found(condition(drops={drop: MANY_DROPS - 1}))
 
 
-def test_the_way_to_pods_is_told_where_there_are_some() -> None:
+def test_pod_routing_is_reported_only_when_other_nodes_have_pods() -> None:
     direct, slow = member("node-1") | {"pods": "vpn"}, member("node-2") | {"pods": "flannel"}
     assert found(condition(direct))["VPN pods"].verdict is Severity.OK
     finding = found(condition(direct, slow))["VPN pods"]
@@ -121,7 +121,7 @@ def test_the_way_to_pods_is_told_where_there_are_some() -> None:
     assert (finding.verdict, "eth0" in finding.message) == (Severity.NOTE, True)
 
 
-def test_without_a_fallback_trouble_with_pods_is_an_error_and_flannel_is_not_mentioned() -> None:
+def test_without_a_fallback_a_pod_routing_problem_is_an_error_and_flannel_is_not_mentioned() -> None:
     direct, lost = member("node-1") | {"pods": "vpn"}, member("node-2") | {"pods": "unreachable"}
     conditions = (condition(direct), condition(direct, lost), condition(direct, pods_trouble="the pod range overlaps"))
     findings = [found(replace(each, has_fallback=False))["VPN pods"] for each in conditions]

@@ -1,4 +1,4 @@
-"""Which stock WireGuard peers are admitted, and what the data plane is told of them."""
+"""Which guests are valid, and how the data plane is configured for them."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def view(leases: dict[IPv4Address, PeerId]) -> RosterView:
     )
 
 
-def test_an_entry_says_what_the_stock_peer_is() -> None:
+def test_a_guest_survives_a_round_trip_through_the_ledger_entry() -> None:
     router = Guest(KEY, ADDRESS, "[2001:db8::1]:51820", ("192.168.7.0/24", "fd00::/64"), 25)
     assert parse_guests(entry(phone=PHONE, router=router)) == {"phone": PHONE, "router": router}
 
@@ -57,33 +57,33 @@ def test_an_entry_says_what_the_stock_peer_is() -> None:
         {"routes": "10.0.0.0/8"}, {"routes": ["10.0.0.0/8"] * 9}, {"keepalive": -1}, {"keepalive": True},
     ],
 )  # fmt: skip
-def test_what_is_no_stock_peer_is_a_sentence(change: dict[str, Any]) -> None:
+def test_an_invalid_guest_raises_a_readable_error(change: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"\w+ \w+"):
         parse_guest({**PHONE.document, **change})
 
 
 @given(ANYTHING)
-def test_hostile_entries_are_a_value_error_or_stock_peers(value: Any) -> None:
+def test_an_arbitrary_guest_entry_is_parsed_or_raises_value_error(value: Any) -> None:
     entries = {MEMBER: value if isinstance(value, dict) else {"peers": value}}
     admitted, unusable = admitted_guests(entries, {ADDRESS: MEMBER}, [])
     assert not admitted or not unusable
 
 
 @given(ANYTHING)
-def test_hostile_stock_peers_are_refused(value: Any) -> None:
+def test_an_arbitrary_value_instead_of_a_guest_marks_the_entry_as_malformed(value: Any) -> None:
     admitted, unusable = admitted_guests({MEMBER: {"peers": {"phone": value}}}, {ADDRESS: MEMBER}, [])
     assert not admitted
     assert unusable == {MEMBER}
 
 
-def test_too_many_stock_peers_or_bad_names_are_no_entry() -> None:
+def test_an_entry_with_too_many_guests_or_invalid_names_is_rejected() -> None:
     many = {f"p{number}": PHONE for number in range(guests.MAX_GUESTS + 1)}
     for bad in (entry(**many), {"peers": {"a\nb": PHONE.document}}, {"peers": {"": PHONE.document}}):
         with pytest.raises(ValueError, match=r"an? "):
             parse_guests(bad)
 
 
-def test_a_stock_peer_counts_while_its_member_leases_its_address() -> None:
+def test_a_guest_is_valid_only_while_its_node_leases_its_address() -> None:
     entries = {MEMBER: entry(phone=PHONE)}
     admitted, unusable = admitted_guests(entries, {ADDRESS: MEMBER}, [])
     assert [(each.name, each.admitted_by) for each in admitted.values()] == [("phone", MEMBER)]
@@ -92,18 +92,18 @@ def test_a_stock_peer_counts_while_its_member_leases_its_address() -> None:
     assert admitted_guests(entries, {}, [])[0] == {}
 
 
-def test_the_key_of_a_node_is_not_a_stock_peers() -> None:
+def test_a_guest_cannot_use_the_public_key_of_a_node() -> None:
     assert admitted_guests({MEMBER: entry(phone=PHONE)}, {ADDRESS: MEMBER}, [KEY, ["unhashable"]])[0] == {}
 
 
-def test_of_two_members_with_one_stock_peer_the_lower_counts() -> None:
+def test_if_two_nodes_add_the_same_guest_the_lower_peer_id_wins() -> None:
     second = Guest(KEY, IPv4Address("10.1.0.10"))
     leases = {ADDRESS: OTHER, second.address: MEMBER}
     entries = {OTHER: entry(phone=PHONE), MEMBER: entry(phone=second)}
     assert admitted_guests(entries, leases, [])[0][KEY].admitted_by == MEMBER
 
 
-def test_the_data_plane_gets_stock_peers_beside_nodes() -> None:
+def test_guests_are_configured_as_peers_of_the_data_plane() -> None:
     leases = {ADDRESS: MEMBER, IPv4Address("10.1.0.1"): MEMBER}
     admitted, _ = admitted_guests({MEMBER: entry(phone=PHONE)}, leases, [NODE_KEY])
     peers = configure_guests(make_roster(add_to_view(view(leases), admitted)).peers, admitted, SECRET)
@@ -117,14 +117,14 @@ def test_the_data_plane_gets_stock_peers_beside_nodes() -> None:
     assert phone.psk == guest_psk(SECRET, KEY) != SECRET
 
 
-def test_a_stock_peer_without_an_endpoint_gets_no_handshake() -> None:
+def test_no_handshake_is_started_with_a_guest_that_has_no_endpoint() -> None:
     phone = Guest(KEY, ADDRESS, keepalive=25)
     admitted, _ = admitted_guests({MEMBER: entry(phone=phone)}, {ADDRESS: MEMBER}, [])
     peer = configure_guests(make_roster(add_to_view(view({ADDRESS: MEMBER}), admitted)).peers, admitted, SECRET)[KEY]
     assert (peer.endpoints, peer.eager, peer.keepalive) == ((), False, 0.0)
 
 
-def test_each_stock_peer_has_a_secret_of_its_own_that_shows_nowhere() -> None:
+def test_each_guest_has_its_own_pre_shared_key_which_is_never_displayed() -> None:
     secret = guest_psk(SECRET, KEY)
     assert len({secret, guest_psk(SECRET, NODE_KEY), guest_psk(bytes(32), KEY), SECRET}) == 4
     admitted, _ = admitted_guests({MEMBER: entry(phone=PHONE)}, {ADDRESS: MEMBER}, [])

@@ -1,4 +1,4 @@
-"""How the plugin presents itself, and that its data plane stays light."""
+"""The plugin's registration, the data plane's imports, and the completeness of the README."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kairos_core import NetworkHost, VpnSettings, hookspecs
 from kairos_testing.networks import SharedLedger
 
 
-def test_the_entry_point_offers_the_network_vpn() -> None:
+def test_the_entry_point_registers_the_vpn_network_plugin() -> None:
     (point,) = entry_points(group="kairos.plugins", name="net_vpn")
     manager = pluggy.PluginManager(hookspecs.PROJECT)
     manager.add_hookspecs(hookspecs)
@@ -47,13 +47,13 @@ def test_the_data_plane_imports_no_event_loop_and_only_three_small_modules_of_th
         (errno.ENFILE, "p2p.vpn.create: false"),
     ],
 )
-def test_a_tunnel_that_cannot_be_made_says_what_to_do(code: int, says: str) -> None:
+def test_the_error_for_a_tunnel_that_cannot_be_created_suggests_a_fix(code: int, says: str) -> None:
     message = str(_creation_error("kairos0", OSError(code, "reason")))
     assert message.startswith("cannot create the tunnel 'kairos0': ")
     assert says in message
 
 
-async def test_create_false_does_nothing_at_all() -> None:
+async def test_create_false_disables_the_vpn() -> None:
     host: NetworkHost = SharedLedger().host(1)
     async with VpnNetwork(VpnSettings(create=False)).attach(host) as attachment:
         assert (attachment.interface, attachment.node_ip) == (None, None)

@@ -14,7 +14,9 @@ from kairos_testing.networks import FakeNetworkHost, SharedLedger
 THEIRS = ip_network("10.42.1.0/24")
 
 
-def test_without_a_fallback_pods_are_routed_at_once_and_kept_while_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_fallback_pod_routes_are_added_immediately_and_kept_while_kubernetes_reports_none(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     routes = PodRoutes(SharedLedger().host(1), "kairos0", "vpn")
     for own in (("10.42.0.0/24",), ()):
         monkeypatch.setattr(FakeNetworkHost, "pods", PodNetworks("kairos0", own, ("10.42.0.0/16",), has_fallback=False))

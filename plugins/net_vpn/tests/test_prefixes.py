@@ -11,7 +11,7 @@ def packed(text: str) -> bytes:
     return ip_address(text).packed
 
 
-def test_sources_behind_a_peer_are_allowed_but_never_those_of_nodes() -> None:
+def test_a_peer_may_send_from_its_subnets_but_never_from_node_addresses() -> None:
     inside = Inside(frozenset({packed("10.1.0.1")}), (ip_network("10.1.0.0/24"), ip_network("fd00::/64")))
     sources = inside.sources((ip_network("0.0.0.0/0"), ip_network("::/0")))
     assert sources.find(packed("192.168.5.1"))
@@ -20,7 +20,7 @@ def test_sources_behind_a_peer_are_allowed_but_never_those_of_nodes() -> None:
         assert not sources.find(packed(barred))
 
 
-def test_ours_are_our_addresses_and_the_networks_that_we_forward_to() -> None:
+def test_packets_are_accepted_only_for_local_addresses_and_advertised_subnets() -> None:
     inside = Inside(frozenset({packed("10.1.0.1")}), (ip_network("10.1.0.0/24"),), (ip_network("0.0.0.0/0"),))
     assert inside.is_ours(packed("10.1.0.1"))
     assert inside.is_ours(packed("192.168.5.1"))
@@ -29,7 +29,7 @@ def test_ours_are_our_addresses_and_the_networks_that_we_forward_to() -> None:
     assert not inside.is_ours(packed("2001:db8::1"))
 
 
-def test_packets_for_pods_come_out_while_they_are_ours() -> None:
+def test_packets_for_a_pod_network_are_accepted_only_while_this_node_owns_it() -> None:
     inside = Inside(frozenset({packed("10.1.0.1")}), (ip_network("10.1.0.0/24"),))
     inside.carry((ip_network("10.42.1.0/24"),))
     assert inside.is_ours(packed("10.42.1.7"))

@@ -1,4 +1,4 @@
-"""From what the ledger says to what the data plane is told."""
+"""Building the data plane's peers from ledger entries."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def view(entries: Mapping[PeerId, Mapping[str, Any]], **more: Any) -> RosterView
     return replace(plain, **more)
 
 
-def test_a_peer_is_tried_where_gossip_reaches_it_first_and_on_the_port_it_published() -> None:
+def test_the_first_endpoint_of_a_peer_is_its_gossip_address_with_its_published_port() -> None:
     (bob,) = make_roster(view({BOB: entry()})).peers.values()
     assert bob.key == BOBS_KEY
     assert bob.endpoints == ("192.0.2.22:700", "192.0.2.2:700")
@@ -47,7 +47,7 @@ def test_a_peer_is_tried_where_gossip_reaches_it_first_and_on_the_port_it_publis
     assert bob.eager
 
 
-def test_where_others_see_a_peer_is_tried_last_and_only_if_it_can_be_that_peer() -> None:
+def test_external_endpoints_are_tried_last_and_invalid_ones_are_skipped() -> None:
     seen = ["203.0.113.5:4001", "203.0.113.6:4001", "203.0.113.7:4001"]
     (bob,) = make_roster(view({BOB: entry(seen=seen)})).peers.values()
     assert bob.endpoints == ("192.0.2.22:700", "192.0.2.2:700", "203.0.113.5:4001", "203.0.113.6:4001")
@@ -56,7 +56,7 @@ def test_where_others_see_a_peer_is_tried_last_and_only_if_it_can_be_that_peer()
         assert bob.endpoints == ("192.0.2.22:700", "192.0.2.2:700")
 
 
-def test_a_detour_is_the_last_endpoint_and_gossips_own_is_none() -> None:
+def test_the_relayed_vpn_address_is_tried_last_and_a_relayed_gossip_address_is_skipped() -> None:
     detour, hosts = Address("127.77.3.9", 41234), [f"198.51.100.{n}" for n in range(1, 20)]
     links = (PeerLink(BOB, Address("127.77.3.9", 40000), alive=True),)
     (bob,) = make_roster(view({BOB: entry()}, links=links, detours={BOB: detour})).peers.values()
@@ -67,23 +67,23 @@ def test_a_detour_is_the_last_endpoint_and_gossips_own_is_none() -> None:
     assert bob.endpoints == (), "its VPN is down"
 
 
-def test_a_peer_owns_what_it_leases_and_not_what_it_says() -> None:
+def test_a_peer_gets_its_address_from_its_lease_and_not_from_its_entry() -> None:
     (bob,) = make_roster(view({BOB: entry(address="10.1.0.1")})).peers.values()
     assert bob.addresses == ("10.1.0.2",)
 
 
-def test_a_peer_without_a_port_is_away_but_may_come_to_us() -> None:
+def test_a_peer_without_a_port_has_no_endpoints_but_may_still_connect() -> None:
     (bob,) = make_roster(view({BOB: {"key": BOBS_KEY}})).peers.values()
     assert bob.endpoints == ()
 
 
-def test_a_peer_that_does_not_answer_gossip_gets_no_handshake() -> None:
+def test_no_handshake_is_started_with_a_peer_that_gossip_reports_dead() -> None:
     links = (PeerLink(BOB, None, alive=False),)
     (bob,) = make_roster(view({BOB: entry()}, links=links)).peers.values()
     assert not bob.eager
 
 
-def test_a_peer_beyond_a_router_gets_keepalives_and_one_in_our_networks_none() -> None:
+def test_keepalives_are_sent_to_a_peer_behind_a_router_but_not_in_the_lan() -> None:
     lan = (ConnectedNetwork("eth0", ip_network("192.0.2.0/24")),)
     (near,) = make_roster(view({BOB: entry()}, networks=lan)).peers.values()
     assert near.keepalive == 0
@@ -94,7 +94,7 @@ def test_a_peer_beyond_a_router_gets_keepalives_and_one_in_our_networks_none() -
     assert gone.keepalive == 0
 
 
-def test_endpoints_that_would_lead_into_the_tunnel_or_to_ourselves_are_left_out() -> None:
+def test_local_addresses_and_addresses_inside_the_tunnel_are_not_used_as_endpoints() -> None:
     hosts = [
         "10.1.0.2",
         "172.17.0.1",
@@ -116,13 +116,13 @@ def test_ipv6_endpoints_are_written_with_brackets() -> None:
     assert bob.endpoints == ("[2001:db8::2]:700",)
 
 
-def test_one_entry_makes_us_try_at_most_eight_places() -> None:
+def test_at_most_eight_endpoints_are_tried_per_peer() -> None:
     hosts = [f"198.51.100.{n}" for n in range(1, 200)]
     (bob,) = make_roster(view({BOB: entry(hosts=hosts)})).peers.values()
     assert len(bob.endpoints) == 8
 
 
-def test_who_copies_a_key_takes_nothing_from_its_owner() -> None:
+def test_a_node_that_copies_a_public_key_does_not_displace_its_owner() -> None:
     leases = {IPv4Address("10.1.0.2"): BOB, IPv4Address("10.1.0.3"): EVE}
     copied = {BOB: entry(), EVE: entry(BOBS_KEY, hosts=["203.0.113.3"])}
     (bob,) = make_roster(view(copied, leases=leases)).peers.values()
@@ -130,13 +130,13 @@ def test_who_copies_a_key_takes_nothing_from_its_owner() -> None:
     assert {"192.0.2.22:700", "192.0.2.2:700"} < set(bob.endpoints)
 
 
-def test_who_copies_our_own_key_is_reported() -> None:
+def test_a_node_that_publishes_our_own_key_is_reported() -> None:
     roster = make_roster(view({BOB: entry(), EVE: entry(MY_KEY)}))
     assert roster.peers.keys() == {BOBS_KEY}
     assert roster.unusable == {EVE}
 
 
-def test_bad_entries_are_reported_and_hurt_nobody_else() -> None:
+def test_a_malformed_entry_is_reported_and_does_not_affect_other_peers() -> None:
     bad = [
         {},
         entry(b"short"),
@@ -160,36 +160,36 @@ json = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(["key", "port", "hosts", "address"]), json))
-def test_any_value_is_an_entry_or_reported(value: dict[str, Any]) -> None:
+def test_an_arbitrary_entry_becomes_a_peer_or_is_reported_as_malformed(value: dict[str, Any]) -> None:
     roster = make_roster(view({EVE: value}))
     assert (parse_entry(value) is None) == (EVE in roster.unusable)
 
 
 @given(st.lists(st.text(max_size=50), max_size=20))
-def test_any_hosts_give_only_ip_endpoints_outside_the_tunnel(hosts: list[str]) -> None:
+def test_arbitrary_hosts_give_only_ip_endpoints_outside_the_tunnel(hosts: list[str]) -> None:
     (bob,) = make_roster(view({BOB: entry(hosts=hosts)})).peers.values()
     assert not any(endpoint.startswith("10.1.0.") for endpoint in bob.endpoints)
 
 
-# -- IPv6 and networks behind nodes
+# -- IPv6 and subnet routes
 
 ULA = IPv6Network("fd12:3456:789a::/64")
 SITE = IPv4Network("192.168.5.0/24")
 ALL = RoutePolicy(accepted=(IPv4Network("0.0.0.0/0"),))
 
 
-def test_a_peer_with_ipv6_owns_the_address_of_its_lease() -> None:
+def test_a_peer_with_ipv6_gets_the_ipv6_address_derived_from_its_lease() -> None:
     (bob,) = make_roster(view({BOB: entry(ipv6=True)}, ula=ULA)).peers.values()
     assert bob.addresses == ("10.1.0.2", "fd12:3456:789a::a01:2")
 
 
-def test_a_peer_without_ipv6_or_a_node_without_has_ipv4_alone() -> None:
+def test_a_peer_gets_only_an_ipv4_address_if_either_side_lacks_ipv6() -> None:
     for entries, ula in (({BOB: entry()}, ULA), ({BOB: entry(ipv6=True)}, None), ({BOB: entry(ipv6="yes")}, ULA)):
         (bob,) = make_roster(view(entries, ula=ula)).peers.values()
         assert bob.addresses == ("10.1.0.2",)
 
 
-def test_the_lowest_living_peer_carries_a_network_that_several_offer() -> None:
+def test_a_subnet_advertised_by_several_peers_goes_to_the_live_peer_with_the_lowest_id() -> None:
     entries = {BOB: entry(routes=[str(SITE)]), EVE: entry(EVES_KEY, routes=[str(SITE)])}
     roster = make_roster(view(entries, policy=ALL))
     assert (roster.peers[BOBS_KEY].routes, roster.peers[EVES_KEY].standby) == ((str(SITE),), (str(SITE),))
@@ -198,34 +198,34 @@ def test_the_lowest_living_peer_carries_a_network_that_several_offer() -> None:
     assert (roster.peers[EVES_KEY].routes, roster.peers[BOBS_KEY].standby) == ((str(SITE),), (str(SITE),))
 
 
-def test_routes_are_refused_around_peers_networks_here_and_what_this_node_offers() -> None:
+def test_a_route_is_rejected_if_it_overlaps_a_peer_address_a_local_network_or_our_own_routes() -> None:
     connected = ConnectedNetwork("eth1", IPv4Network("172.16.0.0/16"))
     entries = {BOB: entry(routes=["192.0.2.0/24", "172.16.5.0/24", str(SITE), "192.168.6.0/24"])}
     policy = replace(ALL, offered=(SITE,))
     roster = make_roster(view(entries, policy=policy, networks=(connected,)))
     assert roster.peers[BOBS_KEY].routes == ("192.168.6.0/24",)
     reasons = " ".join(roster.subnets.refused.values())
-    for expected in ("is reached", "(eth1)", "which this node offers itself"):
+    for expected in ("routing loop", "(eth1)", "which this node advertises itself"):
         assert expected in reasons
 
 
-def test_a_route_stays_when_gossip_finds_its_way_through_it() -> None:
+def test_a_route_is_kept_when_gossip_reaches_the_peer_through_that_route() -> None:
     entries = {BOB: entry(routes=[str(SITE)])}
     links = (PeerLink(BOB, Address("192.168.5.2", 7373), alive=True),)
     roster = make_roster(view(entries, policy=ALL, links=links))
     assert not roster.subnets.routes
     roster = make_roster(view(entries, policy=ALL, links=links, routed=frozenset({SITE})))
     assert roster.subnets.routes == {BOB: (SITE,)}
-    assert roster.peers[BOBS_KEY].endpoints == ("192.0.2.2:700",)  # never into what the tunnel carries
+    assert roster.peers[BOBS_KEY].endpoints == ("192.0.2.2:700",)  # not the address inside the routed subnet
 
 
-def test_a_peer_is_not_tried_at_addresses_inside_its_own_network() -> None:
-    """A node in 192.168.5.0/24 publishes its address there: this is why it can offer that network."""
+def test_an_address_inside_a_routed_subnet_is_not_used_as_an_endpoint() -> None:
+    """A node that advertises 192.168.5.0/24 has an address in that subnet, and publishes it."""
     (bob,) = make_roster(view({BOB: entry(hosts=["192.168.5.2"], routes=[str(SITE)])}, policy=ALL)).peers.values()
     assert (bob.routes, bob.endpoints) == ((str(SITE),), ("192.0.2.22:700",))
 
 
-def test_the_router_is_who_holds_the_address_and_offers_to_be_one() -> None:
+def test_the_router_must_lease_the_configured_address_and_advertise_a_default_route() -> None:
     policy = RoutePolicy(router=IPv4Address("10.1.0.2"))
     roster = make_roster(
         view({BOB: entry(routes=["0.0.0.0/0"]), EVE: entry(EVES_KEY, routes=["0.0.0.0/0"])}, policy=policy)
@@ -235,7 +235,7 @@ def test_the_router_is_who_holds_the_address_and_offers_to_be_one() -> None:
     assert not roster.subnets.prefixes
 
 
-def test_what_is_not_a_network_is_left_out_and_what_is_not_a_list_spoils_the_entry() -> None:
+def test_an_invalid_route_is_skipped_but_a_routes_field_that_is_not_a_list_invalidates_the_entry() -> None:
     value = entry(routes=["192.168.5.1/24", "nonsense", str(SITE), "10.0.0.0/33", *["192.168.7.0/24"] * 100])
     parsed = parse_entry(value)
     assert parsed is not None
@@ -246,7 +246,7 @@ def test_what_is_not_a_network_is_left_out_and_what_is_not_a_list_spoils_the_ent
     assert parse_entry(entry(routes=[1])) is None
 
 
-def test_many_that_offer_much_share_what_is_looked_at_and_starve_nobody() -> None:
+def test_when_many_nodes_advertise_many_routes_each_gets_an_equal_share() -> None:
     crowd = [PeerId(number.to_bytes(32)) for number in range(100, 300)]
     entries = {
         peer: entry(peer.public_key, routes=[f"10.{place}.{number}.0/24" for number in range(MAX_ROUTES)])
@@ -261,19 +261,19 @@ OUR_PODS = PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"
 BOBS_PODS = {"pods": {"own": ["10.42.1.0/24"], "ranges": ["10.42.0.0/16"]}}
 
 
-def test_pods_of_a_peer_need_no_policy_and_no_kubernetes_here_takes_none() -> None:
+def test_pod_networks_need_no_accept_routes_but_are_ignored_without_local_kubernetes() -> None:
     (bob,) = make_roster(view({BOB: entry(**BOBS_PODS)}, pods=OUR_PODS)).peers.values()
     assert (bob.pods, bob.routes, bob.standby) == (("10.42.1.0/24",), (), ())
     (bob,) = make_roster(view({BOB: entry(**BOBS_PODS)})).peers.values()
     assert (bob.pods, bob.standby) == ((), ())
 
 
-def test_pods_of_another_cluster_are_not_ours_to_reach() -> None:
+def test_pod_networks_of_another_cluster_are_not_routed() -> None:
     roster = make_roster(view({BOB: entry(**BOBS_PODS)}, pods=OUR_PODS, other_clusters=frozenset({BOB})))
     assert not roster.pods.prefixes
 
 
-def test_flannel_knows_whose_pods_they_are() -> None:
+def test_the_tables_of_flannel_decide_which_node_owns_a_pod_network() -> None:
     first, bobs, eves = IPv4Address("10.42.1.0"), IPv4Address("10.1.0.2"), IPv4Address("10.1.0.3")
     for node, routed in ((bobs, ("10.42.1.0/24",)), (eves, ())):
         (bob,) = make_roster(view({BOB: entry(**BOBS_PODS)}, pods=OUR_PODS, pod_nodes={first: node})).peers.values()
@@ -281,13 +281,13 @@ def test_flannel_knows_whose_pods_they_are() -> None:
         assert bool(bob.standby) is not bool(routed)
 
 
-def test_a_place_among_pods_is_nowhere_to_reach_a_peer() -> None:
+def test_an_address_inside_a_pod_network_is_not_used_as_an_endpoint() -> None:
     said = entry(hosts=["10.42.1.1", "192.0.2.2"], **BOBS_PODS)
     (bob,) = make_roster(view({BOB: said}, pods=OUR_PODS)).peers.values()
     assert bob.endpoints == ("192.0.2.22:700", "192.0.2.2:700")
 
 
-def test_what_says_nonsense_of_pods_is_no_entry() -> None:
+def test_a_malformed_pods_field_invalidates_the_entry() -> None:
     assert parse_entry(entry(pods=[])) is None
     assert parse_entry(entry(pods={"own": "10.42.1.0/24"})) is None
     found = parse_entry(entry(pods={"own": ["nonsense"], "later": 1}))

@@ -1,4 +1,4 @@
-"""Which peers answer nothing although packets go to them, and how many packets were dropped lately."""
+"""Detection of unresponsive peers, and counting of recent drops."""
 
 from __future__ import annotations
 
@@ -9,29 +9,29 @@ KEY = bytes(32)
 
 
 def silence(*looks: tuple[float, int, int]) -> float | None:
-    """Return for how long a peer is silent after these looks: (time, bytes sent, bytes received)."""
+    """Return for how long a peer is silent after these samples: (time, bytes sent, bytes received)."""
     detection = DeadPeerDetection()
     for now, sent, received in looks:
         detection.note(Stats((PeerStats(KEY, None, None, sent, received),), {}), now)
     return detection.unanswered(looks[-1][0]).get(KEY)
 
 
-def test_a_tunnel_through_which_nothing_is_sent_sleeps() -> None:
+def test_a_peer_to_which_nothing_is_sent_is_not_unresponsive() -> None:
     assert silence((0, 500, 500), (5, 500, 500), (600, 500, 500)) is None
 
 
-def test_silence_counts_from_the_first_packet_that_nobody_answers() -> None:
+def test_unresponsive_time_is_counted_from_the_first_unanswered_packet() -> None:
     assert silence((0, 500, 500), (5, 648, 500), (10, 648, 500), (15, 796, 500)) == 10
     assert silence((0, 500, 500), (5, 648, 500), (10, 796, 592)) is None, "it has answered"
 
 
-def test_silence_is_forgotten_once_nothing_is_sent_any_more() -> None:
+def test_an_unresponsive_peer_becomes_idle_when_nothing_more_is_sent_to_it() -> None:
     asked = (0, 500, 500), (5, 648, 500)
     assert silence(*asked, (5 + IDLE_AFTER - 1, 648, 500)) == IDLE_AFTER - 1
     assert silence(*asked, (5 + IDLE_AFTER, 648, 500)) is None
 
 
-def test_drops_are_those_of_the_window() -> None:
+def test_only_drops_within_the_time_window_are_counted() -> None:
     drops = RecentDrops(60.0)
     assert not drops.counted()
     for now, count in ((0, 100), (30, 110), (61, 115)):

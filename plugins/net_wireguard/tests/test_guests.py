@@ -1,4 +1,4 @@
-"""Phones and routers that a node with the network `vpn` has let in."""
+"""Guests that a node with the `vpn` plugin has added, as kernel WireGuard peers."""
 
 from __future__ import annotations
 
@@ -33,24 +33,24 @@ def peer(**more: Any) -> WantedPeer:
     return configure(make_roster(add_to_view(view, found), b"n" * 32).peers, found, PSK)[KEY]
 
 
-def test_a_phone_has_its_address_and_a_secret_of_its_own_and_is_left_alone() -> None:
+def test_a_guest_without_an_endpoint_gets_its_address_and_its_own_psk_but_no_keepalive() -> None:
     found = peer()
     assert {str(prefix) for prefix in found.allowed} == {"10.1.0.9/32"}
     assert (found.endpoints, found.keepalive) == ((), 0)
     assert found.psk == guest_psk(PSK, KEY) != PSK
 
 
-def test_the_secret_is_the_one_that_the_network_vpn_gives_out() -> None:
-    # From `kairos vpn peer show`: HKDF-SHA256 of the network's with the public key.
+def test_the_guest_psk_matches_the_one_that_the_vpn_plugin_hands_out() -> None:
+    # From `kairos vpn peer show`: HKDF-SHA256 of the network's key with the guest's public key.
     assert guest_psk(PSK, KEY).hex() == "30c48d96b5dc8c7e765e90d1970636b95e7f80ebbf0ad85250f390c75ed54f90"
 
 
-def test_a_router_is_sought_at_its_endpoint() -> None:
+def test_the_endpoint_and_keepalive_of_a_guest_are_configured() -> None:
     found = peer(endpoint="192.0.2.9:51820", keepalive=25)
     assert (found.endpoints, found.keepalive) == ((Address("192.0.2.9", 51820),), 25)
 
 
-def test_it_is_out_as_soon_as_its_lease_its_entry_or_the_trust_in_it_is_gone() -> None:
+def test_a_guest_loses_access_when_its_lease_or_entry_is_deleted_or_another_node_removes_it() -> None:
     entry = {"peers": {"phone": PHONE}}
     assert admitted(entry)[KEY].name == "phone"
     assert admitted(entry, holder=TWO) == {}
@@ -58,14 +58,14 @@ def test_it_is_out_as_soon_as_its_lease_its_entry_or_the_trust_in_it_is_gone() -
     assert admitted(entry, {"dismissed": [ONE.public_key + KEY]}) == {}
 
 
-def test_nobody_can_let_in_the_key_of_a_node() -> None:
+def test_a_guest_cannot_use_the_public_key_of_a_node() -> None:
     assert admitted({"peers": {"phone": PHONE}}, node_keys=[KEY]) == {}
 
 
 @pytest.mark.parametrize(
     "fault", [{"key": b"short"}, {"address": "10.1"}, {"keepalive": -1}, {"endpoint": "x"}, {"routes": 7}]
 )
-def test_a_malformed_peer_is_passed_over(fault: dict[str, Any]) -> None:
+def test_a_malformed_guest_is_ignored(fault: dict[str, Any]) -> None:
     assert admitted({"peers": {"phone": {**PHONE, **fault}}}) == {}
 
 
@@ -79,6 +79,6 @@ _values = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(["peers", "dismissed"]), _values))
-def test_whatever_a_node_writes_does_no_harm(entry: dict[str, Any]) -> None:
+def test_an_arbitrary_guest_entry_gives_only_guests_with_valid_keys(entry: dict[str, Any]) -> None:
     for found in admitted(entry, {"peers": {"phone": PHONE}}).values():
         assert len(found.peer.key) == 32

@@ -1,4 +1,4 @@
-"""A node is attached: the interface, the ledger's entry, the peers in the kernel, and what stays when it leaves."""
+"""The running `wireguard` plugin: its interface, ledger entry, kernel peers and cleanup."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ POOL = IPv4Network("10.1.0.0/24")
 
 @pytest.fixture(autouse=True)
 def lan(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let this machine have one address in a LAN, and nothing to wait for."""
+    """Fake a machine with one LAN address, and remove all delays."""
     found = Lan(("192.0.2.1",), 1500, {IPv4Network("192.0.2.0/24"): "eth0", IPv4Network("10.42.0.0/32"): "flannel.1"})
     for module in (network, node):
         monkeypatch.setattr(module, "read_lan", lambda tunnel: found)
@@ -46,7 +46,7 @@ async def until(condition: Callable[[], Any]) -> None:
 
 
 def other(ledger: SharedLedger, number: int = 2, **more: Any) -> FakeNetworkHost:
-    """Add a node of the network `vpn` to the ledger."""
+    """Add a node that uses the `vpn` plugin to the ledger."""
     host = ledger.host(number, Address(f"192.0.2.{number}", 7373))
     ledger.lease(POOL, IPv4Address(f"10.1.0.{number}"), host.identity.peer_id)
     key = host.identity.exchange_key("vpn").public_key().public_bytes_raw()
@@ -54,7 +54,7 @@ def other(ledger: SharedLedger, number: int = 2, **more: Any) -> FakeNetworkHost
     return host
 
 
-async def test_the_interface_has_the_key_address_and_port_that_the_ledger_tells_others(
+async def test_the_published_key_address_and_port_match_the_interface(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path
 ) -> None:
     host = ledger.host(1, directory=tmp_path)
@@ -62,7 +62,7 @@ async def test_the_interface_has_the_key_address_and_port_that_the_ledger_tells_
     async with WireGuardNetwork().attach(host) as attachment:
         (interface,) = interfaces
         assert (attachment.interface, attachment.node_ip) == ("kairos0", "10.1.0.1")
-        assert attachment.made.endswith(f".{interface.state.index}")
+        assert attachment.wireguard.endswith(f".{interface.state.index}")
         assert interface.settings.addresses[0] == IPv4Interface("10.1.0.1/24")
         assert interface.settings.private_key == host.identity.exchange_key("vpn").private_bytes_raw()
         assert interface.settings.mtu == 1420
@@ -75,7 +75,7 @@ async def test_the_interface_has_the_key_address_and_port_that_the_ledger_tells_
     assert host.published("vpn")[host.identity.peer_id] == {"key": entry["key"], "last_port": 4711}
 
 
-async def test_a_node_of_the_network_vpn_becomes_a_peer_and_leaves_with_its_entry(
+async def test_a_node_with_the_vpn_plugin_is_added_as_a_peer_and_removed_with_its_entry(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path
 ) -> None:
     host = ledger.host(1, directory=tmp_path)
@@ -97,7 +97,7 @@ async def test_a_node_of_the_network_vpn_becomes_a_peer_and_leaves_with_its_entr
         await until(lambda: not interface.state.peers)
 
 
-async def test_pods_leave_flannels_tunnel_once_others_know_where_ours_are(
+async def test_pod_routes_are_added_and_the_local_pod_network_is_published(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = ledger.host(1, directory=tmp_path)
@@ -115,7 +115,7 @@ async def test_pods_leave_flannels_tunnel_once_others_know_where_ours_are(
         assert entry["pods"] == {"own": ["10.42.0.0/24"], "ranges": ["10.42.0.0/16"]}
 
 
-async def test_without_a_fallback_pods_are_routed_at_once_despite_trouble_and_after_a_restart(
+async def test_without_a_fallback_pod_routes_are_added_immediately_despite_an_overlap_and_after_a_restart(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local_pods, "ROUTE_DELAY", 3600)
@@ -144,7 +144,7 @@ async def test_more_subnet_routes_are_accepted_than_with_the_vpn_plugin(
         assert len(interfaces[0].routes) == len(nodes) * MAX_ROUTES > MAX_ACCEPTED
 
 
-async def test_the_interface_stays_while_kubernetes_goes_on(
+async def test_the_interface_is_kept_while_kubernetes_keeps_running(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = ledger.host(1, directory=tmp_path)
@@ -155,7 +155,7 @@ async def test_the_interface_stays_while_kubernetes_goes_on(
     assert "port" in host.published("vpn")[host.identity.peer_id]
 
 
-async def test_an_interface_that_somebody_deleted_is_made_anew_and_kubernetes_told(
+async def test_a_deleted_interface_is_recreated_and_the_agent_is_notified(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = ledger.host(1, directory=tmp_path)
@@ -170,7 +170,7 @@ async def test_an_interface_that_somebody_deleted_is_made_anew_and_kubernetes_to
             await renewed.wait()
 
 
-async def test_the_report_has_the_keys_of_the_network_vpn(
+async def test_the_report_has_the_same_keys_as_that_of_the_vpn_plugin(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node.time, "time", lambda: 1000.0)
@@ -198,7 +198,7 @@ async def test_the_report_has_the_keys_of_the_network_vpn(
         assert repr(ledger.secret("vpn psk")) not in repr((interface.state, interface.settings, state))
 
 
-async def test_an_error_of_the_kernel_is_told_once_and_tried_again(
+async def test_a_kernel_error_is_logged_once_and_the_change_is_retried(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     wireguard = WireGuardNetwork()
@@ -218,7 +218,7 @@ async def test_an_error_of_the_kernel_is_told_once_and_tried_again(
     assert caplog.text.count("refuses the peer") == 1
 
 
-async def test_without_create_there_is_no_interface(ledger: SharedLedger, interfaces: Any) -> None:
+async def test_create_false_creates_no_interface(ledger: SharedLedger, interfaces: Any) -> None:
     wireguard = WireGuardNetwork(VpnSettings(create=False))
     async with wireguard.attach(ledger.host(1)) as attachment:
         assert attachment.interface is None
@@ -236,7 +236,7 @@ async def test_a_pool_that_overlaps_a_network_of_this_machine_is_refused(ledger:
     assert any("overlap" in finding.message for finding in wireguard.examine())
 
 
-async def test_an_address_that_another_node_holds_is_refused_or_replaced_as_the_operator_says(
+async def test_an_address_held_by_another_node_is_replaced_or_rejected_depending_on_env_dhcp(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path
 ) -> None:
     other(ledger, 5)
@@ -248,11 +248,11 @@ async def test_an_address_that_another_node_holds_is_refused_or_replaced_as_the_
             pass
 
 
-def test_what_is_not_known_yet_is_previewed_in_brackets() -> None:
+def test_the_preview_shows_a_placeholder_for_an_address_that_is_not_leased_yet() -> None:
     assert WireGuardNetwork().preview().node_ip == "<an address of 10.1.0.0/24>"
 
 
-async def test_a_port_that_the_router_forwards_is_published_for_as_long_as_it_does(
+async def test_a_forwarded_router_port_is_published_while_the_mapping_exists(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host, forwarded = ledger.host(1, directory=tmp_path), dict[int, Address]()
@@ -265,7 +265,7 @@ async def test_a_port_that_the_router_forwards_is_published_for_as_long_as_it_do
         await until(lambda: "seen" not in host.published("vpn")[host.identity.peer_id])
 
 
-async def test_the_pre_shared_key_of_nodes_follows_a_rotation(
+async def test_the_pre_shared_key_between_nodes_changes_after_a_secret_rotation(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with WireGuardNetwork().attach(ledger.host(1, directory=tmp_path)):
@@ -287,13 +287,15 @@ async def test_a_restricted_guest_has_an_allowed_address_only_once_its_rules_are
         ledger.lease(POOL, IPv4Address(address), admitting.identity.peer_id)
     restricted = {"new": {"key": new, "address": "10.1.0.9", "allow": ["nodes:443"]}}
     admitting.publish("vpn-peers", {"peers": {"old": {"key": old, "address": "10.1.0.8"}}, "restricted": restricted})
-    made = WireGuardNetwork()
-    async with made.attach(ledger.host(1, directory=tmp_path)):
-        await until(lambda: any("nft is missing" in finding.message for finding in made.examine()))
+    wireguard = WireGuardNetwork()
+    async with wireguard.attach(ledger.host(1, directory=tmp_path)):
+        await until(lambda: any("nft is missing" in finding.message for finding in wireguard.examine()))
         peers = interfaces[0].state.peers
         assert IPv4Network("10.1.0.8/32") in peers[old].allowed
         assert not peers[new].allowed
-        shown = {each["name"]: (each["allow"], each["blocked"]) for each in made.state()["members"] if "allow" in each}
+        shown = {
+            each["name"]: (each["allow"], each["blocked"]) for each in wireguard.state()["members"] if "allow" in each
+        }
         assert shown == {"old": (["all"], False), "new": (["nodes:443"], True)}
         nft.write_text('#!/bin/sh\nexec unshare -n /usr/sbin/nft "$@"\n')
         nft.chmod(0o700)

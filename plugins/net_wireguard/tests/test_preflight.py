@@ -1,4 +1,4 @@
-"""What `kairos doctor` says before the interface is there."""
+"""The preflight checks of `kairos doctor` for kernel WireGuard."""
 
 from __future__ import annotations
 
@@ -25,26 +25,28 @@ def verdicts(root: Path, settings: VpnSettings | None = None) -> dict[str, Sever
         ({}, Severity.NOTE),
     ],
 )  # fmt: skip
-def test_the_module_is_looked_for_and_not_loaded(tmp_path: Path, files: dict[str, str], verdict: Severity) -> None:
-    folder = tmp_path / "lib/modules" / platform.release()
-    folder.mkdir(parents=True)
+def test_the_kernel_module_is_detected_without_loading_it(
+    tmp_path: Path, files: dict[str, str], verdict: Severity
+) -> None:
+    directory = tmp_path / "lib/modules" / platform.release()
+    directory.mkdir(parents=True)
     for name, text in files.items():
-        (folder / name).write_text(text)
+        (directory / name).write_text(text)
     assert verdicts(tmp_path)["WireGuard"] is verdict
 
 
 @pytest.mark.parametrize(("rights", "verdict"), [("000001ffffffffff", Severity.OK), ("0", Severity.WRONG)])
-def test_the_right_to_configure_networks_is_needed(tmp_path: Path, rights: str, verdict: Severity) -> None:
+def test_missing_cap_net_admin_fails_preflight(tmp_path: Path, rights: str, verdict: Severity) -> None:
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/self/status").write_text(f"Name:\tkairos\nCapEff:\t{rights}\n")
     assert verdicts(tmp_path)["CAP_NET_ADMIN"] is verdict
 
 
-def test_nothing_is_needed_without_a_vpn(tmp_path: Path) -> None:
+def test_preflight_checks_nothing_when_the_vpn_is_disabled(tmp_path: Path) -> None:
     assert verdicts(tmp_path, VpnSettings(create=False)) == {}
 
 
-def test_a_fixed_port_is_looked_at_unless_the_interface_of_an_agent_has_it(tmp_path: Path) -> None:
+def test_a_configured_port_is_checked_unless_the_interface_already_exists(tmp_path: Path) -> None:
     settings = VpnSettings(port=51820)
     assert verdicts(tmp_path, settings)["VPN port"] is Severity.OK
     (tmp_path / "sys/class/net/kairos0").mkdir(parents=True)

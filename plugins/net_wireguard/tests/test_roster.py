@@ -1,4 +1,4 @@
-"""From the ledger's entries to the kernel's peers."""
+"""Building the kernel's WireGuard peers from ledger entries."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def texts(prefixes: Any) -> set[str]:
     return set(map(str, prefixes))
 
 
-def test_a_peer_has_its_lease_its_ipv6_address_and_an_endpoint() -> None:
+def test_a_peer_gets_its_leased_address_its_ipv6_address_and_an_endpoint() -> None:
     found = peer(view(), 1)
     assert texts(found.allowed) == {"10.1.0.2/32", "fd00:1:2::a01:2/128"}
     assert found.endpoints == (Address("192.0.2.1", 4001),)
@@ -60,7 +60,7 @@ def test_a_peer_has_its_lease_its_ipv6_address_and_an_endpoint() -> None:
     assert set(roster_of(view()).peers) == {key(1), key(2)}, "not this node itself"
 
 
-def test_a_peer_beyond_a_router_gets_the_shorter_keepalive_and_a_dead_one_none() -> None:
+def test_a_peer_behind_a_router_gets_a_shorter_keepalive_and_a_dead_peer_gets_none() -> None:
     beyond = PeerLink(ONE, Address("203.0.113.9", 7373), alive=True)
     found = peer(view(links=(beyond,)), 1)
     assert found.keepalive == ROUTED_KEEPALIVE
@@ -68,24 +68,24 @@ def test_a_peer_beyond_a_router_gets_the_shorter_keepalive_and_a_dead_one_none()
     assert peer(view(links=(replace(beyond, alive=False),)), 1).keepalive == 0
 
 
-def test_endpoints_are_never_this_machine_nor_inside_the_vpn() -> None:
+def test_local_addresses_and_addresses_inside_the_vpn_are_not_used_as_endpoints() -> None:
     hosts = ["192.0.2.100", "10.1.0.2", "127.0.0.1", "fe80::1", "fd00:1:2::a01:2", "edge.example", "192.0.2.1"]
     seen = ["198.51.100.1:5", "10.1.0.2:5"]
     found = peer(view(entry(1, hosts=hosts, seen=seen), links=()), 1)
     assert found.endpoints == (Address("192.0.2.1", 4001), Address("198.51.100.1", 5))
 
 
-def test_a_copied_key_takes_nothing_from_its_owner() -> None:
+def test_a_node_that_copies_a_public_key_does_not_displace_its_owner() -> None:
     found = roster_of(view(two=entry(1, hosts=["192.0.2.2"]))).peers
     assert set(found) == {key(1)}
     assert {"10.1.0.2/32", "10.1.0.3/32"} <= texts(found[key(1)].allowed)
 
 
-def test_malformed_entries_are_named() -> None:
+def test_a_node_with_a_malformed_entry_is_reported() -> None:
     assert roster_of(view({"key": "nonsense"})).malformed == {ONE}
 
 
-def test_networks_behind_a_node_are_taken_as_far_as_the_operator_allows() -> None:
+def test_subnet_routes_are_accepted_according_to_the_route_policy() -> None:
     offer = entry(1, routes=["192.168.5.0/24", "192.168.6.0/24", "10.1.0.0/25", "192.0.2.0/25", "0.0.0.0/0"])
     assert roster_of(view(offer)).subnets == frozenset()
     accepting = RoutePolicy(DEFAULT_ROUTES, offered=(ip_network("192.168.6.0/24"),))
@@ -94,12 +94,12 @@ def test_networks_behind_a_node_are_taken_as_far_as_the_operator_allows() -> Non
     assert ip_network("192.168.5.0/24") in roster.peers[key(1)].allowed
     assert ip_network("192.168.5.0/24") not in roster.peers[key(2)].allowed, "one node carries it"
     reasons = {str(prefix): reason for (_, prefix), reason in roster.refused.items()}
-    assert "offers itself" in reasons["192.168.6.0/24"]
+    assert "advertises itself" in reasons["192.168.6.0/24"]
     assert "the VPN's own" in reasons["10.1.0.0/25"]
     assert "eth0" in reasons["192.0.2.0/25"]
 
 
-def test_another_node_takes_over_the_network_of_a_dead_one() -> None:
+def test_a_subnet_route_fails_over_from_a_dead_node_to_a_live_one() -> None:
     accepting = RoutePolicy((ip_network("192.168.0.0/16"),))
     links = (PeerLink(ONE, None, alive=False), PeerLink(TWO, None, alive=True))
     offers = [entry(number, routes=["192.168.5.0/24"]) for number in (1, 2)]
@@ -107,7 +107,7 @@ def test_another_node_takes_over_the_network_of_a_dead_one() -> None:
     assert ip_network("192.168.5.0/24") in roster.peers[key(2)].allowed
 
 
-def test_a_default_route_is_taken_from_the_router_alone_and_the_kernels_is_left_to_the_operator() -> None:
+def test_a_default_route_is_accepted_only_from_the_router_and_gets_no_kernel_route() -> None:
     routed = RoutePolicy(router=IPv4Address("10.1.0.2"))
     offers = [entry(number, routes=["0.0.0.0/0"]) for number in (1, 2)]
     roster = roster_of(view(*offers, policy=routed))
@@ -126,16 +126,14 @@ def test_a_default_route_is_taken_from_the_router_alone_and_the_kernels_is_left_
         ("10.43.1.0/24", set()),
     ],
 )
-def test_pods_of_other_nodes_are_reached_directly_where_kubernetes_can_have_given_the_network(
-    claimed: str, routes: set[str]
-) -> None:
+def test_a_pod_network_is_routed_only_if_kubernetes_could_have_assigned_it(claimed: str, routes: set[str]) -> None:
     ours = PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),))
     roster = roster_of(view(entry(1, pods={"own": [claimed], "ranges": ["10.42.0.0/16"]}), pods=ours))
     assert texts(roster.pods) == routes
     assert (ip_network(claimed) in roster.peers[key(1)].allowed) is bool(routes)
 
 
-def test_pods_that_two_living_nodes_claim_or_another_cluster_has_stay_with_flannel() -> None:
+def test_pod_networks_claimed_by_two_live_nodes_or_by_another_cluster_stay_with_flannel() -> None:
     ours = PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),))
     claims = [entry(number, pods={"own": ["10.42.1.0/24"]}) for number in (1, 2)]
     assert roster_of(view(*claims, pods=ours)).pods == frozenset()
@@ -143,7 +141,7 @@ def test_pods_that_two_living_nodes_claim_or_another_cluster_has_stay_with_flann
     assert roster_of(view(claims[0])).pods == frozenset(), "this node has no pods itself"
 
 
-def test_of_two_claims_to_a_pod_network_the_one_that_kubernetes_routes_to_wins() -> None:
+def test_if_two_nodes_claim_a_pod_network_the_one_that_kubernetes_routes_to_wins() -> None:
     ours, contested = (
         PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),)),
         ip_network("10.42.1.0/24"),

@@ -62,7 +62,7 @@ class AdminRequests:
             case {"peer_remove": {"name": str(name), **more}, **others} if not (others or more):
                 return self._remove(name)
         raise NetworkError(
-            'invalid VPN request; expected {"peer_add": {"name", "key", …}}, {"peer_show": {"name"}}, {"peer_remove": …}'
+            'invalid request; expected {"peer_add": {"name", "key", …}}, {"peer_show": {"name"}}, {"peer_remove": …}'
         )
 
     async def _delegate(self, node: PeerId, request: Mapping[str, Any]) -> dict[str, Any]:

@@ -28,7 +28,7 @@ class PodRoutes(LocalPods):
 
     @property
     def fallback_ranges(self) -> frozenset[Prefix]:
-        """The current and former pod ranges in which a route can be removed immediately, because flannel has its own."""
+        """The current and former pod ranges in which flannel has fallback routes, so ours can safely be removed."""
         return self._ranges if self.pods.has_fallback else frozenset()
 
     def refresh(self, networks: Iterable[ConnectedNetwork]) -> bool:

@@ -1,4 +1,4 @@
-"""A lab: namespaces on a bridge in a namespace of its own, a VPN node in each. All of it goes away."""
+"""A test lab: network namespaces on a bridge, each running a VPN node. Everything is deleted afterwards."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from kairos_testing.lab.forks import Fork, ForkServer
 
 HERE = Path(__file__).parent
 ANSWER_TIMEOUT = 5.0
-"""Seconds after which a ping without an answer counts as lost. Raising it costs time only where a test fails."""
+"""Seconds after which an unanswered ping counts as lost. A higher value only slows down failing tests."""
 
 
 def run(*command: str, check: bool = True) -> str:
@@ -36,7 +36,7 @@ def run(*command: str, check: bool = True) -> str:
 
 
 def wait(condition: Callable[[], Any], seconds: float, what: str | Callable[[], str]) -> Any:
-    """Return the condition's value as soon as it is true; else fail with `what`, or with what it returns by then."""
+    """Poll until the condition is true, and return its value. On timeout, fail with `what` (a string or a function)."""
     end = time.monotonic() + seconds
     while not (value := condition()):
         assert time.monotonic() < end, f"{what() if callable(what) else what}: not within {seconds} s"
@@ -45,10 +45,10 @@ def wait(condition: Callable[[], Any], seconds: float, what: str | Callable[[], 
 
 
 class Pings:
-    """A series of pings from a namespace, under way until `lost` returns.
+    """A series of pings from a namespace, which runs until `lost` returns.
 
-    ping(8) waits for its last answer for only one interval or two round trips, whatever -W says, and calls a later one
-    lost. So spare pings follow the series, and keep it listening.
+    ping(8) waits only one interval or two round trips for its last reply, regardless of -W, and counts a later reply as
+    lost. So extra pings follow the series to keep it listening.
     """
 
     def __init__(self, namespace: str, arguments: Sequence[str], count: int, interval: float) -> None:
@@ -82,7 +82,7 @@ class Machine:
         self.underlay, self.address = f"192.0.2.{number}", f"10.1.0.{number}"
         self.process: subprocess.Popen[bytes] | Fork | None = None
         self.wrapper: tuple[str, ...] = ()
-        """A program that starts the node's, in another namespace for one thing or another."""
+        """A command prefix for starting the node, for example to run it in another mount namespace."""
         self.environment: dict[str, str] = {}
 
     def run(self, *command: str, check: bool = True) -> str:
@@ -121,11 +121,11 @@ class Machine:
         self.process = None
 
     def cut_power(self) -> None:
-        """End the agent, and the data plane that would outlive it."""
+        """Stop the agent, and also the data plane, which would otherwise outlive it."""
         with open(pidfd_open(self.status["pid"]), "rb", buffering=0) as dataplane:
             self.kill()
             pidfd_send_signal(dataplane.fileno(), signal.SIGKILL)
-            assert select.select([dataplane], [], [], 20)[0], "until it has ended, it holds the device and the port"
+            assert select.select([dataplane], [], [], 20)[0], "the data plane still holds the device and the port"
 
     @property
     def log(self) -> Path:
@@ -141,7 +141,7 @@ class Machine:
         return status
 
     def catch_up(self) -> None:
-        """Wait until the status has all that the data plane has counted so far."""
+        """Wait until the status includes the data plane's current counters."""
         now = time.monotonic()
         wait(lambda: self.status["asked_at"] > now, 10, "new statistics")
 
@@ -152,7 +152,7 @@ class Machine:
         return entry
 
     def way_to(self, other: Machine) -> dict[str, Any]:
-        """Return what the data plane says of a peer: endpoint, path, mtu."""
+        """Return the data plane's statistics for a peer: endpoint, path and MTU."""
         way: dict[str, Any] = self.status["peers"].get(other.entry["key"], {})
         return way
 
@@ -163,11 +163,11 @@ class Machine:
         return name in self.run("ip", "-br", "link")
 
     def pings(self, other: Any, *options: str, count: int = 1, interval: float = 1.0) -> bool:
-        """Say whether no ping of a series is lost."""
+        """Send a series of pings, and return True if none is lost."""
         return not self.lab.ping(self.namespace, *options, other.address, count=count, interval=interval).lost()
 
     def probes(self, other: Any) -> bool:
-        """Say whether one ping is answered within a second: for where it may well be lost."""
+        """Return True if one ping is answered within a second. Use this where a loss is expected."""
         return " 0% packet loss" in self.run("ping", "-n", "-W1", "-c1", other.address, check=False)
 
     def reaches(self, other: Any, seconds: float = 5.0) -> None:
@@ -175,7 +175,7 @@ class Machine:
 
 
 class Lab:
-    """The machines, and the switch that joins them. `forks` starts nodes without their imports."""
+    """The machines and the switch between them. `forks` starts nodes quickly, with their modules already imported."""
 
     def __init__(self, forks: ForkServer) -> None:
         self.forks = forks
@@ -232,7 +232,7 @@ def run_fixture() -> Callable[..., str]:
 
 @pytest.fixture
 def start() -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
-    """Start a Python program in the namespace of a machine; it ends with the test."""
+    """Start a Python script in a machine's namespace. It is stopped when the test ends."""
     started: list[subprocess.Popen[bytes]] = []
 
     def start(machine: Any, source: str, *arguments: str) -> subprocess.Popen[bytes]:
@@ -274,7 +274,7 @@ tcp.sendall(received.digest())
 
 @pytest.fixture
 def talk(start: Any) -> Callable[..., subprocess.Popen[bytes]]:
-    """Have a machine send another one a stream for some seconds; it ends with 0 when all came as it was sent."""
+    """Send a TCP stream between two machines for some seconds. The process exits with 0 if all data arrived intact."""
 
     def talk(one: Machine, other: Machine, seconds: float) -> subprocess.Popen[bytes]:
         start(other, LISTEN)

@@ -3,7 +3,7 @@
     python node.py DIRECTORY NUMBER UNDERLAY SETTINGS(JSON)
 
 The ledger is a directory: each node writes what it publishes to `NUMBER.json` and reads the others' files.
-How it does goes to `NUMBER.status`.
+It writes its status to `NUMBER.status`.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from kairos_core import Address, PeerId, PeerLink, PodNetworks, VpnSettings
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 LOOK = 0.05
-"""Seconds between two looks at what the others wrote, and at what there is to report."""
+"""Seconds between polls of the other nodes' files, and between status updates."""
 
-network.UPKEEP_INTERVAL = 0.2  # counters are read as soon as a test looks
+network.UPKEEP_INTERVAL = 0.2  # so that tests see new counters quickly
 
 
 class Watched(DataPlaneSupervisor):
-    """Keeps what a test wants to see of the data plane."""
+    """A supervisor that records the data plane's state for the test."""
 
     process: Watched | None = None
     last: Stats | None = None
@@ -62,7 +62,7 @@ def write(path: Path, document: Any) -> None:
 
 
 class FileHost(FakeNetworkHost):
-    """A host whose own entries go to a file."""
+    """A fake host that writes its own ledger entries to a file."""
 
     file: Path
     underlay: str
@@ -91,11 +91,11 @@ class FileHost(FakeNetworkHost):
 
 
 async def read_others(host: FileHost, settings: VpnSettings) -> None:
-    """Take what the others wrote, whenever it has changed."""
+    """Load the other nodes' files whenever they change."""
     seen: dict[Path, tuple[bool, int]] = {}
     while True:
         for path in host.file.parent.glob("*.json"):
-            alive = not path.with_suffix(".dead").exists()  # what gossip would have found out
+            alive = not path.with_suffix(".dead").exists()  # simulates gossip's failure detection
             state = alive, path.stat().st_mtime_ns  # `write` replaces the file
             if path != host.file and seen.get(path) != state:
                 seen[path] = state
@@ -157,7 +157,7 @@ async def main(directory: Path, number: int, underlay: str, options: dict[str, A
         given = PodNetworks("kairos0", (pods,), ("10.42.0.0/16",), has_fallback=has_fallback)
         host.pods = given if pods else PodNetworks()
     host.file, host.underlay = directory / f"{number}.json", underlay
-    if host.file.exists():  # the ledger is on the disk
+    if host.file.exists():  # simulates the persistent ledger
         for file in directory.glob("*.json") if needed else (host.file,):
             take(ledger, json.loads(file.read_text()), settings)
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # type: ignore[union-attr]
@@ -175,14 +175,14 @@ async def main(directory: Path, number: int, underlay: str, options: dict[str, A
 
 
 def run() -> None:
-    """Run the node that the command line describes, until it is told to end."""
+    """Run the node that the command line describes, until SIGTERM."""
     logging.basicConfig(level=logging.INFO)
     with suppress(asyncio.CancelledError):
         asyncio.run(main(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3], json.loads(sys.argv[4])))
 
 
 def preload() -> None:
-    """Let a fork server check settings once: what checks them is kept."""
+    """Validate settings once in the fork server, so that forked nodes reuse the validator."""
     VpnSettings.checked({})
 
 

@@ -1,4 +1,4 @@
-"""Clocks that jump under running processes: a machine that slept, a wall clock that is set."""
+"""Clock jumps under running processes: suspend and resume, and setting the wall clock."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ YEAR = 365 * 86400.0
 
 
 class Clocks:
-    """What the processes of a machine take for the time; see clocks/sitecustomize.py."""
+    """The shifted clocks that a machine's processes see; see clocks/sitecustomize.py."""
 
     def __init__(self, machine: Any) -> None:
         self._file = machine.lab.directory / f"{machine.number}.clocks"
@@ -31,11 +31,11 @@ class Clocks:
 
 
 def age(one: Any, other: Any) -> float:
-    """Return the seconds since the last handshake of two machines; 0 while nothing is known."""
+    """Return the seconds since the last handshake between two machines; 0 if unknown."""
     return one.way_to(other).get("handshake") or 0.0
 
 
-def test_machines_that_have_slept_for_an_hour_talk_within_two_seconds(lab: Any, wait: Any) -> None:
+def test_nodes_reconnect_within_two_seconds_after_an_hour_of_suspend(lab: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     clocks = [Clocks(machine) for machine in (alice, bob)]
     for machine in (alice, bob):
@@ -53,7 +53,7 @@ def test_machines_that_have_slept_for_an_hour_talk_within_two_seconds(lab: Any, 
 
 
 @pytest.mark.parametrize("jump", [-YEAR, YEAR], ids=["back", "forth"])
-def test_a_wall_clock_that_is_set_by_a_year_costs_no_packet(lab: Any, wait: Any, jump: float) -> None:
+def test_changing_the_wall_clock_by_a_year_loses_no_packets(lab: Any, wait: Any, jump: float) -> None:
     alice, bob = lab.add(), lab.add()
     clocks = Clocks(bob)
     for machine in (alice, bob):
@@ -65,8 +65,8 @@ def test_a_wall_clock_that_is_set_by_a_year_costs_no_packet(lab: Any, wait: Any,
     wait(lambda: 0 < age(alice, bob) < 2.5, 5, "sessions are renewed")
 
 
-def test_a_relay_that_has_slept_relays_without_new_sessions(lab: Any, wait: Any, run: Any, talk: Any) -> None:
-    """Its two kernel clocks disagree from then on: by one of them everything is long overdue."""
+def test_a_relay_keeps_relaying_after_suspend_without_new_sessions(lab: Any, wait: Any, run: Any, talk: Any) -> None:
+    """After the suspend its two kernel clocks differ, and by one of them every timer is long overdue."""
     alice, bob, carol = (lab.add() for _ in range(3))
     carol.wrapper = ("unshare", "--time", "--boottime", "1000000")
     for machine in (alice, bob, carol):

@@ -1,4 +1,4 @@
-"""The VPN passes the check that every network must pass, in a namespace of its own."""
+"""Runs the conformance check for network plugins against the VPN, in its own namespace."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("use", [True, False])
-def test_the_vpn_is_a_network_as_it_should_be(use: bool) -> None:
+def test_the_vpn_passes_the_network_plugin_conformance_check(use: bool) -> None:
     if os.geteuid() != 0:
         pytest.skip("TUN devices need root")
     command = ["unshare", "--net", sys.executable, "-W", "error", "-X", "dev", "-c", CHECK.format(use=use)]

@@ -1,4 +1,4 @@
-"""Conversations: two nodes that exchange single packets all the time, while a stream passes or a node moves."""
+"""Continuous pings between two nodes, during a bulk transfer or an address change."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ def conversation(one: Any, other: Any, seconds: int) -> Any:
     return one.lab.ping(one.namespace, other.address, count=40 * seconds, interval=0.025)
 
 
-def test_a_stream_in_the_midst_of_it_comes_whole_and_hardly_a_packet_is_lost(three: Any, talk: Any) -> None:
+def test_a_tcp_stream_arrives_intact_while_concurrent_pings_lose_almost_nothing(three: Any, talk: Any) -> None:
     alice, bob, _ = three
     pings = conversation(alice, bob, 6)
     assert talk(alice, bob, 2).wait(30) == 0
     assert pings.lost() <= 3, "of 240: the device's queue is full of the stream"
 
 
-def test_it_goes_on_when_one_moves_to_another_address(three: Any) -> None:
+def test_pings_continue_when_a_node_moves_to_another_address(three: Any) -> None:
     alice, bob, _ = three
     pings = conversation(alice, bob, 8)
     bob.run("ip", "addr", "add", "192.0.2.200/24", "dev", "eth0")
@@ -30,7 +30,7 @@ def test_it_goes_on_when_one_moves_to_another_address(three: Any) -> None:
     assert pings.lost() <= 80, "two seconds'"
 
 
-def test_it_goes_on_when_the_kernel_sends_from_another_address(three: Any) -> None:
+def test_pings_continue_when_the_kernel_picks_another_source_address(three: Any) -> None:
     alice, bob, _ = three
     pings = conversation(alice, bob, 4)
     alice.run("ip", "addr", "add", "192.0.2.201/24", "dev", "eth0")

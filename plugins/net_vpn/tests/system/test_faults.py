@@ -1,4 +1,4 @@
-"""What may happen to a line and to either end of it while a stream goes over it: the stream arrives unaltered."""
+"""A TCP stream must arrive intact despite faults on the link or at either end."""
 
 from __future__ import annotations
 
@@ -84,9 +84,9 @@ def two(lab: Any, **settings: Any) -> tuple[Any, Any]:
 
 @pytest.fixture
 def bad_line(lab: Any, run: Any) -> Any:
-    """Two nodes, and between them a line that loses, delays, doubles, alters, cuts and repeats datagrams."""
+    """Two nodes on a link that drops, delays, duplicates, corrupts, truncates and replays datagrams."""
     alice, bob = lab.add(), lab.add()
-    for machine in (alice, bob):  # else the line would carry super-packets, and sums that no card completes
+    for machine in (alice, bob):  # otherwise the link would carry super-packets and incomplete checksums
         machine.run("ethtool", "-K", "eth0", "tx", "off", "rx", "off", "tso", "off", "gso", "off", "gro", "off")
         run("ip", "-n", lab.switch, "link", "set", f"p{machine.number}", "nomaster", "promisc", "on", "up")
     command = ["ip", "netns", "exec", lab.switch, sys.executable, "-c", BAD_LINE, "p1", "p2"]
@@ -100,7 +100,7 @@ def bad_line(lab: Any, run: Any) -> Any:
         line.kill()
 
 
-def test_a_stream_over_a_line_that_does_all_a_line_can_do_arrives_unaltered(
+def test_a_tcp_stream_arrives_intact_over_a_link_that_drops_reorders_and_corrupts_datagrams(
     bad_line: Any, wait: Any, talk: Any
 ) -> None:
     alice, bob = bad_line
@@ -114,17 +114,17 @@ def test_a_stream_over_a_line_that_does_all_a_line_can_do_arrives_unaltered(
     assert not alice.drops("vpn_dataplane_died") + bob.drops("vpn_dataplane_died")
 
 
-# -- either end, in the middle of a stream
+# -- faults at either end during a stream
 
 
-def test_a_stream_goes_on_while_its_sessions_are_renewed(lab: Any, talk: Any) -> None:
+def test_a_tcp_stream_survives_session_renewals(lab: Any, talk: Any) -> None:
     alice, bob = two(lab, timing=QUICK)
     assert talk(alice, bob, 6).wait(30) == 0
     assert alice.way_to(bob)["handshake"] < 2.5
 
 
 @pytest.mark.parametrize("sender", [0, 1])
-def test_a_stream_goes_on_when_a_data_plane_is_killed(lab: Any, wait: Any, talk: Any, sender: int) -> None:
+def test_a_tcp_stream_survives_a_killed_data_plane(lab: Any, wait: Any, talk: Any, sender: int) -> None:
     machines = two(lab)
     talker = talk(*machines, 5)
     time.sleep(1)
@@ -135,8 +135,8 @@ def test_a_stream_goes_on_when_a_data_plane_is_killed(lab: Any, wait: Any, talk:
 
 
 @pytest.mark.parametrize("sender", [0, 1])
-def test_a_stream_goes_on_when_a_node_loses_its_power_and_comes_back(lab: Any, talk: Any, sender: int) -> None:
-    """The streams' ends are other processes, and bear that their address is gone for a while."""
+def test_a_tcp_stream_survives_a_simulated_power_loss_of_a_node(lab: Any, talk: Any, sender: int) -> None:
+    """The stream's ends are separate processes, which tolerate the temporary loss of their address."""
     machines = two(lab)
     talker = talk(*machines, 5)
     time.sleep(1)
@@ -146,7 +146,7 @@ def test_a_stream_goes_on_when_a_node_loses_its_power_and_comes_back(lab: Any, t
     assert talker.wait(60) == 0
 
 
-def test_a_stream_goes_on_when_a_peer_has_vanished_for_a_while(lab: Any, run: Any, talk: Any) -> None:
+def test_a_tcp_stream_survives_a_temporary_outage_of_a_peer(lab: Any, run: Any, talk: Any) -> None:
     alice, bob = two(lab)
     talker = talk(alice, bob, 5)
     time.sleep(1)
@@ -157,7 +157,7 @@ def test_a_stream_goes_on_when_a_peer_has_vanished_for_a_while(lab: Any, run: An
     assert talker.wait(60) == 0
 
 
-def test_a_stream_goes_on_when_a_node_moves_to_another_address(lab: Any, wait: Any, talk: Any) -> None:
+def test_a_tcp_stream_survives_an_address_change_of_a_node(lab: Any, wait: Any, talk: Any) -> None:
     alice, bob = two(lab)
     talker = talk(alice, bob, 5)
     for host, before in ((200, 2), (201, 200)):
@@ -169,7 +169,7 @@ def test_a_stream_goes_on_when_a_node_moves_to_another_address(lab: Any, wait: A
     wait(lambda: alice.way_to(bob)["endpoint"].startswith("192.0.2.201:"), 5, "followed")
 
 
-def test_a_stream_goes_on_when_the_device_is_deleted(lab: Any, talk: Any) -> None:
+def test_a_tcp_stream_survives_the_deletion_of_the_tun_device(lab: Any, talk: Any) -> None:
     alice, bob = two(lab)
     talker = talk(alice, bob, 5)
     time.sleep(1)
@@ -177,15 +177,15 @@ def test_a_stream_goes_on_when_the_device_is_deleted(lab: Any, talk: Any) -> Non
     assert talker.wait(60) == 0
 
 
-def test_a_deleted_device_whose_name_is_taken_is_made_again_once_it_is_free(lab: Any, wait: Any) -> None:
+def test_a_deleted_tun_device_is_recreated_as_soon_as_its_name_is_free(lab: Any, wait: Any) -> None:
     alice, bob = two(lab)
     pid = bob.status["pid"]
-    bob.process.send_signal(signal.SIGSTOP)  # else the agent might be faster
+    bob.process.send_signal(signal.SIGSTOP)  # otherwise the agent might recreate it first
     bob.run("ip", "link", "delete", "kairos0")
     bob.run("ip", "link", "add", "kairos0", "type", "bridge")
     bob.process.send_signal(signal.SIGCONT)
     advice = "Remove it with: ip link delete kairos0; or choose another name with p2p.vpn.interface"
-    wait(lambda: "an interface of this name exists; is another kairos running" in bob.log.read_text(), 5, "said")
+    wait(lambda: "an interface of this name exists; is another kairos running" in bob.log.read_text(), 5, "logged")
     assert advice in bob.log.read_text()
     assert bob.process.poll() is None
     bob.run("ip", "link", "delete", "kairos0")
@@ -196,12 +196,12 @@ def test_a_deleted_device_whose_name_is_taken_is_made_again_once_it_is_free(lab:
 # -- before there is a tunnel
 
 
-def test_without_a_tun_device_the_error_says_how_to_get_one(lab: Any) -> None:
+def test_the_error_for_a_missing_tun_device_explains_the_fix(lab: Any) -> None:
     alice = lab.add()
     alice.wrapper = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /dev/net && exec "$@"', "sh")
     with pytest.raises(AssertionError) as failed:
         alice.start()
-    said = str(failed.value)
-    assert "cannot create the tunnel 'kairos0': /dev/net/tun does not exist" in said
-    assert "modprobe tun (a container needs it passed in), or set p2p.vpn.create: false" in said
+    message = str(failed.value)
+    assert "cannot create the tunnel 'kairos0': /dev/net/tun does not exist" in message
+    assert "modprobe tun (a container needs it passed in), or set p2p.vpn.create: false" in message
     assert not list(Path(alice.lab.directory / "1").glob("*.sock"))

@@ -1,4 +1,4 @@
-"""A flood of handshakes from 10,000 sources that do not exist, by somebody who knows the node's public key."""
+"""A handshake flood from 10,000 spoofed sources, by an attacker who knows the node's public key."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ pytestmark = pytest.mark.system
 
 SOURCES = 10_000
 RATE = 2_500
-"""Datagrams in a second, more than are answered with cookies; a key exchange for each would take most of a processor.
-More of them would measure what other tests leave of the processors."""
+"""Datagrams per second: more than get a cookie reply, and a key exchange for each would use most of a CPU. A higher
+rate would only measure the load from other tests."""
 QUICK = {"rekey_after": 2.0, "reject_after": 4.0, "keepalive": 0.5, "rekey_timeout": 0.5}
-"""Sessions that die within the flood unless they are renewed."""
-GATEWAY = "02:00:00:00:00:99"  # where answers to the sources go: nobody has it
+"""Short sessions, which expire during the flood unless they are renewed."""
+GATEWAY = "02:00:00:00:00:99"  # replies to the spoofed sources go to this unused address
 
 SPOOF = """
 import hashlib, socket, struct, sys, time
@@ -47,7 +47,7 @@ while True:
 """
 
 
-def test_peers_talk_renew_and_meet_through_a_flood(lab: Any, wait: Any) -> None:
+def test_peers_exchange_packets_renew_sessions_and_connect_during_a_handshake_flood(lab: Any, wait: Any) -> None:
     alice, bob, eve = (lab.add() for _ in range(3))
     for machine in (alice, bob):
         machine.start(timing=QUICK)
@@ -62,8 +62,10 @@ def test_peers_talk_renew_and_meet_through_a_flood(lab: Any, wait: Any) -> None:
         try:
             wait(lambda: bob.drops("vpn_cookie") > 2 * RATE, 15, "under load")
             for one, other in ((alice, bob), (bob, alice)):
-                said = one.run("ping", "-qn", "-c60", "-i0.1", "-W2", other.address, check=False)  # 6 s: three sessions
-                assert int(re.findall(r"(\d+) received", said)[0]) >= 50, said  # 40 where none is renewed
+                output = one.run(
+                    "ping", "-qn", "-c60", "-i0.1", "-W2", other.address, check=False
+                )  # 6 s: three sessions
+                assert int(re.findall(r"(\d+) received", output)[0]) >= 50, output  # 40 if no session is renewed
             assert alice.status["peers"][bob.entry["key"]]["handshake"] < 3.5
             carol = lab.add()
             carol.start(timing=QUICK)

@@ -1,4 +1,4 @@
-"""Debian's wireguard-go on one side, our data plane on the other: what a phone or a router would see."""
+"""Interoperability between our data plane and Debian's wireguard-go, which acts as a guest."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.system
 
 PORT = 51820
 QUICK = {"rekey_after": 1.0, "reject_after": 30.0}
-"""Our side begins a new session every second; what wireguard-go does by its own clock stays."""
+"""Our side starts a new session every second; wireguard-go keeps its own timers."""
 
 CATCH = """
 import socket, sys
@@ -57,7 +57,7 @@ while (spent := time.monotonic() - began) < seconds:
     time.sleep(max(0.0, sent / rate - spent))
 print(sent)
 """
-"""Knocks that cost the receiver a key exchange: it is for its key, and from nobody."""
+"""Handshake initiations from an unknown key. Each costs the receiver a key exchange."""
 
 
 class Stock:
@@ -66,7 +66,7 @@ class Stock:
     def __init__(self, machine: Any, wait: Callable[..., Any]) -> None:
         self.machine, self._wait = machine, wait
         self.namespace, self.address, self.underlay = machine.namespace, machine.address, machine.underlay
-        # Its control socket lies in /var/run/wireguard, which all namespaces share.
+        # Its control socket is in /var/run/wireguard, which all namespaces share.
         self.interface = f"w{machine.lab.prefix[4:]}{machine.number}"
         self.identity = Identity(bytes([machine.number]) * 32)
         self.private = self.identity.exchange_key("vpn")
@@ -74,7 +74,7 @@ class Stock:
         self._daemon: subprocess.Popen[bytes] | None = None
 
     def say_in_ledger(self, *, has_port: bool = True) -> None:
-        """Write what a node would publish; without a port our side waits for it to knock."""
+        """Publish a ledger entry for this peer. Without a port, our side waits for its handshake."""
         reached = {"port": PORT, "address": self.address, "hosts": [self.underlay]} if has_port else {}
         document = {
             "peer": str(self.identity.peer_id),
@@ -118,7 +118,7 @@ class Stock:
             self._daemon = None
 
     def handshake(self, peer: Any) -> int:
-        """Return when the newest session with a node was made (unix seconds), 0 for never."""
+        """Return the Unix time of the latest handshake with a node; 0 if there was none."""
         shown = dict(line.split("\t") for line in self.show("latest-handshakes").splitlines())
         return int(shown[peer.entry["key"]])
 
@@ -156,7 +156,7 @@ def stock(lab: Any, alice: Any, wait: Any) -> Iterator[Stock]:
         stock.stop()
 
 
-def test_a_stock_peer_that_knocks_is_answered(alice: Any, stock: Stock, wait: Any) -> None:
+def test_a_handshake_from_wireguard_go_is_answered(alice: Any, stock: Stock, wait: Any) -> None:
     stock.say_in_ledger(has_port=False)
     alice.start()
     stock.start(alice)
@@ -166,7 +166,7 @@ def test_a_stock_peer_that_knocks_is_answered(alice: Any, stock: Stock, wait: An
     assert not {name for name in alice.status["drops"] if "unseal" in name or "bad_mac" in name}
 
 
-def test_a_stock_peer_answers_when_we_knock(alice: Any, stock: Stock, wait: Any) -> None:
+def test_wireguard_go_answers_our_handshake(alice: Any, stock: Stock, wait: Any) -> None:
     stock.say_in_ledger()
     alice.start()
     stock.start(alice, knows_endpoint=False)
@@ -174,7 +174,7 @@ def test_a_stock_peer_answers_when_we_knock(alice: Any, stock: Stock, wait: Any)
     assert stock.machine.pings(alice, "-s1392", count=5, interval=0.1)
 
 
-def test_tcp_goes_both_ways(alice: Any, stock: Stock) -> None:
+def test_tcp_works_in_both_directions_with_wireguard_go(alice: Any, stock: Stock) -> None:
     stock.say_in_ledger()
     alice.start()
     stock.start(alice)
@@ -187,7 +187,7 @@ def test_tcp_goes_both_ways(alice: Any, stock: Stock) -> None:
     assert not {name for name in alice.status["drops"] if "unseal" in name or "replayed" in name}
 
 
-def test_sessions_that_we_renew_lose_nothing_of_a_transfer(alice: Any, stock: Stock, wait: Any) -> None:
+def test_a_transfer_with_wireguard_go_loses_nothing_when_we_renew_sessions(alice: Any, stock: Stock, wait: Any) -> None:
     stock.say_in_ledger()
     alice.start(timing=QUICK)
     stock.start(alice)
@@ -202,8 +202,8 @@ def test_sessions_that_we_renew_lose_nothing_of_a_transfer(alice: Any, stock: St
 
 @pytest.mark.timeout(300)
 @pytest.mark.thorough  # it waits for two minutes
-def test_sessions_that_the_stock_peer_renews_lose_nothing(alice: Any, stock: Stock) -> None:
-    """wireguard-go renews after its own 120 s, which nothing shortens."""
+def test_no_packets_are_lost_when_wireguard_go_renews_the_session(alice: Any, stock: Stock) -> None:
+    """wireguard-go renews a session after 120 s, which cannot be configured."""
     stock.say_in_ledger(has_port=False)
     alice.start()
     stock.start(alice)
@@ -217,7 +217,7 @@ def test_sessions_that_the_stock_peer_renews_lose_nothing(alice: Any, stock: Sto
     assert alice.pings(stock, count=3, interval=0.1)
 
 
-def test_a_stock_peer_that_moves_is_followed(alice: Any, stock: Stock, wait: Any) -> None:
+def test_the_tunnel_survives_an_address_change_of_wireguard_go(alice: Any, stock: Stock, wait: Any) -> None:
     stock.say_in_ledger()
     alice.start()
     stock.start(alice)
@@ -231,7 +231,7 @@ def test_a_stock_peer_that_moves_is_followed(alice: Any, stock: Stock, wait: Any
     assert alice.pings(stock, count=3, interval=0.2)
 
 
-def test_we_are_followed_when_we_move(alice: Any, stock: Stock, wait: Any) -> None:
+def test_the_tunnel_to_wireguard_go_survives_our_address_change(alice: Any, stock: Stock, wait: Any) -> None:
     stock.say_in_ledger()
     alice.start()
     stock.start(alice)
@@ -244,7 +244,7 @@ def test_we_are_followed_when_we_move(alice: Any, stock: Stock, wait: Any) -> No
     assert stock.machine.pings(alice, count=3, interval=0.2)
 
 
-def test_either_side_restarts(alice: Any, stock: Stock) -> None:
+def test_the_tunnel_to_wireguard_go_recovers_after_either_side_restarts(alice: Any, stock: Stock) -> None:
     stock.say_in_ledger()
     alice.start()
     stock.start(alice)
@@ -261,7 +261,7 @@ def test_either_side_restarts(alice: Any, stock: Stock) -> None:
 
 @contextmanager
 def running(namespace: str, source: str, *arguments: object) -> Iterator[subprocess.Popen[str]]:
-    """Run a Python program in a namespace meanwhile."""
+    """Run a Python script in a namespace for the duration of the context."""
     command = ["ip", "netns", "exec", namespace, sys.executable, "-c", source, *map(str, arguments)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -272,21 +272,23 @@ def running(namespace: str, source: str, *arguments: object) -> Iterator[subproc
 
 @contextmanager
 def catching(machine: Any, kind: int, destination: str) -> Iterator[Callable[[], bytes]]:
-    """Yield what waits for the first datagram of a type to an address, seen at the switch's port of a machine."""
+    """Yield a function that waits for the first datagram of a type to an address, on a machine's switch port."""
     with running(machine.lab.switch, CATCH, f"p{machine.number}", kind, destination) as catcher:
         assert catcher.stdout is not None
         assert catcher.stdout.readline() == "ready\n"
         yield lambda: bytes.fromhex(catcher.communicate(timeout=20)[0].strip())
 
 
-def test_we_prove_our_address_to_a_stock_peer_under_load(lab: Any, alice: Any, stock: Stock, wait: Any) -> None:
+def test_we_answer_the_cookie_challenge_of_wireguard_go_under_load(
+    lab: Any, alice: Any, stock: Stock, wait: Any
+) -> None:
     eve = lab.add()
     stock.say_in_ledger()
     alice.start(timing=QUICK)
     stock.start(alice)
     alice.reaches(stock, 10)
     flood = running(eve.namespace, FLOOD, stock.underlay, PORT, stock.public.hex(), 10**6, 60)
-    ping = running(alice.namespace, PING, stock.address)  # what makes us renew the session
+    ping = running(alice.namespace, PING, stock.address)  # traffic makes us renew the session
     with catching(alice, 3, alice.underlay) as caught, flood, ping:
         assert len(caught()) == 64
         before = stock.handshake(alice)
@@ -295,7 +297,7 @@ def test_we_prove_our_address_to_a_stock_peer_under_load(lab: Any, alice: Any, s
     assert "vpn_unseal" not in alice.status["drops"]
 
 
-def test_a_stock_peer_proves_its_address_to_us_under_load(lab: Any, alice: Any, stock: Stock, wait: Any) -> None:
+def test_wireguard_go_answers_our_cookie_challenge_under_load(lab: Any, alice: Any, stock: Stock, wait: Any) -> None:
     eve = lab.add()
     stock.say_in_ledger(has_port=False)
     alice.start()

@@ -1,4 +1,4 @@
-"""A TCP stream over a path that loses one frame in a hundred: it is told of few of them."""
+"""A TCP stream over a path with 1 % frame loss: the VPN hides most of the losses from TCP."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from typing import Any
 
 import pytest
 
-# Thorough, since TCP's own timers must be in time; test_repairs.py shows the same on virtual time.
+# Marked thorough, because it depends on TCP's real timers. test_retransmit_requests.py covers this in virtual time.
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(300)]
 
 BLOCKS = 60
-"""Blocks of 180 datagrams in a round: 108 of their datagrams are lost."""
+"""Blocks per round, of 180 datagrams each. 108 of these datagrams are lost."""
 ROUNDS = 5
-"""Rounds until one must have gone well."""
+"""The maximum number of rounds. One of them must pass."""
 ENOUGH = 2.0
-"""Segments that TCP sends again for each lost datagram, at most. Measured: 0.1 to 0.9, and 5 where the VPN sends
-nothing again, since one lost datagram spoils its group."""
+"""The limit for TCP retransmissions per lost datagram. Measured: 0.1 to 0.9, and 5 if the VPN does not retransmit,
+because one lost datagram invalidates its whole group."""
 PACE = 0.01
-"""Seconds between two blocks: 200 Mbit/s, and less on a machine of which that is more than an eighth of what it
-carries. The path shall be what loses, and not this machine's processor."""
+"""Seconds between blocks: 200 Mbit/s, or an eighth of this machine's capacity if that is less. Losses must come from
+the path, not from CPU overload."""
 SEND = """
 import random, socket, sys, time
 tcp = socket.create_connection((sys.argv[1], 5000), 10)
@@ -64,13 +64,13 @@ RULES = """table netdev course {
 
 
 def retransmitted(machine: Any) -> int:
-    """Return the segments that its TCP has sent again (RFC 4022, tcpRetransSegs)."""
+    """Return a machine's count of retransmitted TCP segments (RFC 4022, tcpRetransSegs)."""
     names, values = re.findall(r"^Tcp: (.*)$", machine.run("cat", "/proc/net/snmp"), re.MULTILINE)
     return int(dict(zip(names.split(), values.split(), strict=True))["RetransSegs"])
 
 
 def stream(alice: Any, bob: Any, blocks: int, pace: float) -> tuple[str, float]:
-    """Send so many blocks; return the digest of what came, and the seconds that it took."""
+    """Send a number of blocks. Return the digest of the received data, and the duration in seconds."""
     taking = subprocess.Popen(
         ["ip", "netns", "exec", bob.namespace, sys.executable, "-c", TAKE, bob.address],
         stdout=subprocess.PIPE,
@@ -87,10 +87,10 @@ def stream(alice: Any, bob: Any, blocks: int, pace: float) -> tuple[str, float]:
     return digest, float(seconds)
 
 
-def test_tcp_hardly_notices_that_one_frame_in_a_hundred_is_lost(lab: Any, run: Any) -> None:
+def test_one_percent_frame_loss_causes_few_tcp_retransmissions(lab: Any, run: Any) -> None:
     alice, bob = lab.add(), lab.add()
     for machine in (alice, bob):
-        machine.run("ip", "link", "set", "eth0", "gso_max_segs", "1")  # so that a loss takes one datagram
+        machine.run("ip", "link", "set", "eth0", "gso_max_segs", "1")  # so that each loss affects one datagram
         machine.python(JOIN)
         machine.start()
     alice.reaches(bob)
@@ -99,8 +99,7 @@ def test_tcp_hardly_notices_that_one_frame_in_a_hundred_is_lost(lab: Any, run: A
     pace = max(PACE, 8 * seconds / BLOCKS)
     expected = alice.python(EXPECTED, str(BLOCKS)).strip()
     shares = []
-    # Where a datagram is late because this machine is busy, TCP sends it again too. That can only add to what the loss
-    # does, so the best of some rounds says it.
+    # On a busy machine TCP also retransmits late datagrams. That only adds to the count, so the best round is used.
     while len(shares) < ROUNDS and min(shares, default=ENOUGH) >= ENOUGH:
         lost, again = losses(lab, run), retransmitted(alice)
         said, _ = stream(alice, bob, BLOCKS, pace)

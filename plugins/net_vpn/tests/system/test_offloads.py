@@ -75,7 +75,7 @@ MISSING = [
 
 
 def talk(one: Any, other: Any, *, ipv6: bool = False) -> None:
-    """Send TCP and UDP from one to the other and back, and check that all of it comes."""
+    """Send TCP and UDP traffic in both directions, and check that all of it arrives."""
     here, there = (inner_ipv6(machine) if ipv6 else machine.address for machine in (one, other))
     server = subprocess.Popen(
         ["ip", "netns", "exec", other.namespace, sys.executable, "-c", SERVE, there],
@@ -103,7 +103,9 @@ def offloads(machine: Any, wait: Any) -> dict[str, bool]:
 
 
 @pytest.mark.parametrize("missing", MISSING, ids=lambda missing: "-".join(missing) or "none")
-def test_all_passes_both_ways_whatever_the_kernel_lacks(lab: Any, wait: Any, missing: dict[str, bool]) -> None:
+def test_tcp_and_udp_work_in_both_directions_with_any_offload_missing(
+    lab: Any, wait: Any, missing: dict[str, bool]
+) -> None:
     alice, bob = lab.add(), lab.add()
     alice.start(allowed=missing)
     bob.start()
@@ -119,7 +121,7 @@ def test_all_passes_both_ways_whatever_the_kernel_lacks(lab: Any, wait: Any, mis
         assert not machine.status["drops"].keys() & {"vpn_tun_refused", "vpn_malformed", "vpn_unseal", "vpn_replayed"}
 
 
-def test_a_peer_that_speaks_only_wireguard_gets_packets_whole(lab: Any, wait: Any) -> None:
+def test_a_plain_wireguard_peer_receives_complete_packets(lab: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     alice.start()
     bob.start(records=False)  # so alice sends it WireGuard's type 4
@@ -130,7 +132,7 @@ def test_a_peer_that_speaks_only_wireguard_gets_packets_whole(lab: Any, wait: An
     assert not alice.status["drops"].keys() & {"vpn_tun_refused", "vpn_malformed", "vpn_unseal", "vpn_replayed"}
 
 
-def test_an_ipv6_underlay_carries_datagrams_of_its_own_size(lab: Any, wait: Any) -> None:
+def test_datagrams_are_sized_for_an_ipv6_underlay(lab: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     for machine in (alice, bob):
         machine.run("ip", "addr", "del", f"{machine.underlay}/24", "dev", "eth0")
@@ -144,6 +146,6 @@ def test_an_ipv6_underlay_carries_datagrams_of_its_own_size(lab: Any, wait: Any)
 
 
 def fragments(machine: Any) -> str:
-    """Return how many fragments the kernel has made."""
+    """Return how many IP fragments the kernel has created."""
     lines = machine.run("cat", "/proc/net/snmp6").splitlines()
     return next(line.split()[1] for line in lines if line.startswith("Ip6FragCreates"))

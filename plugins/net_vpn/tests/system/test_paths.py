@@ -1,4 +1,4 @@
-"""Nodes that cannot reach each other talk through a third; underlays of any MTU work without configuration."""
+"""Relaying through a third node, and path MTU discovery on underlays of any MTU."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ SIZE = 4 << 20
 
 
 def forbid(run: Any, one: Any, other: Any) -> None:
-    """Let a machine neither send to another nor hear from it."""
+    """Block all traffic between two machines."""
     rules = f"""
     table ip wall {{
         chain input {{ type filter hook input priority 0; ip saddr {other.underlay} drop; }}
@@ -62,7 +62,9 @@ def transfer(one: Any, other: Any) -> float:
             server.kill()
 
 
-def test_two_nodes_talk_through_a_third_and_directly_once_the_firewall_opens(lab: Any, run: Any, wait: Any) -> None:
+def test_two_nodes_use_a_relay_and_switch_to_the_direct_path_when_the_firewall_opens(
+    lab: Any, run: Any, wait: Any
+) -> None:
     alice, bob, carol = (lab.add() for _ in range(3))
     for one, other in ((alice, bob), (bob, alice)):
         forbid(run, one, other)
@@ -85,7 +87,7 @@ def test_two_nodes_talk_through_a_third_and_directly_once_the_firewall_opens(lab
     transfer(alice, bob)
 
 
-def test_a_wall_in_the_middle_of_a_conversation_is_walked_around(three: Any, run: Any, wait: Any) -> None:
+def test_traffic_moves_to_a_relay_when_a_firewall_blocks_the_direct_path(three: Any, run: Any, wait: Any) -> None:
     alice, bob, _ = three
     transfer(alice, bob)
     for one, other in ((alice, bob), (bob, alice)):
@@ -97,7 +99,7 @@ def test_a_wall_in_the_middle_of_a_conversation_is_walked_around(three: Any, run
     wait(lambda: alice.way_to(bob)["path"] == "direct" == bob.way_to(alice)["path"], 5, "direct")
 
 
-def test_when_the_relay_is_killed_another_is_taken(lab: Any, run: Any, wait: Any) -> None:
+def test_traffic_moves_to_another_relay_when_the_relay_is_killed(lab: Any, run: Any, wait: Any) -> None:
     alice, bob, carol, dave = (lab.add() for _ in range(4))
     for one, other in ((alice, bob), (bob, alice)):
         forbid(run, one, other)
@@ -116,7 +118,7 @@ def test_when_the_relay_is_killed_another_is_taken(lab: Any, run: Any, wait: Any
 
 @pytest.mark.parametrize(("here", "there"), [(1280, 1280), (1400, 1400), (9000, 9000), (9000, 1400), (1500, 1280)])
 def test_an_underlay_of_any_mtu_works_without_configuration(lab: Any, wait: Any, here: int, there: int) -> None:
-    """Where the two differ the switch swallows what is too large, and says nothing: a black hole."""
+    """If the two MTUs differ, the switch silently drops oversized frames (a PMTU black hole)."""
     alice, bob = lab.add(here), lab.add(there)
     for machine in (alice, bob):
         machine.start()
@@ -133,7 +135,7 @@ def test_an_underlay_of_any_mtu_works_without_configuration(lab: Any, wait: Any,
 
 
 @pytest.mark.parametrize("mtu", [1400, 1280])
-def test_a_stream_goes_on_when_its_path_gets_narrower(lab: Any, mtu: int) -> None:
+def test_a_tcp_stream_survives_a_decrease_of_the_path_mtu(lab: Any, mtu: int) -> None:
     one, two = lab.add(), lab.add()
     for machine in (one, two):
         machine.start()

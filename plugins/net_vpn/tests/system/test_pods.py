@@ -1,4 +1,4 @@
-"""What Kubernetes has built on the VPN's interface stays while agents and data planes come and go."""
+"""Pod traffic and Kubernetes' devices on the VPN interface survive restarts of the agent and the data plane."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ MTU = 1420
 
 @pytest.fixture
 def pods(lab: Any, run: Any) -> Iterator[tuple[Any, Any]]:
-    """Two machines with Kubernetes, each with flannel's tunnel and a pod; the VPN knows nothing of pods."""
+    """Two machines, each with flannel's tunnel and a pod. The VPN does not route pod networks."""
     with machines_with_pods(lab, run, knows=(False, False)) as machines:
         yield machines
 
 
 @pytest.fixture
 def routed(lab: Any, run: Any, wait: Any) -> Iterator[tuple[Any, Any]]:
-    """The same with a VPN that routes pods, on both."""
+    """Two machines with flannel and a pod, where the VPN routes the pod networks."""
     with machines_with_pods(lab, run, knows=(True, True)) as machines:
         wait(lambda: all(len(routes_of(machine)) == 2 for machine in machines), 10, "routes to pods")
         yield machines
@@ -60,7 +60,7 @@ def machines_with_pods(
 
 
 def needed(machine: Any, *, knows: bool = True) -> dict[str, Any]:
-    """Return the settings of an agent beside Kubernetes; `knows` says whether it is told of pods."""
+    """Return the settings of an agent on a Kubernetes node. With `knows`, the agent gets the pod networks."""
     return {"needed": True, "pods": str(flannel.Node(machine.address).share) if knows else None}
 
 
@@ -74,12 +74,12 @@ def routes_of(machine: Any) -> list[str]:
 
 
 def source_of(machine: Any, other: Any) -> str:
-    """Return the address from which a machine itself reaches a pod on another one."""
+    """Return the source address that a machine uses to reach a pod on another machine."""
     return str(json.loads(machine.run("ip", "-json", "route", "get", pod_of(other)))[0]["prefsrc"])
 
 
 def pod_answers(machine: Any, other: Any) -> bool:
-    """Say whether a pod on another machine answers a pod on this one."""
+    """Return True if a pod on this machine can ping a pod on another machine."""
     words = ("ip", "netns", "exec", f"{machine.namespace}-pod", "ping", "-n", "-c1", "-W1", pod_of(other))
     return " 0% packet loss" in machine.run(*words, check=False)
 
@@ -96,11 +96,11 @@ def pod_of(machine: Any) -> str:
 
 
 def watched(machine: Any, other: Any, seconds: float = 0.2) -> Any:
-    """Ask a pod on another machine five times a second, from one on this machine; by default once."""
+    """Ping a pod on another machine from a local pod, five times per second; by default only once."""
     return machine.lab.ping(f"{machine.namespace}-pod", pod_of(other), count=round(seconds * 5), interval=0.2)
 
 
-def test_pods_talk_on_while_an_agent_is_restarted_in_order(pods: Any, wait: Any) -> None:
+def test_pod_traffic_continues_during_a_clean_agent_restart(pods: Any, wait: Any) -> None:
     one, two = pods
     pid, ping = two.status["pid"], watched(one, two, 8)
     for _ in range(2):
@@ -110,14 +110,14 @@ def test_pods_talk_on_while_an_agent_is_restarted_in_order(pods: Any, wait: Any)
     wait(lambda: two.status["pid"] == pid, 5, "taken over")
 
 
-def test_pods_talk_on_after_agent_and_data_plane_were_killed_together(pods: Any, wait: Any) -> None:
+def test_pod_traffic_resumes_after_the_agent_and_the_data_plane_are_both_killed(pods: Any, wait: Any) -> None:
     one, two = pods
     two.cut_power()
     two.start(needed=True)
     wait(lambda: pod_answers(one, two), 5, "pods answer")
 
 
-def test_pods_talk_on_when_a_setting_has_changed(pods: Any, wait: Any) -> None:
+def test_pod_traffic_continues_after_a_vpn_setting_changes(pods: Any, wait: Any) -> None:
     one, two = pods
     two.stop()
     two.start(needed=True, mtu=1400)
@@ -125,18 +125,18 @@ def test_pods_talk_on_when_a_setting_has_changed(pods: Any, wait: Any) -> None:
     assert "mtu 1400" in two.run("ip", "link", "show", "kairos0")
 
 
-def test_the_interface_outlives_a_data_plane_that_nobody_took_over(pods: Any, wait: Any) -> None:
+def test_the_interface_remains_after_an_orphaned_data_plane_exits(pods: Any, wait: Any) -> None:
     one, two = pods
     pid = two.status["pid"]
     two.stop()
     os.kill(pid, signal.SIGKILL)
-    wait(lambda: not Path(f"/proc/{pid}").exists(), 3, "the data plane ends")
+    wait(lambda: not Path(f"/proc/{pid}").exists(), 3, "the data plane exits")
     assert two.has_interface("flannel.1")
     two.start(needed=True)
     wait(lambda: pod_answers(one, two), 5, "pods answer")
 
 
-def test_without_kubernetes_an_agent_that_ends_leaves_no_interface(pods: Any) -> None:
+def test_without_kubernetes_a_stopped_agent_deletes_the_interface(pods: Any) -> None:
     two = pods[1]
     two.stop()
     two.start(needed=False)
@@ -148,7 +148,7 @@ def test_without_kubernetes_an_agent_that_ends_leaves_no_interface(pods: Any) ->
 # -- routed by the VPN itself
 
 
-def test_pods_talk_through_the_vpn_without_flannel(routed: Any, wait: Any) -> None:
+def test_pod_traffic_uses_the_vpn_directly_without_flannel(routed: Any, wait: Any) -> None:
     one, two = routed
     assert routes_of(one) == ["10.42.2.0/25", "10.42.2.128/25"]
     assert "dev kairos0" in one.run("ip", "route", "get", pod_of(two))
@@ -169,20 +169,20 @@ def test_a_node_reaches_pods_from_the_address_that_flannel_would_use(routed: Any
     assert len(routes_of(one)) == 2
 
 
-def test_packets_between_pods_are_not_lost_while_agents_come_and_go(routed: Any, wait: Any) -> None:
+def test_no_pod_packets_are_lost_while_agents_restart(routed: Any, wait: Any) -> None:
     one, two = routed
-    delete_flannel(routed, wait)  # so nothing but the VPN's routes helps
+    delete_flannel(routed, wait)  # so that only the VPN's routes can carry the traffic
     ping = watched(one, two, 8)
     for machine in routed:
         machine.stop()
-        machine.start(needed=True)  # Kubernetes says nothing yet: what this node said before holds
+        machine.start(needed=True)  # Kubernetes has not reported yet, so the published networks are used
         machine.kill()
         machine.start(**needed(machine))
     assert ping.lost() <= 1
     assert routes_of(one) == ["10.42.2.0/25", "10.42.2.128/25"]
 
 
-def test_routes_to_pods_come_back_with_a_new_interface_and_go_with_kubernetes(routed: Any, wait: Any) -> None:
+def test_pod_routes_are_restored_on_a_new_interface_and_removed_when_kubernetes_stops(routed: Any, wait: Any) -> None:
     one, two = routed
     one.run("ip", "link", "delete", "kairos0")
     wait(lambda: len(routes_of(one)) == 2 and pod_answers(one, two), 10, "the routes are back, though flannel is not")
@@ -193,7 +193,9 @@ def test_routes_to_pods_come_back_with_a_new_interface_and_go_with_kubernetes(ro
 
 
 @pytest.mark.parametrize("knows", [(True, False), (True, True)])
-def test_pods_are_never_cut_off_by_a_strict_filter(lab: Any, run: Any, wait: Any, knows: tuple[bool, bool]) -> None:
+def test_a_strict_reverse_path_filter_does_not_interrupt_pod_traffic(
+    lab: Any, run: Any, wait: Any, knows: tuple[bool, bool]
+) -> None:
     with machines_with_pods(lab, run, knows=(False, False), strict=True) as (one, two):
         pings = [watched(one, two, 10), watched(two, one, 10)]
         for machine, is_told in zip((one, two), knows, strict=True):
@@ -204,7 +206,7 @@ def test_pods_are_never_cut_off_by_a_strict_filter(lab: Any, run: Any, wait: Any
         assert max([ping.lost() for ping in pings]) <= 1
 
 
-def test_nobody_takes_the_pods_of_a_node_that_says_nothing_of_them(lab: Any, run: Any, wait: Any) -> None:
+def test_a_node_cannot_claim_the_pod_network_of_a_node_that_publishes_none(lab: Any, run: Any, wait: Any) -> None:
     with machines_with_pods(lab, run, knows=(True, False)) as (one, two):
         eve = lab.add()
         eve.start(needed=True, pods=str(flannel.Node(two.address).share))
@@ -212,14 +214,14 @@ def test_nobody_takes_the_pods_of_a_node_that_says_nothing_of_them(lab: Any, run
         shell(one, *flannel.way_commands(flannel.Node(eve.address)))
         for machine in (one, eve):
             machine.stop()
-            machine.start(needed=True)  # an agent that starts anew routes at once
+            machine.start(needed=True)  # a restarted agent adds routes without the delay
         time.sleep(1)
         wait(lambda: routes_of(eve) == ["10.42.1.0/25", "10.42.1.128/25"], 10, "routes to pods")
         assert routes_of(one) == []
         assert not watched(one, two).lost()
 
 
-def test_without_a_fallback_routes_survive_trouble_and_a_restart(lab: Any, run: Any, wait: Any) -> None:
+def test_without_a_fallback_pod_routes_survive_an_overlap_and_a_restart(lab: Any, run: Any, wait: Any) -> None:
     with machines_with_pods(lab, run, knows=(False, False), strict=True) as (one, two):
         one.run("ip", "address", "add", "10.42.200.1/24", "dev", "eth0")
         for machine, other in ((one, two), (two, one)):

@@ -1,4 +1,4 @@
-"""The data plane as a process: what it may do, and what becomes of it when its agent does not end in order."""
+"""The data plane process: its privileges, and its behavior when the agent is killed."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ pytestmark = pytest.mark.system
 
 
 def fields(pid: int) -> dict[str, str]:
-    """Return what /proc/PID/status says."""
+    """Return the fields of /proc/PID/status."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
 
 
 def runs(pid: int) -> bool:
-    """Say whether a process runs; one that ended may wait for a new parent to take note of it."""
+    """Return True if a process is running. A zombie that has not been reaped yet does not count."""
     try:
         return fields(pid)["State"][0] not in "ZX"
     except (FileNotFoundError, ProcessLookupError):
         return False
 
 
-def test_the_data_plane_has_no_privilege_left(three: Any) -> None:
+def test_the_data_plane_drops_all_privileges(three: Any) -> None:
     for machine in three:
         status = fields(machine.status["pid"])
         left = {name: int(status[name], 16) for name in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb")}
@@ -41,11 +41,11 @@ def test_the_data_plane_has_no_privilege_left(three: Any) -> None:
         assert "could not drop all privileges" not in machine.log.read_text()
 
 
-def test_the_data_plane_leaves_no_core_and_no_other_program_reads_its_memory(three: Any) -> None:
+def test_the_data_plane_writes_no_core_dump_and_other_processes_cannot_read_its_memory(three: Any) -> None:
     pid = three[0].status["pid"]
     (cores,) = [line for line in Path(f"/proc/{pid}/limits").read_text().splitlines() if "core file" in line]
     assert cores.split()[4:6] == ["0", "0"]
-    # The same user without CAP_SYS_PTRACE: only that the process is not dumpable stands in its way.
+    # The same user without CAP_SYS_PTRACE: only the non-dumpable flag blocks the access.
     plain = ("setpriv", "--bounding-set=-all", "--inh-caps=-all", "cat")
     done = subprocess.run([*plain, f"/proc/{pid}/maps"], capture_output=True, text=True, check=False, timeout=10)
     assert "Permission denied" in done.stderr
@@ -53,19 +53,19 @@ def test_the_data_plane_leaves_no_core_and_no_other_program_reads_its_memory(thr
     assert own.returncode == 0
 
 
-def test_the_data_plane_holds_only_what_it_was_lent(three: Any) -> None:
+def test_the_data_plane_holds_no_descriptors_except_its_device_sockets_and_log(three: Any) -> None:
     pid = three[0].status["pid"]
     held = sorted(str(Path(link).readlink()).split(":")[0] for link in Path(f"/proc/{pid}/fd").iterdir())
     assert held.count("/dev/net/tun") == 1
     assert {name for name in held if name not in ("/dev/null", "/dev/net/tun", "socket")} <= {
-        str(three[0].log)  # standard output and error, for its last words
+        str(three[0].log)  # standard output and error, for crash output
     }
 
 
-# -- the agent dies, the packets do not
+# -- traffic continues when the agent dies
 
 
-def test_packets_go_on_while_the_agent_is_killed_and_started_again(three: Any, wait: Any, talk: Any) -> None:
+def test_traffic_continues_while_the_agent_is_killed_and_restarted(three: Any, wait: Any, talk: Any) -> None:
     alice, bob, _ = three
     pid, index = bob.status["pid"], bob.run("ip", "-o", "link", "show", "kairos0")
     talker = talk(alice, bob, 7)
@@ -81,7 +81,7 @@ def test_packets_go_on_while_the_agent_is_killed_and_started_again(three: Any, w
     assert bob.drops("vpn_dataplane_died") == 0
 
 
-def test_a_data_plane_that_was_taken_over_is_watched_and_told_like_any_other(three: Any, wait: Any) -> None:
+def test_a_data_plane_that_was_taken_over_is_still_supervised_and_updated(three: Any, wait: Any) -> None:
     alice, bob, carol = three
     pid = bob.status["pid"]
     bob.kill()
@@ -99,29 +99,29 @@ def test_a_data_plane_that_was_taken_over_is_watched_and_told_like_any_other(thr
     assert not list((bob.lab.directory / "2").glob("*.sock"))
 
 
-def test_an_agent_without_the_data_plane_s_configuration_starts_afresh(three: Any, wait: Any) -> None:
+def test_an_agent_with_a_different_configuration_starts_a_new_data_plane(three: Any, wait: Any) -> None:
     alice, bob, _ = three
     for settings in ({"mtu": 1400}, {"interface": "kairos7", "mtu": 1400}, {"interface": "kairos7", "port": 7007}):
         pid = bob.status["pid"]
         bob.kill()
         bob.start(**settings)
-        wait(lambda pid=pid: not runs(pid), 10, "the data plane ends")  # the agent waits only for its device
+        wait(lambda pid=pid: not runs(pid), 10, "the data plane exits")  # the agent waits only for its device
         assert bob.status["pid"] != pid
         alice.reaches(bob)
     assert not bob.has_interface("kairos0")
     assert bob.entry["port"] == 7007
 
 
-def test_an_agent_that_wants_no_vpn_leaves_none_behind(three: Any, wait: Any) -> None:
+def test_an_agent_with_the_vpn_disabled_stops_the_leftover_data_plane(three: Any, wait: Any) -> None:
     bob = three[1]
     pid = bob.status["pid"]
     bob.kill()
     bob.start(create=False)
-    wait(lambda: not runs(pid), 3, "the data plane ends")
+    wait(lambda: not runs(pid), 3, "the data plane exits")
     assert not bob.has_interface()
 
 
-def test_without_an_agent_the_data_plane_ends_in_time(lab: Any, wait: Any) -> None:
+def test_a_data_plane_without_an_agent_exits_after_its_linger_time(lab: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     alice.start(timing={"linger": 2.0})
     bob.start()
@@ -130,23 +130,23 @@ def test_without_an_agent_the_data_plane_ends_in_time(lab: Any, wait: Any) -> No
     alice.kill()
     time.sleep(1)
     assert bob.pings(alice)
-    wait(lambda: not runs(pid), 4, "the data plane ends")
+    wait(lambda: not runs(pid), 4, "the data plane exits")
     assert not alice.has_interface()
 
 
-def test_nothing_that_strangers_say_at_the_door_moves_the_data_plane(three: Any, wait: Any) -> None:
+def test_invalid_messages_on_the_handover_socket_do_not_affect_the_data_plane(three: Any, wait: Any) -> None:
     alice, bob, _ = three
-    (door,) = (bob.lab.directory / "2").glob("vpn-*.sock")
-    assert stat.S_IMODE(door.stat().st_mode) == 0o600
+    (handover,) = (bob.lab.directory / "2").glob("vpn-*.sock")
+    assert stat.S_IMODE(handover.stat().st_mode) == 0o600
     pid = bob.status["pid"]
     claims = [b'{"v":1,"kind":"claim","digest":"AAAA"}\n', b'{"v":9,"kind":"claim"}\n', b'{"v":1,"kind":"leave"}\n']
     held: list[socket.socket] = []
-    for said in (b"", b"\n", b"{}\n", b"x" * 4096, bytes(range(256)) * 9, *claims):  # while an agent is there
+    for message in (b"", b"\n", b"{}\n", b"x" * 4096, bytes(range(256)) * 9, *claims):  # while an agent is connected
         caller = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         caller.settimeout(5)
-        caller.connect(str(door))
-        caller.sendall(said)
-        if said:
+        caller.connect(str(handover))
+        caller.sendall(message)
+        if message:
             with suppress(ConnectionResetError):
                 assert caller.recv(100) == b""
         held.append(caller)
@@ -155,12 +155,14 @@ def test_nothing_that_strangers_say_at_the_door_moves_the_data_plane(three: Any,
     for caller in held:
         caller.close()
     nobody = ["setpriv", "--reuid=65534", "--clear-groups", sys.executable, "-c"]
-    knock = "import socket, sys; socket.socket(socket.AF_UNIX).connect(sys.argv[1])"
-    done = subprocess.run([*nobody, knock, str(door)], capture_output=True, text=True, check=False, timeout=10)
+    connect_script = "import socket, sys; socket.socket(socket.AF_UNIX).connect(sys.argv[1])"
+    done = subprocess.run(
+        [*nobody, connect_script, str(handover)], capture_output=True, text=True, check=False, timeout=10
+    )
     assert "PermissionError" in done.stderr
 
 
-def test_an_upgraded_program_replaces_the_data_plane_on_its_device(three: Any, wait: Any) -> None:
+def test_after_an_upgrade_a_new_data_plane_starts_on_the_same_device(three: Any, wait: Any) -> None:
     alice, bob, _ = three
     pid, link = bob.status["pid"], bob.run("ip", "-o", "link", "show", "kairos0")
     bob.kill()
@@ -171,18 +173,18 @@ def test_an_upgraded_program_replaces_the_data_plane_on_its_device(three: Any, w
     alice.reaches(bob)
 
 
-def test_a_data_plane_that_ended_without_an_agent_is_no_hindrance(three: Any, wait: Any) -> None:
+def test_an_agent_starts_normally_after_an_orphaned_data_plane_has_exited(three: Any, wait: Any) -> None:
     alice, bob, _ = three
     pid = bob.status["pid"]
     bob.kill()
     os.kill(pid, signal.SIGKILL)
-    wait(lambda: not runs(pid), 3, "the data plane ends")
+    wait(lambda: not runs(pid), 3, "the data plane exits")
     assert not bob.has_interface()
     bob.start()
     alice.reaches(bob)
     pid = bob.status["pid"]
     bob.kill()
     bob.run("ip", "link", "delete", "kairos0")
-    wait(lambda: not runs(pid), 3, "the data plane ends with its device")
+    wait(lambda: not runs(pid), 3, "the data plane exits with its device")
     bob.start()
     alice.reaches(bob)

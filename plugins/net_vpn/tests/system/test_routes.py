@@ -1,4 +1,4 @@
-"""IPv6 inside the tunnel, networks behind nodes, and the router, with real devices and the kernel's routes."""
+"""IPv6 in the tunnel, subnet routes and env.ROUTER, with real devices and kernel routes."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ print(peer.recv(100).decode())
 
 
 class Site:
-    """A network behind nodes: a switch, and a host with an address in it."""
+    """A subnet behind nodes: a switch and one host."""
 
     def __init__(self, lab: Any, run: Callable[..., str]) -> None:
         self.lab, self._run = lab, run
@@ -126,12 +126,12 @@ def test_a_forged_ipv6_source_is_dropped_and_counted(three: Any, wait: Any) -> N
     wait(lambda: bob.drops("vpn_source_mismatch") == 3, 5, lambda: f"three packets dropped ({bob.status})")
 
 
-@pytest.mark.parametrize("how", ["by the operator", "by the kernel"])
-def test_a_node_without_ipv6_is_reached_by_ipv4_and_says_so(lab: Any, how: str) -> None:
+@pytest.mark.parametrize("how", ["by a setting", "by the kernel"])
+def test_a_node_without_ipv6_is_reachable_by_ipv4_and_logs_when_the_kernel_lacks_it(lab: Any, how: str) -> None:
     alice, bob = lab.add(), lab.add()
     if how == "by the kernel":
         alice.run("sysctl", "-qw", "net.ipv6.conf.default.disable_ipv6=1")
-    alice.start(**({"ipv6": False} if how == "by the operator" else {}))
+    alice.start(**({"ipv6": False} if how == "by a setting" else {}))
     bob.start()
     bob.reaches(alice)
     assert "inet6" not in alice.run("ip", "addr", "show", "dev", "kairos0")
@@ -140,10 +140,10 @@ def test_a_node_without_ipv6_is_reached_by_ipv4_and_says_so(lab: Any, how: str) 
     assert ("goes without IPv6" in alice.log.read_text()) == (how == "by the kernel")
 
 
-# -- networks behind nodes
+# -- subnet routes
 
 
-def test_a_host_behind_a_node_is_reached_and_reaches_back(lab: Any, site: Any, wait: Any, start: Any) -> None:
+def test_traffic_flows_in_both_directions_to_a_host_behind_a_node(lab: Any, site: Any, wait: Any, start: Any) -> None:
     alice, bob = lab.add(), lab.add()
     site.join(bob)
     site.leave_through(bob)
@@ -163,7 +163,7 @@ def test_a_host_behind_a_node_is_reached_and_reaches_back(lab: Any, site: Any, w
     assert routes_of(alice) == []
 
 
-def test_nothing_is_accepted_unless_the_policy_says_so(lab: Any, site: Any, wait: Any) -> None:
+def test_a_subnet_route_is_rejected_unless_accept_routes_allows_it(lab: Any, site: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     site.join(bob)
     site.leave_through(bob)
@@ -172,23 +172,23 @@ def test_nothing_is_accepted_unless_the_policy_says_so(lab: Any, site: Any, wait
     alice.reaches(bob)
     assert routes_of(alice) == []
     assert not probes(alice, HOST)
-    wait(lambda: "accept_routes does not allow it" in alice.log.read_text(), 5, "it says why")
+    wait(lambda: "accept_routes does not allow it" in alice.log.read_text(), 5, "the log line")
     assert not probes(site, alice.address, "-c2", "-i0.2")
     wait(lambda: alice.drops("vpn_source_mismatch") == 2, 5, lambda: f"its pings are dropped ({alice.status})")
 
 
-def test_a_node_that_is_in_the_network_itself_does_not_route_it_into_the_tunnel(lab: Any, site: Any, wait: Any) -> None:
+def test_a_directly_connected_subnet_is_not_routed_into_the_tunnel(lab: Any, site: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     site.join(alice)
     site.join(bob)
     bob.start(routes=[SITE], forward=True)
     alice.start(accept_routes="all")
     alice.reaches(bob)
-    wait(lambda: "a network of this machine (site0)" in alice.log.read_text(), 5, "it says why")
+    wait(lambda: "a network of this machine (site0)" in alice.log.read_text(), 5, "the log line")
     assert routes_of(alice) == []
 
 
-def test_a_node_that_cannot_forward_says_so(lab: Any) -> None:
+def test_a_node_with_routes_warns_when_ip_forwarding_is_off(lab: Any) -> None:
     bob = lab.add()
     bob.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
     bob.start(routes=[SITE])
@@ -196,13 +196,13 @@ def test_a_node_that_cannot_forward_says_so(lab: Any) -> None:
     assert bob.run("sysctl", "-n", "net.ipv4.ip_forward") == "0\n"
 
 
-def test_another_node_takes_over_when_the_first_dies_and_answers_come_by_either(lab: Any, site: Any, wait: Any) -> None:
+def test_a_subnet_route_fails_over_and_replies_are_accepted_from_either_router(lab: Any, site: Any, wait: Any) -> None:
     alice, *routers = machines = [lab.add() for _ in range(3)]
     first, second = sorted(routers, key=lambda machine: Identity(bytes([machine.number]) * 32).peer_id)
     for machine in routers:
         site.join(machine)
         machine.start(routes=[SITE], forward=True)
-    site.leave_through(second)  # so answers never come from the one that the question went to
+    site.leave_through(second)  # so replies return through the other node
     alice.start(accept_routes="all")
     wait(lambda: probes(alice, HOST), 5, "the host answers")
     wait(lambda: f"through peer {Identity(bytes([first.number]) * 32).peer_id}" in alice.log.read_text(), 5, "lowest")
@@ -210,17 +210,17 @@ def test_another_node_takes_over_when_the_first_dies_and_answers_come_by_either(
     (lab.directory / f"{first.number}.dead").touch()
     wait(lambda: probes(alice, HOST), 5, "the host answers again")
     assert routes_of(alice) == [SITE]
-    second.stop()  # leaves in order: it says that it routes nothing any more. The dead one did not
+    second.stop()  # a clean shutdown withdraws the route; the dead node could not
     wait(
         lambda: f"through peer {Identity(bytes([first.number]) * 32).peer_id}" in alice.log.read_text()[-300:],
         5,
         "back",
     )
-    assert routes_of(alice) == [SITE]  # rather lost than sent to whoever has this network in the LAN
+    assert routes_of(alice) == [SITE]  # dropping is safer than leaking to the LAN
     assert len(machines) == 3
 
 
-def test_routes_outlive_the_data_plane_and_come_back_with_a_new_device(lab: Any, site: Any, wait: Any) -> None:
+def test_routes_survive_a_data_plane_restart_and_are_restored_on_a_new_device(lab: Any, site: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     site.join(bob)
     site.leave_through(bob)
@@ -239,7 +239,7 @@ def test_routes_outlive_the_data_plane_and_come_back_with_a_new_device(lab: Any,
     wait(lambda: routes_of(alice) == [SITE], 5, "and again")
 
 
-def test_routes_outlive_the_agent_and_packets_to_them_go_on(lab: Any, site: Any, wait: Any) -> None:
+def test_routes_and_their_traffic_survive_an_agent_restart(lab: Any, site: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     site.join(bob)
     site.leave_through(bob)
@@ -258,19 +258,19 @@ def test_routes_outlive_the_agent_and_packets_to_them_go_on(lab: Any, site: Any,
     assert "another route there" not in alice.log.read_text()
 
 
-def test_a_route_of_somebody_else_is_left_alone(lab: Any, site: Any, wait: Any) -> None:
+def test_a_route_added_by_another_process_is_not_changed(lab: Any, site: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     site.join(bob)
     alice.run("ip", "route", "add", SITE, "via", bob.underlay)
     bob.start(routes=[SITE], forward=True)
     alice.start(accept_routes="all")
-    wait(lambda: "another route there" in alice.log.read_text(), 5, "it says why")
+    wait(lambda: "another route there" in alice.log.read_text(), 5, "the log line")
     assert routes_of(alice) == []
     alice.stop()
     assert bob.underlay in alice.run("ip", "route", "show", SITE)
 
 
-def test_a_host_behind_a_node_is_reached_by_ipv6_too(lab: Any, site: Any, wait: Any, start: Any) -> None:
+def test_a_host_behind_a_node_is_also_reachable_by_ipv6(lab: Any, site: Any, wait: Any, start: Any) -> None:
     alice, bob = lab.add(), lab.add()
     site.join(bob)
     site.leave_through(bob)
@@ -284,13 +284,13 @@ def test_a_host_behind_a_node_is_reached_by_ipv6_too(lab: Any, site: Any, wait: 
         assert client.run(sys.executable, "-c", SEND, address) == f"{1 << 20} from {source}\n"
         assert serving.wait(10) == 0
     bob.stop()
-    wait(lambda: routes_of(alice) == [], 5, "who leaves takes its routes along")
+    wait(lambda: routes_of(alice) == [], 5, "the stopped node's routes are removed")
 
 
 # -- the router
 
 
-def test_packets_without_another_way_go_to_the_router(lab: Any, site: Any, wait: Any) -> None:
+def test_packets_without_another_route_go_to_the_node_in_env_router(lab: Any, site: Any, wait: Any) -> None:
     alice, bob, carol = (lab.add() for _ in range(3))
     site.join(bob)
     site.leave_through(bob)
@@ -302,26 +302,26 @@ def test_packets_without_another_way_go_to_the_router(lab: Any, site: Any, wait:
     carol.run("ip", "route", "add", "192.168.0.0/16", "dev", "kairos0")
     wait(lambda: probes(alice, HOST), 5, "the host answers")
     assert alice.pings(carol)
-    assert not probes(carol, HOST)  # she named no router, and a default route is taken from nobody
+    assert not probes(carol, HOST)  # carol has no env.ROUTER, so it accepts no default route
     wait(lambda: carol.drops("vpn_no_route") >= 1, 5, "counted")
 
 
-def test_a_node_that_does_not_offer_to_is_nobodys_router(lab: Any, wait: Any) -> None:
+def test_a_node_that_advertises_no_default_route_is_not_used_as_router(lab: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     bob.start()
     alice.start(env={"ADDRESS": alice.address, "ROUTER": bob.address})
     alice.reaches(bob)
-    wait(lambda: "does not offer 0.0.0.0/0" in alice.log.read_text(), 5, "it says why")
+    wait(lambda: "does not advertise 0.0.0.0/0" in alice.log.read_text(), 5, "the log line")
     alice.run("ip", "route", "add", "192.168.0.0/16", "dev", "kairos0")
     assert not probes(alice, HOST)
 
 
-def test_a_tunnel_routed_into_itself_does_not_feed_itself(lab: Any, wait: Any) -> None:
+def test_routing_the_underlay_into_the_tunnel_does_not_cause_a_packet_loop(lab: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     bob.start(routes=["0.0.0.0/0"], forward=True)
     alice.start(env={"ADDRESS": alice.address, "ROUTER": bob.address})
     alice.reaches(bob)
-    alice.run("ip", "route", "add", f"{bob.underlay}/32", "dev", "kairos0")  # a slip of the operator
+    alice.run("ip", "route", "add", f"{bob.underlay}/32", "dev", "kairos0")  # an administrator's mistake
     before = alice.drops("vpn_no_route")
     assert not alice.probes(bob)
     wait(lambda: alice.drops("vpn_no_route") > before, 5, "counted")

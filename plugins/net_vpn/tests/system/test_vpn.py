@@ -39,7 +39,7 @@ while True:
 """
 
 
-def test_every_pair_pings_and_large_packets_pass(three: Any) -> None:
+def test_all_nodes_can_ping_each_other_with_full_size_packets(three: Any) -> None:
     for one in three:
         for other in three:
             if one is not other:
@@ -48,7 +48,7 @@ def test_every_pair_pings_and_large_packets_pass(three: Any) -> None:
         assert {name for name in one.status["drops"] if "unseal" in name or "bad_mac" in name} == set()
 
 
-def test_a_mesh_stands_within_four_seconds_of_the_last_start(lab: Any) -> None:
+def test_the_mesh_forms_within_four_seconds_after_the_last_node_starts(lab: Any) -> None:
     machines = [lab.add() for _ in range(3)]
     for machine in machines:
         machine.start()
@@ -68,7 +68,7 @@ def test_a_forged_source_address_is_dropped_and_counted(three: Any, wait: Any) -
     assert eve.pings(bob)
 
 
-def test_hostile_datagrams_are_dropped_by_name_and_crash_nothing(lab: Any, wait: Any) -> None:
+def test_malicious_datagrams_are_counted_by_drop_reason_and_cause_no_crash(lab: Any, wait: Any) -> None:
     alice, bob, eve = (lab.add() for _ in range(3))
     alice.start()
     bob.start(records=False)  # so alice's pings are of WireGuard's type 4
@@ -82,7 +82,7 @@ def test_hostile_datagrams_are_dropped_by_name_and_crash_nothing(lab: Any, wait:
         assert alice.pings(bob)
         caught = catcher.stdout.readline().strip()
     bob.catch_up()
-    before = Counter(bob.status["drops"])  # handshakes that crossed have left some
+    before = Counter(bob.status["drops"])  # simultaneous handshakes have already caused some
     flipped = caught[:-2] + f"{int(caught[-2:], 16) ^ 1:02x}"
     fresh_counter = caught[:16] + "ff" + caught[18:]
     hostile = ["", "01", "04000000", "09000000" + "00" * 60, "03000000" + "00" * 60, "01000000" + "00" * 144]
@@ -125,7 +125,7 @@ def test_a_killed_data_plane_is_back_within_five_seconds_on_the_same_device_and_
         wait(lambda victim=victim: victim.drops("vpn_dataplane_died") == 1, 10, "counted")
 
 
-def test_a_killed_agent_that_stays_away_comes_back_on_its_port(three: Any, wait: Any) -> None:
+def test_an_agent_that_restarts_long_after_a_kill_reuses_its_port(three: Any, wait: Any) -> None:
     alice, bob, _ = three
     bob.stop()
     bob.start(timing={"linger": 0.5})
@@ -138,14 +138,14 @@ def test_a_killed_agent_that_stays_away_comes_back_on_its_port(three: Any, wait:
     assert bob.entry["port"] == port
 
 
-def test_a_deleted_device_is_made_again(three: Any, wait: Any) -> None:
+def test_a_deleted_tun_device_is_recreated(three: Any, wait: Any) -> None:
     alice, bob, _ = three
     bob.run("ip", "link", "delete", "kairos0")
     wait(bob.has_interface, 5, "a new device")
     alice.reaches(bob, 5)
 
 
-def test_an_orderly_end_leaves_nothing_and_takes_the_port_back(three: Any) -> None:
+def test_a_clean_shutdown_removes_everything_and_the_next_start_reuses_the_port(three: Any) -> None:
     _, bob, _ = three
     pid, port = bob.status["pid"], bob.entry["port"]
     bob.stop()
@@ -157,7 +157,7 @@ def test_an_orderly_end_leaves_nothing_and_takes_the_port_back(three: Any) -> No
     assert bob.entry["port"] == port
 
 
-def test_sessions_are_renewed_under_way_without_losing_a_packet(lab: Any, wait: Any) -> None:
+def test_sessions_are_renewed_during_traffic_without_packet_loss(lab: Any, wait: Any) -> None:
     quick = {"rekey_after": 1.0, "reject_after": 2.0, "keepalive": 0.3, "rekey_timeout": 0.2, "flood": 0.001}
     alice, bob = lab.add(), lab.add()
     for machine in (alice, bob):
@@ -169,7 +169,7 @@ def test_sessions_are_renewed_under_way_without_losing_a_packet(lab: Any, wait: 
     assert peer["handshake"] < 2.5
 
 
-def test_a_stranger_with_another_token_gets_nothing(lab: Any, wait: Any) -> None:
+def test_a_node_with_another_token_cannot_connect(lab: Any, wait: Any) -> None:
     alice, bob, eve = (lab.add() for _ in range(3))
     alice.start()
     bob.start()
@@ -180,7 +180,7 @@ def test_a_stranger_with_another_token_gets_nothing(lab: Any, wait: Any) -> None
     wait(lambda: alice.drops("vpn_unseal") + eve.drops("vpn_unseal") > 0, 5, "counted")
 
 
-def test_a_node_that_changes_its_lan_address_is_followed(three: Any, wait: Any) -> None:
+def test_the_tunnel_survives_a_change_of_lan_address(three: Any, wait: Any) -> None:
     alice, bob, carol = three
     bob.run("ip", "addr", "add", "192.0.2.200/24", "dev", "eth0")
     bob.run("ip", "addr", "del", f"{bob.underlay}/24", "dev", "eth0")
@@ -211,11 +211,11 @@ asyncio.run(main())
 """
 
 
-def test_the_kernel_tells_when_an_address_changes(lab: Any) -> None:
+def test_an_address_change_is_detected_through_a_kernel_event(lab: Any) -> None:
     assert 0.1 < float(lab.add().python(_NOTICE)) < 3
 
 
-def test_a_narrow_lan_gets_a_narrow_tunnel(lab: Any) -> None:
+def test_a_small_lan_mtu_lowers_the_tunnel_mtu(lab: Any) -> None:
     alice, bob = lab.add(mtu=1450), lab.add(mtu=1450)
     for machine in (alice, bob):
         machine.start()
@@ -224,7 +224,7 @@ def test_a_narrow_lan_gets_a_narrow_tunnel(lab: Any) -> None:
     assert alice.pings(bob, "-s1342", "-Mdo")
 
 
-def test_a_taken_interface_name_is_said_with_advice(lab: Any) -> None:
+def test_the_error_for_an_interface_name_in_use_suggests_a_fix(lab: Any) -> None:
     alice = lab.add()
     alice.run("ip", "link", "add", "kairos0", "type", "bridge")
     with pytest.raises(AssertionError) as failed:
@@ -244,10 +244,10 @@ def test_no_secret_is_in_arguments_environment_or_log(three: Any) -> None:
                 assert form not in shown
 
 
-# -- what this machine has against it
+# -- conflicts with this machine's configuration
 
 
-def test_a_pool_that_is_the_lan_is_said_with_advice(lab: Any) -> None:
+def test_the_error_for_a_pool_that_overlaps_the_lan_suggests_a_fix(lab: Any) -> None:
     alice = lab.add()
     alice.run("ip", "addr", "add", "10.1.7.7/16", "dev", "eth0")
     with pytest.raises(AssertionError) as failed:
@@ -257,16 +257,16 @@ def test_a_pool_that_is_the_lan_is_said_with_advice(lab: Any) -> None:
     assert not alice.has_interface()
 
 
-def test_an_address_that_this_machine_has_already_is_said_with_advice(lab: Any) -> None:
+def test_the_error_for_an_address_already_on_this_machine_suggests_a_fix(lab: Any) -> None:
     alice = lab.add()
     alice.run("ip", "addr", "add", f"{alice.address}/32", "dev", "lo")
     with pytest.raises(AssertionError) as failed:
         alice.start()
-    assert f"{alice.address} is on lo of this machine already. Remove it there, or set another" in str(failed.value)
+    assert f"{alice.address} is already assigned to lo on this machine. Remove it there" in str(failed.value)
     assert not alice.has_interface()
 
 
-def test_a_taken_port_is_said_with_advice(lab: Any, start: Any, wait: Any) -> None:
+def test_the_error_for_a_port_in_use_suggests_a_fix(lab: Any, start: Any, wait: Any) -> None:
     alice = lab.add()
     listen = "import socket; s = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM); s.bind(('::', 7007)); s.recv(1)"
     start(alice, listen)
@@ -277,7 +277,7 @@ def test_a_taken_port_is_said_with_advice(lab: Any, start: Any, wait: Any) -> No
     assert "p2p.vpn.port" in str(failed.value)
 
 
-def test_without_the_right_to_make_a_tunnel_the_error_says_which(lab: Any) -> None:
+def test_the_error_for_missing_privileges_names_the_capability(lab: Any) -> None:
     alice = lab.add()
     without = ["setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin"]
     command = [sys.executable, str(Path(__file__).parent / "node.py"), str(lab.directory), "1", alice.underlay, "{}"]

@@ -1,7 +1,7 @@
 """Clocks that a test sets, for every Python process that has this directory in its PYTHONPATH.
 
-The file that SHIFTED_CLOCKS names holds two numbers: by how many seconds the machine has slept (which CLOCK_BOOTTIME
-counts and CLOCK_MONOTONIC does not), and by how many its wall clock was set.
+The file that SHIFTED_CLOCKS names holds two numbers: the seconds that the machine was suspended (which CLOCK_BOOTTIME
+counts and CLOCK_MONOTONIC does not), and the offset of its wall clock.
 """
 
 import mmap
