@@ -43,7 +43,7 @@ def test_a_healthy_vpn_gives_only_ok_findings() -> None:
         "VPN tunnel": Severity.OK,
         "VPN peers": Severity.OK,
     }
-    assert "2 other nodes" in findings["VPN peers"].message
+    assert "2 other live nodes" in findings["VPN peers"].message
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,7 @@ async def test_the_published_key_address_and_port_match_the_interface(
     async with WireGuardNetwork().attach(host) as attachment:
         (interface,) = interfaces
         assert (attachment.interface, attachment.node_ip) == ("kairos0", "10.1.0.1")
-        assert attachment.wireguard.endswith(f".{interface.state.index}")
+        assert attachment.made.endswith(f".{interface.state.index}")
         assert interface.settings.addresses[0] == IPv4Interface("10.1.0.1/24")
         assert interface.settings.private_key == host.identity.exchange_key("vpn").private_bytes_raw()
         assert interface.settings.mtu == 1420
