@@ -1,10 +1,10 @@
-"""The base of configuration classes: frozen dataclasses with rules for their values. Pure, and cheap to import.
+"""The base class for settings: frozen dataclasses with validation rules. No I/O, and cheap to import.
 
     class ExampleSettings(Settings):
-        port: int = setting(7373, ge=1, le=65535, description="Where to listen.")
-        names: Annotated[tuple[str, ...], After(sorted_names)] = setting((), description="Who may come.")
+        port: int = setting(7373, ge=1, le=65535, description="The port to listen on.")
+        names: Annotated[tuple[str, ...], After(sorted_names)] = setting((), description="The allowed hosts.")
 
-Pydantic checks the values when a configuration is read; the result is plain data. So an agent, which reads its
+Pydantic validates the values when a configuration is read; the result is plain data. So an agent, which reads its
 configuration in a child process, never loads pydantic (docs/decisions/configuration-is-read-apart.md).
 """
 
@@ -19,20 +19,20 @@ _REQUIRED: Any = dataclasses.MISSING
 
 
 def setting(default: Any = _REQUIRED, *, default_factory: Any = _REQUIRED, repr: bool = True, **rules: Any) -> Any:
-    """Describe a key: its default (none: it must be given) and the rules of its value.
+    """Declare a setting with its default (without one, it is required) and its validation rules.
 
-    `repr=False` hides the value, as a possible secret, everywhere: in errors too. `rules` are what pydantic's `Field`
-    takes: `description`, `examples`, `alias`, `ge`, `le`, `min_length`, `max_length`, `pattern`.
+    `repr=False` hides a possibly secret value everywhere, including errors. `rules` are arguments of pydantic's
+    `Field`: `description`, `examples`, `alias`, `ge`, `le`, `min_length`, `max_length`, `pattern`.
     """
     return dataclasses.field(default=default, default_factory=default_factory, repr=repr, metadata=rules)
 
 
 @dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(setting,))
 class Settings:
-    """A section of the configuration: a frozen dataclass whose annotations are the rules.
+    """A section of the configuration: a frozen dataclass whose annotations are its validation rules.
 
-    Unknown keys are refused. A rule about several keys goes into `__post_init__`, which raises ValueError. Making an
-    instance by hand runs that alone: the other rules are checked where a configuration is read.
+    Unknown keys are rejected. Put checks across several keys in `__post_init__`, and raise ValueError there. Calling
+    the constructor runs only those checks; the other rules apply when a configuration is read.
     """
 
     __pydantic_config__: ClassVar[dict[str, Any]] = {
@@ -42,7 +42,7 @@ class Settings:
     }
 
     STRAYS: ClassVar[Mapping[str, frozenset[str]]] = {}
-    """For a key of this section: the names (in lower case) of its subkeys that people write beside it by mistake.
+    """Maps a key of this section to those of its subkeys (in lower case) that users often put next to it by mistake.
 
     They are moved below that key, with a warning.
     """
@@ -52,11 +52,11 @@ class Settings:
 
     @classmethod
     def checked(cls, values: Mapping[str, Any]) -> Self:
-        """Check values as those of a configuration, and make an instance. Raises pydantic's ValidationError."""
-        from pydantic import TypeAdapter  # noqa: PLC0415 - heavy; only where something is to be checked
+        """Validate values as in a configuration file, and return an instance. Raises pydantic's ValidationError."""
+        from pydantic import TypeAdapter  # noqa: PLC0415 - slow to import
         from pydantic_core import SchemaValidator  # noqa: PLC0415
 
-        # Of a dataclass, pydantic takes this one rule from the outermost schema only.
+        # For a dataclass, pydantic reads this option only from the outermost schema.
         checker = SchemaValidator(TypeAdapter(cls).core_schema, {"hide_input_in_errors": True})
         return cast("Self", checker.validate_python(values))
 
@@ -71,13 +71,13 @@ class Settings:
 
 
 def settings_fields(model: type[Settings]) -> tuple[dataclasses.Field[Any], ...]:
-    """Return the fields of a class of settings: each is a dataclass, by its base and not by a decorator."""
+    """Return the fields of a settings class, which type checkers do not recognise as a dataclass."""
     return dataclasses.fields(cast("Any", model))
 
 
 @lru_cache
 def joined(models: tuple[type[Settings], ...]) -> type[Settings]:
-    """Return a class whose instances are settings of each given class: these take different keys of one section."""
+    """Return a subclass of all the given settings classes, which read different keys of one section."""
 
     def check(settings: Any) -> None:
         for model in models:
@@ -99,31 +99,31 @@ def _rejoin(models: tuple[type[Settings], ...], values: Mapping[str, Any]) -> Se
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class After:
-    """In an annotation: a function that takes the value of the right type, and returns it, or raises ValueError."""
+    """An annotation with a function that runs after the type check. It returns the value or raises ValueError."""
 
     check: Callable[[Any], Any]
 
     def __get_pydantic_core_schema__(self, source: Any, handler: Callable[[Any], Any]) -> Any:
-        from pydantic_core import core_schema  # noqa: PLC0415 - whoever asks has it, and nobody else needs it
+        from pydantic_core import core_schema  # noqa: PLC0415 - only called by pydantic
 
         return core_schema.no_info_after_validator_function(self.check, handler(source))
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Before:
-    """In an annotation: a function that takes the value as it was written, and returns the value to check."""
+    """An annotation with a function that converts the raw value before the type check."""
 
     convert: Callable[[Any], Any]
 
     def __get_pydantic_core_schema__(self, source: Any, handler: Callable[[Any], Any]) -> Any:
-        from pydantic_core import core_schema  # noqa: PLC0415 - as above
+        from pydantic_core import core_schema  # noqa: PLC0415 - only called by pydantic
 
         return core_schema.no_info_before_validator_function(self.convert, handler(source))
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Shown:
-    """In an annotation: the JSON schema that editors are shown for the value."""
+    """An annotation that sets the value's JSON schema for editors."""
 
     schema: dict[str, Any]
 
@@ -132,7 +132,7 @@ class Shown:
 
 
 class SecretStr:
-    """Text that no repr, log or error shows. It has the interface of pydantic's class of this name."""
+    """A string that is masked in reprs, logs and errors. It has the interface of pydantic's `SecretStr`."""
 
     __slots__ = ("_secret",)
 
@@ -140,7 +140,6 @@ class SecretStr:
         self._secret = secret
 
     def get_secret_value(self) -> str:
-        """Return the text."""
         return self._secret
 
     def __eq__(self, other: object) -> bool:
@@ -160,7 +159,7 @@ class SecretStr:
 
     @classmethod
     def __get_pydantic_core_schema__(cls, _source: Any, _handler: object) -> Any:
-        from pydantic_core import core_schema  # noqa: PLC0415 - as above
+        from pydantic_core import core_schema  # noqa: PLC0415 - only called by pydantic
 
         def wrap(value: Any, check: Callable[[Any], str]) -> SecretStr:
             return value if isinstance(value, cls) else cls(check(value))

@@ -1,4 +1,4 @@
-"""Settings are plain frozen data; pydantic checks them by their annotations, when it is asked to."""
+"""Settings are frozen dataclasses that pydantic validates on request, using their annotations."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Example(Settings):
         return self.name.upper()
 
 
-def test_what_is_left_out_has_its_default_and_what_is_written_is_converted() -> None:
+def test_omitted_settings_get_defaults_and_given_values_are_converted() -> None:
     example = Example.checked({"name": "n", "word": "B", "part": {"size": 4}, "long-name": 3})
     assert example == Example(name="n", word="b", part=Part(size=4), long_name=3)
     assert (example.port, example.password, example.shouted) == (1, None, "N")
@@ -65,19 +65,19 @@ def test_what_is_left_out_has_its_default_and_what_is_written_is_converted() -> 
         ({"name": "nobody"}, (), "nobody is not a name"),
     ],
 )
-def test_a_wrong_value_is_refused_where_it_stands(values: dict[str, object], path: tuple[str], message: str) -> None:
+def test_an_invalid_value_is_rejected_with_its_path(values: dict[str, object], path: tuple[str], message: str) -> None:
     with pytest.raises(ValidationError, match=message) as caught:
         Example.checked(values)
     assert caught.value.errors()[0]["loc"] == path
 
 
-def test_no_error_shows_what_was_written() -> None:
+def test_validation_errors_do_not_show_input_values() -> None:
     with pytest.raises(ValidationError) as caught:
         Example.checked({"name": "n", "password": ["S3CRET"], "port": "S3CRET"})
     assert "S3CRET" not in str(caught.value)
 
 
-def test_settings_are_frozen_know_what_they_need_and_travel_between_processes() -> None:
+def test_settings_are_frozen_picklable_and_list_their_required_keys() -> None:
     example = Example(name="n", password=SecretStr("p"))
     with pytest.raises(FrozenInstanceError):
         example.name = "m"  # type: ignore[misc]
@@ -86,7 +86,7 @@ def test_settings_are_frozen_know_what_they_need_and_travel_between_processes() 
     assert pickle.loads(pickle.dumps(example)) == example
 
 
-def test_a_secret_shows_in_nothing_that_is_printed() -> None:
+def test_a_secret_is_masked_in_str_repr_and_json() -> None:
     secret = SecretStr("S3CRET")
     for shown in (str(secret), repr(secret), f"{secret}", repr(Example(name="n", password=secret))):
         assert "S3CRET" not in shown
@@ -101,18 +101,18 @@ class OfPydantic(BaseModel):
     size: int = 5
 
 
-def test_a_section_may_have_a_class_of_ours_or_of_pydantic() -> None:
+def test_a_section_may_use_a_settings_class_or_a_pydantic_model() -> None:
     text = f"p2p: {{network_token: {TOKEN}, example: {{name: n, word: A}}, other: {{size: 7}}}}"
     config = parse_config([("a.yaml", text)], {"p2p.example": Example, "p2p.other": OfPydantic})
     assert config.settings == {"p2p.example": Example(name="n", word="a"), "p2p.other": OfPydantic(size=7)}
 
 
-def test_a_section_of_ours_says_file_line_and_nearest_key() -> None:
+def test_an_error_in_a_settings_section_names_file_line_and_closest_key() -> None:
     text = f"p2p:\n  network_token: {TOKEN}\n  example:\n    naem: n\n    password: [S3CRET]\n"
     with pytest.raises(ConfigError) as caught:
         parse_config([("a.yaml", text)], {"p2p.example": Example})
     assert "a.yaml, line 4: p2p.example.naem is an unknown key; did you mean name?" in str(caught.value)
-    assert "a.yaml, line 5: p2p.example.password: there is a list, expected text." in str(caught.value)
+    assert "a.yaml, line 5: p2p.example.password: the value is a list, expected text." in str(caught.value)
 
 
 def test_the_schema_shows_the_rules_of_a_section() -> None:

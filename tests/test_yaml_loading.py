@@ -63,7 +63,11 @@ def test_deep_nesting_raises_a_yaml_error_without_libyaml(monkeypatch: pytest.Mo
 @pytest.mark.usefixtures("any_pyyaml")
 @pytest.mark.parametrize(
     ("text", "error"),
-    [("a:\n\tb: 1", "line 2: a tab"), ('a: 1\nb: "c', "line 2: a quote"), ('a: "\\ud800"', "line 1, .* not YAML")],
+    [
+        ("a:\n\tb: 1", "line 2: .* with a tab"),
+        ('a: 1\nb: "c', "line 2: a quote"),
+        ('a: "\\ud800"', "line 1, .* not YAML"),
+    ],
 )
 def test_an_error_in_the_configuration_names_the_line(text: str, error: str) -> None:
     with pytest.raises(ConfigError, match=error):

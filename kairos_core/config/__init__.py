@@ -1,7 +1,7 @@
-"""The configuration: cloud-config text in, a frozen `Config` out. Pure.
+"""Parses cloud-config text into a frozen `Config`. No I/O.
 
-Parsing a configuration, and its JSON schema, need pydantic and a YAML parser; a `Config` needs neither. So those two
-functions are imported at their first use.
+`parse_config` and `config_schema` need pydantic and a YAML parser, but `Config` does not. So those two functions are
+imported on first use.
 """
 
 from typing import TYPE_CHECKING, Any

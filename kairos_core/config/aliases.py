@@ -1,4 +1,4 @@
-"""Rewrites synonyms that people use in their files to the one key that the models know."""
+"""Rewrites alternative spellings and misplaced keys to the form that the settings models expect."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ ENABLED = (("k3s",), ("k3s-agent",), ("k0s",), ("k0s-worker",))
 
 
 def unify_switches(tree: Rewriting) -> None:
-    """Rewrite `enable` and `enabled` to the one that each block knows, as newer versions of Kairos do."""
+    """Rewrite `enable` and `enabled` to the spelling that each block uses, as newer upstream Kairos does."""
     for paths, known, other in ((ENABLE, "enable", "enabled"), (ENABLED, "enabled", "enable")):
         for path in paths:
             tree.move((*path, other), (*path, known))
 
 
 def indent_margin(tree: Rewriting, blocks: Mapping[str, Sequence[str]], foreign: frozenset[str]) -> None:
-    """Move keys at the left margin into the empty block above them, if no top-level block has their names.
+    """Move unindented keys into the empty block above them, unless they are the names of top-level blocks.
 
-    `blocks` has the keys that each of our blocks takes. `network_token` belongs to `p2p` wherever it stands.
+    `blocks` maps each of our blocks to its keys. A top-level `network_token` always moves to `p2p`.
     """
     above, file = "", -1
     for key, node in tree.root.children.items():
@@ -40,8 +40,8 @@ def indent_margin(tree: Rewriting, blocks: Mapping[str, Sequence[str]], foreign:
         block = "p2p" if key == "network_token" else above if key in below else ""
         if block:
             tree.move((key,), (block, key))
-            where = f"{key} stands at the left margin and is taken for {block}.{key}"
-            tree.warnings.append(f"{node.mark}: {where}. Move it below {block}, two spaces further in.")
+            where = f"{key} is not indented, and is read as {block}.{key}"
+            tree.warnings.append(f"{node.mark}: {where}. Indent it by two spaces under {block}.")
 
 
 def sort_strays(tree: Rewriting, sections: Mapping[str, Model]) -> None:
@@ -54,7 +54,7 @@ def sort_strays(tree: Rewriting, sections: Mapping[str, Model]) -> None:
                 if key.lower() in names and key not in fields(model):
                     tree.move((*path, key), (*path, target, key))
                     there = dotted((*path, target, key))
-                    tree.warnings.append(f"{node.mark}: {dotted((*path, key))} is taken for {there}. Write it there.")
+                    tree.warnings.append(f"{node.mark}: {dotted((*path, key))} is read as {there}. Move it there.")
 
 
 def mend_arguments(tree: Rewriting, blocks: Sequence[str]) -> None:
@@ -64,26 +64,26 @@ def mend_arguments(tree: Rewriting, blocks: Sequence[str]) -> None:
         arguments = tree.root.at(path)
         if arguments is None or not isinstance(arguments.value, list):
             continue
-        items = [_mended(tree, item, dotted((*path, number))) for number, item in enumerate(arguments.value)]
+        items = [_repaired(tree, item, dotted((*path, number))) for number, item in enumerate(arguments.value)]
         tree.root = with_node(tree.root, path, replace(arguments, value=items))
 
 
-def _mended(tree: Rewriting, item: YamlNode, name: str) -> YamlNode:
+def _repaired(tree: Rewriting, item: YamlNode, name: str) -> YamlNode:
     if not isinstance(item.value, str) or item.value.isascii():
         return item
     spaced = item.value.translate(PLAIN_SPACES)
     if spaced != item.value:
-        where = f"{item.mark}: {name} has no-break spaces or invisible characters, at which no program splits words"
-        tree.warnings.append(f"{where}; plain spaces are meant, and taken. Type it anew.")
+        where = f"{item.mark}: {name} has no-break spaces or invisible characters"
+        tree.warnings.append(f"{where}; they were replaced by plain spaces or removed. Retype the argument.")
     text = plain_flags(spaced)
     if text != spaced:
-        where = f"{item.mark}: {name} begins with typographic dashes, which no program knows"
-        tree.warnings.append(f"{where}; hyphens are meant, and taken. Write -- instead.")
+        where = f"{item.mark}: {name} has typographic dashes before a flag"
+        tree.warnings.append(f"{where}; they are read as hyphens. Write -- instead.")
     return item if text == item.value else replace(item, value=text, text=text)
 
 
 def remarks(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
-    """Yield the remarks of the reader about values in our blocks, as warnings."""
+    """Yield a warning for each value in our blocks that the YAML reader had to repair."""
     for block in blocks:
         node = root.at((block,))
         if node is not None:

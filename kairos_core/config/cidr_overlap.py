@@ -1,4 +1,4 @@
-"""Finds address ranges that overlap: VPN or elastic IP with the pods and services of Kubernetes."""
+"""Detects overlaps of the VPN subnet or the elastic IP with the pod and service CIDRs of Kubernetes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Network: TypeAlias = IPv4Network | IPv6Network
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """A network from which Kubernetes gives addresses to pods or services, and the setting that moves it."""
+    """A pod or service CIDR of Kubernetes. `who` is "pods" or "services"; `way_out` is the setting that changes it."""
 
     engine: str
     who: str
@@ -24,40 +24,40 @@ class Taken:
     way_out: str
 
     def clash(self, network: Network) -> str:
-        """Say how another network overlaps with this one; "" where it does not."""
+        """Describe how another network overlaps this one; return "" if it does not."""
         if network.version != self.network.version or not network.overlaps(self.network):
             return ""
-        how = "lies in" if network.prefixlen >= self.network.prefixlen else "overlaps"
-        return f"{how} {self.network}, which {self.engine} gives to {self.who}"
+        how = "is inside" if network.prefixlen >= self.network.prefixlen else "overlaps"
+        return f"{how} {self.network}, which {self.engine} uses for {self.who}"
 
 
 _K3S = (("pods", "cluster-cidr", "10.42.0.0/16"), ("services", "service-cidr", "10.43.0.0/16"))
-"""The users of addresses, the flag for their network, and its default. Source: docs.k3s.io, cli/server."""
+"""For each CIDR of k3s: its purpose, its flag and its default. Source: docs.k3s.io, cli/server."""
 
 
 def shared_ranges(config: CloudConfig) -> Iterator[str]:
-    """Yield a warning for each network of the configuration that overlaps with one of Kubernetes."""
+    """Yield a warning for each configured network that is unusable, or overlaps a pod or service CIDR."""
     taken = kubernetes_ranges(config)
     for name, network in _ours(config):
         if network.is_loopback or network.is_multicast:
-            yield f"{name}: {_shown(network)} is no range for machines. Take one such as 10.1.0.0/24."
+            yield f"{name}: {_shown(network)} is a loopback or multicast range. Use one such as 10.1.0.0/24."
         for other in taken:
             if clash := other.clash(network):
                 yield (
-                    f"{name}: {_shown(network)} {clash}, so packets go astray. Take another, or move theirs with "
-                    f"{other.way_out}."
+                    f"{name}: {_shown(network)} {clash}, so packets will be misrouted. Change it, or change that CIDR "
+                    f"with {other.way_out}."
                 )
 
 
 def kubernetes_ranges(config: CloudConfig) -> tuple[Taken, ...]:
-    """Return the networks of pods and services, as far as the configuration of this machine tells.
+    """Return the pod and service CIDRs according to this node's configuration.
 
-    The core reads the block `k3s` itself. Any other engine lists its ranges in `address_ranges`, a property of the
-    settings of the section with the engine's name; these are known of a whole `Config` only.
+    The core reads the `k3s` block itself. Other engines list their CIDRs in the `address_ranges` property of their
+    settings, which only a full `Config` contains.
     """
     engine = config.p2p.plugins.engine if config.p2p is not None else None
     if engine is None or engine == "k3s":
-        found = ((who, f"--{flag} in k3s.args", _given(config, flag, usual)) for who, flag, usual in _K3S)
+        found = ((who, f"--{flag} in k3s.args", _given(config, flag, default)) for who, flag, default in _K3S)
         return tuple(Taken("k3s", who, network, way) for who, way, networks in found for network in networks)
     settings = config.settings.get(engine) if isinstance(config, Config) else None
     ranges: Sequence[AddressRange] = getattr(settings, "address_ranges", ())
@@ -77,14 +77,14 @@ def _ours(config: CloudConfig) -> Iterator[tuple[str, Network]]:
         yield from (("kubevip.eip", ip_network(ip_address(text))) for text in config.kubevip.eip.split(","))
 
 
-def _given(config: CloudConfig, flag: str, usual: str) -> list[Network]:
-    """Return the networks in the arguments of k3s, else the default one."""
+def _given(config: CloudConfig, flag: str, default: str) -> list[Network]:
+    """Return the networks that a flag in `k3s.args` sets, or else the default."""
     found = re.findall(rf"--{flag}[= ]+[\"']?([0-9a-fA-F.:/,]{{1,200}})", " ".join(config.k3s.args))
-    return _networks(found[-1].split(",") if found else [usual])
+    return _networks(found[-1].split(",") if found else [default])
 
 
 def _networks(texts: Sequence[str]) -> list[Network]:
-    """Return the texts that are networks; faults in the others are reported elsewhere."""
+    """Parse the valid networks; invalid ones are reported elsewhere."""
     found: list[Network] = []
     for text in texts:
         try:

@@ -1,4 +1,4 @@
-"""Describes faults in the configuration: one sentence for each, with its place, in words without pydantic."""
+"""Formats configuration errors: one plain sentence for each, with its file and line, and no pydantic jargon."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from kairos_core.config.yaml.tree import Mark, YamlNode, printable, show_key
 from kairos_core.errors import ConfigError
 
 MAX_PROBLEMS = 5
-"""Faults named in one error; more would hide the first, which often causes the others."""
+"""Maximum problems listed in one error. More would hide the first, which often causes the others."""
 
 MAX_SHOWN = 40
-"""Characters of a value in an error; longer ones are cut, as they may be a token in a wrong place."""
+"""Characters of a value shown in an error. Longer values are truncated, since they may be a misplaced token."""
 
 _KEYS_AND_VALUES = "keys and values below it"
 
@@ -63,12 +63,12 @@ _EXPECTED: Mapping[str, str] = {
 
 _UNCOLONED = re.compile(r"[A-Za-z][\w-]{0,40}(:\S|\s*=|\s+\S)")
 
-_ADVICE: Mapping[str, str] = {"p2p.network_token": " Make one with: kairos generate-token"}
+_ADVICE: Mapping[str, str] = {"p2p.network_token": " Generate one with: kairos generate-token"}
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Problem:
-    """One fault: where it stands, the dotted path, and the sentence that goes after the path."""
+    """One configuration error: its position, its dotted path, and the text that follows the path."""
 
     mark: Mark
     path: str
@@ -102,7 +102,7 @@ def unknown_key(node: YamlNode, path: Sequence[str], known: Iterable[str]) -> Pr
     """Return the problem of an unknown key, with the known key that was probably meant."""
     close = nearest(path[-1], known)
     inside = dotted(path[:-1])
-    advice = f"did you mean {close}?" if close else f"{inside} takes {', '.join(sorted(known)) or 'no keys'}."
+    advice = f"did you mean {close}?" if close else f"{inside} accepts {', '.join(sorted(known)) or 'no keys'}."
     return Problem(node.mark, dotted(path), f" is an unknown key; {advice}")
 
 
@@ -131,7 +131,7 @@ def from_validation(
 
 
 def _is_secret(model: Model, path: tuple[str | int, ...], prefix: tuple[str, ...]) -> bool:
-    """Say whether to hide a value: a model hides it, or no model knows its key."""
+    """Return True if a value must be hidden: a model marks it as secret, or no model has its key."""
     answers = (is_secret(model, path[len(prefix) :]), is_secret(CloudConfig, path))
     return True in answers or False not in answers
 
@@ -167,8 +167,8 @@ def _sentence(detail: Any, node: YamlNode | None, path: Sequence[str | int], sec
     if template is None:
         return f": {_shown(node, secret)}: {_shortened(detail['msg'], node, secret)}"
     if template == _KEYS_AND_VALUES and node is not None and _UNCOLONED.match(node.text or ""):
-        return f": {_shown(node, secret)}, expected {template}. Is a colon missing, or the space behind it?"
-    # Quotes made text of "yes" or "2", where an unquoted word would have been right.
+        return f": {_shown(node, secret)}, expected {template}. Is a colon missing, or the space after it?"
+    # The value is a string only because it is quoted, like "yes" or "2".
     quoted = node is not None and isinstance(node.value, str) and resolve(node.value) != node.value
     bare = ", without quotes" if quoted else ""
     return f": {_shown(node, secret)}, expected {template.format(**context)}{bare}."
@@ -179,7 +179,7 @@ def _sentence_end(message: str) -> str:
 
 
 def _shortened(message: str, node: YamlNode | None, secret: bool) -> str:
-    """Cut the value out of a validator's own message where it is a secret, or long."""
+    """Mask or truncate the value in a validator's message if it is secret or long."""
     text = node.text if node is not None else None
     if text and (secret or len(text) > MAX_SHOWN):
         short = "…" if secret else text[:MAX_SHOWN] + "…"
@@ -190,9 +190,9 @@ def _shortened(message: str, node: YamlNode | None, secret: bool) -> str:
 def _shown(node: YamlNode | None, secret: bool) -> str:
     """Describe a value: a scalar as it was written unless it is a secret, another value by its type."""
     if node is None or node.value is None:
-        return "there is no value"
+        return "the value is empty"
     if isinstance(node.value, (dict, list)):
-        return "there is a list" if isinstance(node.value, list) else "there are keys and values"
+        return "the value is a list" if isinstance(node.value, list) else "the value is a mapping"
     kind = {bool: "true or false", int: "a number", float: "a number"}.get(type(node.value), "text")
     text = node.text or ""
     if secret:

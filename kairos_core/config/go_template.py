@@ -1,4 +1,4 @@
-"""One action of a Go template, `{{ trunc 4 .MachineID | lower }}`, as far as host names need it.
+"""Evaluates one Go template action, such as `{{ trunc 4 .MachineID | lower }}`, for host name templates.
 
 Functions have the names and the meaning of Sprig's (masterminds.github.io/sprig), with results of bounded length.
 """
@@ -16,10 +16,10 @@ from zlib import adler32
 Value: TypeAlias = "str | int | list[str]"
 
 MAX_RESULT = 1000
-"""Characters in the result of a function. Stops `repeat` of `repeat`."""
+"""Maximum length of a function's result. Bounds nested `repeat` calls."""
 
 MAX_NESTING = 8
-"""Brackets within brackets."""
+"""Maximum nesting of parentheses."""
 
 _WORD = re.compile(r'"(?:[^"\\]|\\.)*+"|`[^`]*+`|[()|]|[^\s()|"`]++|["`]')
 _NUMBER = re.compile(r"-?[0-9]{1,3}")
@@ -84,14 +84,14 @@ def _operand(word: str, values: Mapping[str, str]) -> Value:
 def _call(name: str, operands: list[Value], values: Mapping[str, str]) -> Value:
     if name in _RANDOM:
         [length] = operands
-        return _chance(name, _whole(length), values[".Random"])
+        return _random_text(name, _integer(length), values[".Random"])
     result = FUNCTIONS[name](*operands)
     if len(str(result)) > MAX_RESULT:
         raise ValueError("too long")
     return result
 
 
-def _chance(name: str, length: int, seed: str) -> str:
+def _random_text(name: str, length: int, seed: str) -> str:
     """Return letters and digits derived from `.Random`, so that a name is the same each time."""
     digest = sha512(f"{name} {seed}".encode()).digest()
     return "".join(_RANDOM[name][byte % len(_RANDOM[name])] for byte in digest[:length])
@@ -99,23 +99,23 @@ def _chance(name: str, length: int, seed: str) -> str:
 
 def _text(value: Value) -> str:
     if isinstance(value, list):
-        raise TypeError("a list is no text")
+        raise TypeError("expected text, got a list")
     return str(value)
 
 
-def _whole(value: Value) -> int:
+def _integer(value: Value) -> int:
     if not isinstance(value, int):
-        raise TypeError("a number is wanted")
+        raise TypeError("expected a number")
     return value
 
 
 def _trunc(count: Value, value: Value) -> str:
-    text, length = _text(value), _whole(count)
+    text, length = _text(value), _integer(count)
     return text[:length] if length >= 0 else text[length:]
 
 
 def _substr(start: Value, end: Value, value: Value) -> str:
-    text, first, last = _text(value), _whole(start), _whole(end)
+    text, first, last = _text(value), _integer(start), _integer(end)
     return text[max(first, 0) : last if 0 <= last <= len(text) else None]
 
 
@@ -140,7 +140,7 @@ def _printf(pattern: Value, *operands: Value) -> str:
 
 
 def _repeat(count: Value, value: Value) -> str:
-    text, times = _text(value), _whole(count)
+    text, times = _text(value), _integer(count)
     if len(text) * times > MAX_RESULT:
         raise ValueError("too long")
     return text * times
@@ -149,7 +149,7 @@ def _repeat(count: Value, value: Value) -> str:
 def _item(position: int) -> Callable[[Value], str]:
     def pick(value: Value) -> str:
         if not isinstance(value, list):
-            raise TypeError("a list is wanted")
+            raise TypeError("expected a list")
         return value[position]
 
     return pick
@@ -189,4 +189,4 @@ FUNCTIONS: Mapping[str, Callable[..., Value]] = {
 }
 
 _RANDOM = {"randAlphaNum": ascii_lowercase + digits, "randAlpha": ascii_lowercase, "randNumeric": digits}
-"""In lower case, as Kubernetes wants the names of nodes."""
+"""Lower case only, as Kubernetes requires for node names."""

@@ -1,7 +1,7 @@
-"""Host names from templates such as `edge-{{ trunc 4 .MachineID }}`: the subset of Go templates in use.
+"""Renders host name templates such as `edge-{{ trunc 4 .MachineID }}`, in a subset of Go's template language.
 
-The fields are those of yip, which gives Kairos' machines their names: `.MachineID`, `.ProtectedID`, `.UUID`, `.Random`.
-yip draws the last two anew at each boot. Here they stay, since a new name would be a new node.
+The fields are those of yip, which sets host names in upstream Kairos: `.MachineID`, `.ProtectedID`, `.UUID`, `.Random`.
+yip regenerates the last two at each boot. Here they are stable, since a new name would create a new node.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ MAX_HOSTNAME = 64
 """Characters in a host name: Linux's HOST_NAME_MAX, see gethostname(2). RFC 1123 alone would allow 255."""
 
 MAX_TEMPLATE = 1000
-"""Characters in a template. Bounds the work for one, whatever it holds."""
+"""Maximum length of a template. Bounds the work of rendering it."""
 
 _ACTION = re.compile(r"\{\{-?(.*?)-?\}\}", re.DOTALL)
 _LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?")
-_STRANGE = re.compile(r"[^A-Za-z0-9_-]+")
+_INVALID = re.compile(r"[^A-Za-z0-9_-]+")
 _SUPPORTED = (
-    "{{ .MachineID }} and .ProtectedID, .UUID, .Random, through trunc N, lower, replace, printf and other functions of "
-    "Sprig for text (for example: edge-{{ trunc 4 .MachineID }})"
+    "{{ .MachineID }} and .ProtectedID, .UUID, .Random, with trunc N, lower, replace, printf and other Sprig string "
+    "functions (for example: edge-{{ trunc 4 .MachineID }})"
 )
 
 
@@ -50,7 +50,7 @@ def render_hostname(template: str, machine_id: str, random: Callable[[int], str]
         made = evaluate(action[1], values)
         if made is None:
             raise ConfigError(
-                f"the host name template {_shown(template)} cannot be filled in: "
+                f"the host name template {_shown(template)} cannot be rendered: "
                 f"{_shown(action[1].strip())} is not supported. Supported: {_SUPPORTED}."
             )
         return made
@@ -62,15 +62,15 @@ def render_hostname(template: str, machine_id: str, random: Callable[[int], str]
 
 
 def plain_hostname(name: str) -> str:
-    """Return the first label of the system's own name, with the characters that a host name may have.
+    """Return the first label of the system's host name, with invalid characters replaced by hyphens.
 
-    The kernel takes any bytes, such as escapes and line breaks. Underscores stay, since many machines have one.
+    The kernel accepts any bytes, even escapes and line breaks. Underscores are kept, since many machines have one.
     """
-    return _STRANGE.sub("-", name.partition(".")[0]).strip("-_")[:63].strip("-_") or "node"
+    return _INVALID.sub("-", name.partition(".")[0]).strip("-_")[:63].strip("-_") or "node"
 
 
 def _protected(machine_id: str) -> str:
-    """Return the machine id as yip shows it to others (denisbrodbeck/machineid, ProtectedID of "yip")."""
+    """Return the hashed machine ID as yip computes it (denisbrodbeck/machineid, ProtectedID of "yip")."""
     return hmac.new(machine_id.encode(), b"yip", hashlib.sha256).hexdigest()
 
 
@@ -83,7 +83,7 @@ def _uuid(machine_id: str) -> str:
 def _checked(name: str, template: str) -> str:
     made = _shown(name) if name == template else f"{_shown(name)} (from {_shown(template)})"
     if not name:
-        raise ConfigError(f"the host name {_shown(template)} is empty. Write a name, or leave hostname out.")
+        raise ConfigError(f"the host name {_shown(template)} is empty. Set a name, or remove hostname.")
     if len(name) > MAX_HOSTNAME:
         raise ConfigError(
             f"the host name {made} has {len(name)} characters, more than {MAX_HOSTNAME}. "

@@ -42,7 +42,7 @@ class Key:
 def fields(model: Model) -> Mapping[str, Key]:
     """Return the fields of a model by the keys under which a file may set them."""
     if issubclass(model, Settings):
-        hashable: Any = model  # mypy does not believe it of a class with __eq__
+        hashable: Any = model  # mypy cannot see that a class with __eq__ is hashable
         return _own_fields(hashable)
     return _pydantic_fields(model)
 
@@ -80,7 +80,7 @@ def _aliases(info: FieldInfo) -> Iterator[str]:
 
 
 def is_open(model: Model) -> bool:
-    """Say whether a model takes keys that it does not name."""
+    """Return True if a model accepts keys that it does not declare."""
     rules = model.__pydantic_config__ if issubclass(model, Settings) else model.model_config
     return rules.get("extra") == "allow"
 
@@ -109,10 +109,10 @@ def models(annotation: Any) -> tuple[Model, ...]:
 
 
 def select(node: YamlNode, annotation: Any) -> Any:
-    """Return the value of a node for an annotation, as JSON types.
+    """Convert a node to JSON types, guided by an annotation.
 
-    Keys that a model does not name are left out, and so are keys without a value. Where text is wanted, an
-    unquoted scalar is taken as it was written: `network_id: 007` is "007" and `country: no` is "no".
+    Undeclared keys and keys without a value are omitted. If the annotation expects text, an unquoted scalar keeps its
+    spelling: `network_id: 007` is "007" and `country: no` is "no".
     """
     if isinstance(node.value, dict):
         return _select_keys(node.value, annotation)
@@ -149,7 +149,7 @@ def _items(annotation: Any) -> Any:
 
 
 def wants_text(annotation: Any) -> bool:
-    """Say whether a value of this annotation is text in a file, never a number or a boolean."""
+    """Return True if this annotation expects a string in a file, never a number or a boolean."""
     alternatives = list(types(annotation))
     return bool(alternatives) and all(_is_text(part) for part in alternatives)
 
@@ -162,9 +162,9 @@ def _is_text(part: Any) -> bool:
 
 
 def is_secret(model: Model, path: tuple[str | int, ...]) -> bool | None:
-    """Say whether a value under a path may be a secret; None for a path that the model does not know.
+    """Return True if the value at a path may be a secret; None if the model does not have the path.
 
-    It may where its field, or one above it, is a SecretStr, holds any, or has repr=False.
+    A value may be a secret if its field or a parent field is or contains a SecretStr, or has repr=False.
     """
     info = fields(model).get(str(path[0])) if path else None
     if info is None:

@@ -1,9 +1,8 @@
-"""Rewrites old and mistaken settings to the present ones: files from 2022 on keep working, with a warning.
+"""Rewrites deprecated settings to the current ones, so that files from 2022 onward keep working, with a warning.
 
-- The `kairos:` block and the `vpn:` block beside it, as the provider read them until `p2p:` replaced them; and
-  `c3os:`, as the project was called before.
-- `p2p.ha`, which the reference's own documents show though it never was a key; meant is `p2p.auto.ha`.
-- `p2p.vpn.auto`, a slip in a table of these documents; it never did anything.
+- The `kairos:` and `vpn:` blocks, which `p2p:` replaced; and `c3os:`, the project's former name.
+- `p2p.ha`, which upstream's documentation shows by mistake for `p2p.auto.ha`.
+- `p2p.vpn.auto`, another mistake in that documentation; it never had an effect.
 """
 
 from __future__ import annotations
@@ -29,29 +28,29 @@ _MOVES: dict[str, Path] = {
 """Old key to new path, the value unchanged."""
 
 LEGACY_BLOCKS = ("kairos", "Kairos", "c3os")
-"""The names that the block of the network had."""
+"""The former names of the `p2p` block."""
 
 LEGACY_KEYS = (*_MOVES, "skip_auto", "hybrid", "hybrid_vpn")
 """The keys of the `kairos:` block that are about the network."""
 
 INSTALLER_KEYS = frozenset(("offline", "reboot", "device", "poweroff"))
-"""The keys that `create-config` printed beside the token. The installer reads them from `install:` today."""
+"""The keys that `create-config` used to print with the token. The installer now reads them from `install:`."""
 
 
 def modernise(tree: Rewriting) -> None:
-    """Rewrite the spellings of former versions."""
+    """Rewrite the deprecated settings of earlier versions."""
     has_old_block = False
     for name in LEGACY_BLOCKS:
         block = tree.root.at((name,))
         if block is not None and block.value is not None:
             has_old_block = True
             _Block(tree, name, block).rewrite()
-    if has_old_block:  # without the old block, `vpn:` is another tool's
+    if has_old_block:  # otherwise `vpn:` belongs to another tool
         _move(tree, ("vpn",), ("p2p", "vpn", "env"))
     _move(tree, ("p2p", "ha"), ("p2p", "auto", "ha"))
     nothing = tree.root.at(("p2p", "vpn", "auto"))
     if nothing is not None:
-        tree.warnings.append(f"{nothing.mark}: p2p.vpn.auto does nothing; p2p.auto is meant. Remove it.")
+        tree.warnings.append(f"{nothing.mark}: p2p.vpn.auto has no effect. Remove it, or use p2p.auto.")
         tree.root = without_node(tree.root, ("p2p", "vpn", "auto"))
 
 
@@ -72,7 +71,9 @@ class _Block:
             self._refuse(self._node, "", ": expected keys and values below it")
             return
         if self._name != "kairos" and any(key in LEGACY_KEYS for key in self._node.value):
-            self._tree.warnings.append(f"{self._node.mark}: {self._name} is an old name of the block p2p; write p2p.")
+            self._tree.warnings.append(
+                f"{self._node.mark}: {self._name} is a deprecated name for the p2p block; use p2p."
+            )
         for key, node in self._node.value.items():
             if not self._is_known(key, node):
                 self._tree.problems.append(unknown_key(node, (self._name, key), LEGACY_KEYS))
@@ -82,7 +83,7 @@ class _Block:
             _move(self._tree, (self._name, key), path)
 
     def _is_known(self, key: str, node: YamlNode) -> bool:
-        """Bundles (entangle, osbuilder …) read mappings of their own from this block."""
+        """Return True for a valid key. Bundles (entangle, osbuilder …) read their own mappings from this block."""
         is_bundle = isinstance(node.value, dict) and nearest(key, LEGACY_KEYS) is None
         return key in LEGACY_KEYS or key in INSTALLER_KEYS or is_bundle
 

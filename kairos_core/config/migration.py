@@ -1,4 +1,4 @@
-"""The state of rewriting old settings: the tree, and the warnings about moved keys."""
+"""Moves keys in a configuration tree, and collects the resulting warnings and errors."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from kairos_core.config.yaml.tree import Path, YamlNode, leaves, with_node, with
 
 
 class Rewriting:
-    """The tree (`root`) as far as it is rewritten, and the warnings and faults that were found on the way."""
+    """A configuration tree (`root`) that is being migrated, with the warnings and errors found so far."""
 
     def __init__(self, root: YamlNode) -> None:
         self.root = root
@@ -15,7 +15,7 @@ class Rewriting:
         self.problems: list[Problem] = []
 
     def move(self, old: Path, new: Path) -> YamlNode | None:
-        """Move a value to another path, key by key, since half of it may be there already; return the moved value."""
+        """Move a value to another path and return it. Keys move one by one, since the target may already have some."""
         node = self.root.at(old)
         if node is None:
             return None
@@ -32,9 +32,9 @@ class Rewriting:
         if there is None or there.value in (None, ""):
             self.root = with_node(self.root, path, node)
         elif there.plain() != node.plain():
-            what = f" contradicts {dotted(path)} ({there.mark}), its new spelling. Keep only {dotted(path)}."
+            what = f" contradicts {dotted(path)} ({there.mark}), which replaces it. Keep only {dotted(path)}."
             self.problems.append(Problem(node.mark, dotted(old), what))
 
     def warn_of_old(self, node: YamlNode, old: Path, new: str) -> None:
-        """Warn that a key is an old one, and name the new key."""
-        self.warnings.append(f"{node.mark}: {dotted(old)} is an old spelling; write {new}.")
+        """Warn that a key is deprecated, and name its replacement."""
+        self.warnings.append(f"{node.mark}: {dotted(old)} is deprecated; use {new}.")

@@ -1,7 +1,7 @@
-"""Parses cloud-config files into a `Config`, or into one error that names all faults.
+"""Parses cloud-config files into a `Config`, or raises one error that lists the problems.
 
-Steps: read each file, merge later files over earlier ones, rewrite old settings, look for unknown keys, then let the
-models check the values: ours first, then those of the plugins, each for its section.
+Steps: read each file, merge later files over earlier ones, rewrite deprecated settings, check for unknown keys, then
+validate the values with the core's models and each plugin's model.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ OTHER_TOOLS = frozenset(
         *("timezone", "upgrade", "users", "vpn", "write_files"),
     )
 )
-"""Blocks of a cloud-config that other tools read; never taken for a misspelt block of ours."""
+"""Cloud-config blocks that other tools read. They are never reported as misspellings of our blocks."""
 
 
 def parse_config(documents: Sequence[tuple[str, str]], sections: Sections | None = None) -> Config:
-    """Read cloud-config files, given as (name, text) in the order of their names.
+    """Parse cloud-config files, given as (name, text) in merge order.
 
-    Mappings of several files merge; lists and scalars of the later file win. `sections` are the settings
-    models of the installed plugins by the path of the section that each reads ("p2p.mdns"). A section that
-    is absent, and whose model has keys without default, is left out of `Config.settings`.
+    Mappings are merged, lists are combined, and for scalars the later file wins. `sections` maps a section's path
+    ("p2p.mdns") to the settings model of the plugin that reads it. An absent section whose model has required keys is
+    omitted from `Config.settings`.
 
-    Raises ConfigError: up to five lines, each with file, line, path, what is wrong and what was expected. It
-    shows no secret.
+    Raises ConfigError with up to five lines, each with file, line, path, the problem and the expected value. It never
+    shows a secret.
     """
     sections = sections or {}
     tree = rewritten(documents, sections)
@@ -75,12 +75,12 @@ def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Rewri
     unify_switches(tree)
     sort_strays(tree, sections)
     mend_arguments(tree, blocks)
-    _leave_network_out(tree)
+    _drop_p2p_without_token(tree)
     return tree
 
 
-def _leave_network_out(tree: Rewriting) -> None:
-    """Drop a `p2p` block without a token where a Kubernetes is enabled: that one runs on this machine alone."""
+def _drop_p2p_without_token(tree: Rewriting) -> None:
+    """Drop a `p2p` block without a token if a Kubernetes block is enabled: Kubernetes then runs standalone."""
     block = tree.root.at(("p2p",))
     if block is None or not isinstance(block.value, dict) or not wants_kubernetes(tree.root):
         return
@@ -128,19 +128,19 @@ def _settings(root: YamlNode, sections: Sections) -> tuple[dict[str, object], li
         except ValidationError as error:
             if present:
                 problems.extend(from_validation(error, root, model, path))
-        except ConfigError as error:  # a plugin's validator speaks for itself
+        except ConfigError as error:  # a plugin's validator supplies its own message
             mark = node.mark if node is not None else root.mark
             problems.append(Problem(mark, section, f": {error}"))
     return settings, problems
 
 
 def _validate(model: Model, node: YamlNode) -> Any:
-    """Validate strictly, as JSON: "yes" is no boolean and "2" no number, yet "10.1.0.0/24" is a network."""
-    hashable: Any = model  # mypy does not believe it of a class with __eq__
+    """Validate strictly, as JSON: "yes" is not a boolean and "2" is not a number, but "10.1.0.0/24" is a network."""
+    hashable: Any = model  # mypy cannot see that a class with __eq__ is hashable
     return _checker(hashable).validate_json(json.dumps(select(node, model)), strict=True)
 
 
-@lru_cache(maxsize=64)  # making a checker takes many times as long as using it
+@lru_cache(maxsize=64)  # creating a TypeAdapter is much slower than using it
 def _checker(model: Model) -> TypeAdapter[Any]:
     return TypeAdapter(model)
 
@@ -153,7 +153,7 @@ def _unknown_keys(root: YamlNode, sections: Sections) -> Iterator[Problem]:
 
 
 def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[Problem]:
-    """Refuse an enabled block of k0s without its plugin: the reference would run k0s, and nothing here does."""
+    """Reject an enabled k0s block without its plugin: upstream Kairos would run k0s, but this node would not."""
     for block in ("k0s", "k0s-worker"):
         node = root.at((block, "enabled"))
         if block not in sections and node is not None and node.value is True:
@@ -205,4 +205,4 @@ def _misspelt_blocks(root: YamlNode, sections: Sections) -> Iterator[str]:
     for key, node in root.children.items():
         meant = None if key in blocks or key in OTHER_TOOLS else nearest(key, blocks)
         if meant is not None:
-            yield f"{node.mark}: the block {show_key(key)} is not read by Kairos; if {meant} is meant, write it so."
+            yield f"{node.mark}: the block {show_key(key)} is not read by Kairos; did you mean {meant}?"

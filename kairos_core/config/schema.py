@@ -1,4 +1,4 @@
-"""The JSON schema of a cloud-config, for editors: completion, descriptions, red underlines."""
+"""Generates the JSON schema of a cloud-config, for completion and validation in editors."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def config_schema(sections: Mapping[str, Model] | None = None) -> dict[str, Any]
     }
     schema["properties"]["kairos"] = _legacy()
     p2p = _child(schema, schema, "p2p")
-    p2p["properties"]["ha"] = {"$ref": "#/$defs/Ha", "deprecated": True, "description": "Write p2p.auto.ha."}
+    p2p["properties"]["ha"] = {"$ref": "#/$defs/Ha", "deprecated": True, "description": "Deprecated; use p2p.auto.ha."}
     for section, model in sorted((sections or {}).items()):
         _add_section(schema, section.split("."), model)
     _add_switches(schema)
@@ -45,7 +45,7 @@ def config_schema(sections: Mapping[str, Model] | None = None) -> dict[str, Any]
 
 
 class _ForEditors(GenerateJsonSchema):
-    """Leaves out the made-up titles and the null alternatives of pydantic, which clutter an editor."""
+    """Omits pydantic's generated titles and null alternatives, which clutter an editor."""
 
     def field_title_should_be_set(self, schema: Any) -> bool:
         return False
@@ -64,14 +64,14 @@ def _legacy() -> dict[str, Any]:
     return {
         "type": "object",
         "deprecated": True,
-        "description": "The spelling of 2022; use p2p. Bundles have their settings here.",
+        "description": "Deprecated; use p2p. Bundles still read their settings from here.",
         "properties": {key: {"deprecated": True} for key in (*LEGACY_KEYS, *sorted(INSTALLER_KEYS))},
         "additionalProperties": {"type": "object"},
     }
 
 
 def _add_switches(schema: dict[str, Any]) -> None:
-    """Let `enabled` stand for `enable` and the other way round, where files may."""
+    """Add `enabled` as an alias of `enable`, and the reverse, where the parser accepts it."""
     for paths, known, other in ((ENABLE, "enable", "enabled"), (ENABLED, "enabled", "enable")):
         for path in paths:
             if path[0] in schema["properties"]:
@@ -100,7 +100,7 @@ def _add_section(schema: dict[str, Any], path: list[str], model: Model) -> None:
 
 
 def _child(schema: dict[str, Any], parent: dict[str, Any], key: str) -> dict[str, Any]:
-    """Return the schema of a key, made when there is none, to be changed in place.
+    """Return the schema of a key for editing in place; create it if it is missing.
 
     A reference is replaced by a copy of what it names: `k3s` and `k3s-agent` share one definition, and a
     plugin may add to one of them only.

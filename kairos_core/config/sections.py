@@ -1,8 +1,8 @@
-"""The blocks of a cloud-config that are ours: `hostname`, `p2p`, `kubevip`, `k3s`, `k3s-agent`.
+"""The cloud-config blocks that the core reads: `hostname`, `p2p`, `kubevip`, `k3s`, `k3s-agent`.
 
-The keys are the reference's, so its files keep working; what we add is marked "ours". Editors show the
-descriptions (`kairos schema`). A field that may hold a secret is a SecretStr or has repr=False: its value
-then appears in no error either.
+The keys match upstream Kairos, so its files keep working; our additions are marked "extension". Editors show the
+descriptions (`kairos schema`). A field that may hold a secret is a SecretStr or has repr=False, which also hides its
+value in errors.
 """
 
 from __future__ import annotations
@@ -33,25 +33,25 @@ from kairos_core.port_ranges import ALL_PORTS, PortRanges
 from kairos_core.settings import Settings, setting
 
 DEFAULT_NODES_TO_START = 2
-"""Nodes that must see each other before roles are given out, unless `p2p.minimum_nodes` says otherwise."""
+"""The default for `p2p.minimum_nodes`: nodes that must be connected before roles are assigned."""
 
 
 class Vpn(Settings):
     """The VPN between the nodes."""
 
     create: bool = setting(default=True, description="Create the VPN. False: the nodes only coordinate.")
-    use: bool = setting(default=True, description="Let Kubernetes use the VPN; without effect when none is created.")
+    use: bool = setting(default=True, description="Run Kubernetes over the VPN. Ignored if create is false.")
     env: Environment = setting(
         default_factory=dict,
         repr=False,
-        description="Environment of EdgeVPN, of which ADDRESS, DHCP and others are honoured.",
+        description="EdgeVPN environment variables. Only some, such as ADDRESS and DHCP, have an effect.",
         examples=[{"ADDRESS": "10.1.0.5/24", "DHCP": "false"}],
     )
     subnet: Subnet = setting(
-        default=IPv4Network("10.1.0.0/24"), description="Addresses of the VPN; the same on every node (ours)."
+        default=IPv4Network("10.1.0.0/24"), description="The VPN's subnet; the same on every node (extension)."
     )
-    interface: TunnelName = setting(default=DEFAULT_TUNNEL, description="Name of the tunnel interface (ours).")
-    firewall: bool = setting(default=False, description="Close Kubernetes' ports to everything but the VPN (ours).")
+    interface: TunnelName = setting(default=DEFAULT_TUNNEL, description="Name of the tunnel interface (extension).")
+    firewall: bool = setting(default=False, description="Allow Kubernetes ports only from the VPN (extension).")
 
     @property
     def used(self) -> bool:
@@ -67,7 +67,7 @@ class Ha(Settings):
         default=None,
         ge=0,
         le=1000,
-        description="Masters in addition to the one that initialises the cluster: 2 makes three.",
+        description="Number of masters in addition to the first: 2 gives three in total.",
     )
     external_db: OptionalSecret = setting(
         default=None, description="Datastore endpoint (postgres://…, mysql://…) instead of the embedded etcd."
@@ -77,7 +77,7 @@ class Ha(Settings):
         default=300,
         ge=10,
         le=86400,
-        description="Seconds of silence after which a master is lost for good, and another node takes its place.",
+        description="Seconds that a master may be unreachable before another node permanently replaces it.",
     )
 
     @property
@@ -89,9 +89,7 @@ class Ha(Settings):
 class Auto(Settings):
     """Automatic roles."""
 
-    enable: bool | None = setting(
-        default=None, description="Decide roles automatically; unset: yes, as a token is set."
-    )
+    enable: bool | None = setting(default=None, description="Assign roles automatically; unset: true.")
     ha: Ha = setting(default_factory=Ha, description="The highly available control plane.")
 
     @property
@@ -106,64 +104,66 @@ class Auto(Settings):
 
     @property
     def ha_masters(self) -> int:
-        """The masters wanted in addition to the first; 0 when HA, or the whole of `auto`, is off."""
+        """The number of masters in addition to the first; 0 if HA or `auto` is disabled."""
         return (self.ha.master_nodes or 0) if self.is_ha else 0
 
 
 class Plugins(Settings):
-    """Which of the installed plugins a node uses (ours); `kairos plugins list` shows their names."""
+    """Selects the installed plugins that a node uses (extension). `kairos plugins list` shows their names."""
 
-    discovery: tuple[str, ...] | None = setting(default=None, description="Ways to find peers; unset: all installed.")
-    transport: OptionalText = setting(default=None, description="How bytes travel between peers; unset: tls.")
-    store: OptionalText = setting(default=None, description="Where the ledger is kept; unset: sqlite.")
+    discovery: tuple[str, ...] | None = setting(
+        default=None, description="Peer discovery plugins; unset: all installed."
+    )
+    transport: OptionalText = setting(default=None, description="The peer transport plugin; unset: tls.")
+    store: OptionalText = setting(default=None, description="The ledger storage plugin; unset: sqlite.")
     networks: tuple[str, ...] | None = setting(
         default=None,
-        description="Networks for Kubernetes, in the order in which they are entered; unset: one VPN, and all others.",
+        description="Network plugins, in start order; unset: one VPN and all other installed network plugins.",
     )
-    engine: OptionalText = setting(default=None, description="What runs Kubernetes; unset: k3s.")
-    jobs: tuple[str, ...] | None = setting(default=None, description="Work beside the node; unset: all installed.")
-    disabled: tuple[str, ...] = setting(default=(), description="Plugins to leave alone, though they are installed.")
+    engine: OptionalText = setting(default=None, description="The Kubernetes distribution; unset: k3s.")
+    jobs: tuple[str, ...] | None = setting(default=None, description="Background job plugins; unset: all installed.")
+    disabled: tuple[str, ...] = setting(default=(), description="Installed plugins to disable.")
 
 
 class P2P(Settings):
-    """The network of the nodes: the token and how they coordinate."""
+    """The peer-to-peer network: its token, and how the nodes coordinate."""
 
     network_token: NetworkToken = setting(
-        description="The secret that all nodes share; make one with: kairos generate-token"
+        description="The secret that all nodes share; generate one with: kairos generate-token"
     )
     network_id: NetworkId = setting(
         default="kairos", description="Name of the cluster; several clusters may share one token."
     )
     operator: OptionalPublicKey = setting(
-        default=None, repr=False, description="The operator's public key, in place of the one in the token (ours)."
+        default=None, repr=False, description="The operator public key; overrides the one in the token (extension)."
     )
-    role: OptionalRole = setting(default=None, description="Force the role of this node; empty: the network decides.")
-    dns: bool = setting(default=False, description="Give machines and pods names such as node-2.kairos.")
-    loglevel: LogLevel = setting(default="info", description="How much is logged: debug, info, warning or error.")
+    role: OptionalRole = setting(default=None, description="Force the role of this node; empty: automatic.")
+    dns: bool = setting(default=False, description="Provide DNS names such as node-2.kairos.")
+    loglevel: LogLevel = setting(default="info", description="The log level: debug, info, warning or error.")
     vpn: Vpn = setting(default_factory=Vpn, description="The VPN between the nodes.")
     minimum_nodes: int | None = setting(
         default=None,
         ge=0,
         le=1000,
-        description="Nodes that must see each other before roles are given out; unset or 0: 2. 1: alone.",
+        description="Nodes that must be connected before roles are assigned; unset or 0: 2. Use 1 for a single node.",
     )
-    disable_dht: bool = setting(default=False, description="Find peers without the DHT: in the local network only.")
+    disable_dht: bool = setting(default=False, description="Disable the DHT; find peers in the local network only.")
     bootstrap: tuple[Seed, ...] = setting(
         default=(),
-        description="Addresses of a DHT of one's own, HOST:PORT, the same on every node; empty: the public DHT (ours).",
+        description="Nodes (HOST:PORT) of a private DHT, the same on every node; empty: the public DHT (extension).",
     )
     relays: tuple[Seed, ...] = setting(
-        default=(), description="Relays for machines that reach each other by nothing else: HOST:PORT (ours)."
+        default=(), description="Relays (HOST:PORT) for nodes that cannot connect directly (extension)."
     )
     site: OptionalText = setting(
-        default=None, description="Where this machine stands, in a word; masters are taken from one site (ours)."
+        default=None, description="This node's location, as one word; masters are chosen from one site (extension)."
     )
     auto: Auto = setting(default_factory=Auto, description="Automatic roles.")
-    dynamic_roles: bool = setting(default=False, description="Give the roles of dead nodes to others.")
-    peers: tuple[Seed, ...] = setting(default=(), description="Addresses to try besides discovery: HOST:PORT (ours).")
-    plugins: Plugins = setting(default_factory=Plugins, description="Which installed plugins are used (ours).")
+    dynamic_roles: bool = setting(default=False, description="Has no effect; accepted for compatibility.")
+    peers: tuple[Seed, ...] = setting(default=(), description="Static peer addresses, as HOST:PORT (extension).")
+    plugins: Plugins = setting(default_factory=Plugins, description="Selects the plugins to use (extension).")
     incoming_forwards: IncomingForwards = setting(
-        default="all", description="Ports of this node that kairos forward may reach: all, none, or a list (ours)."
+        default="all", description="Ports of this node that kairos forward may reach: all, none, or a list (extension)."
     )
 
     @property
@@ -174,7 +174,7 @@ class P2P(Settings):
 
     @property
     def nodes_to_start(self) -> int:
-        """The nodes that must see each other before roles are given out."""
+        """The number of nodes that must be connected before roles are assigned."""
         return self.minimum_nodes or DEFAULT_NODES_TO_START
 
 
@@ -183,19 +183,19 @@ class KubeVip(Settings):
 
     eip: ElasticIp = setting(
         default=None,
-        description="The elastic IP, free and outside any DHCP range; one IPv4 and one IPv6 with a comma. "
+        description="The elastic IP, unused and outside any DHCP range; for dual stack, IPV4,IPV6. "
         "Setting it enables kube-vip.",
     )
-    enable: bool | None = setting(default=None, description="False turns kube-vip off though an elastic IP is set.")
+    enable: bool | None = setting(default=None, description="Set to false to disable kube-vip even if eip is set.")
     interface: OptionalInterface = setting(
-        default=None, description="Interface that carries the elastic IP; unset: the LAN's."
+        default=None, description="Interface for the elastic IP; unset: the LAN interface."
     )
     manifest_url: OptionalText = setting(default=None, description="Manifest to deploy instead of the built-in one.")
     static_pod: bool = setting(default=False, description="Run kube-vip as a static pod instead of a DaemonSet.")
     version: OptionalText = setting(default=None, description="Version of kube-vip.")
     image: OptionalText = setting(default=None, description="Container image of kube-vip, without its version.")
     config: Mapping[str, Any] = setting(
-        default_factory=dict, repr=False, description="Further settings of kube-vip, by its own field names."
+        default_factory=dict, repr=False, description="Additional kube-vip settings, with its own field names."
     )
 
     @property
@@ -205,36 +205,36 @@ class KubeVip(Settings):
 
 
 class K3s(Settings):
-    """The operator's changes to the environment and arguments of k3s."""
+    """Custom environment variables and arguments for k3s."""
 
-    enabled: bool | None = setting(default=None, description="Run k3s here; with a network token it is implied.")
+    enabled: bool | None = setting(default=None, description="Run k3s on this node; implied by a network token.")
     env: Environment = setting(default_factory=dict, repr=False, description="Environment variables of k3s.")
     args: tuple[str, ...] = setting(
-        default=(), repr=False, description="Arguments of k3s; they win over ours, flag by flag."
+        default=(), repr=False, description="Arguments for k3s; each overrides the same generated flag."
     )
-    replace_env: bool = setting(default=False, description="Use only `env`, and none of our variables.")
-    replace_args: bool = setting(default=False, description="Use only `args`, and none of our arguments.")
+    replace_env: bool = setting(default=False, description="Use only `env`, without the generated variables.")
+    replace_args: bool = setting(default=False, description="Use only `args`, without the generated arguments.")
     embedded_registry: bool = setting(default=False, description="Share images between nodes (servers only).")
 
 
 class CloudConfig(Settings):
-    """Kairos' blocks of a cloud-config. Other tools' blocks (install, users, stages …) stand beside it."""
+    """The Kairos blocks of a cloud-config. It may also contain other tools' blocks (install, users, stages …)."""
 
     hostname: HostnameTemplate = setting(
         default=None,
         description="Host name, or a template of it, for example with {{ trunc 4 .MachineID }}.",
         examples=["edge-{{ trunc 4 .MachineID }}"],
     )
-    p2p: P2P | None = setting(default=None, description="The network of the nodes; without it this machine joins none.")
+    p2p: P2P | None = setting(default=None, description="The peer-to-peer network; required to join one.")
     kubevip: KubeVip = setting(default_factory=KubeVip, description="The elastic IP of the control plane.")
     k3s: K3s = setting(default_factory=K3s, description="k3s on masters.")
     k3s_agent: K3s = setting(default_factory=K3s, alias="k3s-agent", description="k3s on workers.")
 
 
 class Config(CloudConfig):
-    """The whole configuration of a node: our blocks, the plugins' settings, what the operator should know.
+    """A node's complete configuration: the core's blocks, the plugins' settings, and warnings.
 
-    `settings` holds what the plugins' models made of their sections, by the path of the section ("p2p.vpn").
+    `settings` maps a section's path ("p2p.vpn") to the validated settings of the plugin that reads it.
     """
 
     settings: Mapping[str, Any] = setting(default_factory=dict, repr=False)

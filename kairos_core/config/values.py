@@ -23,10 +23,10 @@ DEFAULT_TUNNEL = "kairos0"
 
 _NETWORK_ID = re.compile(r"[a-z0-9.-]{1,32}")
 _MAX_NETWORK_ID = 1000
-"""Characters that a name for a cluster may have. Stops a whole file that was pasted in its place."""
+"""Maximum length of a cluster name. Catches a whole file that was pasted by mistake."""
 
 _INTERFACE = re.compile(r"[^\s/:%]{1,15}")  # IFNAMSIZ - 1, see netdevice(7) and dev_valid_name() in Linux
-_LOG_LEVELS = {  # zap's names, which the reference takes, and Python's
+_LOG_LEVELS = {  # zap's names, which upstream Kairos accepts, and Python's
     "debug": "debug", "info": "info", "warn": "warning", "warning": "warning", "error": "error",
     "dpanic": "error", "panic": "error", "fatal": "error",
 }  # fmt: skip
@@ -67,7 +67,7 @@ def _elastic_ip(value: Any) -> Any:
     except ValueError:
         raise ValueError(f"{value!r} is not an IP address, expected one such as 192.168.1.110") from None
     if len({address.version for address in addresses}) < len(addresses):
-        raise ValueError(f"{value!r} has two addresses of one kind, expected one IPv4 and one IPv6 at most")
+        raise ValueError(f"{value!r} has two addresses of the same IP version, expected one IPv4 and one IPv6 at most")
     return ",".join(map(str, addresses)) or None
 
 
@@ -83,17 +83,17 @@ def _subnet(value: Any) -> Any:
         raise ValueError(f"{value!r} is not an IPv4 network, expected one such as 10.1.0.0/24{hint}") from None
 
 
-def _roomy(network: IPv4Network) -> IPv4Network:
+def _large_enough(network: IPv4Network) -> IPv4Network:
     if network.prefixlen > 30:
-        raise ValueError(f"'{network}' has no room for two machines, expected a network of /30 or larger")
+        raise ValueError(f"'{network}' is too small for two nodes, expected a network of /30 or larger")
     return network
 
 
 def network_id(value: str) -> str:
-    """Return the network id of a cluster: the operator's text, or a valid id derived from it.
+    """Return a cluster's network ID: the configured text, or a valid ID derived from it.
 
-    An id is part of names and paths, so text that does not fit there (`My Cluster`) becomes its own letters and digits
-    with a checksum, the same on every node. Raises ValueError.
+    IDs are used in names and paths, so other text (`My Cluster`) is reduced to its letters and digits plus a checksum.
+    The result is the same on every node. Raises ValueError.
     """
     value = value.strip()
     if len(value) > _MAX_NETWORK_ID:
@@ -131,7 +131,7 @@ def _token(value: SecretStr) -> SecretStr:
 def _public_key(value: str | None) -> str | None:
     try:
         return str(PeerId.parse(value)) if value else None
-    except ValueError:  # without the value: it may be the private half
+    except ValueError:  # do not show the value: it may be a private key
         raise ValueError("this is not a public key, expected 12D3KooW… as printed by: kairos operator show") from None
 
 
@@ -157,7 +157,7 @@ NetworkId: TypeAlias = Annotated[str, After(network_id)]
 OptionalRole: TypeAlias = Annotated[Role | None, Before(_role), _text(enum=["", *(role.value for role in Role)])]
 LogLevel: TypeAlias = Annotated[str, After(_log_level)]
 Seed: TypeAlias = Annotated[Address, Before(_address), _text(examples=["192.168.1.10:7373"])]
-Subnet: TypeAlias = Annotated[IPv4Network, Before(_subnet), After(_roomy), _text(format="ipv4network")]
+Subnet: TypeAlias = Annotated[IPv4Network, Before(_subnet), After(_large_enough), _text(format="ipv4network")]
 IncomingForwards: TypeAlias = Annotated[
     tuple[str, ...] | Literal["all", "none"],
     Before(_incoming_forwards),

@@ -1,4 +1,4 @@
-"""Warnings for `Config.warnings`: settings that are valid and probably not what the operator wants."""
+"""Warnings for `Config.warnings`: settings that are valid, but probably a mistake."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from kairos_core.config.yaml.tree import YamlNode
 REFERENCE_TUNNEL = "edgevpn0"
 
 _KUBERNETES = ("k3s", "k3s-agent", "k0s", "k0s-worker")
-"""Blocks that without a network start Kubernetes on this machine alone, where they are enabled."""
+"""Blocks that start a standalone Kubernetes if they are enabled and there is no `p2p` network."""
 
 _NODE_NAME = re.compile(r"""--node-name[= ]++["']?([^\s"']++)""")
-_NO_NAME = re.compile(r"[^A-Za-z0-9.-]|^[.-]|[.-]$|\.[.-]|-\.|^.{254}")
-"""Matches a node name that Kubernetes refuses (RFC 1123). Capitals pass: k3s turns them into small letters."""
+_INVALID_NAME = re.compile(r"[^A-Za-z0-9.-]|^[.-]|[.-]$|\.[.-]|-\.|^.{254}")
+"""Matches a node name that Kubernetes rejects (RFC 1123). Upper case is allowed, since k3s converts it."""
 
 
 def advice(config: CloudConfig, root: YamlNode) -> Iterator[str]:
-    """Yield a sentence for each setting that has no effect, or a worse one than it seems; `root` is the file."""
+    """Yield a warning for each setting that has no effect or an unexpected one. `root` is the merged YAML tree."""
     if config.p2p is None and not wants_kubernetes(root):
         yield "there is no p2p block: this machine joins no network. Set p2p.network_token."
     if config.p2p is not None:
         yield from _control_plane(config.p2p)
         yield from _vpn(config.p2p, root)
-        yield from _not_yet(config.p2p)
+        yield from _unsupported(config.p2p)
     if config.kubevip.enable and config.kubevip.eip is None:
         yield "kubevip.enable is true, but there is no elastic IP: kube-vip stays off. Set kubevip.eip."
     yield from shared_ranges(config)
@@ -38,7 +38,7 @@ def advice(config: CloudConfig, root: YamlNode) -> Iterator[str]:
 
 
 def wants_kubernetes(root: YamlNode) -> bool:
-    """Say whether a block of Kubernetes is enabled."""
+    """Return True if a k3s or k0s block is enabled."""
     nodes = (root.at((block, "enabled")) for block in _KUBERNETES)
     return any(node is not None and node.value is True for node in nodes)
 
@@ -58,7 +58,7 @@ def _control_plane(p2p: P2P) -> Iterator[str]:
     masters = p2p.auto.ha_masters + 1
     if masters > 1 and masters % 2 == 0 and ha.external_db is None:
         yield (
-            f"p2p.auto.ha.master_nodes: {masters - 1} makes {masters} masters; etcd survives no more losses "
+            f"p2p.auto.ha.master_nodes: {masters - 1} gives {masters} masters; etcd tolerates no more failures "
             f"than with {masters - 1}. Use an even number of additional masters."
         )
 
@@ -72,7 +72,7 @@ def _vpn(p2p: P2P, root: YamlNode) -> Iterator[str]:
 
 
 def _tunnel(config: CloudConfig, root: YamlNode) -> Iterator[str]:
-    """Warn of settings that name the reference's tunnel, which has another name here."""
+    """Warn about settings that use EdgeVPN's interface name when the tunnel has a different name."""
     written = root.at(("p2p", "vpn", "interface"))
     ours = str(written.value) if written is not None and written.value else DEFAULT_TUNNEL
     if ours == REFERENCE_TUNNEL:
@@ -81,21 +81,21 @@ def _tunnel(config: CloudConfig, root: YamlNode) -> Iterator[str]:
     places = [name for name, arguments in blocks.items() if any(REFERENCE_TUNNEL in text for text in arguments)]
     for name in (*places, *(["kubevip.interface"] if config.kubevip.interface == REFERENCE_TUNNEL else [])):
         yield (
-            f"{name}: {REFERENCE_TUNNEL} is what EdgeVPN calls its interface; here it is {ours}. Leave it out, "
-            "since Kairos names it itself, or write that."
+            f"{name}: {REFERENCE_TUNNEL} is EdgeVPN's interface name, but this VPN uses {ours}. Use that name, or "
+            "remove the setting: Kairos sets the interface automatically."
         )
 
 
 def _node_names(config: CloudConfig) -> Iterator[str]:
     for block, arguments in (("k3s.args", config.k3s.args), ("k3s-agent.args", config.k3s_agent.args)):
-        for name in filter(_NO_NAME.search, _NODE_NAME.findall(" ".join(arguments))):
+        for name in filter(_INVALID_NAME.search, _NODE_NAME.findall(" ".join(arguments))):
             yield (
-                f"{block}: Kubernetes takes no node called {name[:64]!r}: letters, digits, - and . only, a letter or "
-                "digit at both ends. Change --node-name, or leave it out."
+                f"{block}: {name[:64]!r} is not a valid Kubernetes node name: use letters, digits, - and . only, with "
+                "a letter or digit at both ends. Change or remove --node-name."
             )
 
 
-def _not_yet(p2p: P2P) -> Iterator[str]:
-    """Warn of settings of the reference that have no effect in this version."""
+def _unsupported(p2p: P2P) -> Iterator[str]:
+    """Warn about upstream Kairos settings that have no effect in this version."""
     if p2p.dynamic_roles:
         yield "p2p.dynamic_roles has no effect: a role stays with its node until `kairos role set` changes it."

@@ -1,4 +1,4 @@
-"""Documents that several tests of the configuration start from."""
+"""Shared inputs for the configuration tests."""
 
 from itertools import cycle
 from pathlib import Path
@@ -19,6 +19,6 @@ def token() -> str:
 
 @pytest.fixture(scope="session")
 def full_example() -> str:
-    """The full example of the reference's documentation, with real values for its placeholders."""
+    """The full example from the upstream Kairos documentation, with real values for its placeholders."""
     text = (Path(__file__).parent / "full_example.yaml").read_text()
     return text.replace("YOUR_TOKEN_GOES_HERE", TOKEN)

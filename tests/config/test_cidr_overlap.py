@@ -1,4 +1,4 @@
-"""A file that gives one range of addresses to two says so before anything starts."""
+"""Warnings about overlapping CIDRs, interface names and node names."""
 
 from ipaddress import ip_network
 
@@ -17,25 +17,29 @@ def warnings(token: str, vpn: str = "{}", more: str = "") -> str:
 @pytest.mark.parametrize(
     ("vpn", "more", "sentence"),
     [
-        ("{subnet: 10.42.7.0/24}", "", "p2p.vpn.subnet: 10.42.7.0/24 lies in 10.42.0.0/16, which k3s gives to pods"),
-        ("{subnet: 10.0.0.0/8}", "", "p2p.vpn.subnet: 10.0.0.0/8 overlaps 10.43.0.0/16, which k3s gives to services"),
-        ("{env: {ADDRESS: 10.42.0.9/24}}", "", "p2p.vpn.env.ADDRESS: 10.42.0.0/24 lies in 10.42.0.0/16"),
-        ("{subnet: 127.0.0.0/24}", "", "p2p.vpn.subnet: 127.0.0.0/24 is no range for machines"),
-        ("{subnet: 224.1.0.0/24}", "", "p2p.vpn.subnet: 224.1.0.0/24 is no range for machines"),
-        ("{}", "kubevip: {eip: 10.43.0.7}", "kubevip.eip: 10.43.0.7 lies in 10.43.0.0/16, which k3s gives to services"),
+        ("{subnet: 10.42.7.0/24}", "", "p2p.vpn.subnet: 10.42.7.0/24 is inside 10.42.0.0/16, which k3s uses for pods"),
+        ("{subnet: 10.0.0.0/8}", "", "p2p.vpn.subnet: 10.0.0.0/8 overlaps 10.43.0.0/16, which k3s uses for services"),
+        ("{env: {ADDRESS: 10.42.0.9/24}}", "", "p2p.vpn.env.ADDRESS: 10.42.0.0/24 is inside 10.42.0.0/16"),
+        ("{subnet: 127.0.0.0/24}", "", "p2p.vpn.subnet: 127.0.0.0/24 is a loopback or multicast range"),
+        ("{subnet: 224.1.0.0/24}", "", "p2p.vpn.subnet: 224.1.0.0/24 is a loopback or multicast range"),
+        (
+            "{}",
+            "kubevip: {eip: 10.43.0.7}",
+            "kubevip.eip: 10.43.0.7 is inside 10.43.0.0/16, which k3s uses for services",
+        ),
         (
             "{}",
             "k3s: {args: [--cluster-cidr, 10.1.0.0/16]}",
-            "10.1.0.0/24 lies in 10.1.0.0/16, which k3s gives to pods",
+            "10.1.0.0/24 is inside 10.1.0.0/16, which k3s uses for pods",
         ),
         (
             "{}",
             "kubevip: {eip: 'fd00::7'}\nk3s: {args: ['--service-cidr=10.96.0.0/16,fd00::/112']}",
-            "kubevip.eip: fd00::7 lies in fd00::/112",
+            "kubevip.eip: fd00::7 is inside fd00::/112",
         ),
     ],
 )
-def test_a_range_that_is_given_twice_is_named(token: str, vpn: str, more: str, sentence: str) -> None:
+def test_an_overlapping_or_unusable_range_gives_a_warning(token: str, vpn: str, more: str, sentence: str) -> None:
     assert sentence in warnings(token, vpn, more)
 
 
@@ -49,11 +53,11 @@ def test_a_range_that_is_given_twice_is_named(token: str, vpn: str, more: str, s
         ("{}", "k3s: {args: [--cluster-cidr=what]}"),
     ],
 )
-def test_ranges_of_their_own_are_fine(token: str, vpn: str, more: str) -> None:
+def test_separate_ranges_give_no_warning(token: str, vpn: str, more: str) -> None:
     assert "10." not in warnings(token, vpn, more)
 
 
-def test_the_networks_of_k0s_are_its_own() -> None:
+def test_overlaps_with_k0s_are_checked_against_the_k0s_cidrs() -> None:
     def clashes(*networks: str, **said: str) -> list[str]:
         config = Config(
             p2p=P2P(network_token=SecretStr("x"), plugins=Plugins(engine="k0s")),
@@ -63,8 +67,8 @@ def test_the_networks_of_k0s_are_its_own() -> None:
         return [clash for text in networks for each in ranges if (clash := each.clash(ip_network(text)))]
 
     assert clashes("10.244.1.0/24", "10.100.0.0/24", "10.42.1.0/24") == [
-        "lies in 10.244.0.0/16, which k0s gives to pods",
-        "lies in 10.96.0.0/12, which k0s gives to services",
+        "is inside 10.244.0.0/16, which k0s uses for pods",
+        "is inside 10.96.0.0/12, which k0s uses for services",
     ]
     assert clashes("10.244.1.0/24", podCIDR="10.50.0.0/16") == []
 
@@ -77,8 +81,8 @@ def test_the_networks_of_k0s_are_its_own() -> None:
         ("kubevip: {eip: 192.168.1.9, interface: edgevpn0}", "kubevip.interface"),
     ],
 )
-def test_the_interface_of_edgevpn_is_called_otherwise_here(token: str, more: str, place: str) -> None:
-    said = f"{place}: edgevpn0 is what EdgeVPN calls its interface; here it is kairos0"
+def test_using_the_edgevpn_interface_name_gives_a_warning(token: str, more: str, place: str) -> None:
+    said = f"{place}: edgevpn0 is EdgeVPN's interface name, but this VPN uses kairos0"
     assert said in warnings(token, more=more)
     assert "edgevpn0" not in warnings(token, "{interface: edgevpn0}", more)
 
@@ -92,5 +96,5 @@ def test_the_interface_of_edgevpn_is_called_otherwise_here(token: str, more: str
         ("k3s: {args: ['--node-name \"Pi-1.example\" --node-label=a_b=c']}", False),
     ],
 )
-def test_a_node_name_that_kubernetes_refuses_is_told(token: str, more: str, is_warned: bool) -> None:
-    assert (".args: Kubernetes takes no node called" in warnings(token, more=more)) is is_warned
+def test_an_invalid_kubernetes_node_name_gives_a_warning(token: str, more: str, is_warned: bool) -> None:
+    assert ("is not a valid Kubernetes node name" in warnings(token, more=more)) is is_warned

@@ -1,4 +1,4 @@
-"""Whatever is wrong gives one sentence: file, line, path, value, what was expected, the nearest right key."""
+"""Each configuration error is one sentence: file, line, path, value, expected value, and the closest valid key."""
 
 from collections.abc import Callable
 
@@ -32,7 +32,7 @@ def error(*texts: str) -> str:
         ("master_nodes: 2", "master_nodes: 1:30",
          "p2p.auto.ha.master_nodes: '1:30' is text, expected a whole number."),
         ("master_nodes: 2", "master_nodes: [2]",
-         "p2p.auto.ha.master_nodes: there is a list, expected a whole number."),
+         "p2p.auto.ha.master_nodes: the value is a list, expected a whole number."),
         ('role: ""', "minimum_nodes: -1", "p2p.minimum_nodes: '-1' is a number, expected 0 or more."),
         ('role: ""', "minimum_nodes: 70000", "p2p.minimum_nodes: '70000' is a number, expected 1000 or less."),
         ('role: ""', "role: workr",
@@ -46,21 +46,21 @@ def error(*texts: str) -> str:
         ('role: ""', "peers: a:1",
          "p2p.peers: 'a:1' is text, expected a list: lines that start with -."),
         ('role: ""', "plugins: {engine: [k3s]}",
-         "p2p.plugins.engine: there is a list, expected text."),
+         "p2p.plugins.engine: the value is a list, expected text."),
         ("use: false", "subnet: 10.1.0.5/24",
          "p2p.vpn.subnet: '10.1.0.5/24' is not an IPv4 network, expected one such as 10.1.0.0/24; "
          "the network of this address is 10.1.0.0/24."),
         ("use: false", "subnet: 10.1.0.0/33",
          "p2p.vpn.subnet: '10.1.0.0/33' is not an IPv4 network, expected one such as 10.1.0.0/24."),
         ("use: false", "subnet: 10.1.0.5",
-         "p2p.vpn.subnet: '10.1.0.5/32' has no room for two machines, expected a network of /30 "
+         "p2p.vpn.subnet: '10.1.0.5/32' is too small for two nodes, expected a network of /30 "
          "or larger."),
         ("use: false", "interface: a/b",
          "p2p.vpn.interface: 'a/b' is not the name of an interface, expected up to 15 characters such "
          "as 'eth0', without spaces, slashes and colons."),
         ("192.168.1.110", "192.168.1.1100",
          "kubevip.eip: '192.168.1.1100' is not an IP address, expected one such as 192.168.1.110."),
-        ('"external-db-string"', "[a]", "p2p.auto.ha.external_db: there is a list, expected text."),
+        ('"external-db-string"', "[a]", "p2p.auto.ha.external_db: the value is a list, expected text."),
         ("env:\n      DHCP: true\n      EDGEVPNMAXCONNS: 200", "env: x",
          "p2p.vpn.env: the value is text, expected keys and values below it."),
         ('hostname: "kubevip-{{ trunc 4 .MachineID }}"', "hostname: a_b",
@@ -72,7 +72,7 @@ def error(*texts: str) -> str:
          "kairos.rol is an unknown key; did you mean role?"),
     ],
 )  # fmt: skip
-def test_one_fault_in_the_full_example_gives_one_sentence(
+def test_one_mistake_in_the_full_example_gives_one_error_line(
     full_example: str, before: str, after: str, sentence: str
 ) -> None:
     line = full_example[: full_example.index(before)].count("\n") + 1
@@ -80,30 +80,32 @@ def test_one_fault_in_the_full_example_gives_one_sentence(
 
 
 @pytest.mark.parametrize("text", ["network_token = x", "network_token x", "network_token:x"])
-def test_a_block_that_is_text_for_want_of_a_colon_says_so(text: str) -> None:
+def test_the_error_for_a_missing_colon_suggests_the_colon(text: str) -> None:
     assert error(f"p2p:\n  {text}\n") == (
         f"a.yaml, line 1: p2p: {text!r} is text, expected keys and values below it. Is a colon missing, or the space "
-        "behind it?"
+        "after it?"
     )
 
 
-def test_a_missing_token_says_how_to_make_one() -> None:
+def test_the_error_for_a_missing_token_explains_how_to_generate_one() -> None:
     assert error("p2p: {role: worker}") == (
-        "a.yaml, line 1: p2p.network_token is missing. Make one with: kairos generate-token"
+        "a.yaml, line 1: p2p.network_token is missing. Generate one with: kairos generate-token"
     )
 
 
 @pytest.mark.parametrize(
     "damage", [lambda t: t[:-7], lambda t: "YOUR_TOKEN_GOES_HERE", lambda t: '""', lambda t: "AAAA"]
 )
-def test_a_broken_token_is_named_with_its_path_and_never_shown(token: str, damage: Callable[[str], str]) -> None:
+def test_the_error_for_an_invalid_token_names_its_path_but_hides_its_value(
+    token: str, damage: Callable[[str], str]
+) -> None:
     broken = damage(token)
     message = error(f"p2p: {{network_token: {broken}}}")
     assert message.startswith("a.yaml, line 1: p2p.network_token: the network token ")
     assert broken not in message.replace('""', "")
 
 
-def test_a_problem_names_the_file_it_stands_in(token: str) -> None:
+def test_an_error_names_the_file_that_contains_the_mistake(token: str) -> None:
     assert error(f"p2p: {{network_token: {token}}}", "\np2p: {prot: 1}").startswith("b.yaml, line 2: p2p.prot ")
 
 
@@ -118,17 +120,17 @@ def test_up_to_five_problems_are_listed_by_position(token: str) -> None:
 def test_contradicting_spellings_are_an_error_and_secrets_stay_hidden(token: str) -> None:
     message = error(f"p2p: {{network_token: {token}}}", f"kairos: {{network_token: {token[:-4]}AAAA}}")
     assert message == (
-        "b.yaml, line 1: kairos.network_token contradicts p2p.network_token (a.yaml, line 1), its new spelling. "
+        "b.yaml, line 1: kairos.network_token contradicts p2p.network_token (a.yaml, line 1), which replaces it. "
         "Keep only p2p.network_token."
     )
 
 
 def test_a_p2p_block_of_the_wrong_type_is_reported_even_beside_the_old_block(token: str) -> None:
-    expected = "a.yaml, line 1: p2p: there is a list, expected keys and values below it."
+    expected = "a.yaml, line 1: p2p: the value is a list, expected keys and values below it."
     assert error("p2p: [a]", f"kairos: {{network_token: {token}}}") == expected
 
 
-def test_a_long_value_is_cut_in_case_it_is_a_token_in_the_wrong_place(token: str) -> None:
+def test_a_long_value_is_truncated_in_errors_in_case_it_is_a_misplaced_token(token: str) -> None:
     for key in ("network_id", "role", "loglevel", "peers", "vpn"):
         assert token[:60] not in error(f"p2p: {{{key}: {token}}}")
     for text in (
@@ -151,10 +153,10 @@ def test_a_long_value_is_cut_in_case_it_is_a_token_in_the_wrong_place(token: str
         ("a: 1\n---\nb: 2", "a.yaml, line 2: a second YAML document starts here"),
         ("p2p:\n  a: 1\n  b: 2\n  a: 3", "a.yaml, line 4: the key a is written twice, first on line 2."),
         ("users: {a: 1, a: 2}", "a.yaml, line 1: the key a is written twice, first on line 1."),
-        ("a: *b", "a.yaml, line 1: an alias (*name) stands before, or inside, the anchor"),
-        ("a: &a [*a]", "a.yaml, line 1: an alias (*name) stands before, or inside, the anchor"),
-        ("[1]: 2", "a.yaml, line 1: a list or a mapping stands where a key belongs"),
-        ("a: {<<: 1}", "a.yaml, line 1: the merge key << takes a mapping"),
+        ("a: *b", "a.yaml, line 1: an alias (*name) is used before or inside its anchor"),
+        ("a: &a [*a]", "a.yaml, line 1: an alias (*name) is used before or inside its anchor"),
+        ("[1]: 2", "a.yaml, line 1: a list or a mapping is used as a key"),
+        ("a: {<<: 1}", "a.yaml, line 1: the merge key << requires a mapping"),
         ("a\0b", "a.yaml: the file is not text"),
         ("\ud800", "a.yaml: the file is not text"),
         ("a: " + "[" * 40, "a.yaml, line 1: the file is nested deeper than 32 levels."),
@@ -163,11 +165,11 @@ def test_a_long_value_is_cut_in_case_it_is_a_token_in_the_wrong_place(token: str
         ("x" * 1_100_000, "a.yaml: the file has 1100000 characters, more than 1048576."),
     ],
 )  # fmt: skip
-def test_a_file_that_is_no_cloud_config_says_where_and_why(text: str, sentence: str) -> None:
+def test_an_invalid_file_gives_an_error_with_position_and_cause(text: str, sentence: str) -> None:
     assert error(text).startswith(sentence)
 
 
-def test_aliases_that_grow_exponentially_are_stopped_at_once() -> None:
+def test_exponential_alias_expansion_is_rejected() -> None:
     laughs = ["a0: &a0 [ha, ha]"] + [f"a{n}: &a{n} [*a{n - 1}, *a{n - 1}]" for n in range(1, 40)]
     assert "more than 100000 values" in error("\n".join(laughs))
     deep = ["a0: &a0 [ha]"] + [f"a{n}: &a{n} [*a{n - 1}]" for n in range(1, 40)]

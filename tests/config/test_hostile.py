@@ -1,4 +1,4 @@
-"""Whatever a file holds, the answer is a Config or a ConfigError, and no secret is in it."""
+"""Any file content gives a Config or a ConfigError, and neither reveals a secret."""
 
 import copy
 from typing import Any
@@ -74,7 +74,7 @@ def test_any_text_gives_a_config_or_a_config_error(texts: list[str]) -> None:
 
 
 @given(st.lists(st.text("ab:-[]{}&*!|>'\"#%@ \n\t,?<~0.1eyno", max_size=120), min_size=1, max_size=2))
-def test_any_text_of_yaml_s_own_characters_gives_a_config_or_a_config_error(texts: list[str]) -> None:
+def test_any_text_of_yaml_syntax_characters_gives_a_config_or_a_config_error(texts: list[str]) -> None:
     outcome(*texts)
 
 
@@ -122,7 +122,7 @@ def test_no_secret_is_ever_in_an_error_a_warning_or_a_repr(example: dict[str, An
         match data.draw(st.sampled_from(["value", "rename", "wrap", "remove"])):
             case "value" if not holds_secret(parent[path[-1]], secrets):
                 parent[path[-1]] = data.draw(values)
-            # A secret itself under the key of something public is shown: nothing tells it from a typing error.
+            # A secret under a non-secret key is shown, since it cannot be distinguished from a typo.
             case "rename" if isinstance(parent, dict) and not isinstance(parent[path[-1]], str):
                 parent[data.draw(st.sampled_from(KEYS))] = parent.pop(path[-1])
             case "wrap":

@@ -34,7 +34,7 @@ def render(template: str) -> str:
         ("{{ trunc 2 .MachineID }}-{{ trunc 2 .Random }}", "4C-r4"),
         ('{{ "a" | upper }}b', "Ab"),
         ('{{ "a|b" | trimPrefix "a|" }}', "b"),
-        ("{{ .UUID }}", "5274f3d7-bc65-8dc5-ae98-731a8b3f5d05"),  # this may never change: it would be a new node
+        ("{{ .UUID }}", "5274f3d7-bc65-8dc5-ae98-731a8b3f5d05"),  # must never change: a new name is a new node
         ("n-{{ .ProtectedID | trunc 6 }}", "n-3f1acd"),
         ("{{ substr 0 4 .MachineID }}", "4C4c"),
         ("{{ lower (trunc 4 .MachineID) }}", "4c4c"),
@@ -50,16 +50,16 @@ def render(template: str) -> str:
         ("n{{ randNumeric 3 }}{{ randNumeric 3 }}", "n790790"),
     ],
 )  # fmt: skip
-def test_a_template_is_filled_in(template: str, name: str) -> None:
+def test_a_host_name_template_is_rendered(template: str, name: str) -> None:
     assert render(template) == name
 
 
-def test_random_is_asked_once_so_that_it_has_one_value_in_a_name() -> None:
+def test_the_random_field_has_one_value_within_a_host_name() -> None:
     letters = iter("ab")
     assert render_hostname("{{ trunc 2 .Random }}-{{ trunc 2 .Random }}", "", lambda n: next(letters) * n) == "aa-aa"
 
 
-def test_random_is_not_asked_where_it_is_not_used() -> None:
+def test_no_random_value_is_generated_if_the_template_does_not_use_it() -> None:
     def never(length: int) -> str:
         raise AssertionError
 
@@ -74,7 +74,7 @@ def test_random_is_not_asked_where_it_is_not_used() -> None:
      "{{ (.MachineID }}", "{{ .MachineID) }}", "{{ repeat 999 .MachineID }}", '{{ splitList "-" "a" }}', "{{ env }}",
      "{{ " + "(" * 400 + "1" + ")" * 400 + " }}", '{{ printf "%s" }}', '{{ printf "a" 1 }}', "{{ first .UUID }}"],
 )  # fmt: skip
-def test_what_is_not_supported_says_what_is(template: str) -> None:
+def test_the_error_for_an_unsupported_template_lists_the_supported_features(template: str) -> None:
     with pytest.raises(ConfigError, match=r"is not supported\. Supported: \{\{ \.MachineID \}\} and"):
         render(template)
 
@@ -102,7 +102,7 @@ def test_braces_must_be_closed(template: str) -> None:
         ("a\n", "must be"),
     ],
 )
-def test_the_result_must_be_a_host_name(template: str, why: str) -> None:
+def test_a_template_must_render_to_a_valid_host_name(template: str, why: str) -> None:
     with pytest.raises(ConfigError, match=why):
         render(template)
 
@@ -118,7 +118,7 @@ def test_any_template_gives_a_host_name_or_a_config_error(template: str) -> None
 
 
 @pytest.mark.parametrize("template", ["{{ .MachineID }}", "{{", "}}", "{{ }}", "{{ ( ", "{{-", '{{ "', "{"])
-def test_many_braces_cost_no_more_than_few(template: str) -> None:
+def test_a_template_with_many_braces_is_rejected_quickly(template: str) -> None:
     began = time.process_time()
     for text in (template * 50_000, template * (1000 // len(template))):
         with pytest.raises(ConfigError):
@@ -127,4 +127,4 @@ def test_many_braces_cost_no_more_than_few(template: str) -> None:
             parse_config([("test", f"hostname: {text}\n")])
         with pytest.raises(ConfigError):
             parse_config([("test", f"hostname: '{text}'\n")])
-    assert time.process_time() - began < 20, "seconds of the processor, where a tenth of one does"
+    assert time.process_time() - began < 20, "CPU seconds; 0.1 is typical"

@@ -1,4 +1,4 @@
-"""From files to a Config: merging, words, legacy spellings, sections of plugins, advice."""
+"""Parsing files into a Config: merging, scalars, deprecated keys, plugin sections and warnings."""
 
 from dataclasses import FrozenInstanceError
 from ipaddress import IPv4Network
@@ -35,7 +35,7 @@ def test_invalid_incoming_forwards_are_refused(token: str, written: str) -> None
         p2p(token, f"incoming_forwards: {written}")
 
 
-def test_nothing_at_all_is_a_configuration_that_joins_no_network() -> None:
+def test_without_files_the_configuration_joins_no_network() -> None:
     config = parse_config([])
     assert config.p2p is None
     assert not config.kubevip.enabled
@@ -43,11 +43,11 @@ def test_nothing_at_all_is_a_configuration_that_joins_no_network() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "#cloud-config\n", "---\n", "~\n", "# only a comment", "p2p:\n"])
-def test_an_empty_file_says_nothing(text: str) -> None:
+def test_an_empty_file_sets_nothing(text: str) -> None:
     assert read(text).p2p is None
 
 
-def test_mappings_of_several_files_merge_lists_add_up_and_later_values_win(token: str) -> None:
+def test_across_files_mappings_merge_lists_combine_and_later_scalars_win(token: str) -> None:
     config = read(
         f"p2p: {{network_token: {token}, role: worker, peers: ['a:1', 'b:2'], vpn: {{use: false}}}}",
         "p2p: {role: master, peers: ['c:3'], vpn: {create: false}}\nk3s: {args: [--one]}",
@@ -60,7 +60,7 @@ def test_mappings_of_several_files_merge_lists_add_up_and_later_values_win(token
     assert config.k3s.args == ("--one", "--two")
 
 
-def test_a_list_takes_from_a_later_file_only_what_it_lacks_and_keeps_flags_with_their_values() -> None:
+def test_merged_lists_skip_duplicates_and_keep_flags_with_their_values() -> None:
     config = read(
         "k3s: {args: [--disable, traefik, --debug, --node-label=a=1]}",
         "k3s: {args: [--debug, --disable, servicelb, --node-label=b=2, --disable, traefik]}",
@@ -87,7 +87,7 @@ k3s-agent:
     assert config.k3s_agent.args == ("--other",)
 
 
-def test_text_is_taken_as_it_is_written_and_keys_are_always_text(token: str) -> None:
+def test_string_settings_and_keys_keep_their_original_spelling(token: str) -> None:
     config = read(f"""
 p2p:
   network_token: {token}
@@ -109,7 +109,7 @@ k3s: {{args: [--v, 2, no]}}
     assert config.k3s.args == ("--v", "2", "no")
 
 
-def test_yes_without_quotes_is_true_where_a_boolean_belongs(token: str) -> None:
+def test_unquoted_yes_is_true_for_a_boolean_setting(token: str) -> None:
     settings = p2p(token, "dns: yes", "disable_dht: on", "vpn: {create: off}")
     assert (settings.dns, settings.disable_dht, settings.vpn.create) == (True, True, False)
 
@@ -125,7 +125,7 @@ def test_every_role_can_be_forced(token: str, role: Role) -> None:
     assert p2p(token, f"role: {role.value}").role is role
 
 
-def test_our_own_keys_are_read(token: str) -> None:
+def test_keys_that_upstream_kairos_lacks_are_parsed(token: str) -> None:
     settings = p2p(
         token,
         "peers: ['192.168.1.10:7373', '[fe80::1%eth0]:7373', 'edge.example:1']",
@@ -170,7 +170,7 @@ def test_ha_is_on_if_enabled_or_if_only_master_nodes_is_set(
     assert (auto.is_ha, auto.ha_masters) == (is_ha, masters)
 
 
-def test_the_old_block_with_all_its_keys_is_rewritten(token: str) -> None:
+def test_all_keys_of_the_deprecated_kairos_block_are_migrated(token: str) -> None:
     config = read(f"""
 kairos:
   network_token: {token}
@@ -196,9 +196,9 @@ vpn:
     assert settings.auto.ha.master_nodes == 2
     assert settings.vpn.env == {"DHCP": "false", "ADDRESS": "10.2.0.30/24"}
     old = [warning.partition(": ")[2] for warning in config.warnings]
-    assert "kairos.skip_auto is an old spelling; write p2p.auto.enable: false." in old
-    assert "vpn is an old spelling; write p2p.vpn.env." in old
-    assert "kairos.hybrid is an old spelling; write p2p.vpn.create: false and p2p.vpn.use: false." in old
+    assert "kairos.skip_auto is deprecated; use p2p.auto.enable: false." in old
+    assert "vpn is deprecated; use p2p.vpn.env." in old
+    assert "kairos.hybrid is deprecated; use p2p.vpn.create: false and p2p.vpn.use: false." in old
 
 
 def test_hybrid_with_hybrid_vpn_keeps_the_vpn(token: str) -> None:
@@ -207,30 +207,30 @@ def test_hybrid_with_hybrid_vpn_keeps_the_vpn(token: str) -> None:
     assert config.p2p.vpn.used
 
 
-def test_both_spellings_with_the_same_value_are_fine(token: str) -> None:
+def test_a_deprecated_key_and_its_replacement_may_have_the_same_value(token: str) -> None:
     config = read(f"kairos: {{network_token: {token}, role: worker}}", f"p2p: {{network_token: {token}, role: ''}}")
     assert config.p2p is not None
     assert config.p2p.role is Role.WORKER
 
 
-def test_a_vpn_block_without_the_old_kairos_block_is_another_tool_s(token: str) -> None:
+def test_a_top_level_vpn_block_is_ignored_without_a_kairos_block(token: str) -> None:
     config = read(f"p2p: {{network_token: {token}}}\nvpn: {{X: y}}")
     assert config.p2p is not None
     assert config.p2p.vpn.env == {}
     assert config.warnings == ()
 
 
-def test_a_k0s_block_that_is_not_enabled_is_left_alone(token: str) -> None:
+def test_a_disabled_k0s_block_is_ignored(token: str) -> None:
     assert read(f"p2p: {{network_token: {token}}}\nk0s: {{enabled: false, args: [a]}}").warnings == ()
 
 
 @pytest.mark.parametrize(
     ("text", "advice"),
     [
-        ("p2pp: {role: worker}", "the block p2pp is not read by Kairos; if p2p is meant, write it so."),
-        ("kube-vip: {}", "the block kube-vip is not read by Kairos; if kubevip is meant, write it so."),
-        ("k3s_agent: {}", "the block k3s_agent is not read by Kairos; if k3s-agent is meant, write it so."),
-        ("Hostname: x", "the block Hostname is not read by Kairos; if hostname is meant, write it so."),
+        ("p2pp: {role: worker}", "the block p2pp is not read by Kairos; did you mean p2p?"),
+        ("kube-vip: {}", "the block kube-vip is not read by Kairos; did you mean kubevip?"),
+        ("k3s_agent: {}", "the block k3s_agent is not read by Kairos; did you mean k3s-agent?"),
+        ("Hostname: x", "the block Hostname is not read by Kairos; did you mean hostname?"),
     ],
 )
 def test_a_misspelt_block_gives_a_warning_with_the_right_name(text: str, advice: str) -> None:
@@ -248,11 +248,11 @@ def test_blocks_of_other_tools_give_no_warning(token: str) -> None:
         ("auto: {enable: false, ha: {master_nodes: 2}}", "p2p.auto.ha has no effect"),
         ("auto: {ha: {enable: false, master_nodes: 2}}", "p2p.auto.ha.master_nodes has no effect"),
         ("auto: {ha: {enable: true}}", "there will be one master"),
-        ("auto: {ha: {master_nodes: 1}}", "makes 2 masters; etcd survives no more losses than with 1"),
+        ("auto: {ha: {master_nodes: 1}}", "gives 2 masters; etcd tolerates no more failures than with 1"),
         ("vpn: {create: false, use: true}", "p2p.vpn.use: true has no effect"),
     ],
 )
-def test_settings_without_effect_are_pointed_out(token: str, line: str, advice: str) -> None:
+def test_settings_without_effect_give_a_warning(token: str, line: str, advice: str) -> None:
     (warning,) = read(f"p2p: {{network_token: {token}}}", f"p2p: {{{line}}}").warnings
     assert advice in warning
 
@@ -262,7 +262,7 @@ def test_an_even_number_of_masters_is_fine_with_an_external_database(token: str)
     assert read(f"p2p: {{network_token: {token}, auto: {{ha: {ha}}}}}").warnings == ()
 
 
-def test_kubevip_enabled_without_an_elastic_ip_is_pointed_out(token: str) -> None:
+def test_kubevip_enabled_without_an_elastic_ip_gives_a_warning(token: str) -> None:
     (warning,) = read(f"p2p: {{network_token: {token}}}\nkubevip: {{enable: true}}").warnings
     assert "kube-vip stays off" in warning
 
@@ -323,7 +323,7 @@ def test_an_absent_section_has_the_defaults_of_its_model_or_is_left_out(token: s
     assert config.settings == {"p2p.vpn": VpnSettings()}
 
 
-def test_a_section_of_a_plugin_alone_needs_the_plugin(token: str) -> None:
+def test_a_plugin_section_is_accepted_only_if_the_plugin_is_installed(token: str) -> None:
     config = sections(token, "file_discovery: {path: /run/peers, every: 2}")
     settings = config.settings["p2p.file_discovery"]
     assert isinstance(settings, FileSettings)
@@ -344,11 +344,11 @@ def test_a_section_of_a_plugin_alone_needs_the_plugin(token: str) -> None:
         ("file_discovery: {path: x}", "p2p.file_discovery.path: 'x' is not an absolute path."),
         ("file_discovery: {path: /x, pth: 1}", "p2p.file_discovery.pth is an unknown key; did you mean path?"),
         ("file_discovery: {path: /x, every: a}", "p2p.file_discovery.every: 'a' is text, expected a number."),
-        ("file_discovery: {path: /x, key: [s3cret]}", "p2p.file_discovery.key: there is a list, expected text."),
+        ("file_discovery: {path: /x, key: [s3cret]}", "p2p.file_discovery.key: the value is a list, expected text."),
         ("file_discoverie: {path: /x}", "p2p.file_discoverie is an unknown key; did you mean file_discovery?"),
     ],
 )  # fmt: skip
-def test_faults_in_a_section_are_named_once(token: str, line: str, sentence: str) -> None:
+def test_an_error_in_a_plugin_section_is_reported_once(token: str, line: str, sentence: str) -> None:
     with pytest.raises(ConfigError) as caught:
         sections(token, line)
     assert str(caught.value) == f"a.yaml, line 3: {sentence}"
@@ -360,7 +360,7 @@ def test_a_model_that_allows_more_keys_gets_them_all(token: str) -> None:
     assert config.kubevip.enabled
 
 
-def test_a_top_level_section_and_one_below_another_s_are_possible(token: str) -> None:
+def test_plugin_sections_may_be_top_level_or_nested_in_another_section(token: str) -> None:
     nested: dict[str, type[BaseModel]] = {
         "lab.inner": FileSettings,
         "p2p.vpn": VpnSettings,

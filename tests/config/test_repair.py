@@ -1,4 +1,4 @@
-"""Files that a word processor, a chat, a web page or a terminal has changed are read as they were meant."""
+"""Files damaged by a word processor, a chat tool, a web page or a terminal are repaired."""
 
 import time
 from dataclasses import replace
@@ -36,7 +36,7 @@ def read(text: str) -> Config:
 
 
 def meant(text: str) -> Config:
-    """What a text says, without what is said about it."""
+    """Return the parsed configuration without its warnings."""
     return replace(read(text), warnings=())
 
 
@@ -74,13 +74,13 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_changed_file_says_what_the_clean_one_says(token: str, change: str) -> None:
+def test_a_damaged_file_gives_the_same_configuration_as_the_clean_file(token: str, change: str) -> None:
     text = clean(token)
     assert meant(text.replace(*CHANGES[change])) == meant(text)
 
 
 @pytest.mark.parametrize("quotes", ["“”", "„“", "””", "«»", '"”', '“"', "‘’", "'’"])
-def test_a_value_in_typographic_quotes_is_the_value(token: str, quotes: str) -> None:
+def test_typographic_quotes_around_a_value_are_removed_with_a_warning(token: str, quotes: str) -> None:
     text = clean(token)
     changed = text.replace(f'"{token}"', f"{quotes[0]}{token}{quotes[1]}")
     assert meant(changed) == meant(text)
@@ -90,10 +90,10 @@ def test_a_value_in_typographic_quotes_is_the_value(token: str, quotes: str) -> 
 
 
 @pytest.mark.parametrize("name", ["{{ trunc 4 .MachineID }}", "{{ trunc 4 .MachineID }}-edge  # short"])
-def test_a_template_without_quotes_is_read_and_named(token: str, name: str) -> None:
+def test_an_unquoted_template_is_read_with_a_warning(token: str, name: str) -> None:
     config = read(clean(token).replace('"edge-{{ trunc 4 .MachineID }}"', name))
     assert config.hostname == name.partition("  #")[0]
-    assert config.warnings[0].startswith("a.yaml, line 2: a value that begins with {{ stands without quotes. Mend it")
+    assert config.warnings[0].startswith("a.yaml, line 2: a value that begins with {{ must be quoted. Fix the file")
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_a_template_without_quotes_is_read_and_named(token: str, name: str) -> N
         "network_token: {a}{b}{c}\np2p:\n  role: worker\n",
     ],
 )
-def test_a_token_at_the_left_margin_or_over_several_lines_is_whole(token: str, layout: str) -> None:
+def test_an_unindented_or_line_wrapped_token_is_read_correctly(token: str, layout: str) -> None:
     text = layout.format(a=token[:200], b=token[200:400], c=token[400:])
     assert meant(text).p2p == meant(f"p2p: {{role: worker, network_token: {token}}}").p2p
 
@@ -120,32 +120,32 @@ def test_a_token_at_the_left_margin_or_over_several_lines_is_whole(token: str, l
 def test_prose_around_one_code_block_is_left_out(token: str) -> None:
     text = f"Sure! Save this:\n\n```yaml\n{clean(token)}```\n\nNote: then run `kairos start`.\n"
     assert meant(text) == meant(clean(token))
-    assert read(text).warnings[0].startswith("a.yaml, line 3 and 1 more: a code fence is left in")
+    assert read(text).warnings[0].startswith("a.yaml, line 3 and 1 more: found a Markdown code fence")
 
 
-def test_a_whole_command_of_a_shell_is_taken_off(token: str) -> None:
+def test_a_shell_here_document_around_the_file_is_removed(token: str) -> None:
     text = clean(token)
     assert meant(f"sudo tee /oem/a.yaml <<'END'\n{text}END\n") == meant(text)
     assert meant(f"cat <<EOF | ssh edge \\\n  --config - \\\n  --set {{{{< x >}}}}\n{text}EOF\n") == meant(text)
 
 
-def test_a_typographic_hyphen_in_a_key_is_one_and_named(token: str) -> None:
+def test_a_typographic_hyphen_in_a_key_is_repaired_with_a_warning(token: str) -> None:
     config = read("k3s‑agent:\n  args: [--debug]")
     assert config.k3s_agent.args == ("--debug",)
-    assert config.warnings[0].startswith("a.yaml, line 1: k3s-agent: the key has a dash or a backslash that")
+    assert config.warnings[0].startswith("a.yaml, line 1: k3s-agent: the key has a typographic dash")
 
 
-def test_a_tab_as_indent_is_an_error_that_names_it(token: str) -> None:
-    with pytest.raises(ConfigError, match=r"^a\.yaml, line 4: a tab stands at the start of the line, where YAML wants"):
+def test_tab_indentation_gives_an_error_that_mentions_the_tab(token: str) -> None:
+    with pytest.raises(ConfigError, match=r"^a\.yaml, line 4: the line is indented with a tab"):
         read(clean(token).replace("  network", "\tnetwork"))
 
 
-def test_a_quote_that_is_never_closed_is_named_where_it_opens(token: str) -> None:
+def test_an_unclosed_quote_is_reported_at_its_opening_line(token: str) -> None:
     with pytest.raises(ConfigError, match=r"^a\.yaml, line 4: a quote opens here and is never closed\."):
         read(clean(token).replace(f'{token}"', token).replace('"edge-{{ trunc 4 .MachineID }}"', "a"))
 
 
-def test_block_scalars_of_others_keep_every_character(token: str) -> None:
+def test_repair_does_not_change_the_content_of_block_scalars(token: str) -> None:
     text = clean(token).replace("  role", "\u00a0\u00a0role").replace("--disable", "\t--disable")
     (file,) = read_document("a.yaml", text).root.plain()["write_files"]
     assert file["content"] == "“Hello”\u00a0– says\n\u00a0\u00a0```\nkey:\u00a0value\n"
@@ -169,7 +169,7 @@ def test_block_scalars_of_others_keep_every_character(token: str) -> None:
         "a: b:\u00a0c",
     ],
 )
-def test_what_is_valid_and_may_be_meant_stays(text: str) -> None:
+def test_valid_yaml_with_unusual_characters_is_not_changed(text: str) -> None:
     import yaml
 
     document = read_document("a", text)
@@ -183,7 +183,7 @@ def test_a_file_that_cannot_be_repaired_shows_no_secret(token: str) -> None:
     assert token[:40] not in str(caught.value)
 
 
-def test_file_names_and_keys_cannot_steer_a_terminal() -> None:
+def test_control_characters_in_file_names_and_keys_are_escaped_in_errors() -> None:
     with pytest.raises(ConfigError) as caught:
         parse_config(
             [("\x1b[2J.yaml", "p2p: [1\n"), ("\x1b[3J.yaml", "a: \x1b[2J"), ("\x9b.yaml", "p2p: {\u202ea: 1}")]
@@ -192,7 +192,7 @@ def test_file_names_and_keys_cannot_steer_a_terminal() -> None:
 
 
 @given(st.text("ab:-[]{}|>'\"“”–\u00a0\u200b #\n\t`=", max_size=200))
-def test_repair_keeps_the_number_of_lines_and_is_done_after_once(text: str) -> None:
+def test_repair_keeps_the_number_of_lines(text: str) -> None:
     once = repair(text).text
     assert once.count("\n") == text.count("\n")
 

@@ -1,4 +1,4 @@
-"""The JSON schema says what the parser takes, and the reference page names every key of it."""
+"""The JSON schema matches the parser, and the reference page documents every key."""
 
 import json
 from collections.abc import Iterator
@@ -26,7 +26,7 @@ SCHEMA = config_schema()
 KEYS = dict(keys(SCHEMA, SCHEMA))
 
 
-def test_the_schema_names_itself_and_leaves_other_blocks_alone() -> None:
+def test_the_schema_has_an_id_and_allows_other_tools_blocks() -> None:
     assert SCHEMA["$schema"] == "https://json-schema.org/draft/2020-12/schema"
     assert SCHEMA["$id"] == "urn:kairos:cloud-config:1"
     assert SCHEMA["title"] == "Kairos cloud-config"
@@ -34,7 +34,7 @@ def test_the_schema_names_itself_and_leaves_other_blocks_alone() -> None:
     json.dumps(SCHEMA)
 
 
-def test_our_blocks_take_no_other_keys() -> None:
+def test_the_schema_rejects_unknown_keys_in_our_blocks() -> None:
     blocks = [path for path, node in KEYS.items() if "properties" in node]
     assert {"p2p", "p2p.vpn", "p2p.auto.ha", "p2p.plugins", "kubevip", "k3s", "k3s-agent"} <= set(blocks)
     assert all(KEYS[path]["additionalProperties"] is False for path in blocks if path != "kairos")
@@ -51,7 +51,7 @@ def test_secrets_are_marked() -> None:
     assert KEYS["p2p.auto.ha.external_db"]["format"] == "password"
 
 
-def test_the_alias_is_the_key_that_files_use() -> None:
+def test_the_schema_uses_field_aliases_as_keys() -> None:
     assert "k3s-agent.args" in KEYS
     assert "k3s_agent" not in KEYS
 
@@ -78,7 +78,7 @@ class Settings(BaseModel):
     part: Part = Part()
 
 
-def test_sections_of_plugins_are_added_to_their_place_only() -> None:
+def test_a_plugins_keys_are_added_only_to_its_own_section() -> None:
     sections = {"p2p.vpn": Settings, "p2p.file_discovery": Settings, "k3s": Settings}
     schema = config_schema(sections)
     found = dict(keys(schema, schema))
@@ -91,7 +91,7 @@ def test_sections_of_plugins_are_added_to_their_place_only() -> None:
     assert "p2p.vpn.mtu" not in dict(keys(SCHEMA, config_schema()))
 
 
-def test_every_reference_in_the_schema_leads_somewhere() -> None:
+def test_every_reference_in_the_schema_resolves() -> None:
     schema = config_schema({"p2p.vpn": Settings})
     text = json.dumps(schema)
     for part in text.split('"#/$defs/')[1:]:

@@ -1,4 +1,4 @@
-"""Every example of the reference's documents parses, real values standing where they show placeholders."""
+"""Every example in the upstream Kairos documentation parses, with real values for its placeholders."""
 
 from kairos_core.config import Config, parse_config, render_hostname
 
@@ -7,7 +7,7 @@ def read(text: str) -> Config:
     return parse_config([("seed.yaml", text)])
 
 
-def test_the_full_example_gives_every_value_it_shows(full_example: str, token: str) -> None:
+def test_all_values_of_the_full_upstream_example_are_parsed(full_example: str, token: str) -> None:
     config = read(full_example)
     assert config.hostname == "kubevip-{{ trunc 4 .MachineID }}"
     assert config.kubevip.eip == "192.168.1.110"
@@ -84,7 +84,7 @@ kubevip:
     assert config.kubevip.enabled
 
 
-def test_p2p_ha_of_the_last_example_is_taken_as_p2p_auto_ha_with_a_warning(token: str) -> None:
+def test_p2p_ha_is_read_as_p2p_auto_ha_with_a_warning(token: str) -> None:
     config = read(f"""
 
 #cloud-config
@@ -115,10 +115,10 @@ kubevip:
 """)
     assert config.p2p is not None
     assert config.p2p.auto.ha_masters == 2
-    assert config.warnings == ("seed.yaml, line 19: p2p.ha is an old spelling; write p2p.auto.ha.",)
+    assert config.warnings == ("seed.yaml, line 19: p2p.ha is deprecated; use p2p.auto.ha.",)
 
 
-def test_the_kairos_block_of_2022_means_p2p(token: str) -> None:
+def test_the_deprecated_kairos_block_is_read_as_p2p(token: str) -> None:
     config = read(f"""kairos:
   network_token: "{token}"
   # Optionally, set a network id (for multiple clusters in the same network)
@@ -128,9 +128,9 @@ def test_the_kairos_block_of_2022_means_p2p(token: str) -> None:
 """)
     assert config.p2p is not None
     assert config.p2p.network_token.get_secret_value() == token
-    assert config.warnings == ("seed.yaml, line 2: kairos.network_token is an old spelling; write p2p.network_token.",)
+    assert config.warnings == ("seed.yaml, line 2: kairos.network_token is deprecated; use p2p.network_token.",)
 
 
-def test_the_keyword_table_s_p2p_vpn_auto_is_ignored_with_a_warning(token: str) -> None:
+def test_p2p_vpn_auto_is_ignored_with_a_warning(token: str) -> None:
     config = read(f"p2p:\n  network_token: {token}\n  vpn:\n    auto: true\n")
-    assert config.warnings == ("seed.yaml, line 4: p2p.vpn.auto does nothing; p2p.auto is meant. Remove it.",)
+    assert config.warnings == ("seed.yaml, line 4: p2p.vpn.auto has no effect. Remove it, or use p2p.auto.",)

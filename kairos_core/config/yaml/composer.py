@@ -1,11 +1,10 @@
-"""Composes the text of a YAML file into a tree of nodes.
+"""Builds a tree of nodes from the text of a YAML file.
 
-PyYAML reads the text as a stream of events. The tree is composed here to keep three facts that
-a plain load loses: the line of a value, a key written twice, a scalar as it was written. Words are read as in the Go
-programs that share these files: `on`, `yes` are booleans where a boolean belongs, yet every key is text, `12:30:45` is
-not a number in base 60, and a date is text.
+The tree is built from PyYAML's events, to keep what a plain load loses: line numbers, duplicate keys, and each scalar's
+original spelling. Scalars are resolved as in the Go tools that share these files: `on` and `yes` are booleans where one
+is expected, but keys and dates are always strings, and `12:30:45` is not a base-60 number.
 
-The three limits below bound time and memory for any text.
+The limits below bound time and memory for any input.
 """
 
 from __future__ import annotations
@@ -27,20 +26,20 @@ from kairos_core.yaml_loading import yaml_events
 MAX_DEPTH = 32
 """Levels of nesting, aliases expanded; real files have six. Bounds every recursion over the tree."""
 
-_TOO_DEEP = f"the file is nested deeper than {MAX_DEPTH} levels. Make it flatter."
+_TOO_DEEP = f"the file is nested deeper than {MAX_DEPTH} levels. Reduce the nesting."
 
 MAX_NODES = 100_000
-"""Values in one file, aliases expanded. Stops "a billion laughs", aliases of aliases of aliases."""
+"""Maximum values per file, with aliases expanded. Prevents the "billion laughs" attack of nested aliases."""
 
 
-TYPOGRAPHIC_QUOTES = "typographic quotes are taken for straight ones"
-CHANGED_KEY = "the key has a dash or a backslash that an editor or a chat put there, and is read without it"
+TYPOGRAPHIC_QUOTES = "typographic quotes are read as straight quotes"
+CHANGED_KEY = "the key has a typographic dash or an escaped underscore, which is read as - or _"
 
 _SUSPECT = re.compile(
     rf"^[{SPACES}{ZERO_WIDTH}]|[{SPACES}{ZERO_WIDTH}]\Z|^[{DASHES}][ {SPACES}]|^[\w.-]{{1,100}}+[{SPACES}]*+[:：](?! )"
     rf"|(?<![{SPACES}])[{SPACES}]++# "
 )
-"""Unquoted text that was probably meant as syntax: an indent, a key, an item of a list, a comment."""
+"""Matches unquoted text that was probably meant as syntax: indentation, a key, a list item or a comment."""
 
 _BOOL = {
     spelling: value
@@ -73,7 +72,7 @@ def compose(name: str, text: str, order: int = 0) -> Composed:
     if len(text) > MAX_TEXT:
         raise ConfigError(
             f"{name}: the file has {len(text)} characters, more than {MAX_TEXT}. "
-            "Is it a cloud-config? Name another file, or split it."
+            "Is it a cloud-config? Use another file, or split it."
         )
     composer = _Composer(name, order)
     try:
@@ -125,12 +124,12 @@ class _Frame:
         bases = self.bases.value if isinstance(self.bases.value, list) else [self.bases]
         for base in bases:
             if not isinstance(base.value, dict):
-                raise ConfigError(f"{base.mark}: the merge key << takes a mapping, or a list of mappings.")
+                raise ConfigError(f"{base.mark}: the merge key << requires a mapping, or a list of mappings.")
             yield base
 
 
 class _Composer:
-    """Makes a tree of events, one at a time; the stack is its own, so no input exhausts the interpreter's."""
+    """Builds a tree from parser events. It uses an explicit stack, so no input can exceed the recursion limit."""
 
     def __init__(self, name: str, order: int) -> None:
         self.root: YamlNode | None = None
@@ -167,19 +166,19 @@ class _Composer:
         if isinstance(event, yaml.NodeEvent) and not is_empty:
             raise ConfigError(
                 f"{mark}: a second YAML document starts here (---), expected one in a file. "
-                "Write it into a file of its own; files are merged in the order of their names."
+                "Move it to a separate file; files are merged in the order of their names."
             )
 
     def _scalar(self, event: yaml.ScalarEvent, mark: Mark) -> None:
         text, remark = event.value, ""
-        if not event.style and not text.isascii():  # without quotes: people's own characters, or an editor's
+        if not event.style and not text.isascii():  # unquoted non-ASCII text may come from an editor
             if _SUSPECT.search(text):
                 self.suspects.update(range(mark.line, (event.end_mark.line if event.end_mark else mark.line) + 2))
             if is_quoted_typographically(text):
                 text, remark = text[1:-1], TYPOGRAPHIC_QUOTES
         if self._awaits_key:
             plain = text.translate(HYPHENS).replace("\\_", "_") if not event.style else text
-            if plain != text and plain.isascii():  # k3s‑agent, with a hyphen that does not break; network\_token
+            if plain != text and plain.isascii():  # k3s‑agent with a non-breaking hyphen, or network\_token
                 text, remark = plain, CHANGED_KEY
             self._key(text, mark, remark)
             return
@@ -201,7 +200,7 @@ class _Composer:
         node = self._anchors.get(event.anchor or "")
         if node is None:
             raise ConfigError(
-                f"{mark}: an alias (*name) stands before, or inside, the anchor (&name) that it repeats. "
+                f"{mark}: an alias (*name) is used before or inside its anchor (&name). "
                 "Write the anchor first, or put text that starts with * in quotes."
             )
         self._count(mark, node.weight, node.depth)
@@ -209,12 +208,12 @@ class _Composer:
             self._key(node.text, mark)
             return
         self._refuse_as_key(mark)
-        # The line of use is what an error should name; the content is shared.
+        # Errors should name the line of the alias, not of the anchor. The content is shared.
         self._place(YamlNode(node.value, mark, node.text, node.weight, node.depth), None)
 
     def _refuse_as_key(self, mark: Mark) -> None:
         if self._awaits_key:
-            raise ConfigError(f"{mark}: a list or a mapping stands where a key belongs, expected a word and a colon.")
+            raise ConfigError(f"{mark}: a list or a mapping is used as a key, expected a word and a colon.")
 
     def _place(self, node: YamlNode, anchor: str | None) -> None:
         if anchor is not None:
@@ -237,8 +236,8 @@ class _Composer:
         self._nodes += weight
         if self._nodes > MAX_NODES:
             raise ConfigError(
-                f"{mark}: the file has more than {MAX_NODES} values, counting what aliases repeat. "
-                "Write out less, or use fewer aliases."
+                f"{mark}: the file has more than {MAX_NODES} values, with aliases expanded. "
+                "Shorten it, or use fewer aliases."
             )
         if len(self._stack) + depth > MAX_DEPTH:
             raise ConfigError(f"{mark}: {_TOO_DEEP}")

@@ -1,4 +1,4 @@
-"""Decodes the bytes of a file, by its byte-order mark or the zero bytes at its beginning."""
+"""Decodes a file, detecting the encoding from its byte-order mark or its leading zero bytes."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import re
 from kairos_core.errors import ConfigError
 
 MAX_TEXT = 1 << 20
-"""Characters in one file; real ones have a few thousand. Stops a mistaken path (a disk image) early."""
+"""Maximum characters per file; real ones have a few thousand. Catches a wrong path, such as a disk image."""
 
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark it begins with
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
@@ -24,11 +24,11 @@ _UNMARKED = (
     (re.compile(rb"\0[^\0]"), "utf-16-be"),
     (re.compile(rb"[^\0]\0"), "utf-16-le"),
 )
-"""YAML begins with an ASCII character, so the zero bytes around it tell the encoding (YAML 1.2.2, section 5.2)."""
+"""YAML starts with an ASCII character, so the zero bytes around it identify the encoding (YAML 1.2.2, section 5.2)."""
 
 
 _END_OF_FILE = "\x1a"
-"""Ctrl-Z, the end of a text for programs of DOS."""
+"""Ctrl-Z, the end-of-file marker of DOS."""
 
 
 def decode_text(raw: bytes) -> str:
@@ -43,17 +43,17 @@ def decode_text(raw: bytes) -> str:
         position = start + error.start
         if encoding != "utf-8":
             raise ConfigError(
-                f"begins as {encoding[:6].upper()} text, but byte {position + 1} does not fit. Save it as UTF-8."
+                f"begins as {encoding[:6].upper()} text, but byte {position + 1} is invalid. Save it as UTF-8."
             ) from None
         line = raw.count(b"\n", 0, position) + 1
         raise ConfigError(
-            f"is not UTF-8 text: byte {position + 1} does not fit (line {line}, {raw[position]:#04x}; an old Windows "
-            "code page, perhaps). Save it as UTF-8."
+            f"is not UTF-8 text: byte {position + 1} is invalid (line {line}, {raw[position]:#04x}; perhaps a Windows "
+            "code page). Save it as UTF-8."
         ) from None
 
 
 def _encoding(raw: bytes) -> tuple[str, int]:
-    """Return the encoding, and the length of the mark that says so."""
+    """Return the encoding, and the length of the byte-order mark."""
     for mark, encoding in _MARKS:
         if raw.startswith(mark):
             return encoding, len(mark)

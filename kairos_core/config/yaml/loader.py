@@ -1,7 +1,7 @@
-"""Reads a file into its tree, and repairs text that a word processor, a chat or a terminal has changed.
+"""Reads a YAML file into a tree, and repairs damage from word processors, chat tools and terminals.
 
-A file of valid YAML without suspect lines is read as it is. Otherwise it is repaired where there is only one way to
-understand it, and the operator gets a warning: other programs read the same file, and repair nothing.
+Valid YAML without suspect lines is read unchanged. Other text is repaired only where its meaning is unambiguous. Each
+repair gives a warning, because other tools read the same file and do not repair it.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kairos_core.config.yaml.repair import FENCE, Repaired, fenced, repair
 from kairos_core.config.yaml.tree import YamlNode, printable
 from kairos_core.errors import ConfigError
 
-MEND = "Mend it: other programs that read this file stumble over it."
+MEND = "Fix the file: other tools may fail to read it."
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,12 +42,12 @@ def read_document(name: str, text: str, order: int = 0) -> Document:
         return Document(first.root)
     try:
         return Document(compose(name, repaired.text, order).root, _warnings(name, repaired))
-    except ConfigError:  # the line is right as it stands, or its meaning is unknown
+    except ConfigError:  # the line was correct, or its meaning is unknown
         return Document(first.root, _warnings(name, repaired))
 
 
 def _composed(name: str, text: str, order: int, repaired: Repaired) -> Document:
-    """Read a repaired text; where that is no YAML either, the code block between its prose."""
+    """Parse a repaired text. If that is not valid YAML either, parse only the fenced code block in it."""
     try:
         return Document(compose(name, repaired.text, order).root, _warnings(name, repaired))
     except ConfigError:

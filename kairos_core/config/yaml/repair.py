@@ -1,7 +1,7 @@
-"""Repairs YAML text that a word processor, a chat or a terminal has changed, line by line.
+"""Repairs YAML text that a word processor, a chat tool or a terminal has changed, line by line.
 
-Used for files that are no valid YAML, or have suspect lines. Lines keep their numbers. The text of block scalars
-(`content: |`) stays, since it belongs to other programs. One pass, in linear time.
+Used for files that are not valid YAML, or have suspect lines. Line numbers are preserved. The content of block scalars
+(`content: |`) is kept, since it belongs to other tools. One pass, in linear time.
 """
 
 from __future__ import annotations
@@ -54,20 +54,20 @@ _GLUED = re.compile(r"([A-Za-z][\w-]{0,40}+):(?=[^\s/:])")
 _ENDS = ("EOF", "EOL", "EOT")
 """The usual end marks of a here-document, for files whose first line was not copied."""
 
-SPACE = "no-break or other unusual spaces stand where YAML wants plain ones"
-TAB = "a tab stands where YAML wants a space"
-DASH = "a typographic dash stands where YAML wants a hyphen"
-FENCE = "a code fence is left in, which is no YAML"
-ENTITY = "characters stand as in the source of a web page (&nbsp; and the like)"
-GLUED = "a space is missing behind a colon"
-SHELL = "a command of a shell is left in, which is no YAML"
-QUOTES = "typographic quotes stand where YAML wants straight ones"
-TEMPLATE = "a value that begins with {{ stands without quotes"
-TOKEN = "the token is broken into several lines"  # noqa: S105 - a sentence
+SPACE = "found no-break or other unusual spaces, expected plain spaces"
+TAB = "found a tab, expected a space"
+DASH = "found a typographic dash, expected a hyphen"
+FENCE = "found a Markdown code fence, which is not YAML"
+ENTITY = "found HTML entities such as &nbsp;"
+GLUED = "a space is missing after a colon"
+SHELL = "found a shell command, which is not YAML"
+QUOTES = "found typographic quotes, expected straight quotes"
+TEMPLATE = "a value that begins with {{ must be quoted"
+TOKEN = "the token is broken into several lines"  # noqa: S105 - a message, not a password
 
 
 MAX_LINES = 20_000
-"""Lines in a file that is repaired; real ones have hundreds. Raising it costs 20 µs a line where a file is no YAML."""
+"""Maximum lines in a file to repair; real ones have hundreds. Repair costs 20 µs per line."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class Repaired:
 
 
 def repair(text: str, only: Collection[int] | None = None) -> Repaired:
-    """Return the repaired text; `only`: change just these lines, counted from 1, and there just the spaces."""
+    """Return the repaired text. With `only`, repair just the white space in these lines (counted from 1)."""
     parts = _BREAKS.split(text)
     if len(parts) > 2 * MAX_LINES:
         return Repaired(text, {})
@@ -90,7 +90,7 @@ def repair(text: str, only: Collection[int] | None = None) -> Repaired:
 
 
 def fenced(text: str) -> str | None:
-    """Return the one code block of a text, with empty lines for what stands around it; None without one."""
+    """Return the text with everything outside its single code block blanked; None unless there is exactly one."""
     parts = _BREAKS.split(text)
     fences = [number for number in range(0, len(parts), 2) if _FENCE.fullmatch(parts[number])]
     if len(fences) != 2:
@@ -107,7 +107,7 @@ class _Lines:
     changes: dict[str, list[int]] = field(default_factory=dict)
     at: int = 0
     end: str = ""  # the end mark of a here-document
-    goes_on: bool = False  # the command of the shell, in the next line
+    is_continued: bool = False  # the shell command continues on the next line
 
     def run(self) -> None:
         while self.at < len(self.lines):
@@ -124,11 +124,11 @@ class _Lines:
                 return None
             line = self._unescaped(line)
         found = _LINE.fullmatch(line)
-        assert found is not None  # it takes any text
+        assert found is not None  # the pattern matches any text
         items, key, rest = self._items(found["items"]), found["key"] or "", self._end(found["rest"])
         start = self._white(found["indent"])
         if not (items or key) and rest[:1] in ("", "#") and "\t" in start:
-            self._note(TAB)  # which YAML takes for an indent even on a line that says nothing
+            self._note(TAB)  # YAML treats a tab as indentation even on an empty line
             start = " " * len(start) if rest else ""
         colon = self._colon(found["colon"] or "")
         if self.only is None:
@@ -150,22 +150,22 @@ class _Lines:
         heredoc = _HEREDOC.fullmatch(line)
         if heredoc:
             self.end = heredoc[1]
-        is_wrapping = self.goes_on or heredoc is not None or line.rstrip() in (self.end or None, *_ENDS)
-        self.goes_on = (self.goes_on or heredoc is not None) and line.endswith("\\")
+        is_wrapping = self.is_continued or heredoc is not None or line.rstrip() in (self.end or None, *_ENDS)
+        self.is_continued = (self.is_continued or heredoc is not None) and line.endswith("\\")
         if is_wrapping or _FENCE.fullmatch(line):
             self._change(SHELL if is_wrapping else FENCE, "")
             return True
         return False
 
     def _unescaped(self, line: str) -> str:
-        """Return a line without the escapes of a web page's source."""
+        """Return a line with its HTML entities decoded."""
         if _ENTITY.search(line):
             self._note(ENTITY)
             return _ENTITY.sub(lambda found: _ENTITIES[found[1]], line)
         return line
 
     def _skip_block(self, parent: int) -> None:
-        """Pass over the lines of a block scalar; only unusual spaces of its own indent become plain ones."""
+        """Skip the lines of a block scalar, repairing only unusual spaces in its indentation."""
         indent = None
         while self.at < len(self.lines):
             line = self.lines[self.at]
@@ -180,7 +180,7 @@ class _Lines:
             self.at += 1
 
     def _white(self, white: str) -> str:
-        """Return white space as YAML knows it. Tabs stay, since their width is unknown."""
+        """Replace unusual spaces with plain ones. Tabs are kept, since their width is unknown."""
         plain = _NOTHING.sub("", _SPACE.sub(" ", white))
         if plain != white:
             self._note(SPACE)
@@ -196,14 +196,14 @@ class _Lines:
         return plain.replace("\t", " ")
 
     def _colon(self, colon: str) -> str:
-        """Return a colon as YAML has it, and the white space behind it."""
+        """Return a plain colon and the white space after it."""
         if "：" in colon:
             self._note(SPACE)
             return ": "
         return self._white(colon).lstrip() if colon.strip(" \t") != ":" else colon
 
     def _end(self, rest: str) -> str:
-        """Return the text behind the key, without unusual spaces at its end and before a comment."""
+        """Return the text after the key, without unusual spaces at its end or before a comment."""
         bare = rest.rstrip(_WHITE)
         plain = _BEFORE_COMMENT.sub(" ", bare) if "#" in bare else bare
         if plain != rest.rstrip(" \t"):
@@ -216,7 +216,7 @@ class _Lines:
             return rest
         comment = _COMMENT.search(rest)
         shorter = rest[: comment.start()] if comment else rest
-        for bare in (shorter.rstrip(), rest) if rest[0] == "{" else (rest, shorter.rstrip()):  # the comment may go
+        for bare in (shorter.rstrip(), rest) if rest[0] == "{" else (rest, shorter.rstrip()):  # may drop a comment
             if bare.startswith("{{") and "}}" in bare:
                 self._note(TEMPLATE)
                 return _quoted(bare)
@@ -260,7 +260,7 @@ class _Lines:
 
 
 def _block_owner(text: str) -> str | None:
-    """Return the key that a block scalar belongs to, "" for an item of a list, None where none begins."""
+    """Return the key of a block scalar that starts here; "" for a list item; None if none starts."""
     bare = text.partition(" #")[0].rstrip()
     found = _BLOCK.search(bare[-3:])
     if found is None:

@@ -15,19 +15,19 @@ _FORBIDDEN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000
 """The characters that YAML forbids (1.2.2, section 5.1)."""
 
 _LIMIT_OF_LIBYAML = "maximum nesting depth"
-"""The error text of newer versions, which read ahead of their events."""
+"""The nesting error of newer libyaml versions, which is raised before our own depth check sees the events."""
 
 
 def syntax_error(name: str, error: yaml.MarkedYAMLError, text: str, too_deep: str) -> str:
-    """Return the message for an error of libyaml, with its probable cause; `too_deep` is that for deep nesting."""
+    """Return the message for a libyaml error, with its probable cause. `too_deep` is the text for deep nesting."""
     mark = error.problem_mark or error.context_mark
     name = printable(name)
     if mark and _LIMIT_OF_LIBYAML in (error.problem or ""):
         return f"{name}, line {mark.line + 1}: {too_deep}"
     if mark and _begins_with_tab(text, mark.line):
         return (
-            f"{name}, line {mark.line + 1}: a tab stands at the start of the line, where YAML wants spaces. "
-            "Replace it, and those below it, by two spaces for each level."
+            f"{name}, line {mark.line + 1}: the line is indented with a tab, but YAML requires spaces. "
+            "Replace all such tabs with two spaces per level."
         )
     if error.context_mark and error.context == "while scanning a quoted scalar":
         return f"{name}, line {error.context_mark.line + 1}: a quote opens here and is never closed. Close it."
@@ -49,5 +49,5 @@ def forbidden_character(name: str, text: str) -> str:
     line = len(_BREAK.findall(text, 0, found.start())) + 1
     return (
         f"{name}: the file is not text: line {line} holds U+{ord(found[0]):04X}, an invisible character that YAML "
-        "forbids. Is it a cloud-config? Then write that line anew."
+        "forbids. Is it a cloud-config? If so, retype that line."
     )

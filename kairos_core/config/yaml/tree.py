@@ -1,4 +1,4 @@
-"""The tree of a cloud-config, whose nodes know their lines; functions to change a tree, and to merge two."""
+"""The tree of a cloud-config with line numbers, and functions to edit and merge trees."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Path: TypeAlias = tuple[str, ...]
 
 @dataclass(frozen=True, slots=True, order=True)
 class Mark:
-    """The position of a value: the place of its file among all files, the file's name, the line from 1."""
+    """The position of a value: its file's index in merge order, the file name, and the line (from 1)."""
 
     order: int
     file: str
@@ -25,10 +25,10 @@ class Mark:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class YamlNode:
-    """A value and its line. `text` is a scalar as it was written, None for lists and mappings.
+    """A value and its line. `text` is a scalar's original spelling, and None for lists and mappings.
 
-    `remark` says how the reader understood a faulty value, such as one with typographic quotes. Values may be secrets,
-    so a repr shows none.
+    `remark` describes a repair of the value, such as replacing typographic quotes. Values may be secrets, so the repr
+    omits them.
     """
 
     value: dict[str, YamlNode] | list[YamlNode] | Scalar = field(repr=False)
@@ -73,7 +73,7 @@ def leaves(node: YamlNode, path: Path = ()) -> Iterator[tuple[Path, YamlNode]]:
 
 
 def with_node(node: YamlNode, path: Path, value: YamlNode) -> YamlNode:
-    """Return a tree with a value at a path, in place of any other there. Missing mappings on the way are made."""
+    """Return a tree with the value at a path set or replaced. Missing parent mappings are created."""
     if not path:
         return value
     child = node.children.get(path[0])
@@ -99,7 +99,7 @@ def _changed(node: YamlNode, change: Callable[[dict[str, YamlNode]], dict[str, Y
 
 
 def merge(earlier: YamlNode, later: YamlNode) -> YamlNode:
-    """Lay a later file over an earlier one: mappings merge, lists add up, single values of the later win.
+    """Merge a later file over an earlier one: mappings merge, lists are combined, and later scalars win.
 
     A key without a value (`key:`) counts as not written, so the value of the earlier file stays.
     """
@@ -117,9 +117,9 @@ def merge(earlier: YamlNode, later: YamlNode) -> YamlNode:
 
 def _new_items(earlier: list[YamlNode], later: list[YamlNode]) -> Iterator[YamlNode]:
     """Yield the items that a later list adds: all mappings, and the single values that the earlier list lacks."""
-    there = {_said(unit) for unit in _units(earlier)}
+    there = {_identity(unit) for unit in _units(earlier)}
     for unit in _units(later):
-        if unit[0].text is None or _said(unit) not in there:
+        if unit[0].text is None or _identity(unit) not in there:
             yield from unit
 
 
@@ -134,7 +134,7 @@ def _units(items: list[YamlNode]) -> Iterator[list[YamlNode]]:
         position += length
 
 
-def _said(unit: list[YamlNode]) -> tuple[tuple[type, str | None], ...]:
+def _identity(unit: list[YamlNode]) -> tuple[tuple[type, str | None], ...]:
     return tuple((type(node.value), node.text) for node in unit)
 
 
@@ -144,5 +144,5 @@ def show_key(key: str) -> str:
 
 
 def printable(text: str) -> str:
-    """Return a text that is safe to print, with control characters of terminals as escapes."""
+    """Return a text that is safe to print, with terminal control characters escaped."""
     return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

@@ -1,21 +1,20 @@
-"""Kairos discovery across networks by a distributed hash table (DHT): BitTorrent's public one, or one's own.
+"""Finds peers across networks through a distributed hash table (DHT): BitTorrent's public one, or a private one.
 
-bencode.py  krpc.py          KRPC messages of the mainline DHT (BEP 3, 5, 42, 44), encoded and decoded
-lookup.py                    the iterative node lookup of Kademlia: which nodes to query next
-address_record.py                      the members' addresses, encrypted and signed in one mutable item (BEP 44)
-relay_list.py                the relays that a page names beside its members
-pending_queries.py  rate_limit.py   queries that wait for a reply, and the rate limit on datagrams
-record_poller.py                   the repeated lookup and update of one page
-storage.py  contacts.py      the items that this node stores for the DHT, and the nodes that have replied
-routing_table.py             the k-buckets that hold those nodes, from the `kademlia` package
-policy.py  node_id.py        what differs in the public DHT: who is served, how often others are asked, which ID fits
-nat.py  external_address.py            where others see this node's socket, and another socket of this machine
-family.py                    what a node keeps twice, since IPv4 and IPv6 are separate DHTs
-rendezvous.py                the whole DHT node as one state machine without IO
-driver.py               the driver: runs that state machine on the real socket, clock and disk
-bootstrap.py                 a node that only answers, without a token: `kairos relay` runs it
-public.py                    where the public DHT is entered, and whether this machine may
-discovery.py                 the discovery `dht`, which loads the modules above only if it may ask a DHT
+bencode.py  krpc.py          encode and decode the KRPC messages of the mainline DHT (BEP 3, 5, 42, 44)
+lookup.py                    Kademlia's iterative node lookup: which nodes to query next
+address_record.py            the address list: members' addresses, encrypted and signed in one mutable item (BEP 44)
+relay_list.py                the relay addresses that are stored in the address list
+record_poller.py             periodically reads and updates one address list
+pending_queries.py  rate_limit.py   queries that await a reply, and the rate limit on datagrams
+storage.py                   the items that this node stores for other DHT nodes
+contacts.py  routing_table.py   the known DHT nodes, in k-buckets from the `kademlia` package
+policy.py  node_id.py        how behaviour differs in the public DHT, and the node IDs that it requires
+nat.py  external_address.py  detect the NAT type, and the external address of a socket
+family.py                    the state per address family, since IPv4 and IPv6 are separate DHTs
+rendezvous.py  driver.py     the DHT node as a state machine without I/O, and the driver that does its I/O
+bootstrap.py                 a node that only answers queries and needs no token; `kairos relay` runs it
+public.py                    the public bootstrap hosts, and the switch that disables the public DHT
+discovery.py                 the discovery `dht`; it imports the modules above only if a DHT is enabled
 """
 
 from kairos_core import Discovery, Register, hookimpl
@@ -28,5 +27,5 @@ __all__ = ["DhtDiscovery", "DhtDrop", "DhtSettings", "register_discovery"]
 
 @hookimpl
 def register_discovery(register: Register[Discovery]) -> None:
-    """Offer the discovery `dht`."""
+    """Register the discovery `dht`."""
     register("dht", DhtDiscovery, settings=DhtSettings, section="p2p", feature="global-discovery")

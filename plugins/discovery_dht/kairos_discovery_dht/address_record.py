@@ -1,15 +1,14 @@
-"""A page: the mutable item in the DHT (BEP 44) that holds members' addresses. Only members can write and read it.
+"""The address list: a mutable DHT item (BEP 44) with the members' addresses. Only members can read or write it.
 
-Its key pair is derived from the token and an epoch's rendezvous name, and its target from the public key. So without
-the token nobody can tell whether two pages belong together, or to which network. No member owns a page: a member with a
-new record merges it with the version in the DHT, and writes the next version.
+Its key pair is derived from the token and an epoch's rendezvous name, and its DHT target from the public key. Without
+the token, two lists cannot be linked to each other or to a network. The list has no owner: a member merges its record
+into the version in the DHT, and writes the next version. Attributes that hold a list are called `page`.
 
     value: nonce 12 | AES-256-GCM of 24 records | tag 16; a record: who 6 | since u32 | IPv6 address 16 | port u16
 
-IPv4 addresses are mapped (`::ffff:a.b.c.d`). `who` is a random name, drawn at each start of a node. Of two records of
-one node, the one with the later `since` (unix seconds by that node's clock) holds; port 0 means that the node has left.
-A page always has its full length, so that its size does not tell how many members there are. Some places may
-hold a list of relays instead of records (`relay_list`). Pure.
+IPv4 addresses are mapped (`::ffff:a.b.c.d`). `who` is a random ID, generated each time a node starts. Of two records
+with one ID, the later `since` (unix seconds by that node's clock) wins; port 0 means that the node has left. The list
+is padded to full length, to hide the number of members. Some slots may hold relay addresses (`relay_list`). No I/O.
 """
 
 from __future__ import annotations
@@ -36,19 +35,18 @@ WHO, NONCE, TAG = 6, 12, 16
 _RECORD = struct.Struct("!6sI16sH")
 
 MAX_RECORDS = 24
-"""Records on a page; a node that has met one member meets the others by gossip. With 25 records, a reply that also
-names eight IPv4 and eight IPv6 nodes would not fit into a datagram of our transport. BEP 44 allows a value 1000
-bytes."""
+"""Records per list; after meeting one member, a node finds the rest by gossip. With 25, a reply that also lists eight
+IPv4 and eight IPv6 nodes would not fit into a datagram of our transport. BEP 44 limits a value to 1000 bytes."""
 
 MAX_VERSION = (1 << 63) - 1
-"""The greatest sequence number that nodes take (BEP 44)."""
+"""The highest sequence number that DHT nodes accept (BEP 44)."""
 
 RECENT = 6000
-"""Seconds between the newest record and the oldest that counts. Members write their records again every 45 minutes."""
+"""A record is stale if it is this many seconds older than the newest. Members refresh theirs every 45 minutes."""
 
 STEP = 1 << 16
-"""The step between the sequence numbers of two versions; the number within a step is random. Else two members who write
-at once would write two pages with one number: some nodes would keep one, some the other, and no member would notice."""
+"""Each version's sequence number is random within a step of this size. Otherwise two concurrent writers would use the
+same number, DHT nodes would store different lists, and no member would notice."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +59,7 @@ class Record:
 
 
 class Page:
-    """The page of one epoch, as this node knows it."""
+    """This node's copy of the address list for one epoch."""
 
     def __init__(self, secret: bytes) -> None:
         """`secret` is 32 bytes that only members can derive; each epoch has its own."""
@@ -70,9 +68,9 @@ class Page:
         self._public_key = self._key.public_key()
         self._public = self._public_key.public_bytes_raw()
         self.target = hashlib.sha1(self._public, usedforsecurity=False).digest()
-        """The target under which the DHT stores the page: the SHA-1 of its public key (BEP 44)."""
+        """The DHT key of the list: the SHA-1 of its public key (BEP 44)."""
         self.announcement = hmac.digest(secret, b"announce", "sha256")[:20]
-        """The info-hash under which members announce themselves (BEP 5) when no node stores the page."""
+        """The info-hash under which members announce themselves (BEP 5) if no DHT node stores the list."""
         self.version = 0
         self.item: Mapping[bytes, Value] = {}
         """The newest version with its signature, as nodes store it."""
@@ -81,11 +79,11 @@ class Page:
         self._written: tuple[dict[bytes, Record], RelayList] = ({}, self.relays)
 
     def __repr__(self) -> str:
-        return f"Page({self.target.hex()[:8]}, {len(self.records)} records)"
+        return f"AddressList({self.target.hex()[:8]}, {len(self.records)} records)"
 
     def read(self, item: Mapping[bytes, Value]) -> bool:
-        """Merge the item that a DHT node holds; False if no member wrote it."""
-        text, version = self._opened(item), item.get(b"seq")
+        """Merge an item from a DHT node. Return False if it was not written by a member."""
+        text, version = self._decrypt(item), item.get(b"seq")
         if text is None or not isinstance(version, int):
             return False
         records, relays = list(_records(text)), _relays(text)
@@ -108,15 +106,15 @@ class Page:
             if known is None or known.since < record.since:
                 self.records[record.who] = record
         order = sorted(self.records.values(), key=lambda record: (record.address is None, -record.since, record.who))
-        # A node that was started again has another name at its old address.
+        # A restarted node has a new ID at its old address: keep only the newest record.
         latest = {record.address or record.who: record for record in reversed(order)}
         self.records = {record.who: record for record in order if latest[record.address or record.who] is record}
-        if self.relays.since < self._newest - RECENT:  # no member names these relays any more
+        if self.relays.since < self._newest - RECENT:  # no member publishes these relays any more
             self.relays = RelayList()
         self.records = dict(islice(self.records.items(), MAX_RECORDS - len(self.relays.pieces())))
 
     def name_relays(self, addresses: Iterable[str]) -> None:
-        """Replace the list of relays, dated as the newest record; without addresses the list stays."""
+        """Replace the relay list, using the newest record's timestamp. With no addresses, keep the old list."""
         self.relays = max(self.relays, RelayList.fitting(max(self._newest, self.relays.since + 1), addresses))
         self.add()
 
@@ -125,24 +123,23 @@ class Page:
         return max((record.since for record in self.records.values()), default=0)
 
     def others(self, who: bytes, *aliases: bytes) -> int:
-        """Count the other members with a current record: a record that is not renewed falls behind the newest."""
+        """Count the other members whose records are not stale."""
         newest = self._newest
-        living = (record for record in self.records.values() if record.address and record.since >= newest - RECENT)
-        return sum(record.who not in (who, *aliases) for record in living)
+        current = (record for record in self.records.values() if record.address and record.since >= newest - RECENT)
+        return sum(record.who not in (who, *aliases) for record in current)
 
     def write(self, nonce: bytes, chance: int) -> None:
-        """Make `item` the next version. `nonce` is 12 random bytes, `chance` a random number."""
+        """Encrypt and sign the next version into `item`. `nonce` is 12 random bytes, `chance` a random number."""
         self.version = min((self.version // STEP + 1) * STEP + chance % STEP, MAX_VERSION)
-        places = [*map(_packed, self.records.values()), *(bytes(WHO) + piece for piece in self.relays.pieces())]
-        text = b"".join(places).ljust(MAX_RECORDS * _RECORD.size, b"\0")
+        slots = [*map(_packed, self.records.values()), *(bytes(WHO) + piece for piece in self.relays.pieces())]
+        text = b"".join(slots).ljust(MAX_RECORDS * _RECORD.size, b"\0")
         value = nonce + self._cipher.encrypt(nonce, text, None)
         signature = self._key.sign(signed_text(self.version, value))
         self.item = {b"k": self._public, b"seq": self.version, b"sig": signature, b"v": value}
         self._written = dict(self.records), self.relays
 
-    def _opened(self, item: Mapping[bytes, Value]) -> bytes | None:
-        """Return the plaintext of an item that a member wrote, None for any other: a forger costs us one signature
-        check."""
+    def _decrypt(self, item: Mapping[bytes, Value]) -> bytes | None:
+        """Verify and decrypt an item; return None if no member wrote it. A forgery costs one signature check."""
         value, version, signature = item.get(b"v"), item.get(b"seq"), item.get(b"sig")
         if not (isinstance(value, bytes) and isinstance(version, int) and isinstance(signature, bytes)):
             return None
@@ -156,7 +153,7 @@ class Page:
 
 
 def signed_text(version: int, value: Value) -> bytes:
-    """Return the bytes that are signed of a mutable item without salt. Source: BEP 44, "Signature Verification"."""
+    """Return the signed bytes of a mutable item without salt. Source: BEP 44, "Signature Verification"."""
     return b"3:seqi%de1:v%b" % (version, encode(value))
 
 
@@ -169,7 +166,7 @@ def _packed(record: Record) -> bytes:
 
 
 def _records(text: bytes) -> Iterable[Record]:
-    """Yield the records of a page; invalid records are left out, and so is the padding."""
+    """Yield the records of a decrypted list, skipping invalid records and padding."""
     for who, since, host, port in _RECORD.iter_unpack(text):
         mapped = IPv6Address(host).ipv4_mapped
         address = unpack((mapped.packed if mapped else host) + port.to_bytes(2))
@@ -178,5 +175,5 @@ def _records(text: bytes) -> Iterable[Record]:
 
 
 def _relays(text: bytes) -> RelayList:
-    places = (text[at : at + _RECORD.size] for at in range(0, len(text), _RECORD.size))
-    return RelayList.decode(b"".join(place[WHO:] for place in places if place.startswith(bytes(WHO))))
+    slots = (text[at : at + _RECORD.size] for at in range(0, len(text), _RECORD.size))
+    return RelayList.decode(b"".join(slot[WHO:] for slot in slots if slot.startswith(bytes(WHO))))

@@ -1,7 +1,7 @@
-"""Bencode, as much of it as KRPC needs: bytes, integers, lists, and dictionaries with bytes as keys. Pure.
+"""The subset of bencode that KRPC needs: bytes, integers, lists, and dictionaries with bytes as keys. No I/O.
 
-Source: BEP 3, section "bencoding". Each value has one encoding, and `decode` refuses any other: so the signature of a
-value still holds when the value was decoded and is encoded again.
+Source: BEP 3, section "bencoding". `decode` accepts only the canonical encoding, so a signature stays valid when its
+value is decoded and encoded again.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TypeAlias
 Value: TypeAlias = "bytes | int | list[Value] | dict[bytes, Value]"
 
 MAX_DEPTH = 8
-"""Levels of lists and dictionaries; KRPC has three. Stops a datagram of a thousand `l` from exhausting the stack."""
+"""Maximum nesting of lists and dictionaries; KRPC needs three. Prevents a stack overflow on malicious input."""
 
 _INTEGER = re.compile(rb"i(0|-?[1-9][0-9]{0,19})e")
 _LENGTH = re.compile(rb"(0|[1-9][0-9]{0,5}):")
@@ -33,7 +33,7 @@ def encode(value: Value) -> bytes:
 
 
 def decode(data: bytes) -> Value:
-    """Decode the one value in `data`; the cost grows with its length. Raises ValueError for anything else."""
+    """Decode exactly one value, in linear time. Raises ValueError for any other input."""
     value, end = _read(data, 0, 0)
     if end != len(data):
         raise ValueError(f"{len(data) - end} bytes follow the value")
@@ -50,11 +50,11 @@ def _read(data: bytes, at: int, depth: int) -> tuple[Value, int]:
     if kind == b"i":
         number = _INTEGER.match(data, at)
         if number is None:
-            raise ValueError(f"no integer at byte {at}")
+            raise ValueError(f"invalid integer at byte {at}")
         return int(number[1]), number.end()
     length = _LENGTH.match(data, at)
     if length is None or (end := length.end() + int(length[1])) > len(data):
-        raise ValueError(f"no value at byte {at}")
+        raise ValueError(f"invalid value at byte {at}")
     return data[length.end() : end], end
 
 
@@ -70,5 +70,5 @@ def _paired(items: list[Value]) -> dict[bytes, Value]:
     """Make a dictionary from a list of alternating keys and values. Raises ValueError unless the keys ascend."""
     keys = [key for key in items[::2] if isinstance(key, bytes)]
     if len(keys) * 2 != len(items) or any(one >= other for one, other in pairwise(keys)):
-        raise ValueError("no dictionary: a key is no text, or not in order")
+        raise ValueError("invalid dictionary: its keys must be strings in ascending order")
     return dict(zip(keys, items[1::2], strict=True))

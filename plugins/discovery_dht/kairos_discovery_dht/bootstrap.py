@@ -1,4 +1,4 @@
-"""A DHT node without a token, which `kairos relay` runs: it stores pages, and tells each client its address."""
+"""The DHT node that `kairos relay` runs. It needs no token, stores items, and reports each client's address."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kairos_discovery_dht.storage import Storage
 
 
 class BootstrapNode:
-    """Answers KRPC queries and sends none. It names no other nodes: members have them all in `p2p.bootstrap`."""
+    """Answers KRPC queries and sends none. It returns no other nodes, since members list them in `p2p.bootstrap`."""
 
     def __init__(self) -> None:
         self._storage = Storage(secrets.token_bytes(ID), secrets.token_bytes(32), closest=lambda _target: ())

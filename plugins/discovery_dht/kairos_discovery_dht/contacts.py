@@ -1,4 +1,4 @@
-"""The nodes of the DHT that have replied to this one, and their form on the disk. Pure."""
+"""The DHT nodes that have replied to this node, and their file format. No I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MAX_CONTACTS = MAX_BUCKETS * CLOSEST
 """Nodes in a full routing table of one family."""
 
 MAX_FILE = 16_384
-"""Greatest size of the file in bytes; a full one has 11,000. Kairos did not write a larger one."""
+"""Maximum size of the contacts file in bytes; a full table needs 11,000. A larger file is ignored."""
 
 
 class Contacts:
@@ -34,20 +34,20 @@ class Contacts:
         return len(self._tables[is_ipv6].contacts)
 
     def set_own_id(self, me: bytes, *, is_ipv6: bool) -> None:
-        """Set this node's ID in one family; the table knows more nodes near it than elsewhere."""
+        """Set this node's ID in one family. The routing table keeps more nodes near this ID."""
         self._tables[is_ipv6].set_own_id(me)
 
     def heard(self, node: Contact) -> None:
-        """Note that a node has replied."""
+        """Record that a node has replied."""
         self._tables[node.address.is_ipv6].add(node)
 
     def silent(self, address: Address) -> None:
-        """Forget a node that does not reply."""
+        """Remove a node that did not reply."""
         self._tables[address.is_ipv6].remove(address)
 
     @property
     def latest(self) -> Sequence[Address]:
-        """The addresses of all nodes: IPv4 first, and in each family those that replied last first."""
+        """The addresses of all nodes: IPv4 first, and in each family the most recent reply first."""
         return [address for table in self._tables for address in table.latest]
 
     def closest(self, target: bytes, count: int = CLOSEST, *, is_ipv6: bool | None = None) -> Sequence[Contact]:
@@ -60,15 +60,15 @@ class Contacts:
         ]
 
     def saved(self, bootstrap: Iterable[str]) -> str:
-        """Return the nodes as JSON, with the bootstrap addresses: these tell to which DHT the nodes belong."""
+        """Return the nodes as JSON, with the bootstrap addresses that identify their DHT."""
         nodes = [[node.id.hex(), str(node.address)] for table in self._tables for node in table.contacts]
         return json.dumps({"bootstrap": sorted(bootstrap), "nodes": nodes})
 
 
 def restored(text: str, bootstrap: Iterable[str]) -> Contacts:
-    """Read the nodes from the text that `saved` returned, without damaged ones.
+    """Load the nodes from the JSON that `Contacts.saved` returned, skipping invalid entries.
 
-    Nodes of another DHT (saved with other bootstrap addresses) are left out: the operator does not want them queried.
+    Nodes saved with other bootstrap addresses are ignored: they belong to a DHT that is no longer configured.
     """
     contacts, accepted = Contacts(), [sorted(bootstrap)]
     if accepted == [sorted(ENTRIES)]:

@@ -1,4 +1,4 @@
-"""The discovery `dht` that the agent runs. It loads the DHT node only if there is a DHT that it may ask."""
+"""The discovery `dht`. It imports the DHT node only if a DHT is enabled."""
 
 from __future__ import annotations
 
@@ -21,52 +21,52 @@ log = logging.getLogger("kairos.discovery.dht")
 
 
 class DhtDiscovery(Discovery):
-    """Finds peers in other IP networks through a DHT: the public one, or one's own, of which it runs a node."""
+    """Finds peers in other IP networks through the public DHT, or through a private DHT that this node is part of."""
 
     def __init__(self, settings: DhtSettings | None = None, *, haste: float = 1.0) -> None:
-        """Take the settings. `haste` multiplies the speed of the clock, for tests."""
+        """`haste` speeds up the clock by that factor, for tests."""
         settings = settings or DhtSettings()
-        self._reason = _reason_for_silence(settings)
+        self._reason = _reason_disabled(settings)
         self._policy = OWN if settings.bootstrap else PUBLIC
         self._bootstrap = settings.bootstrap or ENTRIES
-        self._haste, self._is_silent = haste, False
-        self._participant: Participant | None = None
+        self._haste, self._is_disabled = haste, False
+        self._driver: Participant | None = None
 
     async def run(self, beacon: DiscoveryHost) -> None:
         """Exchange addresses with peers through the DHT until cancelled; then mark this node's records as left.
 
-        Where it may ask no DHT it does nothing. Raises NetworkError when the beacon lends no socket.
+        Does nothing if no DHT is enabled. Raises NetworkError if the discovery host provides no socket.
         """
         if self._reason:
-            self._is_silent = True
+            self._is_disabled = True
             log.info("the DHT discovery %s", self._reason)
             await asyncio.Event().wait()
-        from kairos_discovery_dht.driver import Participant  # noqa: PLC0415 - 0.4 MB in each agent
+        from kairos_discovery_dht.driver import Participant  # noqa: PLC0415 - saves 0.4 MB
 
-        self._participant = Participant(self._bootstrap, beacon, self._policy, self._haste)
+        self._driver = Participant(self._bootstrap, beacon, self._policy, self._haste)
         try:
-            await self._participant.run()
+            await self._driver.run()
         finally:
-            self._participant = None
+            self._driver = None
 
     async def outside_of(self, udp: socket.socket) -> Address | None:
-        return await self._participant.outside_of(udp) if self._participant is not None else None
+        return await self._driver.outside_of(udp) if self._driver is not None else None
 
     def reachability(self) -> Reachability | None:
-        return self._participant.reachability if self._participant is not None else None
+        return self._driver.reachability if self._driver is not None else None
 
     def examine(self) -> Sequence[Finding]:
-        if self._is_silent:  # the environment of another process, such as a command's, does not tell
+        if self._is_disabled:  # set by `run`, because a CLI process may not have the agent's environment
             return [Finding("DHT", Severity.OK, self._reason)]
-        return self._participant.findings if self._participant is not None else []
+        return self._driver.findings if self._driver is not None else []
 
 
-def _reason_for_silence(settings: DhtSettings) -> str:
-    """Return why no DHT is asked, "" where one is."""
+def _reason_disabled(settings: DhtSettings) -> str:
+    """Return the reason why the DHT is disabled, or "" if it is enabled."""
     if settings.bootstrap:
         return ""
     if settings.disable_dht:
-        return "has no DHT to ask, and sends nothing: p2p.disable_dht is true, and p2p.bootstrap names none"
+        return "is disabled: p2p.disable_dht is true, and p2p.bootstrap is empty"
     if not is_allowed(os.environ):
-        return f"has no DHT to ask, and sends nothing: {VARIABLE} keeps this machine out of the public one"
+        return f"is disabled: {VARIABLE} turns off the public DHT, and p2p.bootstrap is empty"
     return ""

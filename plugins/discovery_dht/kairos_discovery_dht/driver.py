@@ -25,50 +25,49 @@ log = logging.getLogger("kairos.discovery.dht")
 FILE = "dht-nodes"
 
 SAVE = 600.0
-"""Seconds between saves of the known DHT nodes. Raising it writes less, and loses more of them in a crash."""
+"""Seconds between saves of the known DHT nodes. A higher value writes less, but loses more nodes in a crash."""
 
 RESOLVE = 300.0
-"""Seconds between DNS lookups of the bootstrap hosts. While one of them has no address, the time grows from RETRY to
-this."""
+"""Seconds between DNS lookups of the bootstrap hosts. After a failure, the delay grows from RETRY to this value."""
 
 RETRY = 5.0
 
-PERSISTENT = 30.0
-"""The greatest pause between those lookups while this node looks for peers: a link may come up at any moment."""
+RESOLVE_WHILE_SEARCHING = 30.0
+"""Maximum seconds between DNS lookups while this node is searching for peers, since a link may come up at any time."""
 
 LAN_FIRST = 1.0
-"""Seconds that discovery in the LAN has before the public DHT is asked. Raising it spares the DHT the questions of
-machines that stand side by side; each machine far from the others finds them so much later."""
+"""Seconds to wait for LAN discovery before using the public DHT. A higher value saves queries for nodes in one LAN, but
+delays remote nodes by the same time."""
 
-FAREWELL = 0.5
-"""Seconds that an agent may spend at its end on marking its records as left. Raising it delays the end of an agent
-whose DHT is far away; lowering it leaves records of members that are gone, and peers knock there in vain."""
+LEAVE_TIMEOUT = 0.5
+"""Seconds allowed at shutdown for marking this node's records as left. A higher value delays shutdown if the DHT is
+slow; a lower value leaves stale records, which peers then try to connect to."""
 
-LOOK = 1.0
-"""Seconds between checks whether the node looks for peers."""
+CHECK_INTERVAL = 1.0
+"""Seconds between checks of whether the node is searching for peers."""
 
 
 class Participant:
-    """Drives a rendezvous for as long as `run` lasts."""
+    """Runs a `Rendezvous` on the real socket, clock and disk."""
 
     def __init__(self, bootstrap: Sequence[str], beacon: DiscoveryHost, policy: Policy, haste: float) -> None:
-        self._bootstrap, self._beacon, self._policy, self._haste = bootstrap, beacon, policy, haste
+        self._bootstrap, self._host, self._policy, self._haste = bootstrap, beacon, policy, haste
         directory = beacon.state_directory
         self._file = directory / FILE if directory is not None else None
         self._contacts = restored(_read(self._file), bootstrap)
-        self._part = Rendezvous(beacon.secret, (), self._contacts, SystemRandom(), policy)
+        self._rendezvous = Rendezvous(beacon.secret, (), self._contacts, SystemRandom(), policy)
         self._timer = asyncio.Event()
-        self._told: Address | None = None  # where members were told to reach us
+        self._reported: Address | None = None  # the external address last reported to the node
         self._addresses: dict[str, tuple[Address, ...]] = {}
 
     async def run(self) -> None:
         """Exchange addresses with peers until cancelled, then mark this node's records as left.
 
-        Raises NetworkError when the beacon lends no socket.
+        Raises NetworkError if the discovery host provides no socket.
         """
-        with self._beacon.lane(self._receive) as self._send:
+        with self._host.lane(self._receive) as self._send:
             if self._policy.is_public:
-                await self._let_the_lan_be_first()
+                await self._wait_for_lan_discovery()
             try:
                 async with asyncio.TaskGroup() as tasks:
                     tasks.create_task(self._follow_names(), name="dht: follow names")
@@ -83,28 +82,30 @@ class Participant:
 
     @property
     def findings(self) -> Sequence[Finding]:
-        """For `kairos doctor`: how many nodes of the DHT reply, and how peers in other networks reach this machine."""
-        nat = self._part.reports.finding(_own_hosts(), self._beacon.port)
-        if self._part.is_answered:
+        """The `kairos doctor` findings: the number of responding DHT nodes, and the NAT type."""
+        nat = self._rendezvous.reports.finding(_own_hosts(), self._host.port)
+        if self._rendezvous.is_answered:
             name = "public DHT" if self._policy.is_public else "DHT"
             return [Finding("DHT", Severity.OK, f"{len(self._contacts)} nodes of the {name} answer"), nat]
         if self._policy.is_public:
             return [nat]
-        message = f"nobody answers at {', '.join(self._bootstrap)}, so no node of another network is found"
+        message = f"no reply from {', '.join(self._bootstrap)}, so peers in other networks cannot be found"
         return [
-            Finding("DHT", Severity.NOTE, message, "start a relay or an agent there, and let UDP through to its port")
+            Finding("DHT", Severity.NOTE, message, "run a relay or an agent at that address, and allow UDP to its port")
         ]
 
     @property
     def reachability(self) -> Reachability | None:
         """The kind of NAT or firewall in front of this node; None until a DHT node has replied, or failed to."""
-        if self._part.unanswered >= BLOCKED_AFTER:
+        if self._rendezvous.unanswered >= BLOCKED_AFTER:
             return Reachability.BLOCKED
-        return REACHABILITY[self._part.reports.nat(_own_hosts())] if self._part.outside is not None else None
+        return (
+            REACHABILITY[self._rendezvous.reports.nat(_own_hosts())] if self._rendezvous.outside is not None else None
+        )
 
     @property
-    def _is_lonely(self) -> bool:
-        return self._beacon.is_waiting or self._beacon.is_alone
+    def _is_searching(self) -> bool:
+        return self._host.is_waiting or self._host.is_alone
 
     @property
     def _needs_bootstrap(self) -> bool:
@@ -113,70 +114,70 @@ class Participant:
             return True
         return self._contacts.count(is_ipv6=True) < FEW and len(self._addresses) < len(self._bootstrap)
 
-    async def _let_the_lan_be_first(self) -> None:
-        """Return when the node has found the peers that it needs, or LAN_FIRST has passed."""
+    async def _wait_for_lan_discovery(self) -> None:
+        """Wait until the node has found the peers that it needs, for at most LAN_FIRST seconds."""
         until = self._now() + LAN_FIRST
-        while self._is_lonely and (left := until - self._now()) > 0:  # noqa: ASYNC110 - nothing wakes us
+        while self._is_searching and (left := until - self._now()) > 0:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(min(left, 0.1) / self._haste)
 
     async def outside_of(self, udp: socket.socket) -> Address | None:
         """Return the external address of another socket of this machine, as DHT nodes see it."""
-        mirrors = self._part.mirrors
-        is_sole = not self._policy.is_public and len(mirrors) == 1  # the operator has chosen that node
-        return await ask_mirrors(udp, mirrors, agreeing=1 if is_sole else 2)
+        nodes = self._rendezvous.mirrors
+        is_sole = not self._policy.is_public and len(nodes) == 1  # the administrator trusts that node
+        return await ask_mirrors(udp, nodes, agreeing=1 if is_sole else 2)
 
     def _now(self) -> float:
         return time.monotonic() * self._haste
 
     def _receive(self, data: bytes, source: Address) -> None:
         try:
-            self._part.receive(data, source, self._now(), time.time())
+            self._rendezvous.receive(data, source, self._now(), time.time())
         finally:
             self._flush()
 
     def _flush(self) -> None:
-        """Send the waiting datagrams, and knock at the addresses found."""
-        for datagram, destination in self._part.datagrams_to_send():
+        """Send the queued datagrams, and start hole punching to the addresses found."""
+        for datagram, destination in self._rendezvous.datagrams_to_send():
             self._send(datagram, destination)
-        for address in self._part.addresses_found():
-            self._beacon.knock(address)
-        self._beacon.relay_hints.report(self._part.found_relays)
-        if self._part.reports.steady != self._told:
-            self._told = self._part.reports.steady
-            self._beacon.seen(self._told)
+        for address in self._rendezvous.addresses_found():
+            self._host.knock(address)
+        self._host.relay_hints.report(self._rendezvous.found_relays)
+        if self._rendezvous.reports.steady != self._reported:
+            self._reported = self._rendezvous.reports.steady
+            self._host.seen(self._reported)
         self._timer.set()
 
     async def _depart(self) -> None:
-        self._part.depart(self._now())
+        self._rendezvous.depart(self._now())
         with suppress(TimeoutError):
-            async with asyncio.timeout(FAREWELL):
+            async with asyncio.timeout(LEAVE_TIMEOUT):
                 await self._run_timers()
 
     async def _run_timers(self) -> None:
-        part = self._part
-        while not part.has_departed:
+        rendezvous = self._rendezvous
+        while not rendezvous.has_departed:
             self._timer.clear()
-            part.is_lonely, part.mapped = self._is_lonely, self._beacon.mapped
-            part.named_relays = self._beacon.relay_hints.named
-            part.handle_timer(self._now(), time.time())
+            rendezvous.is_lonely, rendezvous.mapped = self._is_searching, self._host.mapped
+            rendezvous.named_relays = self._host.relay_hints.named
+            rendezvous.handle_timer(self._now(), time.time())
             self._flush()
             self._timer.clear()
-            delay = (part.next_timer(self._now()) - self._now()) / self._haste
+            delay = (rendezvous.next_timer(self._now()) - self._now()) / self._haste
             try:
-                async with asyncio.timeout(min(max(delay, 0.005), LOOK)):
+                async with asyncio.timeout(min(max(delay, 0.005), CHECK_INTERVAL)):
                     await self._timer.wait()
             except TimeoutError:
                 continue
 
     async def _follow_names(self) -> None:
-        beacon, known = self._beacon, None
+        beacon, known = self._host, None
         while True:
             names = beacon.names()
             if names == known:
                 await beacon.changed()
                 continue
-            self._part.is_lonely = self._is_lonely
-            self._part.use(names, self._now())
+            self._rendezvous.is_lonely = self._is_searching
+            self._rendezvous.use(names, self._now())
             known = names
             self._timer.set()
 
@@ -184,22 +185,22 @@ class Participant:
         pause = RETRY
         while True:
             if self._needs_bootstrap:
-                await asyncio.gather(*map(self._resolve, self._bootstrap))  # a name that hangs holds up no other
+                await asyncio.gather(*map(self._resolve, self._bootstrap))  # a slow name must not block others
             if len(self._addresses) == len(self._bootstrap):
                 pause = RESOLVE
-            await asyncio.sleep(min(pause, PERSISTENT) if self._is_lonely else pause)
+            await asyncio.sleep(min(pause, RESOLVE_WHILE_SEARCHING) if self._is_searching else pause)
             pause = min(2 * pause, RESOLVE)
 
     async def _resolve(self, text: str) -> None:
-        """Add the nodes of an entry of `p2p.bootstrap`; a host name stands for all its addresses."""
+        """Resolve a bootstrap host, and add a node for each of its addresses."""
         address = Address.parse(text)
         try:
             found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_DGRAM)
         except OSError as error:
-            log.info("cannot find %s, a host of the DHT: %s", address.host, error.strerror or error)
+            log.info("cannot resolve the DHT bootstrap host %s: %s", address.host, error.strerror or error)
             return
         self._addresses[text] = tuple(Address(str(name[0]), address.port) for *_, name in found)
-        self._part.enter(tuple(dict.fromkeys(chain(*self._addresses.values()))), self._now())
+        self._rendezvous.enter(tuple(dict.fromkeys(chain(*self._addresses.values()))), self._now())
         self._timer.set()
 
     async def _save(self) -> None:
@@ -209,7 +210,7 @@ class Participant:
 
 
 def _own_hosts() -> set[str]:
-    return {str(card.own.ip) for card in interface_addresses()}
+    return {str(address.own.ip) for address in interface_addresses()}
 
 
 def _read(file: Path | None) -> str:

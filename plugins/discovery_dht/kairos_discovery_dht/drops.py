@@ -8,5 +8,5 @@ class DhtDrop(StrEnum):
 
     MALFORMED = "dht_malformed"  # not a KRPC message
     UNASKED = "dht_unasked"  # a reply that matches no query of this node, or comes too late
-    READ_ONLY = "dht_read_only"  # a query in the public DHT, where this node serves nobody
-    FLOODED = "dht_flooded"  # a query over the limit of replies, to one host or in all
+    READ_ONLY = "dht_read_only"  # a query in the public DHT, where this node is read-only
+    FLOODED = "dht_flooded"  # a query over the per-host or total reply limit

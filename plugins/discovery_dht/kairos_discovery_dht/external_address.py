@@ -1,4 +1,4 @@
-"""Asks DHT nodes where they see another UDP socket of this machine: a NAT may give each socket another port."""
+"""Asks DHT nodes for the external address of another local UDP socket, since a NAT maps each socket separately."""
 
 from __future__ import annotations
 
@@ -12,21 +12,20 @@ from kairos_core import Address, ProtocolError
 from kairos_discovery_dht.krpc import ID, Reply, decode_message, encode_query
 
 ASKED = 6
-"""Nodes asked. Two must agree, so more are asked than needed: some no longer answer."""
+"""Number of nodes to query. Only two must agree, but some may no longer respond."""
 
 REPLY_TIMEOUT = 0.4
-"""Seconds to wait for the replies of DHT nodes. Raising it finds the address on slower links; a network starts so much
-later where no node answers."""
+"""Seconds to wait for replies. A higher value works on slower links, but delays network startup if no node replies."""
 
 
 async def ask_mirrors(udp: socket.socket, nodes: Sequence[Address], agreeing: int = 2) -> Address | None:
-    """Return the external address of a bound socket on which that many nodes agree; None where none do.
+    """Return a bound socket's external address once `agreeing` nodes report the same one; otherwise None.
 
     Other datagrams that arrive meanwhile are lost.
     """
     loop, transaction = asyncio.get_running_loop(), secrets.token_bytes(4)
     query = encode_query(transaction, secrets.token_bytes(ID), b"ping", {})
-    told: dict[str, Address] = {}
+    reported: dict[str, Address] = {}
     was_blocking = udp.getblocking()
     udp.setblocking(False)
     try:
@@ -40,8 +39,8 @@ async def ask_mirrors(udp: socket.socket, nodes: Sequence[Address], agreeing: in
                     with suppress(ProtocolError):
                         reply = decode_message(data)
                         if isinstance(reply, Reply) and reply.transaction == transaction and reply.seen is not None:
-                            told[source[0]] = reply.seen
-                            if list(told.values()).count(reply.seen) >= agreeing:
+                            reported[source[0]] = reply.seen
+                            if list(reported.values()).count(reply.seen) >= agreeing:
                                 return reply.seen
     finally:
         udp.setblocking(was_blocking)
@@ -49,6 +48,6 @@ async def ask_mirrors(udp: socket.socket, nodes: Sequence[Address], agreeing: in
 
 
 def _name(address: Address, family: int) -> tuple[str, int]:
-    """Return the form in which a socket of this family takes an address."""
+    """Return an address as the tuple that a socket of this family accepts."""
     is_mapped = family == socket.AF_INET6 and not address.is_ipv6
     return f"::ffff:{address.host}" if is_mapped else address.host, address.port

@@ -1,4 +1,4 @@
-"""The state that a node keeps for each address family: IPv4 and IPv6 are separate DHTs (BEP 32). Pure."""
+"""The state per address family: IPv4 and IPv6 are separate DHTs (BEP 32). No I/O."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from kairos_discovery_dht.pending_queries import Questions
 from kairos_discovery_dht.record_poller import Reading
 
 BLOCKED_AFTER = 2
-"""Lookups in a row without any reply, after which UDP counts as blocked. Raising it says so later, and errs less."""
+"""Consecutive lookups without a reply after which UDP counts as blocked. A higher value is slower but more accurate."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Family:
-    """This node in the DHT of one address family."""
+    """This node's state in the IPv4 or the IPv6 DHT."""
 
     is_ipv6: bool
     who: bytes
-    """The name of this node's record. A record holds one address, so each family has its own."""
+    """The ID of this node's record. A record holds one address, so each family has its own."""
     questions: Questions
     bootstrap: Sequence[Address] = ()
     readings: dict[str, Reading] = field(default_factory=dict)
-    """By rendezvous name."""
+    """The poller for each rendezvous name."""
     unanswered: int = 0
     """Lookups without a reply since the last reply."""
 
@@ -33,6 +33,6 @@ class Family:
         return self.questions.reports.address
 
     def entrance(self, mapped: Address | None) -> Address | None:
-        """Return the address at which members reach us: the router's mapping, if no further NAT is in front of it."""
+        """Return the address to publish: the router's port mapping if there is no second NAT, or else `outside`."""
         is_last = mapped is not None and self.outside is not None and mapped.host == self.outside.host
         return mapped if is_last else self.outside

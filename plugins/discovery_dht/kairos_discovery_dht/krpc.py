@@ -1,4 +1,4 @@
-"""KRPC, the messages of the mainline DHT, encoded and decoded. Pure.
+"""Encodes and decodes KRPC, the messages of the mainline DHT. No I/O.
 
 A query, its reply or an error is one datagram: a bencoded dictionary, so its first byte is `d`. Sources: BEP 5 (ping,
 find_node, get_peers, announce_peer), BEP 32 (IPv6), BEP 42 (`ip`: our address as the replying node sees it), BEP 43
@@ -20,13 +20,13 @@ ID = 20
 """Bytes of a node ID, and of a target: the ID that a lookup searches for."""
 
 MAX_TRANSACTION = 16
-"""Greatest length of a transaction ID in bytes; our reply repeats it. Stops a query from inflating its reply."""
+"""Maximum length of a transaction ID in bytes. Replies repeat it, so this limits amplification."""
 
 MAX_TOKEN = 64
-"""Greatest length in bytes of a write token (BEP 5) that we keep; libtorrent's have 4, ours 8."""
+"""Maximum length of a write token (BEP 5) in bytes; libtorrent's have 4, ours 8."""
 
 MAX_NODES, MAX_VALUES = 16, 100
-"""Nodes and peer addresses taken from one reply: twice the usual 8 nodes, and as many addresses as libtorrent sends."""
+"""Nodes and peer addresses read from one reply: twice the usual 8 nodes, and as many addresses as libtorrent sends."""
 
 _LANS = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
 
@@ -43,7 +43,7 @@ class Contact:
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A KRPC query of another node. The arguments are as they came; only `id` is checked."""
+    """A KRPC query from another node. Of its arguments, only `id` is validated."""
 
     transaction: bytes
     method: bytes
@@ -52,7 +52,7 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """A KRPC reply of another node (BEP 5: response). Each field is checked, and a wrong optional field is left out."""
+    """A KRPC response from another node (BEP 5). All fields are validated; invalid optional fields are omitted."""
 
     transaction: bytes
     id: bytes
@@ -69,7 +69,7 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A KRPC error: another node refuses our query."""
+    """A KRPC error response to one of our queries."""
 
     transaction: bytes
     code: int
@@ -79,7 +79,7 @@ Message: TypeAlias = Query | Reply | Failure
 
 
 def encode_query(transaction: bytes, me: bytes, method: bytes, arguments: Mapping[bytes, Value]) -> bytes:
-    """Return the datagram of a query. It says `ro` (BEP 43): a node that knows us by it alone must not query us."""
+    """Encode a query. It sets the read-only flag `ro` (BEP 43), so that the receiver does not query us back."""
     return encode({b"a": {**arguments, b"id": me}, b"q": method, b"ro": 1, b"t": transaction, b"y": b"q"})
 
 
@@ -94,7 +94,7 @@ def encode_failure(transaction: bytes, code: int, reason: str) -> bytes:
 
 
 def decode_message(data: bytes) -> Message:
-    """Decode a KRPC message; the work is bounded, whatever the bytes are. Raises ProtocolError (dht_malformed)."""
+    """Decode a KRPC message, with bounded work for any input. Raises ProtocolError (dht_malformed)."""
     try:
         message = decode(data)
     except ValueError as error:
@@ -106,7 +106,7 @@ def decode_message(data: bytes) -> Message:
             found = read(transaction, message) if read is not None else None
             if found is not None:
                 return found
-    raise ProtocolError(DhtDrop.MALFORMED, "no query, reply or error")
+    raise ProtocolError(DhtDrop.MALFORMED, "not a query, reply or error")
 
 
 def _query(transaction: bytes, message: Mapping[bytes, Value]) -> Query | None:
@@ -150,14 +150,14 @@ _READERS: Mapping[bytes, Callable[[bytes, Mapping[bytes, Value]], Message | None
 
 
 def is_id(value: Value | None) -> bool:
-    """Say whether a value has the form of a node ID or a target."""
+    """Return True if a value has the form of a node ID or a target."""
     return isinstance(value, bytes) and len(value) == ID
 
 
 def is_in_a_lan(address: Address) -> bool:
-    """Say whether an address is one of the private networks that LANs have (RFC 1918, RFC 4193).
+    """Return True if an address is in a private range (RFC 1918, RFC 4193).
 
-    No node of the public DHT is there: a stranger who names one wants our datagrams to reach a machine beside us.
+    No public DHT node has such an address: an attacker could return one to direct our datagrams into our own LAN.
     """
     ip = ip_address(address.host.partition("%")[0])
     return any(ip.version == network.version and ip in network for network in _LANS)
@@ -174,7 +174,7 @@ def unpack(value: Value | None) -> Address | None:
         return None
     ip = IPv4Address(value[:4]) if len(value) == 6 else IPv6Address(value[:16])
     port = int.from_bytes(value[-2:])
-    # Stops another node's list from making us send to all machines of our LAN, to ourselves, or to no machine.
+    # Prevents another node from directing our datagrams to this host, to the whole LAN, or to invalid addresses.
     is_reachable = not (ip.is_multicast or ip.is_unspecified or ip.is_loopback or ip.is_link_local or ip.is_reserved)
     return Address(str(ip), port) if port and is_reachable else None
 

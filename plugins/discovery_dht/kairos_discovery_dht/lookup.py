@@ -1,8 +1,8 @@
-"""The iterative node lookup of Kademlia, without IO: which nodes to query next, and when the lookup is over.
+"""Kademlia's iterative node lookup: decides which nodes to query next, and when the lookup is done. No I/O.
 
-It has no rounds, so a slow node delays nothing: once it is later than the others, the next node is queried in its
-place, and a late reply still counts. The lookup is over when the CLOSEST nodes that reply have replied. Source:
-Maymounkov, Mazieres 2002, "Kademlia", section 2.3; BEP 5.
+There are no rounds, so a slow node delays nothing: when it is late, the next node is queried, and a late reply still
+counts. The lookup is done when the CLOSEST responsive nodes have replied. Source: Maymounkov, Mazieres 2002,
+"Kademlia", section 2.3; BEP 5.
 
 A node can claim any ID, so a few hosts could pose as all the nodes near a target. A lookup therefore also follows the
 CLOSEST nodes whose IDs match their addresses (BEP 42). The others still count: many honest nodes have such IDs, as do
@@ -23,35 +23,31 @@ from kairos_discovery_dht.krpc import Contact
 from kairos_discovery_dht.node_id import has_valid_id
 
 CLOSEST = 8
-"""Nodes whose replies end a lookup, and which store what is written (K in BEP 5). Raising it finds an item that fewer
-nodes still hold, and costs a query to each."""
+"""The number of closest nodes that a lookup finds and writes to (K in BEP 5). A higher value finds items that few nodes
+still hold, but costs more queries."""
 
 PARALLEL = 4
-"""Queries in flight at once (Kademlia's alpha). Raising it is faster where many nodes are dead, and wastes more
-queries."""
+"""Concurrent queries (Kademlia's alpha). A higher value is faster if many nodes are dead, but wastes more queries."""
 
 LATE = 0.15
-"""Least seconds until the next node is queried in place of a silent one. Else it is 1.5 times the second slowest reply
-time: the slowest may have waited a second for ARP. Lowering it sends more queries where the first nodes to reply are
-near, and the others far."""
+"""Minimum seconds before an unresponsive node is replaced by the next. The actual delay is 1.5 times the second slowest
+reply time, since the slowest may include a second of ARP. A lower value sends more queries if latencies vary."""
 
 SLOW = 0.5
-"""Least seconds for which the end of a lookup waits for a silent node; else as with LATE. Lowering it loses close nodes
-that are far away, and two sites may then write to different nodes."""
+"""Minimum seconds to wait for an unresponsive node before finishing; scaled like LATE. A lower value misses close nodes
+with high latency, and two sites may then write to different nodes."""
 
 LOST = 3.0
-"""Seconds after which a query is given up. A lookup waits for so long only if no node has replied; until then it
-queries the nodes again that it began with."""
+"""The query timeout in seconds. A lookup waits this long only if no node replies, and retries its initial nodes."""
 
 MAX_KNOWN = 200
-"""Nodes kept in a lookup, with valid IDs and without: the closest. Stops nodes that lie from filling our memory."""
+"""The closest nodes kept per lookup, counted separately for valid and invalid IDs. Bounds memory use under attack."""
 
 MAX_ASKED = 60
-"""Nodes queried in a lookup; an honest DHT needs 10 to 30. Stops nodes that always name another, closer one."""
+"""Maximum queries per lookup; an honest DHT needs 10 to 30. Ends lookups in which nodes keep inventing closer ones."""
 
 PER_NETWORK = 3
-"""Nodes taken from one /24 (IPv6: /56). Stops an attacker with one machine from being all the nodes close to a
-target."""
+"""Maximum nodes per /24 (IPv6: /56), so that one attacking host cannot pose as all the nodes near a target."""
 
 
 @dataclass(slots=True)
@@ -85,20 +81,20 @@ class Lookup:
         *,
         needs_token: bool = False,
     ) -> None:
-        """`first` are the nodes to begin with. PER_NETWORK does not limit them: we know them, and no stranger named
-        them. `entries` are those of them that only name other nodes: they are never among the closest. `doubted` nodes
-        were silent before: they are queried, but hold up no other query, and the end only until they are late.
-        With `needs_token`, a node that gives no write token is not among the closest: it stores nothing."""
+        """`first` are the initial nodes; they are already known, so PER_NETWORK does not limit them. `entries` are the
+        bootstrap hosts among them, which never count as closest. `doubted` nodes did not reply last time: they are
+        queried, but block no other query and are awaited only briefly. With `needs_token`, a node that returns no write
+        token does not count as closest, since it stores nothing."""
         self.target, self.asked, self.entries = target, 0, entries
         self.has_item = False
-        """Whether a node has the item that is looked for. Then the end waits for no node that is late: those that reply
-        are the ones that its writer has found."""
+        """True once a node has returned the item. The lookup then stops waiting for late nodes, since the responsive
+        ones are those that the item's writer found."""
         self._goal = int.from_bytes(target)
         self._known = {contact.address: _Candidate(contact) for contact in first}
         self._networks: Counter[str] = Counter()
         self._doubted, self._needs_token = doubted, needs_token
         self._slowest: list[float] = []  # the two longest reply times, the longest first
-        self._end = float("inf")  # when to give up if nobody replies
+        self._end = float("inf")  # the deadline if no node replies
 
     def next(self, now: float) -> list[Address]:
         """Return the addresses of the nodes to query now, and count these nodes as queried."""
@@ -111,7 +107,7 @@ class Lookup:
         return chosen
 
     def answered(self, node: Contact, found: Iterable[Contact], token: bytes | None, now: float) -> None:
-        """Take a node's reply. It is ignored if the node was not queried, or has replied already."""
+        """Handle a node's reply. It is ignored if the node was not queried, or has already replied."""
         candidate = self._known.get(node.address)
         if candidate is None or candidate.asked is None or candidate.has_answered:
             return
@@ -127,7 +123,7 @@ class Lookup:
                     del self._known[each.contact.address]
 
     def is_done(self, now: float) -> bool:
-        """Say whether all close nodes that reply have replied."""
+        """Return True if all responsive close nodes have replied."""
         candidates = self._candidates(now, self._time_to_wait)
         if self.asked >= MAX_ASKED:
             candidates = [each for each in candidates if each.asked is not None]
@@ -142,11 +138,11 @@ class Lookup:
 
     @property
     def has_node_answers(self) -> bool:
-        """Whether a node other than the entries has replied."""
+        """Whether a node other than the bootstrap hosts has replied."""
         return any(each.has_answered and address not in self.entries for address, each in self._known.items())
 
     def add(self, first: Iterable[Contact], entries: Collection[Address]) -> None:
-        """Take further nodes to begin with, and all entries."""
+        """Add more initial nodes, and replace the list of bootstrap hosts."""
         self.entries = entries
         for contact in first:
             self._known.setdefault(contact.address, _Candidate(contact))
@@ -192,9 +188,9 @@ class Lookup:
         return sorted(self._known.values(), key=lambda each: int.from_bytes(each.contact.id) ^ self._goal)
 
     def _candidates(self, now: float, patience: Callable[[Address], float]) -> list[_Candidate]:
-        """Return the closest nodes that have replied or still may: `patience` says for how many seconds."""
-        hopeful = [each for each in self._by_distance() if not each.is_silent(now, patience(each.contact.address))]
-        return self._select(hopeful)
+        """Return the closest nodes that have replied or not yet timed out. `patience` returns a node's timeout."""
+        responsive = [each for each in self._by_distance() if not each.is_silent(now, patience(each.contact.address))]
+        return self._select(responsive)
 
     def _select(self, nearest: Iterable[_Candidate]) -> list[_Candidate]:
         """Return the CLOSEST nodes with valid IDs, then those of the CLOSEST of all that have none.

@@ -1,4 +1,4 @@
-"""Where others see this node's socket, and the kind of NAT that this shows: DHT nodes tell it (BEP 42). Pure."""
+"""Determines this node's external address and NAT type from the reports of DHT nodes (BEP 42). No I/O."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ CHECK = "NAT"
 """The name of the finding: `kairos status` shows it too."""
 
 VOTES = 16
-"""Hosts whose reports count: those that replied last."""
+"""The number of hosts whose reports are kept; the most recent ones count."""
 
 AGREEING = 3
-"""Hosts in a row that report a new address, and so outvote all earlier reports: the router has another address now.
-Lowering it follows sooner, and lets fewer liars mislead us."""
+"""Consecutive hosts that must report a new address to override all earlier reports. A lower value follows an address
+change sooner, but makes false reports more effective."""
 
 
 class Nat(StrEnum):
@@ -34,7 +34,7 @@ REACHABILITY = {
     Nat.SAME: Reachability.CONE,
     Nat.SYMMETRIC: Reachability.SYMMETRIC,
 }
-"""The word that peers are told for each kind, once a DHT node has replied."""
+"""The reachability that is published to peers for each NAT type, once a DHT node has replied."""
 
 
 class Reports:
@@ -42,48 +42,48 @@ class Reports:
 
     def __init__(self) -> None:
         self.address: Address | None = None
-        """Our external address as most of the last reports tell it; None until there is one."""
-        self._told: dict[str, Address] = {}  # by the host that reports, the latest last
+        """The external address in most recent reports; None before the first report."""
+        self._reports: dict[str, Address] = {}  # by the host that reports, the latest last
 
     def note(self, host: str, seen: Address) -> None:
-        """Take the report of a host."""
-        self._told.pop(host, None)
-        self._told[host] = seen
-        if len(self._told) > VOTES:
-            del self._told[next(iter(self._told))]
-        latest = list(self._told.items())[-AGREEING:]
+        """Record the external address that a host reports for this node."""
+        self._reports.pop(host, None)
+        self._reports[host] = seen
+        if len(self._reports) > VOTES:
+            del self._reports[next(iter(self._reports))]
+        latest = list(self._reports.items())[-AGREEING:]
         if seen != self.address and len(latest) == AGREEING and {each for _, each in latest} == {seen}:
-            self._told = dict(latest)
-        votes = Counter(self._told.values())
+            self._reports = dict(latest)
+        votes = Counter(self._reports.values())
         [(best, count)] = votes.most_common(1)
-        if self.address is None or votes[self.address] < count:  # else it would change all the time behind some NATs
+        if self.address is None or votes[self.address] < count:  # ties keep the address stable
             self.address = best
 
     @property
     def steady(self) -> Address | None:
-        """The external address if peers can use it too: None behind a symmetric NAT, and while too few have told."""
-        return self.address if self._kind in (Nat.SAME, Nat.UNKNOWN) and self._told else None
+        """The external address if peers can use it too; None behind a symmetric NAT, or without reports."""
+        return self.address if self._kind in (Nat.SAME, Nat.UNKNOWN) and self._reports else None
 
     def finding(self, own_hosts: Container[str], port: int) -> Finding:
-        """Say in one line how peers in other networks reach this machine, whose socket has this port."""
+        """Return the `kairos doctor` finding about the NAT type. `port` is this node's UDP port."""
         nat, seen = self.nat(own_hosts), self.address
         if seen is None:
             message = (
-                "nobody outside answers by UDP, so no node of another network is found: a firewall stops it, or there "
-                "is no Internet"
+                "no UDP replies from the Internet, so peers in other networks cannot be found: a firewall blocks UDP, "
+                "or this machine is offline"
             )
-            remedy = "let UDP out to any port. If all machines are in one LAN, none is missing: set p2p.disable_dht"
+            remedy = "allow outbound UDP to any port. If all nodes are in one LAN, set p2p.disable_dht: true instead"
             return Finding(CHECK, Severity.NOTE, message, remedy)
         if nat is Nat.SYMMETRIC:
             message = (
-                f"others see this machine at {seen.host}, at another port for each destination (symmetric): peers "
-                "behind such a router, or a strict one, are reached through a third machine"
+                f"the external address is {seen.host}, with a different port for each destination (symmetric): peers "
+                "behind a symmetric or strict NAT are reached through a third machine"
             )
             return Finding(CHECK, Severity.NOTE, message, f"forward UDP port {port} of the router to this machine")
         sentences = {
-            Nat.NONE: f"none; this machine has the address at which others see it, {seen}",
-            Nat.SAME: f"others see this machine at {seen}, all at the same port, so peers reach it directly",
-            Nat.UNKNOWN: f"others see this machine at {seen}; too few answer to tell the kind of NAT",
+            Nat.NONE: f"none; the external address {seen} belongs to this machine",
+            Nat.SAME: f"the external address is {seen} for all destinations, so peers can connect directly",
+            Nat.UNKNOWN: f"the external address is {seen}; too few DHT nodes replied to detect the NAT type",
         }
         return Finding(CHECK, Severity.OK, sentences[nat])
 
@@ -95,8 +95,8 @@ class Reports:
     def _kind(self) -> Nat:
         if self.address is None:
             return Nat.UNKNOWN
-        alike = [told for told in self._told.values() if told.is_ipv6 is self.address.is_ipv6]
+        alike = [report for report in self._reports.values() if report.is_ipv6 is self.address.is_ipv6]
         count = alike.count(self.address)
-        if len(alike) < 2:  # in a DHT of one node nobody can tell
+        if len(alike) < 2:  # one report cannot show the NAT type
             return Nat.UNKNOWN
         return Nat.SAME if count > len(alike) / 2 else Nat.SYMMETRIC

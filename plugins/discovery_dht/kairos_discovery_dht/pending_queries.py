@@ -1,4 +1,4 @@
-"""The KRPC queries that wait for a reply, and this node's external address as the replies tell it. Pure."""
+"""The KRPC queries that await a reply, and this node's external address as the replies report it. No I/O."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from kairos_discovery_dht.nat import Reports
 from kairos_discovery_dht.rate_limit import Allowance
 
 TO_ALL = 150
-"""Queries in ten seconds, to all hosts of a family. Raising it ends lookups sooner where many nodes are dead."""
+"""Queries per ten seconds to all hosts of a family. A higher value speeds up lookups if many nodes are dead."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Question:
+class _Pending:
     address: Address
     until: float
     then: Callable[[Reply, float], None]
@@ -33,12 +33,12 @@ class Questions:
         """`me` is this node's ID, `to_one` the limit on queries in ten seconds to one host."""
         self.me = me
         self.unsent: deque[tuple[bytes, Address]] = deque()
-        """Datagrams to send; the driver takes them out."""
+        """Datagrams to send; the driver removes them."""
         self.reports = Reports()
-        """Where the replying nodes see this one (BEP 42)."""
+        """This node's external address, as the replying nodes report it (BEP 42)."""
         self._random = random
-        self._waiting: dict[bytes, _Question] = {}  # the oldest first, since all wait equally long
-        self._allowance = Allowance(to_one, TO_ALL)
+        self._waiting: dict[bytes, _Pending] = {}  # oldest first, since all have the same timeout
+        self._limiter = Allowance(to_one, TO_ALL)
 
     def ask(
         self,
@@ -49,28 +49,28 @@ class Questions:
         then: Callable[[Reply, float], None] = lambda _, __: None,
     ) -> None:
         """Send a query, unless the rate limit is reached; `then` gets the reply, if one comes."""
-        if not self._allowance.spend(address, now):
+        if not self._limiter.spend(address, now):
             return
         transaction = self._random.randbytes(4)
-        self._waiting[transaction] = _Question(address, now + LOST, then)
+        self._waiting[transaction] = _Pending(address, now + LOST, then)
         self.unsent.append((encode_query(transaction, self.me, method, arguments), address))
 
     def receive(self, answer: Reply | Failure, source: Address, now: float) -> None:
-        """Take a reply or an error. Raises ProtocolError (dht_unasked) if it belongs to no waiting query."""
-        question = self._waiting.get(answer.transaction)
-        if question is None or question.address != source:  # too late, or forged with a guessed transaction ID
+        """Handle a reply or an error. Raises ProtocolError (dht_unasked) if it matches no pending query."""
+        query = self._waiting.get(answer.transaction)
+        if query is None or query.address != source:  # too late, or forged with a guessed transaction ID
             raise ProtocolError(DhtDrop.UNASKED)
         del self._waiting[answer.transaction]
         if isinstance(answer, Reply):
             if answer.seen is not None:
                 self.reports.note(source.host, answer.seen)
-            question.then(answer, now)
+            query.then(answer, now)
 
     def lost(self, now: float) -> Iterator[Address]:
-        """Yield the nodes that have not replied to a query in time, and forget these queries."""
+        """Remove the queries that have timed out, and yield their nodes' addresses."""
         while self._waiting:
-            transaction, question = next(iter(self._waiting.items()))
-            if question.until > now:
+            transaction, query = next(iter(self._waiting.items()))
+            if query.until > now:
                 return
             del self._waiting[transaction]
-            yield question.address
+            yield query.address

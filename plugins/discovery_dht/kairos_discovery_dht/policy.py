@@ -1,4 +1,4 @@
-"""How a node behaves in a DHT of one's own, and as a guest in the public one. Pure."""
+"""How a node behaves in a private DHT and in the public DHT."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ class Policy:
     """The services that this node gives to a DHT, and the rates of its queries."""
 
     is_public: bool
-    """Whether the DHT belongs to strangers. Then this node is read-only (BEP 43): it stores nothing, and answers no
-    query. The hosts in `bootstrap` are asked only while few other nodes are known."""
+    """True for the public DHT. This node is then read-only (BEP 43): it stores nothing and answers no queries. The
+    bootstrap hosts are queried only while few other nodes are known."""
     to_one: int
-    """Queries in ten seconds to one host. libtorrent blocks an address for five minutes after 50 datagrams in that
-    time, and the machines of a site share theirs."""
+    """Queries per ten seconds to one host. libtorrent blocks an address for five minutes after 50 datagrams in that
+    time, and all nodes of a site share one address."""
     steady: float
-    """Seconds between lookups of a page, times the members with a record there, who take turns. In this time one of
-    them notices a newcomer behind a NAT, or the other half of a split network. Lowering it costs more queries."""
+    """Average seconds between lookups of an address list by any of its members; each waits this long times their
+    number. It determines how soon a new node behind NAT, or a healed partition, is noticed. A lower value costs more
+    queries."""
 
     stagger: float
-    """Seconds between the first lookups of two pages. The first page is that of the epoch, where members are; the
-    others are for clocks that are wrong. Raising it spares the DHT most questions of a start that goes well."""
+    """Seconds between the first lookups of successive address lists. The first list is the current epoch's; the others
+    cover clock skew. A higher value saves most queries when startup goes well."""
     apart: float
-    """How many times more seldom than the first page this node reads the others, as long as it looks for peers and
-    they have no member."""
+    """While this node searches for peers, other epochs' empty lists are read this many times less often."""
 
 
 OWN = Policy(is_public=False, to_one=40, steady=10.0, stagger=0.2, apart=10 / 3)

@@ -1,4 +1,4 @@
-"""The repeated lookup of one page, and the write to those nodes that lack its newest version. Pure."""
+"""Periodically looks up one address list, and writes it to the DHT nodes that lack its newest version. No I/O."""
 
 from __future__ import annotations
 
@@ -17,26 +17,26 @@ ANNOUNCED = 1500.0
 """Seconds until an announcement is repeated: nodes keep it for 45 minutes, some for 30."""
 
 FALLBACK, MAX_FALLBACK = 5.0, 300.0
-"""Seconds for which announcements (BEP 5) replace a page that no node stores; the time doubles at each failure. Then
-the page is tried again: the lookup may only have been unlucky, and the other members still use the page."""
+"""Seconds for which announcements (BEP 5) replace an address list that no node stores; doubled after each failure. The
+list is then retried, because the failure may be temporary and other members still use the list."""
 
 
 class Reading:
-    """Looks a page up from time to time. `found` is called with each address on the page, as soon as it is known."""
+    """Polls one address list, and calls `found` with each address as soon as it is read."""
 
     def __init__(self, page: Page, questions: Questions, found: Callable[[Address, bool], None]) -> None:
-        """`found` gets an address, and whether a member wrote it: announcements (BEP 5) are not signed."""
+        """`found` receives an address, and whether a member signed it: announcements (BEP 5) are not signed."""
         self.page, self.due, self.rounds = page, 0.0, 0
         """`due` is when the next lookup begins, `rounds` the number of lookups since our address last changed."""
         self.is_answered = False
         """Whether any node has replied in the last lookup."""
-        self._questions, self._found = questions, found
+        self._queries, self._found = questions, found
         self._lookup: Lookup | None = None
-        self._closest: list[tuple[Contact, bytes | None]] = []  # of the last lookup: the next begins there
-        self._silent: set[Address] = set()  # in the last lookup: the next hardly waits for them
+        self._closest: list[tuple[Contact, bytes | None]] = []  # from the last lookup; the next starts there
+        self._silent: set[Address] = set()  # did not reply in the last lookup, so the next waits less for them
         self._announced = float("-inf")
         self._versions: dict[Address, int] = {}  # the sequence number that each node holds
-        self._takes_no_page = False  # whether nodes replied, and none gave us a write token
+        self._uses_announcements = False  # nodes replied, but none returned a write token
         self._fallback, self._fallback_end = FALLBACK, 0.0
 
     @property
@@ -44,58 +44,58 @@ class Reading:
         return self._lookup is not None
 
     def begin(self, known: Iterable[Contact], now: float, entries: Collection[Address] = ()) -> None:
-        """Begin a lookup at these nodes and those that the last one found. `entries` as in `Lookup`."""
-        target = self.page.announcement if self._takes_no_page else self.page.target
+        """Start a lookup at the known nodes and the last lookup's results. `entries` are the bootstrap hosts."""
+        target = self.page.announcement if self._uses_announcements else self.page.target
         first = [*known, *(contact for contact, _ in self._closest)]
         self._lookup = Lookup(target, first, entries, self._silent, needs_token=True)
         self._versions.clear()
         self.proceed(now)
 
     def add(self, first: Iterable[Contact], entries: Collection[Address]) -> None:
-        """Let a lookup that nobody has answered yet begin at these nodes too."""
+        """Add initial nodes to the running lookup, if it has had no reply yet."""
         if self._lookup is not None and not self._lookup.has_answers:
             self._lookup.add(first, entries)
 
     def proceed(self, now: float) -> bool:
-        """Send the queries that the lookup wants; say whether it is over and `end` should be called."""
+        """Send the lookup's next queries. Return True if it is done, and `end` should be called."""
         if self._lookup is None:
             return False
         for address in self._lookup.next(now):
-            then = partial(self._take, self._lookup, address)
-            if address in self._lookup.entries:  # some of these hosts know no other query
-                self._questions.ask(address, b"find_node", {b"target": self._lookup.target}, now, then)
-            elif self._takes_no_page:
-                self._questions.ask(address, b"get_peers", {b"info_hash": self._lookup.target}, now, then)
+            then = partial(self._handle_reply, self._lookup, address)
+            if address in self._lookup.entries:  # some bootstrap hosts support only find_node
+                self._queries.ask(address, b"find_node", {b"target": self._lookup.target}, now, then)
+            elif self._uses_announcements:
+                self._queries.ask(address, b"get_peers", {b"info_hash": self._lookup.target}, now, then)
             else:
                 known: dict[bytes, Value] = {b"seq": self.page.version} if self.page.version else {}
-                self._questions.ask(address, b"get", {b"target": self._lookup.target, **known}, now, then)
+                self._queries.ask(address, b"get", {b"target": self._lookup.target, **known}, now, then)
         return self._lookup.is_done(now)
 
     def end(self, now: float, random: Random) -> None:
-        """Write the page to nodes with an older version or none; if no node stores it, announce this node (BEP 5)."""
+        """Finish the lookup: write the list to nodes that lack it, or announce this node (BEP 5) if none stores it."""
         assert self._lookup is not None
         lookup, self._lookup = self._lookup, None
         closest, self._silent = lookup.closest(), lookup.silent()
         self.rounds, self.is_answered = self.rounds + 1, lookup.has_node_answers
         self._closest = [*closest] or self._closest
-        if self._takes_no_page:
+        if self._uses_announcements:
             self._announce(now)
             if now >= self._fallback_end:
-                self._takes_no_page, self._closest = False, []
+                self._uses_announcements, self._closest = False, []
         elif self.is_answered and not closest:
-            self._takes_no_page, self._closest = True, []
+            self._uses_announcements, self._closest = True, []
             self._fallback_end, self._fallback = now + self._fallback, min(2 * self._fallback, MAX_FALLBACK)
         else:
             self._fallback = FALLBACK
             self.write(now, random)
 
     def write(self, now: float, random: Random) -> None:
-        """Write the page, with all records that we know, to those nodes of the last lookup that lack this version."""
+        """Write the merged address list to the nodes of the last lookup that lack this version."""
         if self.page.records and not self.page.is_written:
             self.page.write(random.randbytes(NONCE), random.getrandbits(16))
         for contact, token in self._closest if self.page.item else ():
             if token is not None and self._versions.get(contact.address, -1) < self.page.version:
-                self._questions.ask(contact.address, b"put", {**self.page.item, b"token": token}, now)
+                self._queries.ask(contact.address, b"put", {**self.page.item, b"token": token}, now)
 
     def _announce(self, now: float) -> None:
         """Announce our external address to the nodes closest to the info-hash (BEP 5, announce_peer)."""
@@ -103,8 +103,8 @@ class Reading:
             return
         for contact, token in self._closest:
             if token is not None:
-                place: dict[bytes, Value] = {b"info_hash": self.page.announcement, b"implied_port": 1, b"port": 1}
-                self._questions.ask(contact.address, b"announce_peer", {**place, b"token": token}, now)
+                arguments: dict[bytes, Value] = {b"info_hash": self.page.announcement, b"implied_port": 1, b"port": 1}
+                self._queries.ask(contact.address, b"announce_peer", {**arguments, b"token": token}, now)
                 self._announced = now
 
     def next_timer(self, now: float) -> float:
@@ -112,14 +112,14 @@ class Reading:
         return self.due if self._lookup is None else self._lookup.next_timer(now)
 
     def tell(self) -> None:
-        """Call `found` with the address of each member on the page that has not left."""
+        """Call `found` with the address of each listed member that has not left."""
         for record in self.page.records.values():
             if record.address is not None:
                 self._found(record.address, True)
 
-    def _take(self, lookup: Lookup, address: Address, reply: Reply, now: float) -> None:
+    def _handle_reply(self, lookup: Lookup, address: Address, reply: Reply, now: float) -> None:
         lookup.answered(Contact(reply.id, address), reply.nodes, reply.token, now)
-        self._silent.discard(address)  # its reply may come after the end
+        self._silent.discard(address)  # its reply may arrive after the lookup has ended
         for value in reply.values:
             self._found(value, False)
         version = reply.item.get(b"seq")

@@ -1,9 +1,9 @@
-"""The list of relays on a page, for members that can meet no other without one. Pure.
+"""The relay addresses in an address list, for members that cannot reach any peer without a relay. No I/O.
 
     since u32 | HOST:PORT of each relay in ASCII, with spaces between | zeros
 
-The list is cut into pieces of 22 bytes. Each takes the place of a record whose `who` is zero, which versions that know
-no such list skip as padding.
+The data is split into pieces of 22 bytes. Each fills a record slot whose `who` is zero, which older versions skip as
+padding.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from dataclasses import dataclass
 PIECE, _SINCE = 22, 4
 
 MAX_TEXT = 6 * PIECE - _SINCE
-"""Characters of all addresses together. Raising it takes the places of members' records, one for 22 characters."""
+"""Maximum total length of the addresses. Every 22 characters use the slot of one member's record."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class RelayList:
-    """The relays that a member wrote at `since` (unix seconds). Of two lists the greater holds."""
+    """The relays that a member published at `since` (unix seconds). Of two lists, the greater (newer) wins."""
 
     since: int = 0
     addresses: tuple[str, ...] = ()
 
     @classmethod
     def fitting(cls, since: int, addresses: Iterable[str]) -> RelayList:
-        """Make the list of those addresses that are printable ASCII and for which there is room."""
+        """Create a list from the addresses that are printable ASCII and fit into MAX_TEXT."""
         taken: list[str] = []
         for address in addresses:
             is_plain = address and all("!" <= character <= "~" for character in address)
@@ -36,7 +36,7 @@ class RelayList:
 
     @classmethod
     def decode(cls, data: bytes) -> RelayList:
-        """Decode the joined pieces of a page; any bytes give a list, perhaps the empty one."""
+        """Decode the joined pieces. Never fails: invalid bytes give a shorter or empty list."""
         return cls.fitting(int.from_bytes(data[:_SINCE]), data[_SINCE:].rstrip(b"\0").decode("latin-1").split(" "))
 
     def pieces(self) -> list[bytes]:

@@ -1,11 +1,11 @@
-"""The meeting of members in a DHT: when a node reads each page, and on which pages it writes its record. Pure.
+"""The DHT node as a state machine: decides when to read each address list, and which ones to write to. No I/O.
 
     receive(data, source)  ->  handle_timer()  ->  datagrams_to_send(), addresses_found(), next_timer()
 
-Each rendezvous name has a page. A node reads the pages of all names that it accepts, so that clocks may differ. It
-writes its record on the pages of the names that it announces; while it looks for peers, also on the other pages that
-have members, since these read them. Behind a NAT both sides must send first: so a node knocks at each address that it
-reads, and a node with a record on a page goes on reading that page.
+Each rendezvous name has an address list. A node reads the lists of all names that it accepts, to tolerate clock skew.
+It writes its record to the lists of the names that it announces, and while searching for peers also to other lists that
+have members. NAT traversal needs both sides to send, so a node hole-punches to each address that it reads, and keeps
+polling every list that holds its record.
 
 IPv4 and IPv6 are separate DHTs, so all of this happens once for each family. A lookup that mixed them would end in
 whichever family got closer first, and two sites could end in different ones.
@@ -33,43 +33,43 @@ from kairos_discovery_dht.relay_list import RelayList
 from kairos_discovery_dht.storage import Refusal, Storage
 
 EARLY = (0.4, 0.6, 0.8, 1.0, 1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 5.0)
-"""Seconds between lookups of a page after a start, or after a change of our external address. Each lookup costs a query
-of 120 bytes to each of the eight nodes closest to the page."""
+"""Seconds between lookups after startup, or after the external address changes. Each lookup sends a query of 120 bytes
+to each of the eight closest nodes."""
 
-LOOKING = 15.0
-"""Seconds between lookups while the node looks for peers. Knocking goes on meanwhile, and keeps the mapping in the NAT
+SEARCH_INTERVAL = 15.0
+"""Seconds between lookups while searching for peers. Hole punching continues in between, and keeps the NAT mapping
 open: most NATs close it after 30 seconds."""
 
-RESIGNED = 50
-"""Lookups without finding a peer, ten minutes, after which a node in the public DHT looks four times more seldom. A
-machine that is to stay alone looks for ever."""
+BACKOFF_AFTER = 50
+"""Lookups without finding a peer (ten minutes) after which a node polls the public DHT four times less often. A
+single-node cluster searches indefinitely."""
 
 SPREAD = 20.0
-"""Seconds over which the members of a network spread their first lookups of the next epoch's page."""
+"""Seconds over which members spread their first lookups of the next epoch's address list."""
 
-SELDOM = 1800.0
-"""Seconds between lookups of a page by a node that has no record there."""
+IDLE_INTERVAL = 1800.0
+"""Seconds between lookups of an address list that does not hold this node's record."""
 
-APART = 20
-"""How many times more seldom a node reads a page that has no member and that it does not announce: such a page is for
-clocks that are off by more than an epoch. While the node looks for peers, `Policy.apart` holds."""
+EMPTY_LIST_FACTOR = 20
+"""An empty list that this node does not announce on is read this many times less often: it is needed only for clocks
+that are off by more than an epoch. While searching for peers, `Policy.apart` applies instead."""
 
 ENOUGH = 8
-"""Members on a page from which on a node that has found peers leaves the free records to newcomers."""
+"""Once a list has this many members, nodes that already have peers leave the free slots to new nodes."""
 
 REFRESH = 2700.0
-"""Seconds after which a node writes its record again: nodes keep a page for two hours."""
+"""Seconds after which a node rewrites its record; DHT nodes keep an item for two hours."""
 
 FEW = 8
-"""Nodes known, below which a lookup in the public DHT begins at the hosts that everybody begins at. Raising it burdens
-these hosts; lowering it delays a start after which the known nodes turn out to be gone."""
+"""With fewer known nodes, a lookup in the public DHT starts at the bootstrap hosts. A higher value adds load on these
+hosts; a lower value delays startup if the known nodes are gone."""
 
-STRANGERS, OF_ONE_HOST = 64, 3
-"""Announced addresses that are tried in ten seconds, in all and of one host: any host can announce an address."""
+UNSIGNED_TOTAL, UNSIGNED_PER_HOST = 64, 3
+"""Announced addresses tried per ten seconds, in total and per host. Announcements are not authenticated."""
 
 
 class Rendezvous:
-    """One node of a DHT: it sends queries, and in a DHT of one's own it replies to those of other nodes."""
+    """A DHT node. It sends queries, and in a private DHT it also answers them."""
 
     def __init__(
         self,
@@ -82,11 +82,11 @@ class Rendezvous:
         """`secret` derives 32 bytes for a purpose from the token."""
         self.contacts = contacts
         self.is_lonely = False
-        """Whether the node looks for peers, for the first time or again."""
+        """True while the node is searching for peers."""
         self.mapped: Address | None = None
-        """The external address from which our router says that it forwards to us."""
+        """The external address of the port mapping on our router, if any."""
         self.named_relays: tuple[str, ...] = ()
-        """The relays that this node writes on a page: with its record, and where the page names none."""
+        """The relays that this node publishes: whenever it writes its record, and to lists that have no relays."""
         self._secret, self._random, self._policy = secret, random, policy
         me = random.randbytes(ID)
         self._families = [
@@ -101,12 +101,12 @@ class Rendezvous:
         self._announced: tuple[str, ...] = ()
         self._is_leaving = False
         self._found: dict[Address, None] = {}
-        self._strangers, self._now = Allowance(OF_ONE_HOST, STRANGERS), 0.0
+        self._unsigned, self._now = Allowance(UNSIGNED_PER_HOST, UNSIGNED_TOTAL), 0.0
         self.enter(bootstrap, 0.0)
 
     @property
     def bootstrap(self) -> Sequence[Address]:
-        """The addresses at which lookups begin, IPv4 first; `enter` changes them."""
+        """The bootstrap addresses, IPv4 first; `enter` changes them."""
         return tuple(address for family in self._families for address in family.bootstrap)
 
     @property
@@ -116,17 +116,17 @@ class Rendezvous:
 
     @property
     def entrance(self) -> Address | None:
-        """The address at which members reach us: that of the router's mapping, if no further NAT is in front of it."""
+        """The address to publish: the router's port mapping if there is no second NAT, or else `outside`."""
         return self._preferred.entrance(self.mapped)
 
     @property
     def reports(self) -> Reports:
-        """The reports of DHT nodes on `outside`."""
+        """The reports of DHT nodes about this node's external address."""
         return self._preferred.questions.reports
 
     @property
     def mirrors(self) -> Sequence[Address]:
-        """The known nodes in the family of `outside`, those that replied last first."""
+        """The nodes to ask for an external address: those in the family of `outside`, most recent reply first."""
         return [address for address in self.contacts.latest if address.is_ipv6 is self._preferred.is_ipv6]
 
     @property
@@ -137,45 +137,43 @@ class Rendezvous:
 
     @property
     def is_answered(self) -> bool:
-        """Whether a node of the DHT has replied in the last lookup of any page."""
-        return any(reading.is_answered for reading in self._all_readings())
+        """Whether a DHT node replied in the last lookup of any address list."""
+        return any(poller.is_answered for poller in self._pollers())
 
     @property
     def found_relays(self) -> tuple[str, ...]:
-        """The relays of the newest list on any page."""
-        return max((reading.page.relays for reading in self._all_readings()), default=RelayList()).addresses
+        """The most recently published relays in any address list."""
+        return max((poller.page.relays for poller in self._pollers()), default=RelayList()).addresses
 
     def use(self, names: RendezvousNames, now: float) -> None:
-        """Take the rendezvous names that hold now, and forget the pages of all others."""
+        """Set the current rendezvous names, and discard the address lists of all other names."""
         self._announced = names.announce
         order = [*names.announce, *sorted(names.accept - {*names.announce})]
         for family in self._families:
             before, family.readings = family.readings, {}
-            was_here = self._policy.is_public or any(reading.rounds >= len(EARLY) for reading in before.values())
+            was_here = self._policy.is_public or any(poller.rounds >= len(EARLY) for poller in before.values())
             is_settled = not self.is_lonely and was_here
             for place, name in enumerate(order):
-                reading = before.get(name)
-                if reading is None:
-                    reading = Reading(Page(self._secret(f"page {name}")), family.questions, self._tell)
-                    reading.due = now + (
-                        self._random.uniform(0, SPREAD) if is_settled else self._policy.stagger * place
-                    )
-                    reading.rounds = len(EARLY) if is_settled else 0
-                family.readings[name] = reading
+                poller = before.get(name)
+                if poller is None:
+                    poller = Reading(Page(self._secret(f"page {name}")), family.questions, self._add_found)
+                    poller.due = now + (self._random.uniform(0, SPREAD) if is_settled else self._policy.stagger * place)
+                    poller.rounds = len(EARLY) if is_settled else 0
+                family.readings[name] = poller
 
     def enter(self, bootstrap: Sequence[Address], now: float) -> None:
-        """Take the addresses at which lookups begin; when they are the first of their family, begin at once."""
+        """Set the bootstrap addresses. If they are the first known nodes of their family, start lookups immediately."""
         for family in self._families:
             addresses = [address for address in bootstrap if address.is_ipv6 is family.is_ipv6]
             if addresses and not family.bootstrap and not self.contacts.count(is_ipv6=family.is_ipv6):
-                for place, reading in enumerate(family.readings.values()):
-                    reading.due, reading.rounds = now + self._policy.stagger * place, 0
+                for place, poller in enumerate(family.readings.values()):
+                    poller.due, poller.rounds = now + self._policy.stagger * place, 0
             family.bootstrap = addresses
-            for reading in family.readings.values():
-                reading.add([Contact(reading.page.target, address) for address in addresses], self._entries(family))
+            for poller in family.readings.values():
+                poller.add([Contact(poller.page.target, address) for address in addresses], self._entries(family))
 
     def receive(self, data: bytes, source: Address, now: float, unix_now: float) -> None:
-        """Take a datagram that begins with `d`. Raises ProtocolError, with a reason of `DhtDrop`."""
+        """Handle a KRPC datagram. Raises ProtocolError, with a `DhtDrop` reason."""
         self._now, message, family = now, decode_message(data), self._families[source.is_ipv6]
         if isinstance(message, Query):
             if self._policy.is_public:
@@ -197,29 +195,29 @@ class Rendezvous:
         if self._policy.is_public and outside is not None and (before is None or before.host != outside.host):
             family.questions.me = make_node_id(outside.host, self._random)
             self.contacts.set_own_id(family.questions.me, is_ipv6=family.is_ipv6)
-        if before not in (None, outside):  # peers would look for us at the old address
-            for reading in family.readings.values():
-                reading.rounds, reading.due = 0, now
+        if before not in (None, outside):  # republish now, or peers would use the old address
+            for poller in family.readings.values():
+                poller.rounds, poller.due = 0, now
         self.handle_timer(now, unix_now)
 
     def handle_timer(self, now: float, unix_now: float) -> None:
-        """Forget nodes that do not reply; begin, continue and end the lookups that are due."""
+        """Remove unresponsive nodes, and start, continue or finish the lookups that are due."""
         self._now = now
         for family in self._families:
             for address in family.questions.lost(now):
                 self.contacts.silent(address)
-            for name, reading in list(family.readings.items()):
-                if not reading.is_running and now >= reading.due:
-                    self._begin(family, reading, now)
-                if reading.proceed(now):
+            for name, poller in list(family.readings.items()):
+                if not poller.is_running and now >= poller.due:
+                    self._begin(family, poller, now)
+                if poller.proceed(now):
                     self._end(family, name, now, unix_now)
 
     def next_timer(self, now: float) -> float:
         """Return when `handle_timer` should be called next (monotonic seconds)."""
-        return min((reading.next_timer(now) for reading in self._all_readings()), default=float("inf"))
+        return min((poller.next_timer(now) for poller in self._pollers()), default=float("inf"))
 
     def datagrams_to_send(self) -> Iterator[tuple[bytes, Address]]:
-        """Yield the datagrams that are waiting, once."""
+        """Yield and remove the queued datagrams."""
         for family in self._families:
             while family.questions.unsent:
                 yield family.questions.unsent.popleft()
@@ -230,16 +228,16 @@ class Rendezvous:
         return found
 
     def depart(self, now: float) -> None:
-        """Begin to mark this node's records as left; `has_departed` says when all pages are written."""
+        """Start marking this node's records as left. `has_departed` becomes True when all lists are updated."""
         self._is_leaving = True
         for family in self._families:
             family.readings = {name: each for name, each in family.readings.items() if family.who in each.page.records}
-            for reading in family.readings.values():
-                reading.due = now
+            for poller in family.readings.values():
+                poller.due = now
 
     @property
     def has_departed(self) -> bool:
-        """Whether no page holds this node's address any more."""
+        """Whether this node's address has been removed from all address lists."""
         return self._is_leaving and not any(family.readings for family in self._families)
 
     @property
@@ -247,46 +245,46 @@ class Rendezvous:
         """The family that status reports: IPv4, which more peers have, unless only IPv6 works."""
         return min(self._families, key=lambda family: (family.outside is None, family.unanswered >= BLOCKED_AFTER))
 
-    def _all_readings(self) -> Iterator[Reading]:
-        return (reading for family in self._families for reading in family.readings.values())
+    def _pollers(self) -> Iterator[Reading]:
+        return (poller for family in self._families for poller in family.readings.values())
 
     def _entries(self, family: Family) -> Sequence[Address]:
-        """Return the hosts that only name nodes: those at which everybody enters the public DHT."""
+        """Return the public bootstrap hosts, which only refer to other nodes and store nothing."""
         return family.bootstrap if self._policy.is_public else ()
 
-    def _begin(self, family: Family, reading: Reading, now: float) -> None:
-        reading.page.read(self._storage.item(reading.page.target, now))
-        known = self.contacts.closest(reading.page.target, is_ipv6=family.is_ipv6)
+    def _begin(self, family: Family, poller: Reading, now: float) -> None:
+        poller.page.read(self._storage.item(poller.page.target, now))
+        known = self.contacts.closest(poller.page.target, is_ipv6=family.is_ipv6)
         there = {contact.address for contact in known}
         bootstrap = () if self._policy.is_public and len(known) >= FEW else family.bootstrap
-        # The IDs of bootstrap nodes are not known: with the target as ID they are queried first. Replies tell the IDs.
-        first = (Contact(reading.page.target, address) for address in bootstrap if address not in there)
-        reading.begin([*known, *first], now, self._entries(family))
+        # Bootstrap node IDs are unknown until they reply. Using the target as their ID queries them first.
+        first = (Contact(poller.page.target, address) for address in bootstrap if address not in there)
+        poller.begin([*known, *first], now, self._entries(family))
 
     def _end(self, family: Family, name: str, now: float, unix_now: float) -> None:
-        """Take the result of a lookup: write our record if the page should have it, and schedule the next lookup."""
-        reading = family.readings[name]
-        page = reading.page
+        """Finish a lookup: write our record if the list should have it, and schedule the next lookup."""
+        poller = family.readings[name]
+        page = poller.page
         others = page.others(*(each.who for each in self._families))
-        is_looking = self.is_lonely or reading.rounds < len(EARLY)
-        is_wanted = (name in self._announced or others > 0) and (is_looking or others < ENOUGH)
-        self._sign(family, page, unix_now, is_wanted=is_wanted)
+        is_searching = self.is_lonely or poller.rounds < len(EARLY)
+        is_wanted = (name in self._announced or others > 0) and (is_searching or others < ENOUGH)
+        self._update_record(family, page, unix_now, is_wanted=is_wanted)
         if page.records and not page.relays.addresses:
             page.name_relays(self.named_relays)
-        reading.end(now, self._random)
-        if family.bootstrap and not reading.is_answered:
+        poller.end(now, self._random)
+        if family.bootstrap and not poller.is_answered:
             family.unanswered += 1
         if page.item and not self._policy.is_public:
-            self._keep(reading, now)
+            self._keep(poller, now)
         if self._is_leaving:
             del family.readings[name]
-        if is_looking:
-            reading.tell()
-        slower = 1 if others or name in self._announced else self._policy.apart if is_looking else APART
-        reading.due = now + self._pause(family, reading, others) * slower
+        if is_searching:
+            poller.tell()
+        slower = 1 if others or name in self._announced else self._policy.apart if is_searching else EMPTY_LIST_FACTOR
+        poller.due = now + self._pause(family, poller, others) * slower
 
-    def _sign(self, family: Family, page: Page, unix_now: float, *, is_wanted: bool) -> None:
-        """Write our external address into our record on a page, or mark the record as left."""
+    def _update_record(self, family: Family, page: Page, unix_now: float, *, is_wanted: bool) -> None:
+        """Set our record in an address list to our external address, or mark it as left."""
         own, entrance = page.records.get(family.who), family.entrance(self.mapped)
         if entrance is None or not (is_wanted or own is not None):
             return
@@ -295,29 +293,29 @@ class Rendezvous:
             page.add(Record(family.who, max(own.since + 1 if own else 0, int(unix_now)), address))
             page.name_relays(() if self._is_leaving else self.named_relays)
 
-    def _pause(self, family: Family, reading: Reading, others: int) -> float:
-        if reading.rounds <= len(EARLY) and (self.is_lonely or not self._policy.is_public):
-            return EARLY[reading.rounds - 1]
+    def _pause(self, family: Family, poller: Reading, others: int) -> float:
+        if poller.rounds <= len(EARLY) and (self.is_lonely or not self._policy.is_public):
+            return EARLY[poller.rounds - 1]
         if self.is_lonely:
-            return LOOKING * (4 if self._policy.is_public and reading.rounds > RESIGNED else 1)
-        if family.who not in reading.page.records and reading.is_answered and others:
-            return SELDOM
+            return SEARCH_INTERVAL * (4 if self._policy.is_public and poller.rounds > BACKOFF_AFTER else 1)
+        if family.who not in poller.page.records and poller.is_answered and others:
+            return IDLE_INTERVAL
         return self._policy.steady * (others + 1) * self._random.uniform(0.5, 1.5)
 
-    def _keep(self, reading: Reading, now: float) -> None:
-        """Store the page on this node too: it may be the only DHT node that other members can reach."""
+    def _keep(self, poller: Reading, now: float) -> None:
+        """Store the address list locally too: this may be the only DHT node that other members can reach."""
         try:
-            self._storage.put(reading.page.target, reading.page.item, "", now)
+            self._storage.put(poller.page.target, poller.page.item, "", now)
         except Refusal:  # the storage is full, or another member was faster
             return
 
     def _written(self, target: bytes) -> None:
-        """Read a page that another member has just stored on this node."""
-        for reading in self._all_readings():
-            if reading.page.target == target and reading.page.read(self._storage.item(target, self._now)):
-                reading.tell()
+        """Read an address list that another member has just stored on this node."""
+        for poller in self._pollers():
+            if poller.page.target == target and poller.page.read(self._storage.item(target, self._now)):
+                poller.tell()
 
-    def _tell(self, address: Address, is_member: bool) -> None:
+    def _add_found(self, address: Address, is_member: bool) -> None:
         is_own = any(address in (family.outside, family.entrance(self.mapped)) for family in self._families)
-        if not is_own and (is_member or self._strangers.spend(address, self._now)):
+        if not is_own and (is_member or self._unsigned.spend(address, self._now)):
             self._found[address] = None

@@ -16,7 +16,7 @@ from kairos_discovery_dht.krpc import ID, Contact
 from kairos_discovery_dht.lookup import CLOSEST
 
 MAX_BUCKETS = 8
-"""Buckets of CLOSEST nodes each. Stops nodes that claim IDs near ours from growing the table to 160 buckets."""
+"""Maximum buckets, of CLOSEST nodes each. Prevents nodes that claim IDs near ours from growing the table to 160."""
 
 
 class RoutingTable:
@@ -34,7 +34,7 @@ class RoutingTable:
 
     @property
     def latest(self) -> Sequence[Address]:
-        """The addresses of all nodes and replacements, those that replied last first."""
+        """The addresses of all nodes and replacements, most recent reply first."""
         return [*reversed(self._known)]
 
     def add(self, contact: Contact) -> None:
@@ -55,7 +55,7 @@ class RoutingTable:
             self._bucket(node).remove_node(node)
 
     def set_own_id(self, me: bytes) -> None:
-        """Rebuild the buckets around this node's ID. Nodes that were in a bucket go before replacements."""
+        """Rebuild the buckets around this node's ID. Nodes that were in a bucket have priority over replacements."""
         nodes = sorted(self._known.values(), key=lambda node: self._bucket(node).is_new_node(node))
         self._table = routing.RoutingTable(None, CLOSEST, Node(me))
         for node in nodes:

@@ -1,4 +1,4 @@
-"""The operator's settings of the DHT. The core reads them too: it checks the addresses."""
+"""The DHT settings. The core also reads them, and validates the addresses."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from kairos_core import Settings, setting
 
 
 class DhtSettings(Settings):
-    """The part of the section `p2p` that is about the DHT."""
+    """The DHT keys of the `p2p` section."""
 
-    disable_dht: bool = setting(default=False, description="Find peers without the DHT: in the local network only.")
+    disable_dht: bool = setting(default=False, description="Disable the DHT; find peers in the local network only.")
     bootstrap: tuple[str, ...] = setting(
         default=(),
-        description="Addresses of a DHT of one's own, HOST:PORT, the same on every node; empty: the public DHT (ours).",
+        description="Nodes (HOST:PORT) of a private DHT, the same on every node; empty: the public DHT (extension).",
     )

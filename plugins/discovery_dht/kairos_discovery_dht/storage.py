@@ -1,7 +1,7 @@
-"""The server half of a DHT node: it stores items and announcements, and replies to KRPC queries. Pure.
+"""The server side of a DHT node: stores items and announcements, and answers KRPC queries. No I/O.
 
-It stores mutable items (BEP 44) and announcements (BEP 5), and names the nodes that have replied to this one. Any host
-that reaches the node may query and write, as in any DHT: so each table has a bound, and one host only a share of it.
+It stores mutable items (BEP 44) and announcements (BEP 5), and returns known nodes. As in any DHT, every host may query
+and write, so storage is limited in total and per host.
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ from kairos_discovery_dht.bencode import Value, encode
 from kairos_discovery_dht.krpc import Contact, Query, encode_failure, encode_reply, is_id, pack, pack_contacts
 
 KEPT_ITEM, KEPT_ANNOUNCEMENT = 7200.0, 2700.0
-"""Seconds that an item (BEP 44: two hours) and an announcement stay unless they are written again."""
+"""Lifetime in seconds of an item (BEP 44: two hours) and of an announcement, unless it is written again."""
 
 MAX_STORED, MAX_OF_HOST = 1024, 64
-"""Items and announcements kept, of all hosts and of one. 1024 items take 1.5 MB. A further one is refused: if it
-replaced an older one, a flood could empty the table."""
+"""Maximum stored items and announcements, in total and per host; 1024 items use 1.5 MB. Further ones are refused:
+evicting old entries would let a flood empty the table."""
 
 MAX_VALUE = 1000
-"""Bytes of a value, encoded (BEP 44)."""
+"""Maximum size of an encoded value in bytes (BEP 44)."""
 
 SHOWN = 50
 """Announcements in one reply: 400 bytes."""
 
 TIDY = 10.0
-"""Seconds between searches for expired entries while there is no room. Stops a flood from making us search all the
-time."""
+"""Minimum seconds between scans for expired entries when storage is full, so that a flood cannot force constant scans.
+"""
 
 TOKEN_TIME = 300.0
-"""Seconds until the key of write tokens changes; tokens of the key before are still valid (BEP 5)."""
+"""Seconds between rotations of the write token key. Tokens of the previous key stay valid (BEP 5)."""
 
 
 class Refusal(Exception):
@@ -63,13 +63,13 @@ class Storage:
     """Replies to KRPC queries. `closest` returns the known nodes closest to a target."""
 
     def __init__(self, me: bytes, secret: bytes, closest: Callable[[bytes], Sequence[Contact]]) -> None:
-        """`secret` is the key of write tokens: random bytes, drawn at each start."""
+        """`secret` is the key for write tokens: random bytes, generated at each start."""
         self._me, self._secret, self._closest = me, secret, closest
         self._places: dict[bytes, dict[Address | None, _Stored]] = {}  # an item is under None
         self._hosts: Counter[str] = Counter()
         self._tidied = float("-inf")
         self.written: Callable[[bytes], None] = lambda _target: None
-        """Called with the target of each item that another node has written anew."""
+        """Called with the target whenever another node stores a new version of an item."""
 
     def answer(self, query: Query, source: Address, now: float) -> bytes:
         """Return the datagram that answers a query: a reply or an error."""
@@ -80,12 +80,12 @@ class Storage:
         return encode_reply(query.transaction, self._me, source, values)
 
     def item(self, target: bytes, now: float) -> Mapping[bytes, Value]:
-        """Return the fields of the item at a target; none where there is none."""
+        """Return the fields of the item at a target; empty if there is no item."""
         stored = self._places.get(target, {}).get(None)
         return stored.fields if stored is not None and stored.until > now else {}
 
     def put(self, target: bytes, fields: Mapping[bytes, Value], host: str, now: float) -> bool:
-        """Store an item whose signature is right; say whether it is new. Raises Refusal (302 for an old version)."""
+        """Store a verified item, and return True if it is new. Raises Refusal (302 for an old version)."""
         current = self.item(target, now)
         before, version = current.get(b"seq"), fields[b"seq"]
         if isinstance(before, int) and isinstance(version, int) and version <= before and fields != current:
@@ -118,7 +118,7 @@ class Storage:
         return {**pack_contacts(self._closest(target)), b"token": self._token(source.host, now)}
 
     def _shown(self, target: bytes, known: Value | None, now: float) -> Mapping[bytes, Value]:
-        """Return the item at a target; to a node that has this version, only the sequence number (BEP 44)."""
+        """Return the item at a target, or only its sequence number if the querying node is up to date (BEP 44)."""
         item = self.item(target, now)
         version = item.get(b"seq")
         if isinstance(known, int) and isinstance(version, int) and version <= known:
@@ -155,7 +155,7 @@ class Storage:
         place = self._places.get(target, {})
         if address not in place:
             if self._is_full(stored.host) and now >= self._tidied + TIDY:
-                self._tidy(now)
+                self._remove_expired(now)
             if self._is_full(stored.host):
                 raise Refusal(202, "no room")
         before = place.get(address)
@@ -166,14 +166,14 @@ class Storage:
     def _is_full(self, host: str) -> bool:
         return self._hosts[host] >= MAX_OF_HOST or self._hosts.total() >= MAX_STORED
 
-    def _tidy(self, now: float) -> None:
-        """Forget expired items and announcements; the cost grows with all that is stored."""
+    def _remove_expired(self, now: float) -> None:
+        """Remove expired items and announcements, in linear time."""
         self._tidied = now
-        living = {
+        unexpired = {
             target: {address: one for address, one in place.items() if one.until > now}
             for target, place in self._places.items()
         }
-        self._places = {target: place for target, place in living.items() if place}
+        self._places = {target: place for target, place in unexpired.items() if place}
         self._hosts = Counter(one.host for place in self._places.values() for one in place.values())
 
     def _check_token(self, given: Mapping[bytes, Value], source: Address, now: float) -> None:

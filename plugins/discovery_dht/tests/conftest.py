@@ -1,4 +1,4 @@
-"""An internet in memory, on virtual time: machines, routers that translate, and datagrams that take their time."""
+"""A simulated internet on virtual time, with hosts, NAT routers, latency and packet loss."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def names(epoch: int = 0) -> RendezvousNames:
 
 @dataclass(eq=False)
 class Host:
-    """A machine: its part in the DHT, where it is seen, and whom it has found, each with the moment."""
+    """A simulated host: its DHT node, its external address, and when it found each peer."""
 
     rendezvous: Rendezvous
     address: Address
@@ -40,7 +40,7 @@ class Host:
 
 
 class Internet:
-    """Carries datagrams between hosts; `loss` is the share that gets lost."""
+    """Delivers datagrams between hosts; `loss` is the fraction that is dropped."""
 
     def __init__(self, seed: int, delay: float = 0.05, loss: float = 0.0) -> None:
         self.now, self.delay, self.loss = 0.0, delay, loss
@@ -60,7 +60,7 @@ class Internet:
         policy: Policy = OWN,
         is_lonely: bool = True,
     ) -> Host:
-        """Start a machine; behind a NAT nobody reaches it to whom it has not sent."""
+        """Start a host. Behind NAT, it receives datagrams only from hosts that it has sent to."""
 
         def secret(purpose: str) -> bytes:
             return random.Random(token + purpose).randbytes(32)
@@ -74,7 +74,7 @@ class Internet:
         return host
 
     def run(self, seconds: float, until: Callable[[], bool] = lambda: False) -> float:
-        """Let time pass, and return how much did."""
+        """Advance the clock, and return the elapsed seconds."""
         began = self.now
         while self._events and self._events[0][0] <= began + seconds and not until():
             self.now, _, event = heapq.heappop(self._events)
@@ -92,7 +92,7 @@ class Internet:
             self._after(self.delay * self.chance.uniform(1, 1.4), lambda: self._arrive(data, sender, destination))
 
     def wake(self, host: Host) -> None:
-        """Let a host do what is due, after a test has changed something."""
+        """Run a host's timers after a test has changed its state."""
         self._after(0.0, lambda: self._tick(host))
 
     def _after(self, seconds: float, event: Callable[[], None]) -> None:
@@ -109,7 +109,7 @@ class Internet:
         self._after_work(host)
 
     def _tick(self, host: Host, moment: float | None = None) -> None:
-        """Let a host do what is due. A timer that an earlier one has replaced does nothing."""
+        """Run a host's timers. A timer that was replaced by an earlier one is ignored."""
         if not host.is_dead and moment in (None, host.timer):
             host.timer = float("inf")
             host.rendezvous.handle_timer(self.now, host.clock + self.now)
@@ -128,5 +128,5 @@ class Internet:
 
 @pytest.fixture
 def internet() -> Callable[..., Internet]:
-    """Give the class, since tests cannot import this module."""
+    """Return the `Internet` class, since tests cannot import this module."""
     return Internet

@@ -25,31 +25,30 @@ def written(*records: Record, secret: bytes = SECRET, nonce: int = 1) -> Page:
     return page
 
 
-def test_a_member_reads_what_another_has_written() -> None:
+def test_a_member_can_read_records_that_another_member_wrote() -> None:
     page, six = Page(SECRET), Record(b"sixsix", 7, Address("2001:db8::7", 1))
     assert page.read(written(record(1), six).item)
     assert page.records == {each.who: each for each in (record(1), six)}
     assert page.is_written
 
 
-def test_the_signature_is_that_of_the_specification() -> None:
-    """The first test vector of BEP 44: what is signed, and the place of a key's items."""
+def test_the_signed_bytes_match_the_bep_44_test_vector() -> None:
     assert signed_text(1, b"Hello World!") == b"3:seqi1e1:v12:Hello World!"
 
 
-def test_another_secret_is_another_place_and_reads_nothing() -> None:
-    stranger = Page(b"x" * 32)
-    assert stranger.target != Page(SECRET).target
-    assert stranger.announcement != Page(SECRET).announcement
-    assert not stranger.read(written(record(1)).item)
+def test_a_different_secret_has_a_different_target_and_cannot_read_the_list() -> None:
+    non_member = Page(b"x" * 32)
+    assert non_member.target != Page(SECRET).target
+    assert non_member.announcement != Page(SECRET).announcement
+    assert not non_member.read(written(record(1)).item)
 
 
-def test_a_page_does_not_tell_how_many_stand_on_it() -> None:
+def test_the_size_of_an_address_list_hides_the_number_of_members() -> None:
     sizes = {len(bytes(written(*map(record, range(1, count))).item[b"v"])) for count in (1, 2, 25)}  # type: ignore[arg-type]
     assert len(sizes) == 1
 
 
-def test_a_full_page_fits_with_eight_nodes_into_a_datagram() -> None:
+def test_a_reply_with_a_full_address_list_and_eight_nodes_fits_in_a_datagram() -> None:
     full = written(*map(record, range(1, 30)))
     assert len(full.records) == MAX_RECORDS
     nodes = pack_contacts([Contact(b"n" * 20, HERE)] * 8)
@@ -59,7 +58,7 @@ def test_a_full_page_fits_with_eight_nodes_into_a_datagram() -> None:
 
 
 @pytest.mark.parametrize("field", [b"v", b"sig", b"seq"])
-def test_a_forged_page_is_ignored(field: bytes) -> None:
+def test_a_tampered_address_list_is_ignored(field: bytes) -> None:
     item = dict(written(record(1)).item)
     value = item[field]
     item[field] = value + 1 if isinstance(value, int) else bytes(len(value))  # type: ignore[arg-type]
@@ -68,13 +67,13 @@ def test_a_forged_page_is_ignored(field: bytes) -> None:
     assert (page.records, page.version) == ({}, 0)
 
 
-def test_a_page_that_somebody_signed_with_a_key_of_his_own_is_ignored() -> None:
+def test_an_address_list_signed_with_another_key_is_ignored() -> None:
     key, value = Ed25519PrivateKey.from_private_bytes(b"k" * 32), bytes(700)
     item: dict[bytes, Value] = {b"v": value, b"seq": 1, b"sig": key.sign(signed_text(1, value))}
     assert not Page(SECRET).read(item | {b"k": key.public_key().public_bytes_raw()})
 
 
-def test_a_replayed_page_takes_nobody_off_and_brings_nobody_back() -> None:
+def test_a_replayed_address_list_neither_removes_nor_restores_members() -> None:
     old = written(record(1), record(2))
     page = Page(SECRET)
     page.read(old.item)
@@ -87,7 +86,7 @@ def test_a_replayed_page_takes_nobody_off_and_brings_nobody_back() -> None:
     assert page.item is newest
 
 
-def test_where_there_is_no_room_the_gone_and_the_oldest_give_way() -> None:
+def test_a_full_address_list_drops_departed_members_first_and_then_the_oldest() -> None:
     page = Page(SECRET)
     page.add(*(record(number, 1000 + number) for number in range(1, MAX_RECORDS + 1)))
     page.add(replace(record(90, 5000), address=None))
@@ -98,7 +97,7 @@ def test_where_there_is_no_room_the_gone_and_the_oldest_give_way() -> None:
     assert record(91).who in page.records
 
 
-def test_a_node_that_was_started_again_stands_there_once_and_who_is_silent_does_not_count() -> None:
+def test_a_restarted_node_is_listed_once_and_stale_records_are_not_counted() -> None:
     page = Page(SECRET)
     page.add(record(1, 10_000), Record(b"before", 9_000, record(1).address), record(2, 10_500), record(3, 1_000))
     assert b"before" not in page.records
@@ -107,7 +106,7 @@ def test_a_node_that_was_started_again_stands_there_once_and_who_is_silent_does_
 
 
 @given(st.lists(st.tuples(st.integers(1, 9), st.integers(0, 9)), max_size=12))
-def test_in_whatever_order_versions_meet_all_know_the_same(changes: list[tuple[int, int]]) -> None:
+def test_merging_records_gives_the_same_result_in_any_order(changes: list[tuple[int, int]]) -> None:
     records = [record(number, since) for number, since in changes]
     one, other = Page(SECRET), Page(SECRET)
     one.add(*records)
@@ -120,5 +119,5 @@ JUNK = st.none() | st.integers() | st.binary(max_size=70) | st.just(bytes(700))
 
 
 @given(st.fixed_dictionaries({}, optional={b"v": JUNK, b"seq": JUNK, b"sig": JUNK | st.just(bytes(64)), b"k": JUNK}))
-def test_rubbish_is_no_page(item: dict[bytes, Value]) -> None:
+def test_random_items_are_rejected_as_address_lists(item: dict[bytes, Value]) -> None:
     assert not Page(SECRET).read(item)

@@ -10,7 +10,7 @@ VALUES: st.SearchStrategy[Value] = st.recursive(
 )
 
 
-def test_the_examples_of_the_specification_are_read_and_written() -> None:
+def test_the_bep_3_examples_are_decoded_and_encoded() -> None:
     for raw, value in {
         b"4:spam": b"spam",
         b"i-3e": -3,
@@ -21,7 +21,7 @@ def test_the_examples_of_the_specification_are_read_and_written() -> None:
 
 
 @given(VALUES)
-def test_what_is_written_is_read_again(value: Value) -> None:
+def test_bencoded_values_round_trip(value: Value) -> None:
     assert decode(encode(value)) == value
 
 
@@ -32,7 +32,7 @@ def test_what_is_written_is_read_again(value: Value) -> None:
 @example(b"99999999:")
 @example(b"i1_0e")
 @example(b"d1:b0:1:a0:e")
-def test_any_bytes_are_the_one_encoding_of_a_value_or_refused(raw: bytes) -> None:
+def test_the_decoder_accepts_only_canonical_encodings(raw: bytes) -> None:
     try:
         value = decode(raw)
     except ValueError:
@@ -40,7 +40,7 @@ def test_any_bytes_are_the_one_encoding_of_a_value_or_refused(raw: bytes) -> Non
     assert encode(value) == raw
 
 
-def test_deep_nesting_is_refused_before_the_stack_ends() -> None:
+def test_deep_nesting_is_rejected_before_the_stack_overflows() -> None:
     assert decode(b"l" * MAX_DEPTH + b"e" * MAX_DEPTH)
     with pytest.raises(ValueError, match="deeper"):
         decode(b"l" * (MAX_DEPTH + 1) + b"e" * (MAX_DEPTH + 1))

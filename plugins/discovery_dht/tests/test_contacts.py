@@ -15,7 +15,7 @@ def node(number: int) -> Contact:
     return Contact(number.to_bytes(20), Address(f"198.51.100.{number % 250}", 1000 + number))
 
 
-def test_what_was_saved_comes_back() -> None:
+def test_saved_contacts_can_be_loaded() -> None:
     contacts = Contacts()
     for number in range(2 * MAX_CONTACTS):
         contacts.heard(node(number))
@@ -39,7 +39,7 @@ def test_a_file_with_both_families_in_any_order_loads() -> None:
     assert (contacts.count(is_ipv6=False), contacts.count(is_ipv6=True)) == (1, 2)
 
 
-def test_nodes_of_another_dht_are_never_asked() -> None:
+def test_saved_nodes_of_another_dht_are_not_loaded() -> None:
     contacts = Contacts()
     contacts.heard(node(1))
     assert len(restored(contacts.saved(("other.example:1",)), HERE)) == 0
@@ -51,7 +51,7 @@ def test_public_nodes_saved_with_the_former_bootstrap_hosts_load() -> None:
     assert (len(restored(text, ENTRIES)), len(restored(text, HERE))) == (1, 0)
 
 
-def test_who_is_silent_is_forgotten() -> None:
+def test_an_unresponsive_contact_is_removed() -> None:
     contacts = Contacts()
     contacts.heard(node(1))
     contacts.silent(node(1).address)
@@ -65,5 +65,5 @@ JSON = st.recursive(st.none() | st.integers() | st.text(max_size=5), lambda inne
 @given(st.text(max_size=40) | JSON.map(lambda nodes: json.dumps({"bootstrap": [*HERE], "nodes": nodes})))
 @example("[" * 5000)
 @example(json.dumps({"bootstrap": [*HERE], "nodes": [["00" * 20, "host:1"], ["zz", "host:1"], 7, ["", None]]}))
-def test_a_damaged_file_costs_the_nodes_in_it_and_nothing_else(text: str) -> None:
+def test_a_corrupt_contacts_file_loads_as_empty(text: str) -> None:
     assert len(restored(text, HERE)) == 0

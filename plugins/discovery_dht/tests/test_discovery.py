@@ -30,29 +30,29 @@ async def ended(*tasks) -> None:
     await asyncio.wait(tasks)
 
 
-async def test_the_discovery_keeps_the_contract():
+async def test_dht_discovery_passes_the_discovery_contract_tests():
     wire = Wire()
     server = await running(make(SERVER), FakeBeacon("of somebody else", 6881, wire=wire))
     await check_discovery(lambda: make(SERVER), wire=wire)
     await ended(server)
 
 
-async def test_without_a_dht_it_says_so_once_and_sends_nothing(caplog):
+async def test_a_disabled_dht_is_reported_and_sends_nothing(caplog):
     caplog.set_level("INFO")
     wire = Wire()
     discovery = make()
     task = await running(discovery, FakeBeacon("ours", 7001, wire=wire))
     await asyncio.sleep(0.1)
     assert (wire.sent, wire._lanes) == (0, {})
-    assert [record.message for record in caplog.records if "no DHT to ask" in record.message]
+    assert [record.message for record in caplog.records if "is disabled" in record.message]
     [finding] = discovery.examine()
-    assert (finding.verdict, "no DHT to ask" in finding.message) == ("ok", True)
+    assert (finding.verdict, "is disabled" in finding.message) == ("ok", True)
     await ended(task)
 
 
-async def test_a_dht_that_does_not_answer_is_told_to_the_operator():
+async def test_doctor_reports_an_unresponsive_bootstrap_node():
     discovery = make(SERVER)
-    assert not discovery.examine(), "nothing is known where no agent runs"
+    assert not discovery.examine(), "there are no findings before the discovery runs"
     task = await running(discovery, FakeBeacon("ours", 7001, wire=Wire()))
     await asyncio.sleep(0.05)
     [finding] = discovery.examine()
@@ -60,7 +60,7 @@ async def test_a_dht_that_does_not_answer_is_told_to_the_operator():
     await ended(task)
 
 
-async def test_nodes_that_answered_are_asked_after_a_restart_though_the_first_is_gone(tmp_path):
+async def test_responding_dht_nodes_are_saved_across_restarts(tmp_path):
     class Saving(FakeBeacon):
         state_directory = tmp_path
 
@@ -78,25 +78,23 @@ async def test_nodes_that_answered_are_asked_after_a_restart_though_the_first_is
     await ended(*servers)
 
 
-async def test_a_beacon_that_lends_nothing_is_an_error_that_the_node_reports():
+async def test_a_discovery_host_without_a_socket_raises_a_network_error():
     with pytest.raises(NetworkError):
         await make(SERVER).run(FakeBeacon("ours", 7001))
 
 
-async def test_a_name_stands_for_its_addresses(monkeypatch):
+async def test_a_bootstrap_host_name_resolves_to_all_its_addresses(monkeypatch):
     async def known(host, port, *, type):
-        """Answer in the place of a resolver: no test asks one."""
+        """A fake resolver, so that the test sends no DNS query."""
         if host != "dht.example":
             raise socket.gaierror(socket.EAI_NONAME, "unknown")
         return [(type, type, 17, "", (each, port)) for each in ("198.51.100.7", "2001:db8::7")]
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", known)
-    participant = Participant(
-        ("nowhere.example:1", "dht.example:6881"), FakeBeacon("ours", 7001, wire=Wire()), OWN, 1.0
-    )
-    task = asyncio.create_task(participant.run())
+    driver = Participant(("nowhere.example:1", "dht.example:6881"), FakeBeacon("ours", 7001, wire=Wire()), OWN, 1.0)
+    task = asyncio.create_task(driver.run())
     async with asyncio.timeout(10):
-        while not participant._part.bootstrap:  # noqa: ASYNC110 - nothing wakes us
+        while not driver._rendezvous.bootstrap:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.01)
-    assert participant._part.bootstrap == (Address("198.51.100.7", 6881), Address("2001:db8::7", 6881))
+    assert driver._rendezvous.bootstrap == (Address("198.51.100.7", 6881), Address("2001:db8::7", 6881))
     await ended(task)

@@ -14,7 +14,7 @@ SEEN = Address("203.0.113.5", 40012)
 
 @contextmanager
 def node(host: str, seen: Address) -> Iterator[Address]:
-    """Answer at an address of the loopback interface as a DHT node that sees this."""
+    """Run a DHT node on loopback that reports `seen` as the client's address."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.bind((host, 0))
         udp.setblocking(False)
@@ -36,7 +36,7 @@ def node(host: str, seen: Address) -> Iterator[Address]:
     ("ports", "found"), [((40012, 40012), SEEN), ((40012, 40013), None), ((40012,), None), ((), None)]
 )
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
-async def test_what_two_nodes_see_alike_is_where_the_socket_is(ports, found, family):
+async def test_the_external_address_is_returned_only_if_two_nodes_agree(ports, found, family):
     with socket.socket(family, socket.SOCK_DGRAM) as udp, ExitStack() as stack:
         if family == socket.AF_INET6:
             udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
@@ -48,7 +48,7 @@ async def test_what_two_nodes_see_alike_is_where_the_socket_is(ports, found, fam
         assert udp.getblocking()
 
 
-async def test_the_only_node_of_a_dht_is_enough_where_the_caller_says_so():
+async def test_one_reply_is_enough_if_the_caller_requires_only_one():
     with socket.socket(type=socket.SOCK_DGRAM) as udp, node("127.0.0.1", SEEN) as only:
         udp.bind(("127.0.0.1", 0))
         assert await ask_mirrors(udp, [only], agreeing=1) == SEEN

@@ -1,4 +1,4 @@
-"""Machines that know a token and nothing else, as guests in a DHT of strangers, on virtual time."""
+"""Nodes that have only a token, as read-only clients of a simulated public DHT."""
 
 import hashlib
 
@@ -10,7 +10,7 @@ from kairos_discovery_dht.storage import _Stored
 
 from kairos_core import Address, ProtocolError, RendezvousNames
 
-STRANGERS = 40
+PUBLIC_NODES = 40
 SEEDS = range(8)
 
 
@@ -20,20 +20,20 @@ def know(*hosts) -> bool:
 
 @pytest.fixture
 def public(internet):
-    """Give a function that makes a DHT of strangers, each of whom knows some others, and its three entries."""
+    """Return a function that creates a public DHT of partly connected nodes, and its three bootstrap addresses."""
 
     def make(seed, **faults):
         net = internet(seed, **faults)
-        addresses = [Address(f"198.51.{200 - n}.2", 7373) for n in range(STRANGERS)]
+        addresses = [Address(f"198.51.{200 - n}.2", 7373) for n in range(PUBLIC_NODES)]
         entries = addresses[:3]
-        for n in range(STRANGERS):
+        for n in range(PUBLIC_NODES):
             host = net.add(200 - n, f"stranger {n}", [])
-            host.rendezvous.use(RendezvousNames((), frozenset()), 0.0)  # it looks for nobody
+            host.rendezvous.use(RendezvousNames((), frozenset()), 0.0)  # it runs no lookups
         ids = {address: net.hosts[address].rendezvous._families[0].questions.me for address in addresses}
         for n, address in enumerate(addresses):
             contacts = net.hosts[address].rendezvous.contacts
             for step in (0, 1, 2, 3, 5, 8, 13, 21, 34):
-                other = addresses[(n + step) % STRANGERS]
+                other = addresses[(n + step) % PUBLIC_NODES]
                 contacts.heard(Contact(ids[other], other))
             for other in sorted(addresses, key=lambda each: int.from_bytes(ids[each]) ^ int.from_bytes(ids[address]))[
                 :8
@@ -45,22 +45,22 @@ def public(internet):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_two_behind_nat_meet_with_nothing_but_the_token(public, seed):
+def test_two_nodes_behind_nat_find_each_other_with_only_the_token(public, seed):
     net, entries = public(seed)
     one, two = (net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2))
     assert net.run(20, lambda: know(one, two)) < 3.5
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_with_loss_and_a_third_of_the_dht_dead_they_meet_too(public, seed):
+def test_nodes_find_each_other_despite_packet_loss_and_dead_public_dht_nodes(public, seed):
     net, entries = public(seed, loss=0.05)
-    for host in list(net.hosts.values())[: STRANGERS // 3]:
+    for host in list(net.hosts.values())[: PUBLIC_NODES // 3]:
         host.is_dead = host.address not in entries[:1]
     one, two = (net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2))
     assert net.run(20, lambda: know(one, two)) < 4
 
 
-def test_nobody_is_asked_so_often_that_he_would_block_us(public):
+def test_queries_per_host_stay_below_the_blocking_threshold(public):
     net, entries = public(1)
     host = net.add(1, "token", entries, policy=PUBLIC)
     for _ in range(12):
@@ -69,20 +69,18 @@ def test_nobody_is_asked_so_often_that_he_would_block_us(public):
         assert max(host.asked.values(), default=0) <= 2 * PUBLIC.to_one, "an address may be that of a whole site"
 
 
-def test_where_everybody_enters_is_asked_at_the_start_alone(public):
+def test_the_public_bootstrap_hosts_are_queried_mostly_at_startup(public):
     net, entries = public(1)
     one, two = (net.add(n, "token", entries, policy=PUBLIC) for n in (1, 2))
     net.run(5)
     assert sum(one.asked[entry] for entry in entries) <= 12
     one.asked.clear()
     net.run(600)
-    assert sum(host.asked[entry] for entry in entries for host in (one,)) <= 60, (
-        "they are close to some page themselves"
-    )
+    assert sum(host.asked[entry] for entry in entries for host in (one,)) <= 60, "they may be among the closest nodes"
     assert know(one, two)
 
 
-def test_machines_that_found_each_other_before_ask_seldom(public):
+def test_nodes_that_already_have_peers_send_few_queries(public):
     net, entries = public(1)
     fleet = [net.add(n, "token", entries, nat=True, policy=PUBLIC, is_lonely=False) for n in range(1, 21)]
     net.run(120)
@@ -90,10 +88,10 @@ def test_machines_that_found_each_other_before_ask_seldom(public):
     for host in fleet:
         host.sent = 0
     net.run(3600)
-    assert sum(host.sent for host in fleet) / 3600 < 1.5, "a question in a second, of twenty machines"
+    assert sum(host.sent for host in fleet) / 3600 < 1.5, "queries per second, for twenty nodes together"
 
 
-def test_a_newcomer_finds_a_fleet_that_has_long_met_and_is_noticed(public):
+def test_a_new_node_and_a_long_running_fleet_find_each_other(public):
     net, entries = public(1)
     old = [net.add(n, "token", entries, nat=True, policy=PUBLIC, is_lonely=False) for n in range(1, 6)]
     net.run(1800)
@@ -102,7 +100,7 @@ def test_a_newcomer_finds_a_fleet_that_has_long_met_and_is_noticed(public):
     assert net.run(200, lambda: any(new.address in host.found for host in old)) < 90
 
 
-def test_a_guest_serves_nobody(public):
+def test_a_node_answers_no_queries_in_the_public_dht(public):
     net, entries = public(1)
     host = net.add(1, "token", entries, policy=PUBLIC)
     net.run(5)
@@ -112,7 +110,7 @@ def test_a_guest_serves_nobody(public):
     assert not list(host.rendezvous.datagrams_to_send())
 
 
-def test_a_stranger_cannot_make_a_guest_send_into_its_own_lan(public):
+def test_private_addresses_returned_by_public_dht_nodes_are_not_queried(public):
     net, entries = public(1)
     host = net.add(1, "token", entries, policy=PUBLIC)
     inside = [Address("192.168.1.1", 53), Address("10.0.0.1", 161), Address("fd00::1", 1)]
@@ -126,7 +124,7 @@ def test_a_stranger_cannot_make_a_guest_send_into_its_own_lan(public):
     assert not {*inside} & {*host.asked}
 
 
-def test_the_node_id_fits_the_external_address_once_that_is_known(public):
+def test_the_node_id_is_regenerated_once_the_external_address_is_known(public):
     net, entries = public(1)
     host = net.add(1, "token", entries, policy=PUBLIC)
     before = host.rendezvous._families[0].questions.me
@@ -153,7 +151,7 @@ def test_two_groups_that_formed_apart_meet_within_two_minutes_of_being_connected
     assert net.run(300, have_met) < 120
 
 
-def test_names_that_change_leave_no_gap(public):
+def test_discovery_keeps_working_across_an_epoch_change_in_the_public_dht(public):
     net, entries = public(1)
     old = [net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2)]
     net.run(60)
@@ -167,16 +165,16 @@ def test_names_that_change_leave_no_gap(public):
     assert net.run(20, lambda: len(new.found) >= 2) < 4
 
 
-def strangers_of(net):
+def public_storages(net):
     return [host.rendezvous._storage for address, host in net.hosts.items() if int(address.host.split(".")[2]) > 100]
 
 
-def test_rubbish_under_the_key_is_not_even_read(public):
+def test_fake_announcements_are_ignored_while_the_address_list_is_stored(public):
     net, entries = public(1)
     one, two = (net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2))
     net.run(10)
     place = one.rendezvous._families[0].readings["e0"].page.announcement
-    for storage in strangers_of(net):
+    for storage in public_storages(net):
         given = {Address(f"203.0.{n % 200}.{n // 200 + 1}", 7373): _Stored("", net.now + 900, {}) for n in range(400)}
         storage._places[place] = given
     late = net.add(3, "token", entries, nat=True, policy=PUBLIC)
@@ -184,12 +182,12 @@ def test_rubbish_under_the_key_is_not_even_read(public):
     assert {*late.found} == {one.address, two.address}
 
 
-def test_where_no_node_takes_pages_hundreds_of_hostile_addresses_are_tried_so_often_and_no_more(public):
+def test_fake_announcements_are_rate_limited_when_no_public_node_stores_items(public):
     net, entries = public(1)
-    for storage in strangers_of(net):
+    for storage in public_storages(net):
 
         def old(query, source, now, answered=storage._answered):
-            """Answer as nodes do that know nothing of BEP 44."""
+            """Answer like a node without BEP 44 support."""
             given = answered(query, source, now)
             return {key: value for key, value in given.items() if query.method != b"get" or key == b"nodes"}
 
@@ -197,20 +195,20 @@ def test_where_no_node_takes_pages_hundreds_of_hostile_addresses_are_tried_so_of
     one, two = (net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2))
     assert net.run(30, lambda: know(one, two)) < 15, "by announcements"
     place = one.rendezvous._families[0].readings["e0"].page.announcement
-    for storage in strangers_of(net):
+    for storage in public_storages(net):
         given = {Address(f"203.0.{n % 200}.{n // 200 + 1}", 7373): _Stored("", net.now + 900, {}) for n in range(400)}
         storage._places.setdefault(place, {}).update(given)
     late = net.add(3, "token", entries, nat=True, policy=PUBLIC)
     net.run(50)
-    assert len(late.found) <= module.STRANGERS * 6
+    assert len(late.found) <= module.UNSIGNED_TOTAL * 6
 
 
-def test_a_page_that_is_replayed_hides_a_member_for_a_minute_at_most(public):
+def test_a_replayed_address_list_hides_a_member_for_at_most_a_minute(public):
     net, entries = public(1)
     one = net.add(1, "token", entries, nat=True, policy=PUBLIC)
     net.run(10)
     target = one.rendezvous._families[0].readings["e0"].page.target
-    before = {storage: dict(storage._places[target]) for storage in strangers_of(net) if target in storage._places}
+    before = {storage: dict(storage._places[target]) for storage in public_storages(net) if target in storage._places}
     two = net.add(2, "token", entries, nat=True, policy=PUBLIC)
     assert net.run(30, lambda: know(one, two)) < 20
     net.run(20)

@@ -129,11 +129,11 @@ def test_two_sites_meet_in_every_family_that_they_share(seed, first, second):
     assert not one.found & {*one.addresses.values()}
 
 
-def test_a_site_that_fell_back_to_announcements_returns_to_the_page():
+def test_a_site_that_fell_back_to_announcements_returns_to_the_address_list():
     dht = LargeDht(0)
     dht.gives_tokens = False
     one = dht.add(1, (4,))
-    assert dht.run(30, lambda: one.rendezvous._families[0].readings["now"]._takes_no_page)
+    assert dht.run(30, lambda: one.rendezvous._families[0].readings["now"]._uses_announcements)
     dht.gives_tokens = True
     two = dht.add(2, (4,))
     assert dht.run(60, lambda: have_met(one, two))

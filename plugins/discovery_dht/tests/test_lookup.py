@@ -43,7 +43,7 @@ class Nodes:
         return sorted(known, key=distance)[:8]
 
     def search(self, lookup: Lookup) -> float:
-        """Run a look-up; each that lives answers after 0.1 s. Return how long it took."""
+        """Run a lookup in which live nodes reply after 0.1 s. Return its duration."""
         now, answers = 0.0, list[tuple[float, Address]]()
         while not lookup.is_done(now):
             answers += [(now + 0.1, address) for address in lookup.next(now) if address not in self.dead]
@@ -57,17 +57,17 @@ class Nodes:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_the_closest_that_live_are_found_though_a_third_is_dead(seed: int) -> None:
+def test_a_lookup_finds_the_closest_live_nodes_when_a_third_are_dead(seed: int) -> None:
     nodes = Nodes(60, seed)
     lookup = Lookup(TARGET, [next(iter(nodes.all.values()))])
     took = nodes.search(lookup)
     found = [contact for contact, _ in lookup.closest()]
-    living = sorted((each for address, each in nodes.all.items() if address not in nodes.dead), key=distance)
-    assert len(set(found) & set(living[:CLOSEST])) >= CLOSEST - 2
+    alive = sorted((each for address, each in nodes.all.items() if address not in nodes.dead), key=distance)
+    assert len(set(found) & set(alive[:CLOSEST])) >= CLOSEST - 2
     assert (took < 4, lookup.asked <= MAX_ASKED) == (True, True)
 
 
-def test_where_nobody_answers_it_is_over_when_answers_are_lost() -> None:
+def test_a_lookup_without_replies_retries_and_then_times_out() -> None:
     lookup = Lookup(TARGET, [node(1)])
     assert lookup.next(0.0) == [node(1).address]
     assert not lookup.is_done(SLOW + 0.1), "a satellite takes longer"
@@ -77,7 +77,7 @@ def test_where_nobody_answers_it_is_over_when_answers_are_lost() -> None:
     assert lookup.closest() == []
 
 
-def test_on_a_slow_link_the_others_are_waited_for() -> None:
+def test_a_lookup_waits_longer_for_replies_on_a_slow_link() -> None:
     lookup = Lookup(TARGET, [node(1), node(2)])
     lookup.next(0.0)
     lookup.answered(node(1), (), None, 0.9)
@@ -94,7 +94,7 @@ def after_a_quick_reply(**options) -> Lookup:
     return lookup
 
 
-def test_nodes_that_are_later_than_the_others_are_replaced_and_still_waited_for() -> None:
+def test_late_nodes_are_replaced_but_still_awaited() -> None:
     lookup = after_a_quick_reply()
     assert len(lookup.next(0.05)) == PARALLEL
     assert lookup.next(0.1) == []
@@ -107,7 +107,7 @@ def test_nodes_that_are_later_than_the_others_are_replaced_and_still_waited_for(
     assert lookup.silent() == {node(n).address for n in range(1, 5)}
 
 
-def test_nodes_that_were_silent_before_are_asked_and_hardly_waited_for() -> None:
+def test_previously_unresponsive_nodes_are_queried_with_a_short_timeout() -> None:
     lookup = after_a_quick_reply(doubted={node(n).address for n in range(1, 5)})
     assert lookup.next(0.05) == [node(n).address for n in range(1, 7)]
     for number in (1, 5, 6):
@@ -117,7 +117,7 @@ def test_nodes_that_were_silent_before_are_asked_and_hardly_waited_for() -> None
     assert [contact for contact, _ in lookup.closest()] == [node(1), node(5), node(6), node(9)]
 
 
-def test_once_the_item_is_found_no_late_node_is_waited_for() -> None:
+def test_a_lookup_stops_waiting_for_late_nodes_once_the_item_is_found() -> None:
     lookup = after_a_quick_reply()
     lookup.next(0.05)
     lookup.next(0.05 + LATE)
@@ -127,7 +127,7 @@ def test_once_the_item_is_found_no_late_node_is_waited_for() -> None:
     assert lookup.is_done(0.25)
 
 
-def test_one_reply_that_was_held_up_does_not_slow_the_rest() -> None:
+def test_one_delayed_reply_does_not_slow_down_the_lookup() -> None:
     lookup = Lookup(TARGET, [node(9)])
     lookup.next(0.0)
     lookup.answered(node(9), [node(1), node(2)], None, 1.1)
@@ -137,7 +137,7 @@ def test_one_reply_that_was_held_up_does_not_slow_the_rest() -> None:
     assert lookup.is_done(1.1 + SLOW)
 
 
-def test_liars_who_always_know_somebody_closer_are_asked_so_often_and_no_more() -> None:
+def test_a_lookup_is_bounded_when_nodes_keep_inventing_closer_nodes() -> None:
     lookup, now, distance = Lookup(TARGET, [node(1, 1 << 150)]), 0.0, 1 << 149
     number = 2
     while not lookup.is_done(now):
@@ -174,7 +174,7 @@ def test_nodes_without_a_write_token_are_not_among_the_closest() -> None:
     assert [contact for contact, _ in lookup.closest()] == [node(n) for n in range(9, 17)]
 
 
-def test_one_network_does_not_fill_the_neighbourhood_of_a_target() -> None:
+def test_a_lookup_uses_at_most_three_nodes_per_subnet() -> None:
     lookup = Lookup(TARGET, [node(1)])
     lookup.next(0.0)
     crowd = [Contact(n.to_bytes(20), Address("198.51.100.7", 1000 + n)) for n in range(1, 200)]
@@ -182,13 +182,13 @@ def test_one_network_does_not_fill_the_neighbourhood_of_a_target() -> None:
     assert len(lookup.next(0.2)) == 3 < PARALLEL
 
 
-def test_an_answer_that_nobody_asked_for_is_ignored() -> None:
+def test_an_unsolicited_reply_is_ignored() -> None:
     lookup = Lookup(TARGET, [node(1)])
     lookup.answered(node(1), [node(2)], b"token", 0.0)
     lookup.answered(node(3), [node(2)], b"token", 0.0)
     assert lookup.closest() == []
 
 
-def test_networks_are_those_of_one_customer() -> None:
+def test_nodes_are_grouped_by_ipv4_24_or_ipv6_56_prefix() -> None:
     assert network_of(Address("198.51.100.7", 1)) == "198.51.100.0/24"
     assert network_of(Address("2001:db8:0:12ff::7", 1)) == "2001:db8:0:1200::/56"

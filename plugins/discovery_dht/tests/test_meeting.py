@@ -1,4 +1,4 @@
-"""Machines that know a token and an address of a DHT, on virtual time."""
+"""Nodes that have a token and the address of a private DHT, on virtual time."""
 
 import random
 
@@ -16,7 +16,7 @@ def know(*hosts) -> bool:
 
 
 def dht(net, count=1):
-    """Start nodes of another network, which know each other."""
+    """Start DHT nodes that belong to another network and know each other."""
     addresses = [Address(f"198.51.{200 + n}.2", 7373) for n in range(count)]
     for n in range(count):
         net.add(200 + n, "of somebody else", addresses)
@@ -24,7 +24,7 @@ def dht(net, count=1):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_two_behind_nat_meet_through_one_dht_node(internet, seed):
+def test_two_nodes_behind_nat_find_each_other_through_one_dht_node(internet, seed):
     net = internet(seed)
     bootstrap = dht(net)
     one, two = (net.add(n, "token", bootstrap, nat=True) for n in (1, 2))
@@ -32,7 +32,7 @@ def test_two_behind_nat_meet_through_one_dht_node(internet, seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_with_loss_and_a_third_of_the_dht_dead_they_meet_too(internet, seed):
+def test_nodes_find_each_other_despite_packet_loss_and_dead_private_dht_nodes(internet, seed):
     net = internet(seed, loss=0.05)
     bootstrap = dht(net, 9)
     for address in bootstrap[:3]:
@@ -42,14 +42,14 @@ def test_with_loss_and_a_third_of_the_dht_dead_they_meet_too(internet, seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_on_a_link_by_satellite_they_meet_too(internet, seed):
+def test_nodes_find_each_other_over_a_satellite_link(internet, seed):
     net = internet(seed, delay=0.4)
     bootstrap = dht(net, 2)
     one, two = (net.add(n, "token", bootstrap, nat=True) for n in (1, 2))
     assert net.run(30, lambda: know(one, two)) < 12
 
 
-def test_two_machines_that_know_one_address_need_no_other_server(internet):
+def test_a_member_can_be_the_only_bootstrap_node(internet):
     net = internet(1)
     address = Address("198.51.1.2", 7373)
     one, two = net.add(1, "token", [address]), net.add(2, "token", [address], nat=True)
@@ -67,7 +67,7 @@ def test_networks_in_one_dht_do_not_see_each_other(internet):
     assert not {each.address for each in theirs} & {address for one in ours for address in one.found}
 
 
-def test_a_newcomer_finds_members_who_have_long_met_and_they_find_it(internet):
+def test_a_new_node_and_long_running_members_find_each_other(internet):
     net = internet(1)
     bootstrap = dht(net)
     old = [net.add(n, "token", bootstrap, nat=True) for n in (1, 2, 3)]
@@ -81,7 +81,7 @@ def test_a_newcomer_finds_members_who_have_long_met_and_they_find_it(internet):
 
 
 @pytest.mark.parametrize("hours", [-1, 1, -200_000])
-def test_a_clock_that_is_wrong_does_not_matter(internet, hours):
+def test_nodes_find_each_other_despite_clock_skew(internet, hours):
     net = internet(1)
     bootstrap = dht(net)
     one = net.add(1, "token", bootstrap, nat=True)
@@ -92,7 +92,7 @@ def test_a_clock_that_is_wrong_does_not_matter(internet, hours):
     assert net.run(60, lambda: know(one, two)) < 12
 
 
-def test_the_change_of_names_leaves_no_gap(internet):
+def test_discovery_keeps_working_across_epoch_changes(internet):
     net = internet(1)
     bootstrap = dht(net)
     old = [net.add(n, "token", bootstrap, nat=True) for n in (1, 2)]
@@ -110,7 +110,7 @@ def test_the_change_of_names_leaves_no_gap(internet):
     assert net.run(20, lambda: len(late.found) >= 3) < 4
 
 
-def test_who_leaves_is_on_no_page(internet):
+def test_a_departed_node_is_removed_from_the_address_lists(internet):
     net = internet(1)
     bootstrap = dht(net)
     one, two = (net.add(n, "token", bootstrap) for n in (1, 2))
@@ -125,7 +125,7 @@ def test_who_leaves_is_on_no_page(internet):
     assert one.address not in late.found
 
 
-def test_a_node_that_has_met_others_asks_seldom(internet):
+def test_a_node_with_peers_sends_few_queries(internet):
     net = internet(1)
     bootstrap = dht(net, 3)
     hosts = [net.add(n, "token", bootstrap) for n in range(1, 6)]
@@ -137,7 +137,7 @@ def test_a_node_that_has_met_others_asks_seldom(internet):
     assert max(host.sent for host in hosts) < 200, "a datagram in five seconds"
 
 
-def test_a_node_never_asks_more_than_other_implementations_bear(internet):
+def test_a_node_sends_fewer_than_50_queries_in_ten_seconds_to_one_host(internet):
     net = internet(1)
     bootstrap = dht(net)
     host = net.add(1, "token", bootstrap)
@@ -148,45 +148,45 @@ def test_a_node_never_asks_more_than_other_implementations_bear(internet):
     assert most < 50
 
 
-def test_a_flood_of_questions_is_answered_so_often_and_no_more(internet):
+def test_replies_to_a_query_flood_are_rate_limited(internet):
     net = internet(1)
     [address] = dht(net)
     flooder = net.add(1, "token", [])
     for number in range(1000):
         net.send(flooder, encode_query(b"%d" % number, b"f" * 20, b"get", {b"target": b"t" * 20}), address)
     net.run(5)
-    assert net.hosts[address].sent <= module.ANSWERS_TO_ONE + 50, "and what it asks itself"
+    assert net.hosts[address].sent <= module.ANSWERS_TO_ONE + 50, "plus its own queries"
     others = [net.add(n, "token", [address]) for n in (2, 3)]
     assert net.run(20, lambda: know(*others)) < 3
 
 
-def test_rubbish_under_the_key_is_tried_so_often_and_no_more(internet):
-    """Hundreds of strangers announce themselves where a network meets whose DHT takes no pages."""
+def test_fake_announcements_are_rate_limited(internet):
+    """Hundreds of non-members announce themselves in a DHT that stores no mutable items."""
     net = internet(1)
     bootstrap = dht(net)
     server = net.hosts[bootstrap[0]].rendezvous
     answered = server._storage._answered
 
     def old(query, source, now):
-        """Answer as nodes do that know nothing of BEP 44."""
+        """Answer like a node without BEP 44 support."""
         given = answered(query, source, now)
         return {key: value for key, value in given.items() if query.method != b"get" or key == b"nodes"}
 
     server._storage._answered = old
     one, two = (net.add(n, "token", bootstrap, nat=True) for n in (1, 2))
     assert net.run(20, lambda: know(one, two)) < 4, "by announcements"
-    reading = one.rendezvous._families[0].readings["e0"]
-    place = server._storage._places[reading.page.announcement]
+    poller = one.rendezvous._families[0].readings["e0"]
+    place = server._storage._places[poller.page.announcement]
     chance = random.Random(1)
     for _ in range(400):
-        stranger = Address(f"203.0.{chance.randrange(256)}.{chance.randrange(1, 255)}", 7373)
-        place[stranger] = place[one.address]
+        non_member = Address(f"203.0.{chance.randrange(256)}.{chance.randrange(1, 255)}", 7373)
+        place[non_member] = place[one.address]
     late = net.add(3, "token", bootstrap)
     net.run(50)
-    assert len(late.found) <= module.STRANGERS * 6
+    assert len(late.found) <= module.UNSIGNED_TOTAL * 6
 
 
-def test_members_are_told_the_port_that_the_router_forwards_unless_another_nat_is_in_front(internet):
+def test_the_mapped_port_is_published_unless_there_is_a_second_nat(internet):
     net = internet(1)
     server = net.add(1, "another", [])
     one, two, three = (net.add(number, "ours", [server.address]) for number in (2, 3, 4))
@@ -196,10 +196,10 @@ def test_members_are_told_the_port_that_the_router_forwards_unless_another_nat_i
     assert one.rendezvous.mapped in three.found
     assert two.rendezvous.mapped not in three.found
     assert two.address in three.found
-    assert one.rendezvous.mapped not in one.found, "nobody knocks at its own door"
+    assert one.rendezvous.mapped not in one.found, "a node ignores its own address"
 
 
-def test_members_learn_relays_from_the_page_and_forget_those_that_nobody_names_any_more(internet):
+def test_members_learn_relays_from_the_dht_and_forget_unpublished_ones(internet):
     net = internet(1)
     bootstrap = dht(net)
     told, untold = (net.add(n, "token", bootstrap, nat=True, is_lonely=False) for n in (1, 2))

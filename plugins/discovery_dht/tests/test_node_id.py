@@ -7,7 +7,7 @@ from kairos_discovery_dht.node_id import _crc32c, has_valid_id, make_node_id
 from kairos_core import Address
 
 
-def test_the_checksum_is_that_of_rfc_3720():
+def test_crc32c_matches_the_rfc_3720_test_vector():
     assert _crc32c(bytes(32)) == 0x8A9136AA
 
 
@@ -21,8 +21,8 @@ def test_the_checksum_is_that_of_rfc_3720():
         ("43.213.53.83", 90, 0xE56F6C),
     ],
 )
-def test_an_id_begins_as_bep_42_shows(host, last, first):
-    """The examples of BEP 42; the last three of the 24 bits are free."""
+def test_node_ids_match_the_bep_42_examples(host, last, first):
+    """The last three of the first 24 bits are random."""
 
     class Chance(random.Random):
         def getrandbits(self, k):
@@ -36,7 +36,7 @@ def test_an_id_begins_as_bep_42_shows(host, last, first):
     assert not has_valid_id(Contact(example, Address("198.51.100.7", 6881)))
 
 
-def test_an_ipv6_address_gives_an_id_too():
+def test_node_ids_can_be_generated_for_ipv6_addresses():
     one, other = (make_node_id("2001:db8::7", random.Random(seed)) for seed in (1, 2))
     assert len(one) == len(other) == 20
     assert one != other

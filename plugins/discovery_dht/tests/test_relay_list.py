@@ -1,4 +1,4 @@
-"""Relays on a page: beside the records, in a value of the usual length."""
+"""Relay addresses are stored with the records of an address list, without changing its size."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,17 +19,17 @@ def written(members, relays, chance=0):
 
 
 @given(st.binary(max_size=600) | st.text("a:. \0\n", max_size=600).map(str.encode))
-def test_any_bytes_are_a_list_that_fits_and_is_read_as_it_is_written(data):
+def test_any_bytes_decode_to_a_bounded_relay_list_that_round_trips(data):
     relays = RelayList.decode(data)
     assert len(relays.pieces()) <= 6
     assert RelayList.decode(b"".join(relays.pieces())) == relays
 
 
-def test_an_address_without_room_is_left_out_whole():
+def test_a_relay_address_that_does_not_fit_is_omitted():
     assert RelayList.fitting(1, ["x" * 200 + ":443", *RELAYS]).addresses == RELAYS
 
 
-def test_a_full_page_makes_room_for_relays_and_keeps_its_length():
+def test_a_full_address_list_makes_room_for_relays_and_keeps_its_size():
     page, reader = written(MAX_RECORDS, RELAYS), Page(bytes(32))
     assert reader.read(page.item)
     assert (reader.relays.addresses, len(reader.records), reader.is_written) == (RELAYS, MAX_RECORDS - 2, True)
@@ -42,7 +42,7 @@ def test_relays_that_an_older_version_has_left_out_are_written_again():
     assert (page.relays.addresses, page.is_written) == (RELAYS, False)
 
 
-def test_a_replayed_page_brings_no_relay_back():
+def test_a_replayed_address_list_does_not_restore_old_relays():
     page = written(2, RELAYS)
     page.name_relays(["new.example:443"])
     assert page.read(page.item)

@@ -47,7 +47,7 @@ def test_a_node_with_the_last_id_of_a_bucket_can_be_removed():
     assert edge not in table.contacts
 
 
-def test_a_new_own_id_makes_room_near_it():
+def test_changing_the_own_id_splits_the_buckets_near_it():
     table = table_of(node(n, FAR + 1 + (n << 153)) for n in range(24))
     assert len(table.contacts) == 8
     table.set_own_id((FAR + 1).to_bytes(20))

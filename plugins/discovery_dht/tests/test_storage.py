@@ -41,7 +41,7 @@ def put(store: Storage, made: Page, now: float = 0.0, source: Address = HERE, **
     )
 
 
-def test_a_page_is_kept_for_two_hours_and_given_to_whoever_lacks_it() -> None:
+def test_an_item_is_stored_for_two_hours_and_sent_only_to_nodes_that_lack_it() -> None:
     store, made = storage(), page()
     written: list[bytes] = []
     store.written = written.append
@@ -57,7 +57,7 @@ def test_a_page_is_kept_for_two_hours_and_given_to_whoever_lacks_it() -> None:
     assert store.item(made.target, KEPT_ITEM + 101) == {}
 
 
-def test_an_older_version_and_another_one_of_the_same_number_are_refused() -> None:
+def test_an_older_item_or_a_different_item_with_the_same_version_is_refused() -> None:
     store = storage()
     put(store, page(2))
     assert put(store, page(1)) == Failure(b"t", 302)
@@ -72,13 +72,13 @@ def test_an_older_version_and_another_one_of_the_same_number_are_refused() -> No
     ("field", "value", "code"),
     [("sig", bytes(64), 206), ("v", b"x", 206), ("v", bytes(1000), 205), ("k", b"short", 206), ("token", b"x", 203)],
 )
-def test_what_nobody_signed_or_does_not_fit_is_refused(field: str, value: Value, code: int) -> None:
+def test_an_invalid_or_oversized_put_is_refused(field: str, value: Value, code: int) -> None:
     store, made = storage(), page()
     assert put(store, made, **{field: value}) == Failure(b"t", code)
     assert store.item(made.target, 0.0) == {}
 
 
-def test_a_token_is_for_one_host_and_some_minutes() -> None:
+def test_a_write_token_is_bound_to_one_host_and_expires() -> None:
     store, made = storage(), page()
     found = ask(store, b"get", {b"target": made.target})
     assert isinstance(found, Reply)
@@ -88,7 +88,7 @@ def test_a_token_is_for_one_host_and_some_minutes() -> None:
     assert isinstance(ask(store, b"put", item, TOKEN_TIME + 1), Reply)
 
 
-def test_who_announces_himself_is_named_with_the_port_that_he_has_outside() -> None:
+def test_an_announced_peer_is_returned_with_its_implied_or_explicit_port() -> None:
     store, place = storage(), b"p" * 20
     found = ask(store, b"get_peers", {b"info_hash": place})
     assert isinstance(found, Reply)
@@ -99,17 +99,17 @@ def test_who_announces_himself_is_named_with_the_port_that_he_has_outside() -> N
     assert found.values == (HERE, Address(HERE.host, 99))
 
 
-def test_one_host_fills_its_share_and_no_more() -> None:
+def test_stored_items_are_limited_per_host() -> None:
     store, refused = storage(), 0
     for number in range(MAX_OF_HOST + 5):
         refused += isinstance(put(store, page(secret=number.to_bytes(32))), Failure)
     assert refused == 5
     assert isinstance(put(store, page(), source=Address("203.0.113.1", 1)), Reply)
-    assert isinstance(put(store, page(secret=b"x" * 32), KEPT_ITEM + 1), Reply), "what has run out makes room"
+    assert isinstance(put(store, page(secret=b"x" * 32), KEPT_ITEM + 1), Reply), "expired items are removed"
     assert store._hosts.total() == 1
 
 
-def test_a_flood_from_everywhere_fills_no_memory_and_drives_nobody_out() -> None:
+def test_a_flood_from_many_hosts_is_bounded_and_evicts_no_existing_item() -> None:
     store, first = storage(), page()
     put(store, first)
     for number in range(MAX_STORED + 50):
@@ -127,5 +127,5 @@ VALUES = st.integers() | st.binary(max_size=64) | st.just(b"t" * 20) | st.lists(
 
 
 @given(METHODS, st.dictionaries(NAMES, VALUES))
-def test_any_question_has_an_answer(method: bytes, arguments: dict[bytes, Value]) -> None:
+def test_any_query_gets_a_reply_or_an_error(method: bytes, arguments: dict[bytes, Value]) -> None:
     ask(storage(), method, arguments)

@@ -1,11 +1,11 @@
-"""The relay, for machines that reach each other by nothing else, and the discovery that uses it.
+"""The relay server, for nodes that cannot connect directly, and the discovery plugin that uses it.
 
-frames.py      what a relay and its members say to each other
-drops.py       why something is dropped
-known.py       which relays a node uses: its own, or those that other nodes have named
-discovery.py   the discovery `relay`, which loads the modules of member/ only if there is a relay to use
-member/        the member's side: local addresses that lead to peers through relays
-server/        the relay itself; `commands.py` and `offer.py` make it the command `kairos relay`
+frames.py            the wire protocol between a relay and its clients
+drops.py             the reasons for dropping a frame or a connection
+relay_selection.py   chooses the relays to use: the configured ones, or those that other nodes publish
+discovery.py         the discovery `relay`; it imports client/ only if there is a relay to use
+client/              the node's side: local addresses that are forwarded to peers through relays
+server/              the relay server; `commands.py` and `offer.py` register it as `kairos relay`
 """
 
 from kairos_core import Discovery, Register, hookimpl
@@ -18,5 +18,5 @@ __all__ = ["RelayDiscovery", "RelayDrop", "RelaySettings", "register_discovery"]
 
 @hookimpl
 def register_discovery(register: Register[Discovery]) -> None:
-    """Offer the discovery `relay`."""
+    """Register the discovery `relay`."""
     register("relay", RelayDiscovery, settings=RelaySettings, section="p2p", feature="relaying")

@@ -1,4 +1,4 @@
-"""The command `kairos relay`: runs a relay in the foreground, as a service does."""
+"""The command `kairos relay`, which runs a relay in the foreground."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from kairos_discovery_relay.server.limits import MIB, Limits
 from kairos_discovery_relay.server.listening import Listen, allow_connections, load_certificate, log, run_relay
 
 PORT = 443
-"""Networks that block all else let TCP to this port out."""
+"""Even restrictive networks usually allow outbound TCP to this port."""
 
 METRICS = "127.0.0.1:7374"
 
-WHERE = f"Where to listen; may be repeated.  [default: port {PORT} of all addresses]"
+WHERE = f"Address to listen on; may be repeated.  [default: port {PORT} of all addresses]"
 
 _DEFAULT = Limits()
 
@@ -39,10 +39,10 @@ def _parse_or_off(ctx: click.Context, param: click.Parameter, text: str) -> Addr
     return None if text == "off" else _parse(text)
 
 
-def _belongs_to_a_certificate(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:
-    """Check the pair while options are read, so that `kairos install --relay` refuses half of one."""
+def _check_tls_options(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:
+    """Check the TLS options during parsing, so that `kairos install --relay` also rejects one without the other."""
     if bool(value) is not bool(ctx.params.get("tls_cert")):
-        raise click.UsageError("--tls-cert and --tls-key belong together.")
+        raise click.UsageError("--tls-cert and --tls-key must be used together.")
     return value
 
 
@@ -52,28 +52,28 @@ def _belongs_to_a_certificate(ctx: click.Context, param: click.Parameter, value:
     "--tls-cert",
     metavar="FILE",
     is_eager=True,
-    help="Speak TLS, with this certificate: for firewalls that let only HTTPS out.",
+    help="Use TLS with this certificate, for firewalls that allow only HTTPS.",
 )
-@click.option("--tls-key", metavar="FILE", callback=_belongs_to_a_certificate, help="The certificate's private key.")
+@click.option("--tls-key", metavar="FILE", callback=_check_tls_options, help="The certificate's private key.")
 @click.option(
     "--metrics",
     metavar="HOST:PORT",
     callback=_parse_or_off,
     default=METRICS,
     show_default=True,
-    help="Serve figures for Prometheus there; `off` for none.",
+    help="Address for Prometheus metrics; `off` disables them.",
 )
-@click.option("--no-dht", is_flag=True, help="Open no UDP port: be no DHT node for p2p.bootstrap.")
-@click.option("--rooms", type=click.IntRange(1), default=_DEFAULT.rooms, show_default=True, help="Networks at a time.")
+@click.option("--no-dht", is_flag=True, help="Do not run a DHT node for p2p.bootstrap; open no UDP port.")
+@click.option("--rooms", type=click.IntRange(1), default=_DEFAULT.rooms, show_default=True, help="Maximum networks.")
 @click.option(
-    "--members", type=click.IntRange(1), default=_DEFAULT.members, show_default=True, help="Machines of one network."
+    "--members", type=click.IntRange(1), default=_DEFAULT.members, show_default=True, help="Maximum nodes per network."
 )
 @click.option(
     "--connections",
     type=click.IntRange(1),
     default=_DEFAULT.connections,
     show_default=True,
-    help="Connections at a time.",
+    help="Maximum concurrent connections.",
 )
 @click.option(
     "--host-connections",
@@ -81,21 +81,21 @@ def _belongs_to_a_certificate(ctx: click.Context, param: click.Parameter, value:
     type=click.IntRange(1),
     default=_DEFAULT.host,
     show_default=True,
-    help="Connections of one host, which may be a whole site behind its router.",
+    help="Maximum connections per IP address, which may be a whole site behind NAT.",
 )
 @click.option(
     "--rate",
     type=click.IntRange(1),
     default=round(8e-6 * _DEFAULT.rate),
     show_default=True,
-    help="Mbit/s of each connection.",
+    help="Rate limit per connection, in Mbit/s.",
 )
 @click.option(
     "--memory",
     type=click.IntRange(1),
     default=_DEFAULT.memory // MIB,
     show_default=True,
-    help="MiB for what waits to be sent.",
+    help="Memory limit for all send queues, in MiB.",
 )
 def relay(
     listen: tuple[Address, ...],
@@ -105,10 +105,10 @@ def relay(
     no_dht: bool,
     **limits: int,
 ) -> None:
-    """Run a relay for machines that reach each other by nothing else.
+    """Run a relay for nodes that cannot connect directly.
 
-    It needs no token and reads nothing: what it carries is sealed from machine to machine. Run it where all can reach
-    it by TCP. By UDP, at the same address, it is a DHT node for p2p.bootstrap.
+    The relay needs no token and cannot read the traffic, which is encrypted end to end. Run it on a host that all nodes
+    can reach over TCP. On the same UDP port it serves as a DHT node for p2p.bootstrap.
     """
     _log_to_stderr()
     tls = load_certificate(tls_cert, tls_key) if tls_cert and tls_key else None
@@ -117,12 +117,12 @@ def relay(
     bounds = Limits(connections=connections, rate=rate, memory=memory, **limits)
     dht = None if no_dht else load_dht_node()
     if dht is None and not no_dht:
-        log.warning("no DHT: kairos-discovery-dht is missing or too old. Install it, or say --no-dht")
+        log.warning("no DHT: kairos-discovery-dht is missing or too old. Install it, or use --no-dht")
     asyncio.run(run_relay(Listen(PORT, listen, tls, dht), bounds, metrics))
 
 
 def _log_to_stderr() -> None:
-    """Log one line a message; under systemd without the time, which the journal adds. No line quotes a peer."""
+    """Log one line per message, without the time under systemd (the journal adds it). Client data is never logged."""
     stamp = "" if os.environ.get("JOURNAL_STREAM") else "%(asctime)s "
     logging.basicConfig(stream=sys.stderr, format=f"{stamp}%(levelname).1s %(message)s", level=logging.INFO)
-    logging.getLogger("asyncio").setLevel(logging.CRITICAL)  # it tells of each broken connection
+    logging.getLogger("asyncio").setLevel(logging.CRITICAL)  # asyncio logs every broken connection

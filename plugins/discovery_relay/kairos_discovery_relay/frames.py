@@ -1,21 +1,21 @@
-"""The relay protocol: how members of a room reach each other through a relay, over TCP. Pure.
+"""The relay's wire protocol over TCP. No I/O.
 
     relay:   MAGIC 8 | nonce 32                          the challenge
-    member:  MAGIC 8 | purpose 1 | room 32 | member 8 | receiver 8 | call 16 | signature 64
+    client:  MAGIC 8 | purpose 1 | room 32 | member 8 | receiver 8 | call 16 | signature 64
     then frames both ways, if the purpose is MEMBER:
              kind 1 | lane 1 | size 2 | length 4 | member 8 | data
 
-A room is an Ed25519 public key whose private key follows from the token. So only members can enter it, and the relay
-can read nothing: all data is sealed from member to member. The relay sees rooms, member numbers, sizes and times. A
-member's number follows from its peer ID and the token, and says nothing to others.
+A room is the group of clients (members) of one network. Its ID is an Ed25519 public key whose private key is derived
+from the token, so only members can join. All data is encrypted end to end: the relay sees only rooms, member IDs, sizes
+and times. A member ID is derived from the peer ID and the token, and reveals neither.
 
-A DATAGRAMS frame has one or more datagrams of `size` bytes each, the last may be shorter; `lane` says to which service
-of the member they go. A frame to the relay names the receiver, a frame from the relay the sender.
+A DATAGRAMS frame holds one or more datagrams of `size` bytes; the last may be shorter. `lane` identifies the receiving
+service. `member` is the receiver in a frame to the relay, and the sender in a frame from the relay.
 
-A stream between two members has a connection of its own to the relay at each end. The caller connects with the purpose
-CALL, the receiver's number and a random `call`; the relay sends the receiver a CALLED frame with `call` as its data and
-the caller's number; the receiver connects with the purpose ANSWER and the same `call`. From then on the relay copies
-bytes between the two, and an end of one direction is passed on as such.
+For a stream, each of the two members opens an extra connection to the relay. The caller connects with the purpose CALL,
+the receiver's ID and a random `call`. The relay sends the receiver a CALLED frame with the caller's ID and `call` as
+data. The receiver connects with the purpose ANSWER and the same `call`. The relay then copies bytes between the two
+connections, and forwards a half-close.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ NONCE, CALL = 32, 16
 CHALLENGE_SIZE = len(MAGIC) + NONCE
 
 MAX_DATA = 1 << 16
-"""Bytes of data in one frame: what the kernel merges of one sender's datagrams. Raising it lets a member make a relay
-hold more memory."""
+"""Maximum data bytes per frame: the size of a batch of datagrams from the kernel. Bounds the relay's memory per member.
+"""
 
 _HELLO = struct.Struct("!8sB32s8s8s16s64s")
 HELLO_SIZE = _HELLO.size
 HEAD = struct.Struct("!BBHI8s")
-"""The head of a frame: kind, lane, size, length, member. A relay reads and changes it in place."""
+"""The frame header: kind, lane, size, length, member. The relay reads and modifies it in place."""
 
 _LABEL = b"kairos relay 1"
 
@@ -59,16 +59,16 @@ class Kind(IntEnum):
     """The kind of a frame."""
 
     DATAGRAMS = 1
-    HERE = 2  # from the relay: this member has entered the room, or was there before
+    HERE = 2  # from the relay: this member is in the room
     GONE = 3  # from the relay: this member has left the room
     CALLED = 4  # from the relay: this member opens a stream; the data is `call`
-    PING = 5  # either side; the other sends the data back as PONG
+    PING = 5  # either direction; answered by a PONG with the same data
     PONG = 6
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """A member's first frame to a relay. `receiver` is the called member, `call` the stream to open or accept."""
+    """A client's first message to a relay. `receiver` is the called member; `call` identifies the stream."""
 
     purpose: Purpose
     room: bytes
@@ -79,7 +79,7 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A frame. `size` is the size of each datagram in `data` but the last one."""
+    """A frame of the relay protocol. `size` is the size of each datagram in `data` except the last."""
 
     kind: Kind
     member: bytes = bytes(8)
@@ -108,18 +108,17 @@ def decode_hello(data: bytes, nonce: bytes) -> Hello:
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """Encode a frame."""
     return HEAD.pack(frame.kind, frame.lane, frame.size, len(frame.data), frame.member) + frame.data
 
 
 class FrameReader:
-    """Cuts a stream of bytes into frames. It holds at most one frame that is not complete."""
+    """Splits a byte stream into frames. It buffers at most one incomplete frame."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> Iterator[Frame]:
-        """Take the next bytes, and yield the frames that are complete now. Raises ProtocolError (relay_malformed)."""
+        """Add received bytes, and yield the completed frames. Raises ProtocolError (relay_malformed)."""
         buffer, at = self._buffer, 0
         buffer += data
         while len(buffer) - at >= HEAD.size:

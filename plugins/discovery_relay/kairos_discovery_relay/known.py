@@ -1,4 +1,4 @@
-"""The relays that a node uses: those of `p2p.relays`, else those that other nodes name, in the ledger or the DHT."""
+"""Selects the relays to use: those in `p2p.relays`, or else those that other nodes publish in the ledger or the DHT."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from kairos_core import Address, DiscoveryHost
 TOPIC = "relays"
 
 MAX_RELAYS = 4
-"""Relays that a node is connected to. More cost each relay, and bring nothing."""
+"""Maximum number of relays that a node connects to. More would only add load on the relays."""
 
 MAX_ADDRESS = 300
-"""Characters of an address: a DNS name has 253 at most (RFC 1123), and a port six."""
+"""Maximum length of an address: up to 253 characters for a DNS name (RFC 1123), and six for the port."""
 
 _HOST = re.compile(rb"[\w.:%-]+")
 
 
 def relays_to_use(configured: Sequence[str], beacon: DiscoveryHost) -> tuple[str, ...]:
-    """Return the relays to connect to, and tell other nodes of those that this node's operator has named."""
+    """Return the relays to connect to, and publish the configured ones to other nodes."""
     wanted = tuple(dict.fromkeys(configured))[:MAX_RELAYS]
     published = {peer: tuple(_checked(entry.get("at"))) for peer, entry in beacon.published(TOPIC).items()}
     own = published.pop(beacon.me, ()) if beacon.me is not None else ()
@@ -50,10 +50,10 @@ def _remote(relays: Iterable[str]) -> Iterator[str]:
 
 
 def _checked(named: object) -> Iterator[str]:
-    """Yield the relays in a node's list, without invalid addresses."""
+    """Yield the valid addresses in another node's relay list."""
     for text in named[:MAX_RELAYS] if isinstance(named, list | tuple) else ():
         with suppress(ValueError):
             if isinstance(text, str) and len(text) <= MAX_ADDRESS:
                 address = Address.parse(text)
-                if _HOST.fullmatch(address.host.encode("idna")):  # the resolver encodes so too, and would raise
+                if _HOST.fullmatch(address.host.encode("idna")):  # the resolver would raise on a bad name
                     yield str(address)

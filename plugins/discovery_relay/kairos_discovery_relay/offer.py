@@ -1,4 +1,4 @@
-"""The entry point that registers the command `kairos relay`. Apart: `kairos --help` then imports nothing else."""
+"""Registers the command `kairos relay`. This is a separate module so that `kairos --help` imports nothing else."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The operator's settings of the relays. The core reads `p2p.relays` too: it checks the addresses."""
+"""The relay settings. The core also reads `p2p.relays`, and validates the addresses."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from kairos_core import Settings, setting
 
 
 class RelaySettings(Settings):
-    """The part of the section `p2p` that is about relays."""
+    """The relay keys of the `p2p` section."""
 
     relays: tuple[str, ...] = setting(
-        default=(), description="Relays for machines that reach each other by nothing else: HOST:PORT (ours)."
+        default=(), description="Relays (HOST:PORT) for nodes that cannot connect directly (extension)."
     )

@@ -1,4 +1,4 @@
-"""A relay on loopback, and members that speak with it as bytes."""
+"""A relay on loopback, and raw protocol clients for it."""
 
 from __future__ import annotations
 
@@ -35,19 +35,19 @@ def room_of(key: Ed25519PrivateKey) -> bytes:
 
 
 def number(name: str) -> bytes:
-    """Return a member's number that one can read."""
+    """Return a readable member ID."""
     return name.encode().ljust(8, b".")
 
 
 class Peer:
-    """A connection to a relay, and what comes from there."""
+    """A raw client connection to a relay."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, name: str) -> None:
         self.reader, self.writer, self.name = reader, writer, name
         self._frames, self._waiting = FrameReader(), list[Frame]()
 
     async def receive(self) -> Frame:
-        """Return the next frame. Raises EOFError when the relay has ended the connection."""
+        """Return the next frame. Raises EOFError if the relay has closed the connection."""
         while not self._waiting:
             data = await self.reader.read(1 << 18)
             if not data:
@@ -60,7 +60,7 @@ class Peer:
         self.writer.write(encode_frame(Frame(Kind.DATAGRAMS, number(to), data, lane, len(data))))
 
     async def is_ended(self) -> bool:
-        """Read all that is left, to the end of the connection."""
+        """Read until the connection closes."""
         try:
             while await self.reader.read(1 << 18):
                 pass
@@ -70,7 +70,7 @@ class Peer:
 
 
 class Site:
-    """A relay, and whoever connects to it."""
+    """A running relay and its test clients."""
 
     def __init__(self, relay: Relay, port: int) -> None:
         self.relay, self.port = relay, port
@@ -85,7 +85,7 @@ class Site:
         return peer, challenge.removeprefix(MAGIC)
 
     def _tls(self) -> ssl.SSLContext | None:
-        """Return a context that checks no certificate: what members say is sealed, whoever listens."""
+        """Return a TLS context that does not verify the certificate."""
         if self.relay.tls is None:
             return None
         context = ssl.create_default_context()
@@ -106,7 +106,7 @@ class Site:
         return peer
 
     async def meet(self, *names: str) -> list[Peer]:
-        """Let members enter one after the other, until each has heard of all."""
+        """Connect members one by one, and wait until each is notified of the others."""
         peers = []
         for name in names:
             peers.append(await self.enter(name))
@@ -133,5 +133,5 @@ async def _running(tls: ssl.SSLContext | None = None, **limits: Any) -> AsyncIte
 
 @pytest.fixture
 def running() -> Run:
-    """Run a relay with limits of its own: `async with running(rooms=1) as site`."""
+    """Run a relay with custom limits: `async with running(rooms=1) as site`."""
     return _running

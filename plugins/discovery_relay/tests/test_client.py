@@ -1,4 +1,4 @@
-"""Members and a real relay in one process. The members' detours have the same hosts, and ports of their own."""
+"""Relay clients and a real relay in one process. The clients share loopback addresses, but use different ports."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ from kairos_testing.ports import free_port
 
 async def until(is_so: Callable[[], Any]) -> None:
     async with asyncio.timeout(60):
-        while not is_so():  # noqa: ASYNC110 - nothing wakes us
+        while not is_so():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.01)
 
 
 class Node(FakeBeacon):
-    """A node with a transport that can be looked into: a UDP and a TCP socket on one port."""
+    """A node whose transport is a plain UDP and TCP socket on one port."""
 
     def __init__(self, network: str) -> None:
-        port = free_port()  # one that the kernel chooses for TCP may be taken for UDP
+        port = free_port()  # a port that the kernel chooses for TCP may be in use for UDP
         self.tcp = socket.create_server(("127.0.0.1", port))
         self.udp = socket.socket(type=socket.SOCK_DGRAM)
         self.udp.bind(("127.0.0.1", port))
@@ -47,7 +47,7 @@ class Node(FakeBeacon):
         super().__init__(network, port)
 
     def to(self, other: Node, service: str = "gossip", port: int = 0) -> tuple[str, int]:
-        """Return the detour to another node's service."""
+        """Return the relayed address of another node's service."""
         found = self.discovery.detour(service, port or self.port, other.me)
         assert found is not None
         assert found.is_detour
@@ -74,12 +74,12 @@ async def member(*relays: int, network: str = "ours") -> AsyncIterator[Node]:
 
 
 async def met(one: Node, other: Node) -> None:
-    """Wait until two nodes have detours to each other."""
+    """Wait until two nodes have relayed addresses for each other."""
     await until(lambda: one.discovery.detour("gossip", one.port, other.me))
     await until(lambda: other.discovery.detour("gossip", other.port, one.me))
 
 
-async def test_datagrams_reach_the_other_nodes_transport_and_the_answer_finds_back(running):
+async def test_datagrams_are_relayed_in_both_directions(running):
     async with running() as site, member(site.port) as one, member(site.port) as two:
         await met(one, two)
         one.udp.sendto(b"hello", one.to(two))
@@ -88,7 +88,7 @@ async def test_datagrams_reach_the_other_nodes_transport_and_the_answer_finds_ba
         assert await one.receive() == (b"you too", one.to(two))
 
 
-async def test_each_service_has_detours_of_its_own(running):
+async def test_each_service_has_its_own_relayed_address(running):
     async with running() as site, member(site.port) as one, member(site.port) as two:
         await met(one, two)
         with socket.socket(type=socket.SOCK_DGRAM) as here, socket.socket(type=socket.SOCK_DGRAM) as there:
@@ -102,7 +102,7 @@ async def test_each_service_has_detours_of_its_own(running):
             assert back[1] != two.to(one)[1]
 
 
-async def test_datagrams_that_the_kernel_takes_at_once_arrive_one_by_one_and_whole(running):
+async def test_batched_datagrams_arrive_separately_and_intact(running):
     async with running() as site, member(site.port) as one, member(site.port) as two:
         await met(one, two)
         sent = [bytes([number]) * 1000 for number in range(20)] + [b"the last is shorter"]
@@ -112,7 +112,7 @@ async def test_datagrams_that_the_kernel_takes_at_once_arrive_one_by_one_and_who
         assert len((await two.receive())[0]) == 60_000
 
 
-async def test_only_the_service_itself_may_use_its_detours(running):
+async def test_datagrams_from_other_local_processes_are_not_relayed(running):
     async with running() as site, member(site.port) as one, member(site.port) as two:
         await met(one, two)
         with socket.socket(type=socket.SOCK_DGRAM) as other:
@@ -121,7 +121,7 @@ async def test_only_the_service_itself_may_use_its_detours(running):
         assert (await two.receive())[0] == b"from the node"
 
 
-async def test_a_stream_comes_from_the_callers_detour_and_each_direction_ends_by_itself(running):
+async def test_a_stream_comes_from_the_callers_relayed_address_and_supports_half_close(running):
     async with running() as site, member(site.port) as one, member(site.port) as two:
         await met(one, two)
         reader, writer = await asyncio.open_connection(*one.to(two))
@@ -137,7 +137,7 @@ async def test_a_stream_comes_from_the_callers_detour_and_each_direction_ends_by
         writer.close()
 
 
-async def test_a_stream_to_a_member_that_has_left_ends_at_once(running):
+async def test_a_stream_to_a_disconnected_member_closes_immediately(running):
     async with running() as site, member(site.port) as one:
         async with member(site.port) as two:
             await met(one, two)
@@ -150,8 +150,8 @@ async def test_a_stream_to_a_member_that_has_left_ends_at_once(running):
         assert one.drops["relay_absent"] == 1
 
 
-async def test_the_node_is_told_of_members_that_it_does_not_know_and_of_no_others(running):
-    async with running() as site, member(site.port, network="theirs") as stranger, member(site.port) as one:
+async def test_only_unknown_members_of_the_same_network_are_reported_to_the_node(running):
+    async with running() as site, member(site.port, network="theirs") as non_member, member(site.port) as one:
         async with member(site.port) as two:
             await until(lambda: one.addresses and two.addresses)
             assert one.addresses == {Address(*one.to(two))}
@@ -161,11 +161,11 @@ async def test_the_node_is_told_of_members_that_it_does_not_know_and_of_no_other
             async with member(site.port) as three:
                 await until(lambda: one.addresses)
                 assert one.addresses == {Address(*one.to(three))}
-        assert not stranger.addresses
-        assert one.discovery.detour("gossip", one.port, stranger.me) is None
+        assert not non_member.addresses
+        assert one.discovery.detour("gossip", one.port, non_member.me) is None
 
 
-async def test_of_two_relays_the_other_takes_over_when_one_ends(running):
+async def test_traffic_fails_over_to_the_second_relay(running):
     async with running() as first, AsyncExitStack() as stack:
         second = await stack.enter_async_context(running())
         ports = first.port, second.port
@@ -175,20 +175,20 @@ async def test_of_two_relays_the_other_takes_over_when_one_ends(running):
             one.udp.sendto(b"first", one.to(two))
             assert (await two.receive())[0] == b"first"
             await stack.aclose()
-            await until(lambda: "not reached" in one.discovery.examine()[1].message)
+            await until(lambda: "unreachable" in one.discovery.examine()[1].message)
             one.udp.sendto(b"second", one.to(two))
             assert (await two.receive())[0] == b"second"
 
 
-async def test_the_doctor_says_which_relay_answers_and_how_many_are_reached_by_it(running):
+async def test_doctor_reports_each_relays_status_and_peer_count(running):
     async with running() as site, member(site.port, 9) as one, member(site.port) as two:
         await met(one, two)
         two.udp.sendto(b"hello", two.to(one))
         await one.receive()
         up, down = one.discovery.examine()
         assert (up.verdict, down.verdict) == (Severity.OK, Severity.NOTE)
-        assert "1 other nodes are there, 1 of them reached through it" in up.message
-        assert "127.0.0.1:9 is not reached" in down.message
+        assert "1 other nodes are connected, 1 of them reached through it" in up.message
+        assert "127.0.0.1:9 is unreachable" in down.message
 
 
 async def test_a_learned_relay_that_resolves_to_loopback_is_not_contacted(running):
@@ -198,15 +198,15 @@ async def test_a_learned_relay_that_resolves_to_loopback_is_not_contacted(runnin
         assert not site.relay.connections
 
 
-async def test_without_relays_nothing_runs():
+async def test_the_client_is_idle_when_no_relay_is_known():
     async with member() as one:
         await asyncio.sleep(0)
         assert one.discovery.detour("gossip", one.port, one.me) is None
         [finding] = one.discovery.examine()
-        assert (finding.verdict, "names one" in finding.message) == (Severity.OK, True)
+        assert (finding.verdict, "not in use" in finding.message) == (Severity.OK, True)
 
 
-async def test_a_beacon_that_lends_no_identity_is_an_error_that_the_node_reports():
+async def test_a_discovery_host_without_a_peer_id_raises_a_network_error():
     class Old(FakeBeacon):
         me = None
 
@@ -231,7 +231,7 @@ ABSENT, HERE = b"nobody..", b"somebody"
     ],
     ids=["noise", "absent", "no-service", "too-many", "too-large", "absent-caller", "short-call", "many-calls"],
 )
-async def test_a_hostile_relay_is_counted_and_harms_nothing(said, drop, monkeypatch):
+async def test_invalid_frames_from_a_relay_are_dropped_and_counted(said, drop, monkeypatch):
     monkeypatch.setattr(link, "MIN_RETRY", 0.01)
 
     async def answer(reader, writer):
@@ -254,7 +254,7 @@ async def test_a_hostile_relay_is_counted_and_harms_nothing(said, drop, monkeypa
 
 @asynccontextmanager
 async def withholding(port: int, kind: Kind) -> AsyncIterator[int]:
-    """Run a proxy in front of a relay that keeps a member's frames of one kind for itself; give its port."""
+    """Run a proxy to a relay that drops the client's frames of one kind; yield its port."""
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(MAX_DATA):
@@ -278,13 +278,13 @@ async def withholding(port: int, kind: Kind) -> AsyncIterator[int]:
         await ended.wait()
 
 
-async def test_a_near_relay_that_holds_datagrams_back_is_left_for_a_far_one_that_delivers(running, monkeypatch):
+async def test_the_client_switches_from_a_near_relay_that_drops_datagrams_to_a_working_one(running, monkeypatch):
     monkeypatch.setattr(health_probes, "ROUND", 0.3)
     async with (
         running() as near,
         running() as far,
         withholding(near.port, Kind.DATAGRAMS) as bad,
-        withholding(far.port, Kind.PING) as good,  # without a PONG it counts as the farthest
+        withholding(far.port, Kind.PING) as good,  # without a PONG its round-trip time is infinite
         member(bad, good) as one,
         member(near.port, far.port) as two,
     ):
@@ -296,7 +296,7 @@ async def test_a_near_relay_that_holds_datagrams_back_is_left_for_a_far_one_that
         assert arrival.result()[0] == b"hello"
 
 
-def test_an_echo_that_a_relay_has_delayed_does_not_speak_for_it():
+def test_a_late_probe_reply_does_not_mark_a_relay_as_healthy():
     ours, theirs = health_probes.Echoes(), health_probes.Echoes()
     reply = theirs.receive("slow", ours.request_to_send(["slow", "quick"], 0.0), 0.0)
     ours.receive("quick", reply, 0.1)

@@ -1,4 +1,4 @@
-"""The command `kairos relay` as a process: it starts, serves its figures, and ends when it is told to."""
+"""The `kairos relay` process: startup, metrics and shutdown."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KAIROS = (sys.executable, "-m", "kairos_core.cli")
 
 @contextmanager
 def relay(*options: str) -> Iterator[subprocess.Popen[str]]:
-    """Run a relay until the context ends; its first line has been read."""
+    """Run a relay for the duration of the context, after reading its first log line."""
     process = subprocess.Popen([*KAIROS, "relay", *options], stderr=subprocess.PIPE, text=True)
     assert process.stderr is not None
     with process:
@@ -34,7 +34,7 @@ def relay(*options: str) -> Iterator[subprocess.Popen[str]]:
             process.terminate()
 
 
-def test_it_serves_figures_gives_up_root_and_ends_without_an_error() -> None:
+def test_the_relay_serves_metrics_drops_root_and_exits_cleanly() -> None:
     port, metrics = free_port(), free_port()
     with relay("--listen", f"127.0.0.1:{port}", "--metrics", f"127.0.0.1:{metrics}") as process:
         status = Path(f"/proc/{process.pid}/status").read_text()
@@ -44,14 +44,14 @@ def test_it_serves_figures_gives_up_root_and_ends_without_an_error() -> None:
         with socket.create_connection(("127.0.0.1", port)) as member:
             assert member.recv(8) == b"kairoom1"
             with urlopen(f"http://127.0.0.1:{metrics}/metrics") as answer:
-                figures = answer.read().decode()
-        assert "kairos_relay_connections 1.0" in figures
-        assert 'kairos_relay_drops_total{reason="relay_stranger"} 0.0' in figures
+                scraped = answer.read().decode()
+        assert "kairos_relay_connections 1.0" in scraped
+        assert 'kairos_relay_drops_total{reason="relay_stranger"} 0.0' in scraped
         process.send_signal(signal.SIGTERM)
         assert process.wait(60) == 0
 
 
-def test_an_address_that_it_cannot_have_is_said_in_one_line() -> None:
+def test_a_port_in_use_gives_a_one_line_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         done = subprocess.run(
@@ -61,13 +61,11 @@ def test_an_address_that_it_cannot_have_is_said_in_one_line() -> None:
             check=False,
         )
     assert done.returncode == 1
-    assert done.stderr.startswith(
-        f"Error: cannot listen on 127.0.0.1:{port}: Address already in use. See which program"
-    )
+    assert done.stderr.startswith(f"Error: cannot listen on 127.0.0.1:{port}: Address already in use. Find the process")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to take a right away from it")
-def test_without_the_right_to_a_port_the_error_says_what_gives_it() -> None:
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to drop a capability")
+def test_the_error_for_a_privileged_port_names_the_missing_capability() -> None:
     done = subprocess.run(
         ["setpriv", "--bounding-set=-net_bind_service", *KAIROS, "relay", "--listen", "127.0.0.1:443"],
         capture_output=True,

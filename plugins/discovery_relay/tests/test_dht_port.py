@@ -15,7 +15,7 @@ PING = b"d1:ad2:id20:" + bytes(20) + b"e1:q4:ping1:t2:xy1:y1:qe"
 
 
 @pytest.mark.parametrize("host", ["", "0.0.0.0", "127.0.0.9"])
-async def test_a_client_is_told_its_address_from_the_address_that_it_asked_and_rubbish_is_counted(host):
+async def test_dht_replies_report_the_client_address_and_invalid_datagrams_are_counted(host):
     async with relaying(Listen(0, (Address(host, free_port()),), dht=load_dht_node()), Limits()) as relay:
         with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as client:
             client.bind(("127.0.0.1", 0))
@@ -27,7 +27,7 @@ async def test_a_client_is_told_its_address_from_the_address_that_it_asked_and_r
         assert (relay.dht_replies, relay.drops) == (1, {"dht_malformed": 2, "dht_unasked": 1})
 
 
-async def test_a_relay_whose_udp_port_is_taken_warns_and_relays(caplog):
+async def test_the_relay_warns_and_keeps_running_if_its_udp_port_is_in_use(caplog):
     with socket.socket(type=socket.SOCK_DGRAM) as taken:
         taken.bind(("127.0.0.9", free_port()))
         address = Address(*taken.getsockname())
@@ -38,7 +38,7 @@ async def test_a_relay_whose_udp_port_is_taken_warns_and_relays(caplog):
     assert f"no DHT on UDP port {address.port}: Address already in use" in caplog.text
 
 
-def test_one_host_gets_only_so_many_replies_and_others_get_theirs():
+def test_dht_replies_are_rate_limited_per_host():
     node, greedy = load_dht_node(), Address("203.0.113.1", 1)
     for _ in range(200):
         node.answer(PING, greedy, 0.0)

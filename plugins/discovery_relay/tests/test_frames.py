@@ -1,4 +1,4 @@
-"""Decoders that strangers feed: what is written is read again, and any other bytes are refused."""
+"""The relay protocol's codecs: valid messages round-trip, and all other bytes are rejected."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ FROM_MEMBERS = FRAMES.filter(lambda frame: frame.kind in (Kind.DATAGRAMS, Kind.P
 
 
 @given(st.sampled_from(Purpose), NUMBERS, NUMBERS, st.binary(min_size=16, max_size=16))
-def test_a_hello_is_read_as_it_was_written(purpose: Purpose, member: bytes, receiver: bytes, call: bytes) -> None:
+def test_a_hello_round_trips(purpose: Purpose, member: bytes, receiver: bytes, call: bytes) -> None:
     hello = Hello(purpose, ROOM, member, receiver, call)
     assert decode_hello(encode_hello(hello, NONCE, KEY), NONCE) == hello
 
@@ -55,20 +55,20 @@ def test_a_hello_with_any_changed_byte_is_refused(place: int, change: int) -> No
     assert raised.value.drop in (RelayDrop.MALFORMED, RelayDrop.STRANGER)
 
 
-def test_a_hello_is_good_for_one_connection_only() -> None:
+def test_a_hello_cannot_be_replayed_on_another_connection() -> None:
     data = encode_hello(Hello(Purpose.MEMBER, ROOM, ME), NONCE, KEY)
     with pytest.raises(ProtocolError, match=RelayDrop.STRANGER):
         decode_hello(data, b"another challenge".ljust(32))
 
 
 @given(st.binary(min_size=HELLO_SIZE, max_size=HELLO_SIZE))
-def test_any_bytes_are_no_hello(data: bytes) -> None:
+def test_random_bytes_are_rejected_as_a_hello(data: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode_hello(data, NONCE)
 
 
 @given(st.lists(FRAMES, max_size=5), st.integers(1, 50))
-def test_frames_are_read_as_they_were_written_however_they_are_cut(frames: list[Frame], step: int) -> None:
+def test_frames_round_trip_for_any_read_size(frames: list[Frame], step: int) -> None:
     data, reader = b"".join(map(encode_frame, frames)), FrameReader()
     found = [frame for at in range(0, len(data), step) for frame in reader.feed(data[at : at + step])]
     assert found == frames
@@ -77,8 +77,8 @@ def test_frames_are_read_as_they_were_written_however_they_are_cut(frames: list[
 @given(st.binary(max_size=200))
 @example(b"\x01\x00\x00\x01\xff\xff\xff\xff" + bytes(8))
 @example(b"\x01" + bytes(15))
-def test_any_bytes_are_frames_or_refused_alike_by_members_and_relays(data: bytes) -> None:
-    """A relay cuts them in place, and refuses also what only a relay says."""
+def test_client_and_server_parse_random_bytes_the_same_way(data: bytes) -> None:
+    """The server parses in place, and also rejects frame kinds that only a relay may send."""
     try:
         frames = list(FrameReader().feed(data))
     except ProtocolError:
@@ -101,9 +101,7 @@ def _runs_until_broken(data: bytes) -> list[Run]:
 
 
 @given(st.lists(FROM_MEMBERS, max_size=6), st.binary(max_size=15))
-def test_a_relay_puts_the_sender_in_the_place_of_the_receiver_and_changes_nothing_else(
-    frames: list[Frame], rest: bytes
-) -> None:
+def test_forwarding_only_replaces_the_receiver_id_with_the_sender_id(frames: list[Frame], rest: bytes) -> None:
     data = memoryview(bytearray(b"".join(map(encode_frame, frames)) + rest))
     found = list(runs(data, ME))
     assert [run.member for run in found for _ in range(run.frames)] == [frame.member for frame in frames]
@@ -112,14 +110,14 @@ def test_a_relay_puts_the_sender_in_the_place_of_the_receiver_and_changes_nothin
     assert bytes(data[sum(len(run.data) for run in found) :]) == rest
 
 
-def test_successive_datagrams_for_one_receiver_go_on_in_one_piece() -> None:
+def test_consecutive_datagrams_for_one_receiver_are_forwarded_together() -> None:
     to_a, to_b = (Frame(Kind.DATAGRAMS, name, b"12345", size=5) for name in (b"a" * 8, b"b" * 8))
     data = b"".join(map(encode_frame, (to_a, to_a, to_b, to_a, Frame(Kind.PING), Frame(Kind.PING))))
     assert [run.frames for run in runs(memoryview(bytearray(data)), ME)] == [2, 1, 1, 1, 1]
 
 
 @pytest.mark.parametrize("kind", [Kind.HERE, Kind.GONE, Kind.CALLED])
-def test_members_must_not_say_what_only_relays_say(kind: Kind) -> None:
+def test_relay_only_frame_kinds_from_a_client_are_rejected(kind: Kind) -> None:
     data = encode_frame(Frame(Kind.DATAGRAMS, b"a" * 8, b"good", size=4)) + encode_frame(Frame(kind))
     found = runs(memoryview(bytearray(data)), ME)
     assert next(found).frames == 1
@@ -127,7 +125,7 @@ def test_members_must_not_say_what_only_relays_say(kind: Kind) -> None:
         next(found)
 
 
-def test_the_largest_frame_is_taken_and_a_larger_one_refused_by_its_head() -> None:
+def test_the_largest_frame_is_accepted_and_a_larger_one_is_rejected_from_its_header() -> None:
     head = encode_frame(Frame(Kind.DATAGRAMS, ME, bytes(MAX_DATA), size=1400))
     assert len(list(FrameReader().feed(head))) == 1
     with pytest.raises(ProtocolError):

@@ -1,4 +1,4 @@
-"""Which local host stands for which member."""
+"""The mapping of members to loopback addresses."""
 
 import pytest
 from kairos_discovery_relay.client.hosts import MAX_MEMBERS, DetourHosts
@@ -6,9 +6,9 @@ from kairos_discovery_relay.client.hosts import MAX_MEMBERS, DetourHosts
 from kairos_core import Address, ProtocolError
 
 
-def test_a_member_keeps_its_host_and_shares_it_with_nobody():
+def test_each_member_has_a_stable_unique_loopback_address():
     hosts = DetourHosts()
-    members = [bytes(8), b"\xff" * 8, (65534).to_bytes(8), (2 * 65534).to_bytes(8)]  # most have one remainder
+    members = [bytes(8), b"\xff" * 8, (65534).to_bytes(8), (2 * 65534).to_bytes(8)]  # three of them collide
     found = [hosts.host_of(member) for member in members]
     assert len(set(found)) == len(members)
     assert found == [hosts.host_of(member) for member in members]
@@ -17,7 +17,7 @@ def test_a_member_keeps_its_host_and_shares_it_with_nobody():
     assert hosts.member_at("127.0.0.1") is None
 
 
-def test_a_relay_that_invents_members_does_not_fill_the_memory():
+def test_the_number_of_members_with_a_loopback_address_is_limited():
     hosts = DetourHosts()
     for number in range(MAX_MEMBERS):
         hosts.host_of(number.to_bytes(8))

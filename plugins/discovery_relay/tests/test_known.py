@@ -1,4 +1,4 @@
-"""Nodes tell each other of their relays, and use those of others only where they have none of their own."""
+"""Nodes publish their relays, and use those of other nodes only if they have none configured."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -13,7 +13,7 @@ ONE, OTHER = "203.0.113.7:443", "relay.example:443"
 
 
 class Publishing(FakeBeacon):
-    """A beacon that has a ledger in common with others."""
+    """A fake discovery host with a shared ledger."""
 
     def __init__(self, ledger: dict[PeerId, Any], port: int) -> None:
         super().__init__("ours", port)
@@ -30,17 +30,17 @@ class Publishing(FakeBeacon):
         return dict(self._ledger)
 
 
-def test_a_node_without_relays_uses_those_that_others_name():
+def test_a_node_without_configured_relays_uses_the_published_ones():
     ledger = {}
     named, unnamed, another = (Publishing(ledger, port) for port in (7001, 7002, 7003))
     assert relays_to_use((), unnamed) == ()
     assert relays_to_use((ONE,), named) == (ONE,)
     assert relays_to_use((OTHER,), another) == (OTHER,)
     assert relays_to_use((), unnamed) == tuple(sorted((ONE, OTHER)))
-    assert unnamed.me not in ledger, "it repeats nobody's word"
+    assert unnamed.me not in ledger, "learned relays are not republished"
 
 
-def test_relays_that_are_named_no_more_are_withdrawn():
+def test_relays_removed_from_the_configuration_are_unpublished():
     ledger = {}
     node = Publishing(ledger, 7001)
     relays_to_use((ONE,), node)
@@ -50,16 +50,16 @@ def test_relays_that_are_named_no_more_are_withdrawn():
 
 
 @pytest.mark.parametrize("entry", [{}, {"at": 7}, {"at": [None, "", "no-port", "a:0x1", "x" * 400 + ":1"]}, {"at": {}}])
-def test_what_is_no_address_is_left_out(entry):
+def test_invalid_published_relay_addresses_are_ignored(entry):
     assert relays_to_use((), Publishing({PeerId(bytes(32)): entry}, 7001)) == ()
 
 
-def test_nobody_makes_a_node_connect_to_more_than_a_few():
+def test_the_number_of_learned_relays_is_limited():
     ledger = {PeerId(bytes([n]) * 32): {"at": [f"203.0.113.{n}:{port}" for port in range(1, 99)]} for n in range(9)}
     assert len(relays_to_use((), Publishing(ledger, 7001))) == MAX_RELAYS
 
 
-def test_relays_that_the_dht_names_are_used_and_not_repeated():
+def test_relays_from_the_dht_are_used_but_not_republished():
     node = Publishing({}, 7001)
     node.relay_hints.report((OTHER,))
     assert (relays_to_use((), node), node.relay_hints.named) == ((OTHER,), ())
@@ -67,7 +67,7 @@ def test_relays_that_the_dht_names_are_used_and_not_repeated():
 
 
 @pytest.mark.parametrize("text", ["a..b:443", "x" * 64 + ":443", "a\0b:443", "\x1b[2J:443"])
-def test_a_name_that_no_resolver_takes_is_left_out(text):
+def test_invalid_relay_host_names_are_ignored(text):
     node = Publishing({PeerId(bytes(32)): {"at": [text]}}, 7001)
     node.relay_hints.report((text, ONE))
     assert relays_to_use((), node) == (ONE,)

@@ -1,4 +1,4 @@
-"""Who gets in, and where the relay stops: rooms, calls, hosts and rates, as values."""
+"""The relay's limits on rooms, streams, hosts and rates, without sockets."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kairos_discovery_relay.server.throttle import BURST, Throttle
 from kairos_core import ProtocolError
 
 
-def test_a_room_lasts_as_long_as_somebody_is_in_it() -> None:
+def test_a_room_is_deleted_when_its_last_member_leaves() -> None:
     rooms: Rooms[str] = Rooms(Limits())
     links, replaced = rooms.enter(b"room", b"a", "link a")
     rooms.enter(b"room", b"b", "link b")
@@ -24,7 +24,7 @@ def test_a_room_lasts_as_long_as_somebody_is_in_it() -> None:
     assert (rooms.members, len(rooms), rooms.find(b"room", b"a")) == (0, 0, None)
 
 
-def test_a_member_that_connects_again_takes_its_own_place_also_in_a_full_room() -> None:
+def test_a_member_can_reconnect_to_a_full_room() -> None:
     rooms: Rooms[str] = Rooms(Limits(members=1))
     rooms.enter(b"room", b"a", "old")
     assert rooms.enter(b"room", b"a", "new")[1] == "old"
@@ -34,7 +34,7 @@ def test_a_member_that_connects_again_takes_its_own_place_also_in_a_full_room() 
         rooms.enter(b"room", b"b", "other")
 
 
-def test_rooms_are_limited_and_a_full_relay_takes_members_of_those_it_has() -> None:
+def test_at_the_room_limit_members_can_still_join_existing_rooms() -> None:
     rooms: Rooms[str] = Rooms(Limits(rooms=1))
     rooms.enter(b"room", b"a", "a")
     with pytest.raises(ProtocolError, match=RelayDrop.NO_ROOM):
@@ -47,7 +47,7 @@ CALL = Hello(Purpose.CALL, b"room", b"a", receiver=b"b", call=b"1")
 ANSWER = Hello(Purpose.ANSWER, b"room", b"b", call=b"1")
 
 
-def test_a_call_is_answered_once_and_by_the_member_that_was_called() -> None:
+def test_a_stream_can_be_accepted_only_once_and_only_by_the_called_member() -> None:
     calls: Calls[str] = Calls(Limits())
     calls.open(CALL, "caller")
     with pytest.raises(ProtocolError, match=RelayDrop.UNANSWERED):
@@ -60,7 +60,7 @@ def test_a_call_is_answered_once_and_by_the_member_that_was_called() -> None:
     assert len(calls) == 0
 
 
-def test_a_room_has_only_so_many_streams_and_a_caller_that_leaves_gives_its_own_back() -> None:
+def test_streams_are_limited_per_room_and_closing_one_frees_its_slot() -> None:
     calls: Calls[str] = Calls(Limits(calls=1))
     calls.open(CALL, "caller")
     with pytest.raises(ProtocolError, match=RelayDrop.BUSY):
@@ -78,7 +78,7 @@ def test_a_host_is_an_ipv4_address_or_an_ipv6_network() -> None:
     assert host_of("fe80::1%eth0") == "fe80::"
 
 
-def test_a_host_has_few_connections_before_its_hello_and_more_after() -> None:
+def test_handshakes_and_connections_are_limited_per_host_and_in_total() -> None:
     hosts = Hosts(Limits(greeting=1, host=2, connections=3))
     hosts.arrive("a")
     with pytest.raises(ProtocolError, match=RelayDrop.CROWDED):
@@ -96,7 +96,7 @@ def test_a_host_has_few_connections_before_its_hello_and_more_after() -> None:
     assert hosts.connections == 3
 
 
-def test_who_sends_faster_than_its_rate_is_read_later() -> None:
+def test_the_throttle_delays_a_sender_that_exceeds_its_rate() -> None:
     throttle = Throttle(1000.0)
     assert throttle.delay(round(1000 * BURST), 10.0) == 0
     assert throttle.delay(500, 10.0) == pytest.approx(0.5)

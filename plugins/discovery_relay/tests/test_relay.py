@@ -1,4 +1,4 @@
-"""A relay on loopback: datagrams, streams, and what it does with those who break the rules."""
+"""A relay on loopback: datagrams, streams, and misbehaving clients."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def until(is_so: Any) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_members_of_a_room_hear_of_each_other_and_exchange_datagrams(running: Any) -> None:
+async def test_members_of_a_room_are_announced_to_each_other_and_exchange_datagrams(running: Any) -> None:
     async with running() as site:
         a = await site.enter("a")
         assert await a.receive() == Frame(Kind.PONG, data=b"am I in?")
@@ -40,19 +40,19 @@ async def test_members_of_a_room_hear_of_each_other_and_exchange_datagrams(runni
         assert await a.receive() == Frame(Kind.GONE, number("b"))
 
 
-async def test_rooms_are_apart(running: Any) -> None:
+async def test_rooms_are_isolated_from_each_other(running: Any) -> None:
     async with running() as site:
         (a,) = await site.meet("a")
-        stranger = await site.enter("b", Ed25519PrivateKey.generate())
-        assert (await stranger.receive()).kind == Kind.PONG
-        stranger.send("a", b"hello")
+        non_member = await site.enter("b", Ed25519PrivateKey.generate())
+        assert (await non_member.receive()).kind == Kind.PONG
+        non_member.send("a", b"hello")
         await until(lambda: site.relay.drops[RelayDrop.ABSENT])
         a.writer.write(encode_frame(Frame(Kind.PING)))
         assert (await a.receive()).kind == Kind.PONG
         assert (len(site.relay.rooms), site.relay.rooms.members) == (2, 2)
 
 
-async def test_a_member_that_connects_again_replaces_its_old_connection_and_nobody_sees_it_go(running: Any) -> None:
+async def test_a_reconnect_replaces_the_old_connection_without_notifying_other_members(running: Any) -> None:
     async with running() as site:
         old, b = await site.meet("a", "b")
         new = await site.enter("a")
@@ -66,7 +66,7 @@ async def test_a_member_that_connects_again_replaces_its_old_connection_and_nobo
         assert site.relay.drops == {RelayDrop.REPLACED: 1}
 
 
-async def test_a_stream_goes_both_ways_and_each_direction_ends_by_itself(running: Any) -> None:
+async def test_a_stream_is_bidirectional_and_supports_half_close(running: Any) -> None:
     async with running() as site:
         _, b = await site.meet("a", "b")
         caller = await site.stream(Purpose.CALL, "a", "b", b"c" * 16)
@@ -88,7 +88,7 @@ async def _send(peer: Any, data: bytes) -> None:
     peer.writer.write_eof()
 
 
-async def test_a_stream_that_breaks_at_one_end_breaks_at_the_other(running: Any) -> None:
+async def test_aborting_one_end_of_a_stream_closes_the_other(running: Any) -> None:
     async with running() as site:
         await site.meet("a", "b")
         caller = await site.stream(Purpose.CALL, "a", "b")
@@ -99,7 +99,7 @@ async def test_a_stream_that_breaks_at_one_end_breaks_at_the_other(running: Any)
         assert await answerer.is_ended()
 
 
-async def test_calls_that_cannot_be_are_refused_at_once(running: Any) -> None:
+async def test_invalid_or_excess_stream_requests_are_refused_immediately(running: Any) -> None:
     async with running(calls=1) as site:
         await site.meet("b")
         for purpose, drop in ((Purpose.CALL, RelayDrop.ABSENT), (Purpose.ANSWER, RelayDrop.UNANSWERED)):
@@ -111,7 +111,7 @@ async def test_calls_that_cannot_be_are_refused_at_once(running: Any) -> None:
         assert site.relay.drops == {RelayDrop.BUSY: 1}
 
 
-async def test_a_call_that_nobody_answers_ends(running: Any) -> None:
+async def test_a_stream_that_is_not_accepted_times_out(running: Any) -> None:
     async with running(answer=0.05) as site:
         await site.meet("b")
         assert await (await site.stream(Purpose.CALL, "a", "b")).is_ended()
@@ -120,7 +120,7 @@ async def test_a_call_that_nobody_answers_ends(running: Any) -> None:
         assert len(site.relay.calls) == 0
 
 
-async def test_who_reads_nothing_loses_datagrams_and_holds_up_nobody(running: Any) -> None:
+async def test_a_slow_reader_loses_datagrams_without_blocking_other_members(running: Any) -> None:
     async with running(waiting=1 << 18) as site:
         a, slow, quick = await site.meet("a", "slow", "quick")
         slow.writer.transport.pause_reading()
@@ -146,7 +146,7 @@ async def test_memory_is_limited_over_all_members(running: Any) -> None:
             await asyncio.sleep(0)
 
 
-async def test_at_the_memory_limit_the_room_that_holds_most_gives_way(running: Any) -> None:
+async def test_at_the_memory_limit_the_room_that_buffers_most_is_evicted(running: Any) -> None:
     async with running(memory=100_000) as site:
         a, slow = await site.meet("a", "slow")
         other = await site.enter("other", Ed25519PrivateKey.generate())
@@ -163,7 +163,7 @@ async def test_at_the_memory_limit_the_room_that_holds_most_gives_way(running: A
         await until(lambda: not site.relay.memory)
 
 
-async def test_a_sender_over_its_rate_is_read_later_and_loses_nothing(running: Any) -> None:
+async def test_a_sender_over_the_rate_limit_is_throttled_without_loss(running: Any) -> None:
     async with running(rate=100_000.0) as site:
         a, b = await site.meet("a", "b")
         began = asyncio.get_running_loop().time()
@@ -185,12 +185,12 @@ async def test_a_sender_over_its_rate_is_read_later_and_loses_nothing(running: A
         (
             encode_hello(Hello(Purpose.MEMBER, KEY.public_key().public_bytes_raw(), number("a")), bytes(32), KEY),
             RelayDrop.STRANGER,
-        ),  # not the nonce
+        ),  # signed for another nonce
         (b"kairoom1\x07" + bytes(HELLO_SIZE - 9), RelayDrop.MALFORMED),
         (b"too little", RelayDrop.LATE),
     ],
 )
-async def test_who_does_not_say_a_proper_hello_is_refused(running: Any, data: bytes, drop: RelayDrop) -> None:
+async def test_an_invalid_or_late_hello_is_refused(running: Any, data: bytes, drop: RelayDrop) -> None:
     async with running(hello=0.3 if drop == RelayDrop.LATE else 60.0) as site:
         peer, _ = await site.connect()
         peer.writer.write(data)
@@ -199,7 +199,7 @@ async def test_who_does_not_say_a_proper_hello_is_refused(running: Any, data: by
         assert (site.relay.drops, site.relay.hosts.connections) == ({drop: 1}, 0)
 
 
-async def test_a_member_that_sends_no_frames_is_ended_and_the_others_hear_of_it(running: Any) -> None:
+async def test_a_member_that_sends_an_invalid_frame_is_disconnected_and_the_others_are_notified(running: Any) -> None:
     async with running() as site:
         a, b = await site.meet("a", "b")
         b.send("a", b"the last")
@@ -209,7 +209,7 @@ async def test_a_member_that_sends_no_frames_is_ended_and_the_others_hear_of_it(
         assert site.relay.drops == {RelayDrop.MALFORMED: 1}
 
 
-async def test_a_silent_member_is_asked_and_then_ended(running: Any) -> None:
+async def test_an_idle_member_is_pinged_and_then_disconnected(running: Any) -> None:
     async with running(idle=60.0) as site:
         other, silent = await site.meet("other", "silent")
         session = site.relay.rooms.links()[1]
@@ -221,7 +221,7 @@ async def test_a_silent_member_is_asked_and_then_ended(running: Any) -> None:
         assert site.relay.drops == {RelayDrop.SILENT: 1}
 
 
-async def test_a_host_that_says_nothing_can_have_only_few_connections(running: Any) -> None:
+async def test_connections_without_a_hello_are_limited_per_host(running: Any) -> None:
     async with running(greeting=1) as site:
         await site.connect()
         reader, writer = await asyncio.open_connection("127.0.0.1", site.port)

@@ -1,4 +1,4 @@
-"""A relay that speaks TLS, for networks that let only that out."""
+"""A relay with TLS, for networks that block other protocols."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from kairos_testing.discoveries import FakeBeacon
 
 @pytest.fixture
 def pair(tmp_path: Path) -> tuple[str, str]:
-    """A certificate that signs itself, and its key, as PEM files."""
+    """A self-signed certificate and its key, as PEM files."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "relay.example")])
     now = datetime.now(UTC)
@@ -54,7 +54,7 @@ async def test_datagrams_and_streams_go_through_tls(running: Any, pair: tuple[st
         assert site.relay.drops == {}
 
 
-async def test_a_member_finds_out_whether_a_relay_speaks_tls(
+async def test_the_client_detects_whether_a_relay_uses_tls(
     running: Any, pair: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(link, "CHALLENGE", 0.2)
@@ -64,13 +64,15 @@ async def test_a_member_finds_out_whether_a_relay_speaks_tls(
         discovery = RelayDiscovery(RelaySettings(relays=relays))
         task = asyncio.create_task(discovery.run(FakeBeacon("ours", 7001)))
         async with asyncio.timeout(60):
-            while not (plain.relay.rooms.members and secured.relay.rooms.members):  # noqa: ASYNC110 - nothing wakes us
+            while not (plain.relay.rooms.members and secured.relay.rooms.members):  # noqa: ASYNC110 - there is no event
                 await asyncio.sleep(0.01)
         task.cancel()
         await asyncio.wait([task])
 
 
-async def test_who_does_not_speak_tls_is_refused_and_forgotten(running: Any, pair: tuple[str, str]) -> None:
+async def test_a_plain_text_client_of_a_tls_relay_is_refused_and_cleaned_up(
+    running: Any, pair: tuple[str, str]
+) -> None:
     async with running(tls=load_certificate(*pair)) as site:
         reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
         writer.write(b"GET / HTTP/1.1\r\n\r\n")
@@ -83,9 +85,9 @@ async def test_who_does_not_speak_tls_is_refused_and_forgotten(running: Any, pai
         assert (site.relay.drops, site.relay.hosts.connections) == ({RelayDrop.MALFORMED: 1}, 0)
 
 
-def test_a_certificate_that_cannot_be_used_is_refused_with_its_name(pair: tuple[str, str], tmp_path: Path) -> None:
+def test_an_unusable_certificate_gives_an_error_with_the_file_name(pair: tuple[str, str], tmp_path: Path) -> None:
     certificate, key = pair
     with pytest.raises(ConfigError, match=r"cannot use the certificate .*cert\.pem .* No such file"):
         load_certificate(certificate, str(tmp_path / "none"))
-    with pytest.raises(ConfigError, match="not what OpenSSL expects"):
+    with pytest.raises(ConfigError, match="OpenSSL rejects them"):
         load_certificate(key, certificate)

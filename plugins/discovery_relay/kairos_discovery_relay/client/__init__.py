@@ -1,9 +1,10 @@
-"""The member's side: how a node reaches others through relays.
+"""The relay client: connects a node to its peers through relays.
 
-credentials.py   the room and the members' numbers, from the token                          pure
-hosts.py         which local host stands for which member                                   pure
-datagrams.py     the local UDP sockets at which the services of this machine reach members
-streams.py       the same for streams, each with a connection of its own to the relay
-link.py          the connection to one relay
-member.py        brings these together, and chooses the relay for each member
+credentials.py     derives the room key and the member IDs from the token (no I/O)
+hosts.py           assigns a loopback address to each member (no I/O)
+health_probes.py   detects relays that do not deliver datagrams (no I/O)
+datagrams.py       the local UDP sockets through which this node's services reach members
+streams.py         the same for TCP streams; each has its own connection to the relay
+link.py            the connection to one relay
+client.py          combines these, and chooses the relay for each member
 """

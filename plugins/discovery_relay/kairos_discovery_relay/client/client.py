@@ -1,4 +1,4 @@
-"""This node as a member of its room, at all relays at once: forwards between local sockets and relays."""
+"""The relay client: connects to all selected relays, and forwards between them and local sockets."""
 
 from __future__ import annotations
 
@@ -27,31 +27,30 @@ from kairos_discovery_relay.frames import CALL, Frame, Kind
 log = logging.getLogger("kairos.discovery.relay")
 
 GOSSIP = "gossip"
-INTRODUCE = 5.0
-"""Seconds between two looks for members that the node does not know yet."""
+REPORT_INTERVAL = 5.0
+"""Seconds between checks for members at a relay that are not yet peers of this node."""
 
-INTRODUCED_AT_ONCE = 8
-"""Unknown members that are told to the node at a time. Each costs a stream by the relay, and whoever is met first knows
-the others."""
+REPORT_BATCH = 8
+"""Unknown members reported to the node per check. Each costs a relayed stream, and gossip with one reveals the rest."""
 
 RECENT = 60.0
-"""Seconds for which a member counts as reached through a relay after its last datagram."""
+"""Seconds after its last datagram for which a member counts as reached through a relay."""
 
 _ATTEMPTS = 32  # ports to try until one is free for UDP and TCP
 
 
 class Member:
-    """Gives detours to the services of this machine, and runs the connections behind them."""
+    """Provides relayed addresses to this node's services, and runs the relay connections behind them."""
 
     def __init__(self, relays: Sequence[str], beacon: DiscoveryHost, *, is_configured: bool = True) -> None:
-        """Make the parts. Raises NetworkError when the beacon lends no secret or no peer ID."""
+        """Raises NetworkError if the discovery host provides no secret or no peer ID."""
         if beacon.me is None:
-            raise NetworkError("no peer ID is lent: this beacon is not that of a running node")
-        self._beacon = beacon
+            raise NetworkError("the discovery host provides no peer ID; the relay client needs a running node")
+        self._host = beacon
         self._credentials = Credentials(beacon.secret, beacon.me)
         self._links = [Link(relay, self._credentials, self._receive, is_configured=is_configured) for relay in relays]
         self._hosts = DetourHosts()
-        self._echoes: defaultdict[bytes, Echoes] = defaultdict(Echoes)  # of members with a host, so bounded
+        self._probes: defaultdict[bytes, Echoes] = defaultdict(Echoes)  # bounded by MAX_MEMBERS
         self._sockets: dict[int, DatagramDetours] = {}
         self._streams = StreamDetours(self._find_link, beacon.dropped)
         self._has_new = asyncio.Event()
@@ -60,50 +59,46 @@ class Member:
         """Stay connected to the relays until cancelled. Raises NetworkError when no local port is free."""
         try:
             udp, tcp = _bind_pair()
-            self._open(GOSSIP, self._beacon.port, udp)
+            self._open(GOSSIP, self._host.port, udp)
             await self._streams.listen(tcp)
             async with asyncio.TaskGroup() as tasks:
                 for link in self._links:
-                    tasks.create_task(link.run(self._beacon.dropped), name=f"relay: {link.relay}")
-                tasks.create_task(self._introduce(), name="relay: introduce")
+                    tasks.create_task(link.run(self._host.dropped), name=f"relay: {link.relay}")
+                tasks.create_task(self._report_unknown_members(), name="relay: introduce")
         finally:
             await self._streams.close()
             while self._sockets:
                 self._sockets.popitem()[1].close()
 
-    # -- what the node asks
-
     def detour(self, service: str, port: int, peer: PeerId) -> Address | None:
-        """Return the local address that leads to a service of a peer; None while the peer is at none of our relays."""
+        """Return the local address that is forwarded to a peer's service; None if we share no relay with the peer."""
         member = self._credentials.number_of(peer)
         if not any(member in link.members for link in self._links):
             return None
-        opened = self._sockets.get(_lane(service))
+        opened = self._sockets.get(_service_number(service))
         try:
             if opened is None:
                 opened = self._open(service, port, bind_to_loopback(socket.SOCK_DGRAM, 0))
             opened.home = port
             return Address(self._hosts.host_of(member), opened.port)
         except OSError as error:
-            log.warning("no relay for %s: cannot open a local socket: %s", service, error.strerror)
+            log.warning("cannot relay %s: cannot open a local socket: %s", service, error.strerror)
         except ProtocolError as error:
-            self._beacon.dropped(error.drop)
+            self._host.dropped(error.drop)
         return None
 
     def relay_to(self, peer: PeerId) -> str | None:
-        """Return the relay that carries what is sent to a peer's detours; None while the peer is at none."""
+        """Return the relay that carries the traffic to a peer; None if we share no relay with the peer."""
         member = self._credentials.number_of(peer)
         links = [link for link in self._links if member in link.members]
         return self._best(links, member).relay if links else None
 
     def findings(self) -> Sequence[Finding]:
-        """Return what `kairos doctor` says of each relay."""
+        """Return the `kairos doctor` finding for each relay."""
         return [_finding(link) for link in self._links]
 
-    # -- datagrams
-
     def _open(self, service: str, port: int, udp: socket.socket) -> DatagramDetours:
-        lane = _lane(service)
+        lane = _service_number(service)
         opened = self._sockets[lane] = DatagramDetours(udp, port, partial(self._forward, lane))
         return opened
 
@@ -112,28 +107,28 @@ class Member:
             link, member = self._find_link(host)
             link.send(Frame(Kind.DATAGRAMS, member, data, lane, size))
         except ProtocolError as error:
-            self._beacon.dropped(error.drop)
+            self._host.dropped(error.drop)
 
     def _find_link(self, host: str) -> tuple[Link, bytes]:
-        """Return the relay to use for the member of a host. Raises ProtocolError (relay_absent)."""
+        """Return the relay link and the member ID for a loopback address. Raises ProtocolError (relay_absent)."""
         member = self._hosts.member_at(host)
         links = [link for link in self._links if member in link.members]
         if member is None or not links:
             raise ProtocolError(RelayDrop.ABSENT)
         if len(links) == 1:
             return links[0], member
-        if request := self._echoes[member].request_to_send((link.relay for link in links), time.monotonic()):
+        if request := self._probes[member].request_to_send((link.relay for link in links), time.monotonic()):
             for link in links:
-                _send_echo(link, member, request)
+                _send_probe(link, member, request)
         return self._best(links, member), member
 
     def _best(self, links: Sequence[Link], member: bytes) -> Link:
-        """Return the nearest of the relays that deliver to a member; the nearest of all where none does."""
-        silent = self._echoes[member].silent if member in self._echoes else ()
+        """Return the lowest-latency relay to a member, preferring relays that passed the last health probe."""
+        silent = self._probes[member].silent if member in self._probes else ()
         return min(links, key=lambda link: (link.relay in silent, link.round_trip))
 
     def _receive(self, link: Link, frame: Frame) -> None:
-        """Take a frame from a relay."""
+        """Handle a frame from a relay."""
         if frame.kind == Kind.HERE:
             self._has_new.set()
             return
@@ -143,9 +138,9 @@ class Member:
             host, opened = self._hosts.host_of(frame.member), self._sockets.get(frame.lane)
             if opened is None:
                 raise ProtocolError(RelayDrop.ABSENT, "service")
-            if frame.lane == _lane(GOSSIP) and is_echo(frame.data):
-                if reply := self._echoes[frame.member].receive(link.relay, frame.data, time.monotonic()):
-                    _send_echo(link, frame.member, reply)
+            if frame.lane == _service_number(GOSSIP) and is_echo(frame.data):
+                if reply := self._probes[frame.member].receive(link.relay, frame.data, time.monotonic()):
+                    _send_probe(link, frame.member, reply)
             elif frame.kind == Kind.DATAGRAMS:
                 link.heard_from[frame.member] = time.monotonic()
                 opened.deliver(host, frame.data, frame.size)
@@ -154,37 +149,35 @@ class Member:
             else:
                 self._streams.answer(link, frame.data, (opened.home_host, opened.home), host)
         except ProtocolError as error:
-            self._beacon.dropped(error.drop)
+            self._host.dropped(error.drop)
 
-    # -- members that the node does not know
-
-    async def _introduce(self) -> None:
-        """Tell the node of members that it does not know yet."""
+    async def _report_unknown_members(self) -> None:
+        """Report members that are not yet peers to the node, until cancelled."""
         while True:
             self._has_new.clear()
             here = set[bytes]().union(*(link.members for link in self._links))
-            unknown = here - {self._credentials.number_of(peer) for peer in self._beacon.peers}
-            # By chance: some may never answer, and must not keep us from the others.
-            for member in random.sample(sorted(unknown), min(len(unknown), INTRODUCED_AT_ONCE)):
+            unknown = here - {self._credentials.number_of(peer) for peer in self._host.peers}
+            # Sample randomly, so that members that never respond cannot block the others.
+            for member in random.sample(sorted(unknown), min(len(unknown), REPORT_BATCH)):
                 with suppress(ProtocolError):
-                    self._beacon.found(Address(self._hosts.host_of(member), self._sockets[_lane(GOSSIP)].port))
+                    self._host.found(Address(self._hosts.host_of(member), self._sockets[_service_number(GOSSIP)].port))
             with suppress(TimeoutError):
-                async with asyncio.timeout(INTRODUCE if unknown else None):
+                async with asyncio.timeout(REPORT_INTERVAL if unknown else None):
                     await self._has_new.wait()
 
 
-def _send_echo(link: Link, member: bytes, echo: bytes) -> None:
-    with suppress(ProtocolError):  # a relay that takes nothing counts as silent
-        link.send(Frame(Kind.DATAGRAMS, member, echo, _lane(GOSSIP), len(echo)))
+def _send_probe(link: Link, member: bytes, echo: bytes) -> None:
+    with suppress(ProtocolError):  # a congested relay fails the probe
+        link.send(Frame(Kind.DATAGRAMS, member, echo, _service_number(GOSSIP), len(echo)))
 
 
-def _lane(service: str) -> int:
-    """Return the number of a service in frames, the same on every node."""
+def _service_number(service: str) -> int:
+    """Return the number that identifies a service in frames. It is the same on every node."""
     return 0 if service == GOSSIP else 1 + hashlib.blake2b(service.encode(), digest_size=4).digest()[0] % 255
 
 
 def _bind_pair() -> tuple[socket.socket, socket.socket]:
-    """Return a UDP and a TCP socket with one port number. Raises NetworkError."""
+    """Return a UDP and a TCP socket bound to the same port. Raises NetworkError."""
     for _ in range(_ATTEMPTS):
         try:
             udp = bind_to_loopback(socket.SOCK_DGRAM, 0)
@@ -197,14 +190,14 @@ def _bind_pair() -> tuple[socket.socket, socket.socket]:
             failure = error
             if error.errno != errno.EADDRINUSE:
                 break
-    raise NetworkError(f"cannot open a local port for the relay: {failure.strerror}. Free some: ss -tuln")
+    raise NetworkError(f"cannot open a local port for the relay: {failure.strerror}. List the ports in use: ss -tuln")
 
 
 def _finding(link: Link) -> Finding:
     if link.is_up:
         delay = "" if link.round_trip == float("inf") else f" in {max(1.0, link.round_trip * 1000):.0f} ms"
         reached = sum(heard > time.monotonic() - RECENT for heard in link.heard_from.values())
-        there = f"{len(link.members)} other nodes are there, {reached} of them reached through it"
+        there = f"{len(link.members)} other nodes are connected, {reached} of them reached through it"
         return Finding("relay", Severity.OK, f"{link.relay} answers{delay}; {there}")
-    advice = "see that it runs, and that TCP gets out to its port"
-    return Finding("relay", Severity.NOTE, f"{link.relay} is not reached: {link.error}", advice)
+    advice = "check that the relay is running, and that the firewall allows outbound TCP to its port"
+    return Finding("relay", Severity.NOTE, f"{link.relay} is unreachable: {link.error}", advice)

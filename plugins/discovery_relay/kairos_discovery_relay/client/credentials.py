@@ -1,4 +1,4 @@
-"""The room's key and the members' numbers. Both follow from the token. Pure."""
+"""Derives the room key and the member IDs from the network token. No I/O."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from kairos_core import PeerId
 from kairos_discovery_relay.frames import Hello, Purpose, encode_hello
 
 MAX_CACHED = 4096
-"""Members' numbers that are kept. Stops a flood of peers from filling our memory."""
+"""Maximum number of cached member IDs. Bounds memory use if there is a flood of peers."""
 
 
 class Credentials:
-    """Derives the room and the member numbers that a member shows to a relay. They reveal nothing without the token."""
+    """The room key and the member IDs that a client presents to a relay. They reveal nothing without the token."""
 
     def __init__(self, secret: Callable[[str], bytes], me: PeerId) -> None:
         self._key = Ed25519PrivateKey.from_private_bytes(secret("relay room"))
@@ -25,7 +25,7 @@ class Credentials:
         self.me = self.number_of(me)
 
     def number_of(self, peer: PeerId) -> bytes:
-        """Return the number of a member."""
+        """Return the member ID of a peer."""
         number = self._numbers.get(peer)
         if number is None:
             number = hashlib.blake2b(peer.public_key, digest_size=8, key=self._numbering).digest()

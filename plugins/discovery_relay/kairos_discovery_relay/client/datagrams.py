@@ -1,10 +1,9 @@
-"""The local UDP socket at which one service of this machine reaches all members, each at a host of its own.
+"""The local UDP socket through which one service reaches all members. Each member has its own loopback address.
 
-One socket serves all hosts: it is bound to every address of the loopback interface, and the kernel says to which of
-them a datagram went (IP_PKTINFO). So the number of files does not grow with that of members.
+One socket serves all these addresses: it is bound to the whole loopback interface, and IP_PKTINFO reports each
+datagram's destination. So the number of file descriptors does not grow with the number of members.
 
-The kernel hands over many datagrams of a sender at once (UDP_GRO), and takes as many (UDP_SEGMENT). Sources: ip(7),
-udp(7), linux/udp.h.
+Datagrams are received (UDP_GRO) and sent (UDP_SEGMENT) in batches. Sources: ip(7), udp(7), linux/udp.h.
 """
 
 from __future__ import annotations
@@ -21,16 +20,16 @@ from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 
 Forward: TypeAlias = Callable[[str, bytes, int], None]
-"""Takes datagrams of one size (the last may be shorter) for the member at a host."""
+"""Called with a member's loopback address, a batch of datagrams, and their size (the last may be shorter)."""
 
 BATCH = 16
-"""Receptions in one turn of the event loop, each with up to 64 KiB. Raising it holds up all else for longer."""
+"""Reads per event loop iteration, each up to 64 KiB. A higher value blocks other tasks for longer."""
 
 BUFFER = 4 << 20
-"""Bytes that the kernel may keep for us, if its limit allows: what the VPN sends while the event loop is busy."""
+"""Requested receive buffer in bytes. It holds the VPN's packets while the event loop is busy."""
 
 MAX_DATAGRAMS = 128
-"""Datagrams in one frame: as many as any kernel merges. Stops a member from making us send thousands by one frame."""
+"""Datagrams per frame: the most that any kernel merges. Prevents one frame from making us send thousands."""
 
 _SEGMENTS = 64  # UDP_MAX_SEGMENTS of older kernels
 _MAX_PAYLOAD = 65507  # of one send over IPv4
@@ -45,7 +44,7 @@ def bind_to_loopback(kind: socket.SocketKind, port: int) -> socket.socket:
     opened = socket.socket(socket.AF_INET, kind)
     try:
         opened.setblocking(False)
-        with contextlib.suppress(PermissionError):  # before Linux 5.7 only root may; `host` is checked anyway
+        with contextlib.suppress(PermissionError):  # needs root before Linux 5.7; `host` is checked anyway
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo\0")
         opened.bind(("0.0.0.0", port))  # noqa: S104 - see above
     except BaseException:
@@ -55,13 +54,13 @@ def bind_to_loopback(kind: socket.SocketKind, port: int) -> socket.socket:
 
 
 class DatagramDetours:
-    """The socket of one service, which listens itself at `home`, a port of this machine."""
+    """The relay socket for one service. The service itself listens on the local port `home`."""
 
     def __init__(self, udp: socket.socket, home: int, forward: Forward) -> None:
         self.port: int = udp.getsockname()[1]
         self.home = home
         self.home_host = "127.0.0.1"
-        """Where the service listens: where its datagrams come from."""
+        """The service's IP address, taken from the source of its datagrams."""
         self._udp, self._forward = udp, forward
         self._buffer = bytearray(1 << 16)
         self._has_segments = True
@@ -73,7 +72,6 @@ class DatagramDetours:
         self._loop.add_reader(udp, self._receive)
 
     def close(self) -> None:
-        """Close the socket."""
         self._loop.remove_reader(self._udp)
         self._udp.close()
 
@@ -83,7 +81,7 @@ class DatagramDetours:
                 length, ancillary, _, source = self._udp.recvmsg_into((self._buffer,), _ANCILLARY)
             except BlockingIOError:
                 return
-            except OSError:  # an ICMP error: the service does not listen
+            except OSError:  # an ICMP error: the service is not listening
                 continue
             host, size = "", length
             for _, kind, value in ancillary:
@@ -91,12 +89,12 @@ class DatagramDetours:
                     size = int.from_bytes(value, "little")
                 elif kind == _IP_PKTINFO:
                     host = socket.inet_ntoa(_INFO.unpack(value)[2])
-            if length and source[1] == self.home:  # else another program of this machine
+            if length and source[1] == self.home:  # ignore other local processes
                 self.home_host = source[0]
                 self._forward(host, bytes(memoryview(self._buffer)[:length]), size)
 
     def deliver(self, host: str, data: bytes, size: int) -> None:
-        """Hand datagrams of the member at a host to the service. Raises ProtocolError (relay_malformed)."""
+        """Deliver a member's datagrams to the service, from `host`. Raises ProtocolError (relay_malformed)."""
         if len(data) > size * MAX_DATAGRAMS or min(size, len(data)) > _MAX_PAYLOAD:
             raise ProtocolError(RelayDrop.MALFORMED, "size")
         information = (socket.IPPROTO_IP, _IP_PKTINFO, _INFO.pack(0, socket.inet_aton(host), bytes(4)))
@@ -112,4 +110,4 @@ class DatagramDetours:
                 if len(part) > size and error.errno in (errno.EINVAL, errno.EIO, errno.ENOPROTOOPT):
                     self._has_segments = False
                     self.deliver(host, data[at:], size)
-                return  # the service does not read, or is gone: datagrams may get lost
+                return  # the service is not reading or has exited; UDP may drop datagrams

@@ -1,9 +1,9 @@
-"""Finds relays that answer PINGs but do not deliver, by echoes from member to member through each relay. Pure.
+"""Detects relays that answer PINGs but drop datagrams, by probing another member through each relay. No I/O.
 
-    REQUEST or REPLY 2 | round u32      a datagram of the gossip's lane, where no other begins with a zero
+    REQUEST or REPLY 2 | round u32      sent as a gossip datagram; no real one starts with a zero byte
 
-Echoes are sent only while there is traffic to a member that is at several relays. A member of a version without echoes
-answers by no relay, so that none is preferred.
+Probes are sent only while there is traffic to a member that shares several relays with us. Older versions do not answer
+probes through any relay, so no relay is preferred for them.
 """
 
 from __future__ import annotations
@@ -13,21 +13,21 @@ from collections.abc import Iterable
 REQUEST, REPLY, SIZE = b"\0?", b"\0!", 6
 
 ROUND = 2.0
-"""Seconds between two requests, and until a reply is too late. Lowering it leaves a bad relay sooner, and takes slow
-ones for bad; a round costs 2 x 22 bytes at each relay."""
+"""Seconds between probes, and the timeout for a reply. A lower value abandons a bad relay sooner, but mistakes slow
+relays for bad ones. A round costs 2 x 22 bytes per relay."""
 
 
 class Echoes:
-    """The echoes to one member."""
+    """The state of the health probes to one member."""
 
     def __init__(self) -> None:
         self.silent: set[str] = set()
-        """The relays by which the last round was not answered."""
+        """The relays through which no reply arrived in the last round."""
         self._waiting: set[str] = set()
         self._round, self._due = 0, float("-inf")
 
     def request_to_send(self, relays: Iterable[str], now: float) -> bytes | None:
-        """Begin a round if one is due, and return the datagram to send through each of the relays."""
+        """Start a probe round if one is due, and return the datagram to send through each relay."""
         if now < self._due:
             return None
         self.silent, self._waiting = self._waiting, set(relays)
@@ -35,7 +35,7 @@ class Echoes:
         return REQUEST + self._round.to_bytes(4)
 
     def receive(self, relay: str, data: bytes, now: float) -> bytes | None:
-        """Take an echo that came through a relay; return the reply if it is a request."""
+        """Handle a probe datagram from a relay. If it is a request, return the reply."""
         if data.startswith(REQUEST):
             return REPLY + data[len(REQUEST) :]
         if data == REPLY + self._round.to_bytes(4) and now < self._due:
@@ -45,5 +45,5 @@ class Echoes:
 
 
 def is_echo(data: bytes) -> bool:
-    """Say whether a datagram of the gossip's lane is an echo."""
+    """Return True if a gossip datagram is a health probe or its reply."""
     return len(data) == SIZE and data.startswith((REQUEST, REPLY))

@@ -1,4 +1,4 @@
-"""The local hosts that stand for the members of the room: each gets one of 127.77.0.0/16. Pure."""
+"""Assigns each member of the room a loopback address in 127.77.0.0/16. No I/O."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 
 MAX_MEMBERS = 4096
-"""Members that get a host. Stops a relay that invents members from filling our memory."""
+"""Maximum number of members with an address. Bounds memory use if a relay reports fake members."""
 
-_HOSTS = (1 << 16) - 2  # without the first and the last of the network
+_HOSTS = (1 << 16) - 2  # without the network and broadcast addresses
 
 
 class DetourHosts:
-    """Gives each member a host, the same one for as long as the agent runs."""
+    """Maps members to loopback addresses. An address does not change while the agent runs."""
 
     def __init__(self) -> None:
         self._hosts: dict[bytes, str] = {}
         self._members: dict[str, bytes] = {}
 
     def host_of(self, member: bytes) -> str:
-        """Return the host that stands for a member. Raises ProtocolError (relay_crowded) for one member too many."""
+        """Return a member's loopback address. Raises ProtocolError (relay_crowded) above MAX_MEMBERS."""
         if member in self._hosts:
             return self._hosts[member]
         if len(self._hosts) >= MAX_MEMBERS:
@@ -31,7 +31,7 @@ class DetourHosts:
         return host
 
     def member_at(self, host: str) -> bytes | None:
-        """Return the member for which a host stands."""
+        """Return the member that has this loopback address."""
         return self._members.get(host)
 
 

@@ -1,4 +1,4 @@
-"""The connection of this node to one relay: made anew whenever it ends, and watched while nothing is sent."""
+"""The connection from this node to one relay, with keepalives and automatic reconnection."""
 
 from __future__ import annotations
 
@@ -24,41 +24,38 @@ log = logging.getLogger("kairos.discovery.relay")
 
 Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
-GREETING = 10.0
-"""Seconds until a relay must have answered. Raising it lets a slower one in, and holds up the next attempt."""
+CONNECT_TIMEOUT = 10.0
+"""Timeout in seconds for connecting and the handshake. A higher value allows slower relays, but delays retries."""
 
 CHALLENGE = 4.0
-"""Seconds until the challenge has come on an open connection. A relay that speaks TLS sends none without: then the next
-attempt is with TLS."""
+"""Seconds to wait for the relay's challenge. A TLS relay sends none in plain text, so the next attempt uses TLS."""
 
 MAX_ADDRESSES = 4
-"""Addresses of a relay's name that are tried, each for its share of half that time: IPv6 may lead nowhere."""
+"""Maximum number of resolved addresses to try (IPv6 may be broken). They share half of CONNECT_TIMEOUT."""
 
 PING = 25.0
-"""Seconds between two PINGs; when nothing has come since the last one, the connection is dead. Raising it costs less,
-and finds a dead relay later; many NATs forget a connection that is idle for some minutes."""
+"""Seconds between PINGs. The connection is dead if nothing has arrived since the last one. A higher value saves traffic
+but detects a dead relay later; many NATs drop connections that are idle for a few minutes."""
 
 UNACKNOWLEDGED = 10.0
-"""Seconds for which sent bytes may wait for their acknowledgement (TCP_USER_TIMEOUT): while there is traffic, this
-finds a dead relay sooner than the PINGs."""
+"""TCP_USER_TIMEOUT in seconds. While there is traffic, it detects a dead relay sooner than PINGs do."""
 
 WAITING = 256 << 10
-"""Bytes that wait for a relay before datagrams are dropped, as any full router does. Raising it loses less in bursts,
-and makes the probes of the gossip wait behind more."""
+"""Bytes queued for a relay before datagrams are dropped. A higher value loses less in bursts, but delays gossip probes.
+"""
 
 UNSENT = 128 << 10
-"""Bytes that the kernel takes before it can send them (TCP_NOTSENT_LOWAT), for the same reason."""
+"""Limit on unsent bytes in the kernel (TCP_NOTSENT_LOWAT), which also keeps gossip probes from being delayed."""
 
 RETRY_SHARE, MIN_RETRY, MAX_RETRY = 0.05, 0.5, 30.0
-"""The pause before the next attempt to connect, as a share of the time that the relay has been away, and its bounds in
-seconds; up to twice as much by chance, so that a relay that starts again is not met by all its members at once. Raising
-the share spares a relay that is gone, and finds one that is back later."""
+"""The reconnect delay as a fraction of the time since the relay was last seen, and its bounds in seconds. Jitter of up
+to 100 % keeps clients from reconnecting together. A higher fraction retries less, and notices a recovery later."""
 
 CHUNK = 1 << 18
 
 
 class Link:
-    """The connection to one relay. `receive` takes its frames, and may raise ProtocolError.
+    """The connection to one relay. `receive` is called with its frames, and may raise ProtocolError.
 
     Only a relay that `is_configured` on this machine may resolve to a local address.
     """
@@ -73,25 +70,25 @@ class Link:
     ) -> None:
         self.relay = relay
         self.members: set[bytes] = set()
-        """The other members that are at this relay now."""
+        """The other members that are connected to this relay."""
         self.round_trip = float("inf")
-        """Seconds to the relay and back."""
+        """The round-trip time to the relay in seconds."""
         self.error = "it has not answered yet"
         self.heard_from: dict[bytes, float] = {}
-        """When the last datagrams of each member came from here."""
+        """For each member, when its last datagram arrived through this relay."""
         self._address, self._is_configured = Address.parse(relay), is_configured
         self._credentials, self._receive = credentials, receive
         self._transport: asyncio.WriteTransport | None = None
-        self._pinged = self._heard = 0.0
+        self._pinged = self._last_received = 0.0
         self._tls: ssl.SSLContext | None = None
 
     @property
     def is_up(self) -> bool:
-        """Whether this node is in its room at the relay."""
+        """True while this node is connected to the relay."""
         return self._transport is not None
 
     def send(self, frame: Frame) -> None:
-        """Send a frame. Raises ProtocolError (relay_slow) when too much waits already."""
+        """Send a frame. Raises ProtocolError (relay_slow) if the link is down or the send queue is full."""
         if self._transport is None or self._transport.get_write_buffer_size() > WAITING:
             raise ProtocolError(RelayDrop.SLOW)
         self._transport.write(encode_frame(frame))
@@ -101,31 +98,31 @@ class Link:
         up_at = time.monotonic()
         while True:
             try:
-                await self._take_part()
-                self.error = "it has ended the connection"
+                await self._run_connection()
+                self.error = "it closed the connection"
             except ProtocolError as error:
                 dropped(error.drop)
-                self.error = "what answers there is no relay, or one of another version"
+                self.error = "the server is not a Kairos relay, or has an incompatible version"
             except TimeoutError:
-                self.error = "it does not answer"
+                self.error = "the connection timed out"
             except OSError as error:
                 self.error = error.strerror or str(error)
             log.info("not connected to the relay %s: %s", self.relay, self.error)
-            up_at = max(up_at, self._heard)
+            up_at = max(up_at, self._last_received)
             pause = min(max(RETRY_SHARE * (time.monotonic() - up_at), MIN_RETRY), MAX_RETRY)
-            await asyncio.sleep(pause * random.uniform(1, 2))  # noqa: S311 - no secret
+            await asyncio.sleep(pause * random.uniform(1, 2))  # noqa: S311 - jitter, not a secret
 
-    async def _take_part(self) -> None:
+    async def _run_connection(self) -> None:
         reader, writer = await self.connect(Purpose.MEMBER)
         watch = asyncio.create_task(self._watch(writer))
         try:
-            self._transport, self._heard = writer.transport, time.monotonic()
+            self._transport, self._last_received = writer.transport, time.monotonic()
             log.info("connected to the relay %s", self.relay)
             frames = FrameReader()
             while data := await reader.read(CHUNK):
-                self._heard = time.monotonic()
+                self._last_received = time.monotonic()
                 for frame in frames.feed(data):
-                    self._take(frame)
+                    self._handle(frame)
         finally:
             watch.cancel()
             self._transport, self.round_trip = None, float("inf")
@@ -134,8 +131,8 @@ class Link:
             writer.transport.abort()
 
     async def connect(self, purpose: Purpose, receiver: bytes = bytes(8), call: bytes = bytes(16)) -> Streams:
-        """Open a connection to the relay and say hello. Raises OSError, ProtocolError (relay_malformed)."""
-        async with asyncio.timeout(GREETING):
+        """Connect to the relay and send the hello. Raises OSError, ProtocolError (relay_malformed)."""
+        async with asyncio.timeout(CONNECT_TIMEOUT):
             reader, writer = await self._open()
             try:
                 _tune(writer.get_extra_info("socket"))
@@ -153,10 +150,10 @@ class Link:
         addresses = list(dict.fromkeys(str(name[0]) for *_, name in found))[:MAX_ADDRESSES]
         if not self._is_configured and any(map(is_local, addresses)):
             raise PermissionError(errno.EACCES, "it resolves to a local address. To allow that, add it to p2p.relays")
-        failure: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "its name has no address")
+        failure: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "its host name has no IP address")
         for address in addresses:
             try:
-                async with asyncio.timeout(GREETING / 2 / len(addresses)):
+                async with asyncio.timeout(CONNECT_TIMEOUT / 2 / len(addresses)):
                     name = host if self._tls is not None else None
                     return await asyncio.open_connection(
                         address, port, limit=CHUNK, ssl=self._tls, server_hostname=name
@@ -169,30 +166,30 @@ class Link:
         raise failure
 
     async def _challenge(self, reader: asyncio.StreamReader) -> bytes:
-        """Return the relay's challenge. Where none comes, the next attempt is with TLS, or without it again."""
+        """Return the relay's challenge. If none arrives, switch TLS on or off for the next attempt."""
         try:
             async with asyncio.timeout(CHALLENGE):
                 challenge = await reader.readexactly(CHALLENGE_SIZE)
         except (TimeoutError, asyncio.IncompleteReadError) as error:
             self._tls = None if self._tls is not None else _any_certificate()
-            raise ConnectionResetError(errno.ECONNRESET, "it does not greet") from error
+            raise ConnectionResetError(errno.ECONNRESET, "it did not start the relay handshake") from error
         if not challenge.startswith(MAGIC):
             raise ProtocolError(RelayDrop.MALFORMED, "challenge")
         return challenge
 
     async def _watch(self, writer: asyncio.StreamWriter) -> None:
-        """Send PINGs, and end the connection when nothing answers."""
+        """Send PINGs, and close the connection if the relay stops responding."""
         while True:
             self._pinged = time.monotonic()
             writer.write(encode_frame(Frame(Kind.PING)))
             await asyncio.sleep(PING)
-            if self._heard < self._pinged:
+            if self._last_received < self._pinged:
                 writer.transport.abort()
 
-    def _take(self, frame: Frame) -> None:
+    def _handle(self, frame: Frame) -> None:
         match frame.kind:
             case Kind.PING:
-                with suppress(ProtocolError):  # one that sends PINGs and reads nothing gets no answers
+                with suppress(ProtocolError):  # skip the PONG if the relay is not reading
                     self.send(Frame(Kind.PONG, data=frame.data))
             case Kind.PONG:
                 self.round_trip = time.monotonic() - self._pinged
@@ -206,9 +203,9 @@ class Link:
 
 
 def _any_certificate() -> ssl.SSLContext:
-    """Return a context that takes any certificate: a relay is a stranger in any case, and can read nothing.
+    """Return a TLS context that accepts any certificate: relays are untrusted, and the data is already encrypted.
 
-    TLS is there for firewalls that let nothing else out.
+    TLS is used only to pass firewalls that block other protocols.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

@@ -1,4 +1,4 @@
-"""The streams with other members: each has a connection of its own to the relay, and one to the transport here."""
+"""Relayed TCP streams. Each joins a connection to the relay with a connection to the local transport."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CALL, Purpose
 
 MAX_STREAMS = 64
-"""Streams at a time, both ways together. Stops members from exhausting our sockets: each takes two."""
+"""Concurrent streams, inbound and outbound together. Each needs two sockets, so this bounds file descriptors."""
 
 CHUNK = 1 << 16
 
 
 class StreamDetours:
-    """Takes the transport's connections to detours, and brings those of other members to the transport."""
+    """Forwards the transport's connections to members, and members' connections to the transport."""
 
     def __init__(self, find_link: Callable[[str], tuple[Link, bytes]], dropped: Callable[[str], None]) -> None:
-        """`find_link` returns the relay and the number of the member at a host, or raises ProtocolError."""
+        """`find_link` returns the relay link and the member ID for a loopback address, or raises ProtocolError."""
         self._find_link, self._dropped = find_link, dropped
         self._tasks: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
 
     async def listen(self, tcp: socket.socket) -> None:
-        """Take connections on a socket."""
+        """Accept connections on a socket."""
         self._server = await asyncio.start_server(self._accept, sock=tcp)
 
     async def close(self) -> None:
-        """Stop listening and end all streams."""
+        """Stop listening and close all streams."""
         if self._server is not None:
             self._server.close()
         for task in self._tasks:
@@ -45,7 +45,7 @@ class StreamDetours:
         self._begin(self._call(reader, writer), writer)
 
     def answer(self, link: Link, call: bytes, home: tuple[str, int], host: str) -> None:
-        """Accept a stream of the member that `host` stands for, and bring it to the transport at `home`."""
+        """Accept a member's stream, and connect it to the transport at `home` from the loopback address `host`."""
         self._begin(self._answer(link, call, home, host), None)
 
     def _begin(self, work: Coroutine[Any, Any, None], writer: asyncio.StreamWriter | None) -> None:
@@ -60,32 +60,32 @@ class StreamDetours:
         task.add_done_callback(self._tasks.discard)
 
     async def _call(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with _ending(writer), self._counting():
+        with _closing(writer), self._suppress_errors():
             link, member = self._find_link(writer.get_extra_info("sockname")[0])
             there = await link.connect(Purpose.CALL, member, secrets.token_bytes(CALL))
             await _join((reader, writer), there)
 
     async def _answer(self, link: Link, call: bytes, home: tuple[str, int], host: str) -> None:
-        with self._counting():
+        with self._suppress_errors():
             there = await link.connect(Purpose.ANSWER, call=call)
-            with _ending(there[1]):
+            with _closing(there[1]):
                 here = await asyncio.open_connection(*home, local_addr=(host, 0))
                 await _join(here, there)
 
     @contextlib.contextmanager
-    def _counting(self) -> Any:
-        """Let a stream end by any fault of the network; those of the relay protocol are counted."""
+    def _suppress_errors(self) -> Any:
+        """Suppress network errors in a stream, and count relay protocol errors as drops."""
         try:
             yield
         except ProtocolError as error:
             self._dropped(error.drop)
-        except OSError:  # the transport, which waits for the other end, notices it
+        except OSError:  # the transport sees the closed connection
             pass
 
 
 async def _join(one: Streams, other: Streams) -> None:
     """Copy between two connections until both directions have ended. Raises OSError."""
-    with _ending(one[1]), _ending(other[1]):
+    with _closing(one[1]), _closing(other[1]):
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(_copy(one[0], other[1]))
@@ -100,13 +100,13 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
         await writer.drain()
     if writer.can_write_eof():
         writer.write_eof()
-    else:  # TLS ends both directions at once, and so do the streams that we carry
+    else:  # TLS has no half-close, and our streams do not need it
         writer.close()
 
 
 @contextlib.contextmanager
-def _ending(writer: asyncio.StreamWriter) -> Any:
-    """Close a connection in the end: at once after an error, else when all is sent."""
+def _closing(writer: asyncio.StreamWriter) -> Any:
+    """Close a connection on exit: abort it after an error, otherwise flush it first."""
     try:
         yield
     except BaseException:

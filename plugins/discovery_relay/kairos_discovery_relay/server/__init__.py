@@ -1,12 +1,10 @@
-"""The relay itself, `kairos relay`: a process that anybody may run, without a token.
+"""The relay server, `kairos relay`. It needs no token, so anyone can run one.
 
-limits.py  hosts.py  throttle.py   what it gives to whom, and where it stops                         pure
-rooms.py  calls.py                 who is in which room, and which streams wait for an answer        pure
-forwarding.py                      received bytes, cut into runs of frames for one receiver          pure
-memory.py                          buffered bytes by room, and who gives way at the limit            pure
-connection.py                      what all connections have: flow control, memory and rate
-greeting.py                        a connection until its hello
-session.py  stream.py              the connection of a member, and one end of a stream
-relay.py                           what the connections share; it lets them in and ends silent ones
-listening.py  metrics.py           the sockets, and the figures for Prometheus
+limits.py  connection_counts.py  throttle.py   limits on connections and rates (no I/O)
+room_table.py  pending_streams.py   the members of each room, and streams that are not yet accepted (no I/O)
+forwarding.py  buffer_usage.py      splits received bytes by receiver; counts buffered bytes by room (no I/O)
+state.py  connection.py             the state that all connections share, and their base class
+handshake.py  session.py  stream.py   a connection before its hello, of a member, and of one end of a stream
+relay.py                            admits connections, and closes idle ones
+listening.py  dht_port.py  metrics.py   the TCP and UDP sockets, and the Prometheus metrics
 """

@@ -1,4 +1,4 @@
-"""The base of all connections to a relay: controls their flow, and limits their memory and their rate."""
+"""The base class of the relay's connections: flow control, memory accounting and rate limiting."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 
 class Connection(asyncio.BufferedProtocol):
-    """A connection that has said its hello.
+    """A connection that has completed the handshake.
 
-    All connections read into one buffer, the relay's: asyncio asks for it, fills it and hands it back before it turns
-    to the next connection. So thousands of idle ones need no memory for it.
+    All connections read into one shared buffer, so idle ones need no memory for reading. This is safe because asyncio
+    fills the buffer and calls `buffer_updated` before it reads from the next connection.
     """
 
     def __init__(self, relay: Relay, transport: asyncio.Transport, host: str, room: bytes) -> None:
@@ -26,62 +26,62 @@ class Connection(asyncio.BufferedProtocol):
         self._throttle = Throttle(relay.limits.rate)
         self._is_throttled = False
         self._is_held = False
-        self.is_behind = False  # whether anything waits to be sent
-        self.waiting = 0  # bytes, when it was last looked at
-        self._rest = b""  # the beginning of a frame
-        # So asyncio says when bytes begin to wait, and when none do any more. With `high` 0 its TLS says both in turns.
+        self.is_behind = False  # the send queue is not empty
+        self.waiting = 0  # size of the send queue when last measured
+        self._rest = b""  # an incomplete frame
+        # Makes asyncio report when the send queue fills and empties. With `high=0`, its TLS layer alternates both.
         transport.set_write_buffer_limits(high=1, low=0)
         relay.connections.add(self)
 
     def pause_writing(self) -> None:
-        """Note that bytes wait: the kernel has not taken all."""
+        """Record that the send queue is no longer empty."""
         self.is_behind = True
 
     def resume_writing(self) -> None:
-        """Note that no bytes wait any more."""
+        """Record that the send queue is empty."""
         self.is_behind = False
         self.weigh(0)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Give back what this connection took."""
+        """Release this connection's share of the memory and connection limits."""
         self.relay.buffered.record(self.room, self, 0)
         self.relay.connections.discard(self)
         self.relay.hosts.leave(self._host)
 
     def weigh(self, size: int) -> None:
-        """Set the bytes that this connection keeps waiting."""
+        """Record the size of this connection's send queue."""
         self.waiting = size
         self.relay.buffered.record(self.room, self, size + len(self._rest))
 
     def end(self, drop: RelayDrop) -> None:
-        """End the connection at once, and count why."""
+        """Abort the connection, and count the reason."""
         self.relay.drops[drop] += 1
         self.relay.buffered.record(self.room, self, 0)
         self.transport.abort()
 
     def pace(self, count: int) -> None:
-        """Read on later, if this connection has sent faster than its rate."""
+        """Pause reading for a while if this connection has exceeded its rate limit."""
         loop = self.relay.loop
         delay = self._throttle.delay(count, loop.time())
         if delay:
             self._is_throttled = True
             self.transport.pause_reading()
-            loop.call_later(delay, self._read_on)
+            loop.call_later(delay, self._end_throttling)
 
     def hold(self, is_held: bool) -> None:
-        """Stop reading while the receiver of what is read cannot take it, or read on."""
+        """Pause or resume reading, for backpressure from the receiver."""
         self._is_held = is_held
         if is_held:
             self.transport.pause_reading()
         elif not self._is_throttled:
             self.transport.resume_reading()
 
-    def _read_on(self) -> None:
+    def _end_throttling(self) -> None:
         self._is_throttled = False
         if not self._is_held:
             self.transport.resume_reading()
 
 
 def drop_of(error: ProtocolError) -> RelayDrop:
-    """Return the reason that an error of this protocol names."""
+    """Return the drop reason of a relay protocol error."""
     return RelayDrop(error.drop)

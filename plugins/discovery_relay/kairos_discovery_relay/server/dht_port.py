@@ -1,7 +1,7 @@
-"""The relay's UDP port, where it is a bootstrap node of a DHT and a mirror of external addresses.
+"""The relay's UDP port, which serves as a DHT bootstrap node and reports each client's external address.
 
-The relay owns the socket and knows nothing of the protocol. Another distribution offers the node by the entry point
-`dht` of the group `kairos.relay`, so that neither plugin imports the other.
+The relay owns only the socket. Another distribution provides the DHT node through the entry point `dht` in the group
+`kairos.relay`, so neither plugin imports the other.
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ from kairos_discovery_relay.server.relay import Relay
 GROUP, NAME = "kairos.relay", "dht"
 
 MAX_QUERY = 1500
-"""Bytes read of a datagram. The largest query stores a value of 1000 bytes (BEP 44)."""
+"""Maximum bytes read per datagram. The largest query stores a value of 1000 bytes (BEP 44)."""
 
 _IP_PKTINFO = 8  # linux/in.h; Python names it from 3.12 on
 _PKTINFO_SPACE = socket.CMSG_SPACE(20)  # struct in6_pktinfo, the larger of the two
 
 
 class DhtNode(Protocol):
-    """The object that the entry point makes when it is called without arguments."""
+    """The object that the `dht` entry point returns when called without arguments."""
 
     def answer(self, data: bytes, source: Address, now: float) -> bytes:
         """Return the reply to a datagram; `now` is monotonic seconds. Raises ProtocolError, which is counted."""
 
 
 def load_dht_node() -> DhtNode | None:
-    """Make the DHT node that is installed; None where there is none."""
+    """Create the installed DHT node; return None if none is installed."""
     return next((point.load()() for point in entry_points(group=GROUP, name=NAME)), None)
 
 
 @contextmanager
 def serving_dht(relay: Relay, node: DhtNode, listener: socket.socket) -> Iterator[None]:
-    """Answer queries by UDP at the address of a TCP listener while the context lasts. Raises OSError on entry."""
+    """Answer DHT queries on the UDP port that matches a TCP listener. Raises OSError on entering the context."""
     with socket.socket(listener.family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as udp:
         if udp.family == socket.AF_INET6:
             is_only_ipv6 = listener.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
@@ -56,7 +56,7 @@ def serving_dht(relay: Relay, node: DhtNode, listener: socket.socket) -> Iterato
 
 def _answer(relay: Relay, node: DhtNode, udp: socket.socket) -> None:
     """Answer one query from the address that it was sent to: the client's NAT drops a reply from any other."""
-    with suppress(OSError):  # the client asks again
+    with suppress(OSError):  # the client retries
         data, packet_info, _, name = udp.recvmsg(MAX_QUERY, _PKTINFO_SPACE)
         try:
             reply = node.answer(data, Address(name[0].removeprefix("::ffff:"), name[1]), relay.loop.time())

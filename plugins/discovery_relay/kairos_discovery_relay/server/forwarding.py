@@ -1,4 +1,4 @@
-"""Cuts what a member has sent into runs of frames, without copying them. Pure."""
+"""Splits a member's bytes into runs of frames for one receiver, without copying. No I/O."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from kairos_discovery_relay.frames import HEAD, MAX_DATA, Kind
 
 _FROM_MEMBERS = frozenset({Kind.DATAGRAMS, Kind.PING, Kind.PONG})
 _MEMBER = HEAD.size - 8
-"""Where the member's number begins in a head."""
+"""The offset of the member ID in a frame header."""
 
 
 class Run(NamedTuple):
-    """Successive frames of one kind for one receiver, whole and with their heads: they are sent on in one piece."""
+    """Consecutive frames of one kind for one receiver, including headers. They are forwarded in one write."""
 
     kind: int
     member: bytes
@@ -24,10 +24,10 @@ class Run(NamedTuple):
 
 
 def runs(data: memoryview, sender: bytes) -> Iterator[Run]:
-    """Yield the runs of the frames that are complete, and write the sender's number into them, in place.
+    """Yield the runs of complete frames, replacing the receiver's ID with the sender's in place.
 
-    The bytes after the last run are the beginning of a frame; they are left as they are. Raises ProtocolError
-    (relay_malformed), after the runs before the broken frame.
+    An incomplete frame at the end is left unchanged. For an invalid frame, raises ProtocolError (relay_malformed) after
+    yielding the runs before it.
     """
     begin = at = frames = 0
     last: tuple[int, bytes] = (0, b"")

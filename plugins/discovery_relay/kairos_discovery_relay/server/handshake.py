@@ -1,4 +1,4 @@
-"""A connection until its hello: gets the challenge, and must answer in time."""
+"""The handshake of a new connection: the relay sends a challenge, and the client must send its hello in time."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Greeting(asyncio.BufferedProtocol):
-    """Reads exactly the hello, so that what follows it is there for the protocol that takes over."""
+    """Reads exactly the hello, and leaves any later bytes for the protocol that takes over."""
 
     transport: asyncio.Transport
     _host: str
@@ -31,14 +31,14 @@ class Greeting(asyncio.BufferedProtocol):
         self._is_counted = self._is_refused = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Count the connection, and send the challenge; with TLS after its handshake."""
+        """Count the connection and send the challenge, after the TLS handshake if TLS is enabled."""
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
         relay = self._relay
         relay.connections.add(self)
         try:
             peer = transport.get_extra_info("peername")
-            self._host = host_of(peer[0] if peer else "::")  # None: it has gone already
+            self._host = host_of(peer[0] if peer else "::")  # None if the client has already disconnected
             relay.hosts.arrive(self._host)
         except ProtocolError as error:
             self._refuse(drop_of(error))
@@ -48,11 +48,11 @@ class Greeting(asyncio.BufferedProtocol):
         if relay.tls is None:
             self._challenge()
         else:
-            transport.pause_reading()  # what comes now is for TLS
+            transport.pause_reading()  # the next bytes belong to the TLS handshake
             relay.start(self._secure())
 
     async def _secure(self) -> None:
-        """Do the TLS handshake. Here and not in asyncio's server, which would not count connections before it."""
+        """Do the TLS handshake. asyncio's server could do it, but then connections would not be counted until after it."""
         relay = self._relay
         assert relay.tls is not None
         try:
@@ -73,7 +73,7 @@ class Greeting(asyncio.BufferedProtocol):
         self.transport.write(MAGIC + self._nonce)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Lend what is left of the hello."""
+        """Return the unfilled part of the hello buffer."""
         return memoryview(self._hello)[self._size :]
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -99,7 +99,7 @@ class Greeting(asyncio.BufferedProtocol):
         self.transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget a connection that ends before its hello."""
+        """Clean up after a connection that closed before its hello."""
         self._relay.connections.discard(self)
         if self._is_counted:
             self._is_counted = False

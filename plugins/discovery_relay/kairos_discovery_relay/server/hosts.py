@@ -1,4 +1,4 @@
-"""Counts the connections of each host. Pure."""
+"""Counts the relay's connections per host. No I/O."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kairos_discovery_relay.server.limits import Limits
 
 
 def host_of(address: str) -> str:
-    """Return what counts as one host: an IPv4 address, or the /64 of an IPv6 one, since a machine may have it whole."""
+    """Return the key for per-host limits: an IPv4 address, or an IPv6 /64, since one machine may own a whole /64."""
     found = ip_address(address.partition("%")[0])
     if not isinstance(found, IPv6Address):
         return str(found)
@@ -21,35 +21,35 @@ def host_of(address: str) -> str:
 
 
 class Hosts:
-    """The connections of each host: those before their hello, and all."""
+    """Counts each host's connections: all of them, and those that are still in the handshake."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._all: Counter[str] = Counter()
-        self._greeting: Counter[str] = Counter()
+        self._in_handshake: Counter[str] = Counter()
         self.connections = 0
 
     def arrive(self, host: str) -> None:
-        """Count a new connection. Raises ProtocolError (relay_crowded), and then does not count it."""
+        """Count a new connection. Over a limit, raise ProtocolError (relay_crowded) instead."""
         limits = self._limits
-        is_crowded = self._greeting[host] >= limits.greeting or self._all[host] >= limits.host
+        is_crowded = self._in_handshake[host] >= limits.greeting or self._all[host] >= limits.host
         if is_crowded or self.connections >= limits.connections:
             raise ProtocolError(RelayDrop.CROWDED, host)
         self._all[host] += 1
-        self._greeting[host] += 1
+        self._in_handshake[host] += 1
         self.connections += 1
 
     def greet(self, host: str) -> None:
-        """Count that a connection has said its hello, or ends without."""
-        _take_one(self._greeting, host)
+        """Record that a connection's handshake has finished or failed."""
+        _decrement(self._in_handshake, host)
 
     def leave(self, host: str) -> None:
-        """Count that a connection has ended; `greet` comes before."""
-        _take_one(self._all, host)
+        """Record that a connection has closed. Call `greet` first."""
+        _decrement(self._all, host)
         self.connections -= 1
 
 
-def _take_one(counter: Counter[str], host: str) -> None:
+def _decrement(counter: Counter[str], host: str) -> None:
     counter[host] -= 1
     if not counter[host]:
-        del counter[host]  # else each host that ever came would be remembered
+        del counter[host]  # otherwise the counter would grow with every new host

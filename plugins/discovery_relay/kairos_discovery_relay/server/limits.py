@@ -1,4 +1,4 @@
-"""The limits of a relay, each with the attack or fault that it stops. Pure."""
+"""The relay's limits, each with the attack or fault that it prevents."""
 
 from __future__ import annotations
 
@@ -11,46 +11,45 @@ MIB = 1 << 20
 class Limits:
     """The limits that a relay sets for its clients.
 
-    Anybody can make a key and so a room: only these limits protect the relay from strangers.
+    Anyone can generate a key and create a room, so only these limits protect the relay from abuse.
     """
 
     rooms: int = 10_000
-    """Rooms at a time. Stops who makes rooms without end; raising it costs 1 KB of memory for each."""
+    """Maximum number of rooms. Each costs 1 KB of memory."""
 
     members: int = 1_000
-    """Members of a room. Each who comes is told to all others: stops a room whose members keep the relay busy so."""
+    """Maximum members per room. Each join is announced to all other members, so this bounds that work."""
 
     connections: int = 20_000
-    """Connections at a time, calls included. Keeps the process below its limit of file descriptors."""
+    """Maximum connections, including streams. Keeps the process below its file descriptor limit."""
 
     host: int = 2_000
-    """Connections of one host (IPv4 address, or /64 of IPv6). Stops one host from taking them all; a large site behind
-    one address needs one for each machine, and two for each call."""
+    """Maximum connections per host (IPv4 address or IPv6 /64), so that one host cannot use them all. A site behind one
+    address needs one per node and two per stream."""
 
     greeting: int = 128
-    """Connections of one host before their hello. Stops who opens connections and says nothing. A site whose machines
-    all return at once may be over it for a moment; they try again."""
+    """Maximum connections per host that are still in the handshake. Limits clients that connect and send nothing. A
+    site whose nodes all reconnect together may briefly exceed it; they retry."""
 
     hello: float = 10.0
-    """Seconds until the hello has come, a TLS handshake included. Stops who sends it one byte at a time."""
+    """Timeout in seconds for the hello, including the TLS handshake. Limits clients that send it very slowly."""
 
     idle: float = 60.0
-    """Seconds without a byte after which a member is gone; it is asked by a PING after half of them. Stops dead
-    machines from staying in their rooms. Lowering it notices them sooner, and costs more PINGs."""
+    """Seconds of silence after which a member is disconnected; a PING is sent after half this time. A lower value
+    removes dead nodes from their rooms sooner, but sends more PINGs."""
 
     rate: float = 125e6
-    """Bytes per second of each connection, 1 Gbit/s; a faster sender is read more slowly. Stops a member that would
-    take the whole line."""
+    """Bytes per second per connection (1 Gbit/s). Faster senders are throttled, so that none can saturate the link."""
 
     waiting: int = MIB // 2
-    """Bytes that wait for one member; more datagrams are dropped, as in a router. Raising it loses less in bursts, and
-    makes the others' packets wait behind them: at 10 MB/s this is 50 ms."""
+    """Bytes queued for one member before datagrams are dropped. A higher value loses less in bursts but adds latency:
+    the default is 50 ms at 10 MB/s."""
 
     memory: int = 256 * MIB
-    """Bytes that wait in all. Stops many members that read nothing from taking the machine's memory."""
+    """Bytes queued for all members together. Bounds memory use when many members stop reading."""
 
     calls: int = 256
-    """Streams of a room at a time. Stops a room that takes all connections."""
+    """Maximum concurrent streams per room, so that one room cannot use all connections."""
 
     answer: float = 10.0
-    """Seconds until a call is answered. Stops calls to members that never will from piling up."""
+    """Timeout in seconds for a member to accept a stream, so that pending streams do not accumulate."""

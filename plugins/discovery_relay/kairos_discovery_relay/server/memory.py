@@ -1,4 +1,4 @@
-"""Counts the bytes that a relay buffers, by room and connection, and decides who gives way at the limit. Pure."""
+"""Counts the relay's buffered bytes by room and connection, and chooses which connection to evict. No I/O."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ Holder = TypeVar("Holder")
 
 
 class Memory(Generic[Holder]):
-    """The buffered bytes. A room may use all that is free; at the limit it keeps an equal share."""
+    """Buffered bytes per room. A room may use all free memory; at the limit it is guaranteed an equal share."""
 
     def __init__(self) -> None:
         self.total = 0

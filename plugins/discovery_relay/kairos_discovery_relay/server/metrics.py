@@ -1,4 +1,4 @@
-"""The figures of a relay for Prometheus: at any path of an HTTP address, on loopback unless the operator says more."""
+"""Serves the relay's Prometheus metrics at any HTTP path, on loopback by default."""
 
 from __future__ import annotations
 
@@ -15,24 +15,23 @@ from kairos_discovery_relay.server.relay import Relay
 
 
 class RelayCollector(Collector):
-    """Collects the figures at each scrape. It reads numbers only, since it runs in a thread of its own."""
+    """Collects the metrics for each scrape. It runs in another thread, so it only reads counters."""
 
     def __init__(self, relay: Relay) -> None:
         self._relay = relay
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the present metric families."""
         relay = self._relay
-        yield GaugeMetricFamily("kairos_relay_rooms", "Rooms with a member in them", value=len(relay.rooms))
-        yield GaugeMetricFamily("kairos_relay_members", "Members in all rooms", value=relay.rooms.members)
-        yield GaugeMetricFamily("kairos_relay_streams", "Streams, those without an answer too", value=len(relay.calls))
+        yield GaugeMetricFamily("kairos_relay_rooms", "Networks with a connected member", value=len(relay.rooms))
+        yield GaugeMetricFamily("kairos_relay_members", "Connected members", value=relay.rooms.members)
+        yield GaugeMetricFamily("kairos_relay_streams", "Streams, including pending ones", value=len(relay.calls))
         connections = relay.hosts.connections
-        yield GaugeMetricFamily("kairos_relay_connections", "Connections, those before a hello too", value=connections)
-        yield GaugeMetricFamily("kairos_relay_waiting_bytes", "Bytes that wait for their receivers", value=relay.memory)
-        yield CounterMetricFamily("kairos_relay_bytes", "Bytes sent on to members", value=relay.bytes)
-        yield CounterMetricFamily("kairos_relay_frames", "Frames sent on to members", value=relay.frames)
-        yield CounterMetricFamily("kairos_relay_dht_replies", "Queries of the DHT answered", value=relay.dht_replies)
-        drops = CounterMetricFamily("kairos_relay_drops", "What was not sent on or refused", labels=["reason"])
+        yield GaugeMetricFamily("kairos_relay_connections", "Connections, including handshakes", value=connections)
+        yield GaugeMetricFamily("kairos_relay_waiting_bytes", "Bytes in send queues", value=relay.memory)
+        yield CounterMetricFamily("kairos_relay_bytes", "Bytes forwarded to members", value=relay.bytes)
+        yield CounterMetricFamily("kairos_relay_frames", "Frames forwarded to members", value=relay.frames)
+        yield CounterMetricFamily("kairos_relay_dht_replies", "DHT queries answered", value=relay.dht_replies)
+        drops = CounterMetricFamily("kairos_relay_drops", "Dropped frames and connections", labels=["reason"])
         for reason in sorted({*RelayDrop, *relay.drops}):
             drops.add_metric([reason], relay.drops[reason])
         yield drops
@@ -40,7 +39,7 @@ class RelayCollector(Collector):
 
 @contextmanager
 def serving_metrics(relay: Relay, address: Address) -> Iterator[None]:
-    """Serve the figures while the context lasts. Raises NetworkError when the address cannot be had."""
+    """Serve the metrics for the duration of the context. Raises NetworkError if it cannot listen on the address."""
     registry = CollectorRegistry()
     registry.register(RelayCollector(relay))
     ProcessCollector(registry=registry)
@@ -49,7 +48,7 @@ def serving_metrics(relay: Relay, address: Address) -> Iterator[None]:
         server, thread = start_http_server(address.port, address.host, registry)
     except OSError as error:
         raise NetworkError(
-            f"cannot serve metrics on {address}: {error.strerror}. Name another address with --metrics, or none: "
+            f"cannot serve metrics on {address}: {error.strerror}. Change the address with --metrics, or disable them: "
             "--metrics off"
         ) from None
     try:

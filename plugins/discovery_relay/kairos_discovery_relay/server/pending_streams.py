@@ -1,4 +1,4 @@
-"""The streams of each room, and those that wait for an answer. Pure: one end of a stream is any value."""
+"""Counts each room's streams, and tracks those that are not yet accepted. No I/O."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ End = TypeVar("End")
 
 
 class Calls(Generic[End]):
-    """Brings the two ends of a stream together."""
+    """Matches the caller of a stream with the member that accepts it."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -25,7 +25,7 @@ class Calls(Generic[End]):
         return self._streams.total()
 
     def open(self, hello: Hello, caller: End) -> None:
-        """Let a caller wait for its answer. Raises ProtocolError (relay_busy), also for a `call` that is taken."""
+        """Add a pending stream. Raises ProtocolError (relay_busy) at the room's limit, or for a duplicate `call`."""
         key = (hello.room, hello.receiver, hello.call)
         if self._streams[hello.room] >= self._limits.calls or key in self._waiting:
             raise ProtocolError(RelayDrop.BUSY)
@@ -33,14 +33,14 @@ class Calls(Generic[End]):
         self._streams[hello.room] += 1
 
     def answer(self, hello: Hello) -> End:
-        """Return the caller whom this member answers. Raises ProtocolError (relay_unanswered) when nobody waits."""
+        """Return the caller of the accepted stream. Raises ProtocolError (relay_unanswered) if none is pending."""
         caller = self._waiting.pop((hello.room, hello.member, hello.call), None)
         if caller is None:
             raise ProtocolError(RelayDrop.UNANSWERED)
         return caller
 
     def close(self, hello: Hello) -> bool:
-        """Forget a stream by its caller's hello; True when nobody had answered it."""
+        """Remove a stream, identified by its caller's hello. Return True if it was still pending."""
         self._streams[hello.room] -= 1
         if not self._streams[hello.room]:
             del self._streams[hello.room]

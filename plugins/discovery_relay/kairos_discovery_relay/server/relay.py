@@ -1,4 +1,4 @@
-"""The relay: what its connections share. It lets them in, and ends those that have gone silent."""
+"""The relay server: admits connections, and closes idle ones."""
 
 from __future__ import annotations
 
@@ -22,12 +22,11 @@ from kairos_discovery_relay.server.session import Session
 from kairos_discovery_relay.server.stream import Stream
 
 BUFFER = 1 << 18
-"""Bytes read at a time, more than the largest frame has. Raising it saves calls into the kernel when much comes at
-once, and costs no memory worth naming: there is one such buffer."""
+"""Size of the shared read buffer; larger than the largest frame. A higher value saves system calls under load."""
 
 
 class Relay:
-    """A relay without its sockets. It belongs to the event loop that it is made in."""
+    """A relay without its sockets. It is bound to the event loop in which it was created."""
 
     def __init__(self, limits: Limits, tls: ssl.SSLContext | None = None) -> None:
         self.limits, self.tls = limits, tls
@@ -38,18 +37,18 @@ class Relay:
         self.connections: set[Greeting | Connection] = set()
         self.buffer = memoryview(bytearray(BUFFER))
         self.drops: Counter[str] = Counter()
-        self.ports: list[int] = []  # where it listens
+        self.ports: list[int] = []  # the listening ports
         self.buffered: Memory[Connection] = Memory()
         self.bytes = self.frames = self.dht_replies = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
     def memory(self) -> int:
-        """The bytes that all connections buffer."""
+        """The bytes buffered by all connections."""
         return self.buffered.total
 
     def reclaim_memory(self, room: bytes) -> bool:
-        """Return whether a room may buffer more. At the limit, end connections of rooms that exceed their share."""
+        """Return True if a room may buffer more. At the limit, close connections of rooms that exceed their share."""
         while self.memory >= self.limits.memory:
             if (largest := self.buffered.to_evict(room)) is None:
                 return False
@@ -61,13 +60,13 @@ class Relay:
         return Greeting(self)
 
     def start(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine beside; the set keeps it from being collected."""
+        """Run a coroutine in the background, keeping a reference so that the task is not garbage-collected."""
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     def admit(self, hello: Hello, transport: asyncio.Transport, host: str) -> None:
-        """Give a connection the protocol that its hello asks for. Raises ProtocolError when a limit forbids it."""
+        """Switch a connection to the protocol that its hello requests. Raises ProtocolError if it is refused."""
         if hello.purpose == Purpose.MEMBER:
             transport.set_protocol(Session(self, transport, host, hello))
         elif hello.purpose == Purpose.CALL:
@@ -88,17 +87,17 @@ class Relay:
         receiver.tell(encode_frame(Frame(Kind.CALLED, hello.member, hello.call)))
 
     async def watch(self) -> None:
-        """End silent members, until cancelled."""
+        """Disconnect idle members, until cancelled."""
         while True:
             await asyncio.sleep(self.limits.idle / 8)
             for session in self.rooms.links():
                 session.check(self.loop.time())
 
     async def close(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         for task in self._tasks:
             task.cancel()
         for connection in self.connections:
             connection.transport.abort()
-        for _ in range(10):  # asyncio tells them in its next rounds
+        for _ in range(10):  # asyncio calls `connection_lost` in later loop iterations
             await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""The rooms of a relay and who is in them. Pure: a member's connection is any value."""
+"""Tracks the members of each room (the clients of one network). No I/O."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Link = TypeVar("Link")
 
 
 class Rooms(Generic[Link]):
-    """The members of each room: their connections by their numbers. A room lasts as long as somebody is in it."""
+    """Maps each room's member IDs to their connections. A room exists while it has members."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -23,10 +23,10 @@ class Rooms(Generic[Link]):
         return len(self._rooms)
 
     def enter(self, room: bytes, member: bytes, link: Link) -> tuple[dict[bytes, Link], Link | None]:
-        """Let a member in. Returns its room, which stays up to date, and the connection that this one replaces.
+        """Add a member. Return a live view of its room, and the member's previous connection, if any.
 
-        A connection is replaced at once: it may be dead, and nobody would know for a minute. Only who has the room's
-        key can do that. Raises ProtocolError (relay_no_room, relay_room_full).
+        The old connection is replaced immediately, since detecting that it is dead would take a minute. This requires
+        the room's key. Raises ProtocolError (relay_no_room, relay_room_full).
         """
         links = self._rooms.get(room)
         if links is None:
@@ -41,7 +41,7 @@ class Rooms(Generic[Link]):
         return links, replaced
 
     def leave(self, room: bytes, member: bytes, link: Link) -> bool:
-        """Remove a member; False when its connection had been replaced, so that the member is still there."""
+        """Remove a member. Return False if it has reconnected, and so stays in the room."""
         links = self._rooms.get(room)
         if links is None or links.get(member) is not link:
             return False

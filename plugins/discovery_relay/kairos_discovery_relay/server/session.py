@@ -1,4 +1,4 @@
-"""The connection of a member: sends its datagrams on to others of its room, and theirs to it."""
+"""A member's connection: forwards datagrams to and from the other members of its room."""
 
 from __future__ import annotations
 
@@ -18,12 +18,13 @@ _PING = encode_frame(Frame(Kind.PING))
 
 
 class Session(Connection):
-    """A member's connection. Whoever reads slowly loses datagrams, and holds up nobody."""
+    """A member's connection. A slow reader loses datagrams, and does not delay other members."""
 
     def __init__(self, relay: Relay, transport: asyncio.Transport, host: str, hello: Hello) -> None:
-        """Enter the room. Raises ProtocolError (relay_no_room, relay_room_full)."""
+        """Join the room. Raises ProtocolError (relay_no_room, relay_room_full)."""
         self._hello = hello
         self.heard = relay.loop.time()
+        self._others: dict[bytes, Session]
         self._others, replaced = relay.rooms.enter(hello.room, hello.member, self)
         super().__init__(relay, transport, host, hello.room)
         if replaced is not None:
@@ -31,7 +32,7 @@ class Session(Connection):
         self._introduce(is_new=replaced is None)
 
     def _introduce(self, *, is_new: bool) -> None:
-        """Tell this member who is here, and the others that it has come. One that was here needs no second word."""
+        """Send this member the member list, and announce it to the others unless it only reconnected."""
         others = [(member, link) for member, link in self._others.items() if link is not self]
         self.tell(b"".join(encode_frame(Frame(Kind.HERE, member)) for member, _ in others))
         if is_new:
@@ -39,20 +40,20 @@ class Session(Connection):
                 link.tell(encode_frame(Frame(Kind.HERE, self._hello.member)))
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Lend the relay's buffer, after the beginning of a frame that came before."""
+        """Return the shared buffer, after copying this connection's incomplete frame to its start."""
         rest, buffer = self._rest, self.relay.buffer
         buffer[: len(rest)] = rest
         return buffer[len(rest) :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Send the frames on that are complete now."""
+        """Forward the complete frames."""
         self.heard = self.relay.loop.time()
         data = self.relay.buffer[: len(self._rest) + nbytes]
         used = 0
         try:
             for run in runs(data, self._hello.member):
                 used += len(run.data)
-                self._take(run)
+                self._handle(run)
         except ProtocolError as error:
             self.end(drop_of(error))
             return
@@ -60,14 +61,14 @@ class Session(Connection):
         self.pace(nbytes)
 
     def _keep(self, rest: bytes) -> None:
-        """Keep the beginning of a frame for the next time."""
+        """Save an incomplete frame for the next read."""
         if rest or self._rest:
             self._rest = rest
             self.weigh(self.waiting)
         if rest and not self.relay.reclaim_memory(self.room):
             self.end(RelayDrop.MEMORY)
 
-    def _take(self, run: Run) -> None:
+    def _handle(self, run: Run) -> None:
         if run.kind == Kind.DATAGRAMS:
             receiver = self._others.get(run.member)
             if receiver is None:
@@ -78,7 +79,7 @@ class Session(Connection):
             self.send(encode_frame(Frame(Kind.PONG, data=bytes(run.data[HEAD.size :]))), 1)
 
     def send(self, data: memoryview | bytes, frames: int) -> None:
-        """Send frames that may get lost, if not too much waits already."""
+        """Send frames, or drop them if the send queue is full."""
         relay, transport = self.relay, self.transport
         if self.is_behind:
             self.weigh(transport.get_write_buffer_size())
@@ -88,13 +89,13 @@ class Session(Connection):
                 return
         relay.frames += frames
         relay.bytes += len(data)
-        # A copy: the buffer is read into again, and asyncio may keep what the kernel does not take at once.
+        # Copy, because the buffer is reused and asyncio may keep a reference to unsent data.
         transport.write(bytes(data))
         if self.is_behind:
             self.weigh(transport.get_write_buffer_size())
 
     def tell(self, data: bytes) -> None:
-        """Send frames of the relay's own, which must not get lost: who does not read them has to connect again."""
+        """Send control frames, which must not be dropped. A member that does not read them is disconnected."""
         if self.transport.is_closing():
             return
         if self.is_behind and self.transport.get_write_buffer_size() > 2 * self.relay.limits.waiting:
@@ -103,7 +104,7 @@ class Session(Connection):
             self.transport.write(data)
 
     def check(self, now: float) -> None:
-        """Ask a member that has been silent for a while for a sign of life, and end it when it gives none."""
+        """PING a member that has been idle for half the timeout, and disconnect it after the full timeout."""
         silence, idle = now - self.heard, self.relay.limits.idle
         if silence > idle:
             self.end(RelayDrop.SILENT)
@@ -111,7 +112,7 @@ class Session(Connection):
             self.tell(_PING)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Leave the room, and tell the others, unless the member has connected again."""
+        """Leave the room and notify the other members, unless this member has reconnected."""
         if self.relay.rooms.leave(self._hello.room, self._hello.member, self):
             gone = encode_frame(Frame(Kind.GONE, self._hello.member))
             for link in list(self._others.values()):

@@ -13,16 +13,17 @@ if TYPE_CHECKING:
     from kairos_discovery_relay.server.relay import Relay
 
 CHUNK = 1 << 16
-"""Bytes read at a time: as many may wait at each end. Raising it saves calls into the kernel, and costs memory."""
+"""Bytes per read, and so the most that is queued at each end. A higher value saves system calls but uses more memory.
+"""
 
 
 class Stream(Connection):
-    """An end of a stream. It reads nothing until it is joined to the other, and then as fast as the other can take."""
+    """One end of a stream. It starts reading once joined to the other end, and follows that end's backpressure."""
 
     def __init__(
         self, relay: Relay, transport: asyncio.Transport, host: str, room: bytes, call: Hello | None = None
     ) -> None:
-        """Take the caller's hello at its end. Raises ProtocolError (relay_busy)."""
+        """`call` is the hello if this is the caller's end. Raises ProtocolError (relay_busy)."""
         if call is not None:
             relay.calls.open(call, self)
         super().__init__(relay, transport, host, room)
@@ -32,18 +33,18 @@ class Stream(Connection):
         self.hold(True)
 
     def join(self, other: Stream) -> None:
-        """Copy between the two ends from now on."""
+        """Start copying between the two ends."""
         self._other, other._other = other, self
         for end in (self, other):
             end.hold(False)
 
     def give_up(self) -> None:
-        """End a caller whom nobody has answered."""
+        """Close the caller's end if the stream has not been accepted."""
         if self._other is None and not self.transport.is_closing():
             self.end(RelayDrop.UNANSWERED)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Lend the relay's buffer."""
+        """Return the shared read buffer."""
         return self.relay.buffer[:CHUNK]
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -62,19 +63,19 @@ class Stream(Connection):
                 self.end(RelayDrop.MEMORY)
 
     def pause_writing(self) -> None:
-        """Let the other end read no more, until this one has sent all."""
+        """Pause reading at the other end until this end's send queue is empty."""
         super().pause_writing()
         if self._other is not None:
             self._other.hold(True)
 
     def resume_writing(self) -> None:
-        """Let the other end read on."""
+        """Resume reading at the other end."""
         super().resume_writing()
         if self._other is not None:
             self._other.hold(False)
 
     def eof_received(self) -> bool:
-        """Pass on that this end sends no more; the other direction goes on. With TLS, asyncio ends both."""
+        """Forward the half-close; the other direction stays open. With TLS, asyncio closes both directions."""
         self._has_ended = True
         other = self._other
         if other is None:
@@ -86,7 +87,7 @@ class Stream(Connection):
         return True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End the other end too, after it has sent what waits there; after an error at once."""
+        """Close the other end too: abort it after an error, otherwise flush it first."""
         other, self._other = self._other, None
         if other is not None:
             other._other = None
