@@ -1,35 +1,31 @@
-"""A rate limit on the datagrams that this node sends: to each host and in all, in ten seconds. Pure."""
+"""Limits the datagrams that this node sends in ten seconds, per host and in total. No I/O."""
 
 from __future__ import annotations
 
-from collections import Counter
-
-from kairos_core import Address
+from kairos_core import Address, RateLimiter
 
 WINDOW = 10.0
-"""Seconds of one window; at its end the counts begin again."""
+"""Seconds per window. Tokens are refilled only between windows: a continuous refill would allow twice the limit in the
+first ten seconds, for which libtorrent would block us (see `Policy.to_one`)."""
 
 ANSWERS_TO_ONE, ANSWERS = 200, 2000
-"""Replies in ten seconds, to one host and in all. Stops an attacker who sends queries with a victim's source address
-from flooding the victim through us. The machines of a site share one external address: lowering the first lets a large
-site meet later."""
+"""Replies per window, per host and in total. Limits reflection attacks with a spoofed source address. The nodes of a
+site share one external address, so a lower per-host limit slows down discovery for large sites."""
 
 
 class Allowance:
-    """Limits the datagrams of each window: at most `each` to one host, and at most `whole` in all."""
+    """Allows `each` datagrams per host and `whole` in total per window. It tracks at most `whole` hosts."""
 
     def __init__(self, each: int, whole: int) -> None:
-        """Take both limits. At most `whole` hosts are remembered, which bounds the memory."""
-        self._each, self._whole = each, whole
-        self._hosts: Counter[str] = Counter()
-        self._until = float("-inf")
+        self._each, self._whole, self._until = each, whole, float("-inf")
 
     def spend(self, address: Address, now: float) -> bool:
-        """Count a datagram to an address; False when it must not be sent."""
+        """Count a datagram to an address. Return False if it must not be sent."""
         if now >= self._until:
-            self._hosts.clear()
+            self._hosts, self._total = RateLimiter(0, self._each), RateLimiter(0, self._whole)
             self._until = now + WINDOW
-        if self._hosts[address.host] >= self._each or self._hosts.total() >= self._whole:
-            return False
-        self._hosts[address.host] += 1
-        return True
+        return (
+            self._hosts.has(address.host, 1, now)
+            and self._total.allow(None, now)
+            and self._hosts.allow(address.host, now)
+        )

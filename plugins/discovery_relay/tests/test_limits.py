@@ -1,4 +1,4 @@
-"""The relay's limits on rooms, streams, hosts and rates, without sockets."""
+"""The relay's limits on rooms, streams and hosts, without sockets."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from kairos_discovery_relay.server.hosts import Hosts, host_of
 from kairos_discovery_relay.server.limits import Limits
 from kairos_discovery_relay.server.pending_streams import Calls
 from kairos_discovery_relay.server.rooms import Rooms
-from kairos_discovery_relay.server.throttle import BURST, Throttle
 
 from kairos_core import ProtocolError
 
@@ -94,11 +93,3 @@ def test_handshakes_and_connections_are_limited_per_host_and_in_total() -> None:
     hosts.leave("a")
     hosts.arrive("c")
     assert hosts.connections == 3
-
-
-def test_the_throttle_delays_a_sender_that_exceeds_its_rate() -> None:
-    throttle = Throttle(1000.0)
-    assert throttle.delay(round(1000 * BURST), 10.0) == 0
-    assert throttle.delay(500, 10.0) == pytest.approx(0.5)
-    assert throttle.delay(100, 10.5) == pytest.approx(0.1)
-    assert throttle.delay(round(1000 * BURST), 99.0) == 0

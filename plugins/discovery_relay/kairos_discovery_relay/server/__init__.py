@@ -1,6 +1,6 @@
 """The relay server, `kairos relay`. It needs no token, so anyone can run one.
 
-limits.py  connection_counts.py  throttle.py   limits on connections and rates (no I/O)
+limits.py  connection_counts.py   the limits, and the connections per host (no I/O)
 room_table.py  pending_streams.py   the members of each room, and streams that are not yet accepted (no I/O)
 forwarding.py  buffer_usage.py      splits received bytes by receiver; counts buffered bytes by room (no I/O)
 state.py  connection.py             the state that all connections share, and their base class

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
-from kairos_core import ProtocolError
+from kairos_core import ProtocolError, RateLimiter
 from kairos_discovery_relay.drops import RelayDrop
-from kairos_discovery_relay.server.throttle import Throttle
+from kairos_discovery_relay.server.state import RelayState
 
-if TYPE_CHECKING:
-    from kairos_discovery_relay.server.relay import Relay
+BURST = 0.25
+"""The burst that a connection may send after a pause, in seconds of its rate. Larger bursts delay other members."""
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -20,10 +19,10 @@ class Connection(asyncio.BufferedProtocol):
     fills the buffer and calls `buffer_updated` before it reads from the next connection.
     """
 
-    def __init__(self, relay: Relay, transport: asyncio.Transport, host: str, room: bytes) -> None:
+    def __init__(self, relay: RelayState, transport: asyncio.Transport, host: str, room: bytes) -> None:
         self.relay, self.transport, self.room = relay, transport, room
         self._host = host
-        self._throttle = Throttle(relay.limits.rate)
+        self._limiter = RateLimiter(relay.limits.rate, BURST * relay.limits.rate)
         self._is_throttled = False
         self._is_held = False
         self.is_behind = False  # the send queue is not empty
@@ -62,7 +61,7 @@ class Connection(asyncio.BufferedProtocol):
     def pace(self, count: int) -> None:
         """Pause reading for a while if this connection has exceeded its rate limit."""
         loop = self.relay.loop
-        delay = self._throttle.delay(count, loop.time())
+        delay = self._limiter.spend(None, count, loop.time())
         if delay:
             self._is_throttled = True
             self.transport.pause_reading()

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from typing import TYPE_CHECKING
 
 from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import HELLO_SIZE, MAGIC, NONCE, decode_hello
 from kairos_discovery_relay.server.connection import drop_of
 from kairos_discovery_relay.server.hosts import host_of
-
-if TYPE_CHECKING:
-    from kairos_discovery_relay.server.relay import Relay
+from kairos_discovery_relay.server.state import RelayState
 
 
 class Greeting(asyncio.BufferedProtocol):
@@ -23,7 +20,7 @@ class Greeting(asyncio.BufferedProtocol):
     _host: str
     _timer: asyncio.TimerHandle
 
-    def __init__(self, relay: Relay) -> None:
+    def __init__(self, relay: RelayState) -> None:
         self._relay = relay
         self._nonce = secrets.token_bytes(NONCE)
         self._hello = bytearray(HELLO_SIZE)
@@ -52,7 +49,7 @@ class Greeting(asyncio.BufferedProtocol):
             relay.start(self._secure())
 
     async def _secure(self) -> None:
-        """Do the TLS handshake. asyncio's server could do it, but then connections would not be counted until after it."""
+        """Do the TLS handshake. If asyncio's server did it, connections would be counted only afterwards."""
         relay = self._relay
         assert relay.tls is not None
         try:

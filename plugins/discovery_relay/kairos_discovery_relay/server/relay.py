@@ -3,70 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
-from collections import Counter
-from collections.abc import Coroutine
-from typing import Any
 
 from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Frame, Hello, Kind, Purpose, encode_frame
 from kairos_discovery_relay.server.connection import Connection
 from kairos_discovery_relay.server.handshake import Greeting
-from kairos_discovery_relay.server.hosts import Hosts
-from kairos_discovery_relay.server.limits import Limits
-from kairos_discovery_relay.server.memory import Memory
 from kairos_discovery_relay.server.pending_streams import Calls
 from kairos_discovery_relay.server.rooms import Rooms
 from kairos_discovery_relay.server.session import Session
+from kairos_discovery_relay.server.state import RelayState
 from kairos_discovery_relay.server.stream import Stream
 
-BUFFER = 1 << 18
-"""Size of the shared read buffer; larger than the largest frame. A higher value saves system calls under load."""
 
-
-class Relay:
+class Relay(RelayState):
     """A relay without its sockets. It is bound to the event loop in which it was created."""
 
-    def __init__(self, limits: Limits, tls: ssl.SSLContext | None = None) -> None:
-        self.limits, self.tls = limits, tls
-        self.loop = asyncio.get_running_loop()
-        self.rooms: Rooms[Session] = Rooms(limits)
-        self.calls: Calls[Stream] = Calls(limits)
-        self.hosts = Hosts(limits)
-        self.connections: set[Greeting | Connection] = set()
-        self.buffer = memoryview(bytearray(BUFFER))
-        self.drops: Counter[str] = Counter()
-        self.ports: list[int] = []  # the listening ports
-        self.buffered: Memory[Connection] = Memory()
-        self.bytes = self.frames = self.dht_replies = 0
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    @property
-    def memory(self) -> int:
-        """The bytes buffered by all connections."""
-        return self.buffered.total
-
-    def reclaim_memory(self, room: bytes) -> bool:
-        """Return True if a room may buffer more. At the limit, close connections of rooms that exceed their share."""
-        while self.memory >= self.limits.memory:
-            if (largest := self.buffered.to_evict(room)) is None:
-                return False
-            largest.end(RelayDrop.MEMORY)
-        return True
+    rooms: Rooms[Session]
+    calls: Calls[Stream]
+    connections: set[Greeting | Connection]
 
     def accept(self) -> Greeting:
         """Return the protocol of a new connection."""
         return Greeting(self)
 
-    def start(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine in the background, keeping a reference so that the task is not garbage-collected."""
-        task = self.loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
     def admit(self, hello: Hello, transport: asyncio.Transport, host: str) -> None:
-        """Switch a connection to the protocol that its hello requests. Raises ProtocolError if it is refused."""
         if hello.purpose == Purpose.MEMBER:
             transport.set_protocol(Session(self, transport, host, hello))
         elif hello.purpose == Purpose.CALL:

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import HEAD, Frame, Hello, Kind, encode_frame
 from kairos_discovery_relay.server.connection import Connection, drop_of
 from kairos_discovery_relay.server.forwarding import Run, runs
-
-if TYPE_CHECKING:
-    from kairos_discovery_relay.server.relay import Relay
+from kairos_discovery_relay.server.state import RelayState
 
 _PING = encode_frame(Frame(Kind.PING))
 
@@ -20,7 +17,7 @@ _PING = encode_frame(Frame(Kind.PING))
 class Session(Connection):
     """A member's connection. A slow reader loses datagrams, and does not delay other members."""
 
-    def __init__(self, relay: Relay, transport: asyncio.Transport, host: str, hello: Hello) -> None:
+    def __init__(self, relay: RelayState, transport: asyncio.Transport, host: str, hello: Hello) -> None:
         """Join the room. Raises ProtocolError (relay_no_room, relay_room_full)."""
         self._hello = hello
         self.heard = relay.loop.time()

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Hello
 from kairos_discovery_relay.server.connection import Connection
-
-if TYPE_CHECKING:
-    from kairos_discovery_relay.server.relay import Relay
+from kairos_discovery_relay.server.state import RelayState
 
 CHUNK = 1 << 16
 """Bytes per read, and so the most that is queued at each end. A higher value saves system calls but uses more memory.
@@ -21,7 +18,7 @@ class Stream(Connection):
     """One end of a stream. It starts reading once joined to the other end, and follows that end's backpressure."""
 
     def __init__(
-        self, relay: Relay, transport: asyncio.Transport, host: str, room: bytes, call: Hello | None = None
+        self, relay: RelayState, transport: asyncio.Transport, host: str, room: bytes, call: Hello | None = None
     ) -> None:
         """`call` is the hello if this is the caller's end. Raises ProtocolError (relay_busy)."""
         if call is not None:

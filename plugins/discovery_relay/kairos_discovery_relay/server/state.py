@@ -1,0 +1,62 @@
+"""The state that all connections of a relay share."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Coroutine
+from typing import Any
+
+from kairos_discovery_relay.drops import RelayDrop
+from kairos_discovery_relay.frames import Hello
+from kairos_discovery_relay.server.hosts import Hosts
+from kairos_discovery_relay.server.limits import Limits
+from kairos_discovery_relay.server.memory import Memory
+from kairos_discovery_relay.server.pending_streams import Calls
+from kairos_discovery_relay.server.rooms import Rooms
+
+BUFFER = 1 << 18
+"""Size of the shared read buffer; larger than the largest frame. A higher value saves system calls under load."""
+
+
+class RelayState(ABC):
+    """The part of `Relay` that connections use. They import this class, and `Relay` imports them."""
+
+    def __init__(self, limits: Limits, tls: ssl.SSLContext | None = None) -> None:
+        self.limits, self.tls = limits, tls
+        self.loop = asyncio.get_running_loop()
+        self.rooms: Rooms[Any] = Rooms(limits)
+        self.calls: Calls[Any] = Calls(limits)
+        self.hosts = Hosts(limits)
+        self.connections: set[Any] = set()
+        self.buffer = memoryview(bytearray(BUFFER))
+        self.drops: Counter[str] = Counter()
+        self.ports: list[int] = []  # the listening ports
+        self.buffered: Memory[Any] = Memory()
+        self.bytes = self.frames = self.dht_replies = 0
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    @property
+    def memory(self) -> int:
+        """The bytes buffered by all connections."""
+        return self.buffered.total
+
+    def reclaim_memory(self, room: bytes) -> bool:
+        """Return True if a room may buffer more. At the limit, close connections of rooms that exceed their share."""
+        while self.memory >= self.limits.memory:
+            if (largest := self.buffered.to_evict(room)) is None:
+                return False
+            largest.end(RelayDrop.MEMORY)
+        return True
+
+    def start(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine in the background, keeping a reference so that the task is not garbage-collected."""
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    @abstractmethod
+    def admit(self, hello: Hello, transport: asyncio.Transport, host: str) -> None:
+        """Switch a connection to the protocol that its hello requests. Raises ProtocolError if it is refused."""
