@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from kairos_core.config.error_messages import dotted
 from kairos_core.config.introspection import Model, fields
-from kairos_core.config.migration import Rewriting
+from kairos_core.config.migration import Migration
 from kairos_core.config.yaml.characters import PLAIN_SPACES, plain_flags
-from kairos_core.config.yaml.loader import MEND
+from kairos_core.config.yaml.loader import FIX_ADVICE
 from kairos_core.config.yaml.tree import YamlNode, with_node
 
 ENABLE = (("p2p", "auto"), ("p2p", "auto", "ha"), ("kubevip",))
@@ -19,14 +19,14 @@ ENABLED = (("k3s",), ("k3s-agent",), ("k0s",), ("k0s-worker",))
 """Blocks whose key is `enabled`; `enable` is accepted too."""
 
 
-def unify_switches(tree: Rewriting) -> None:
+def unify_enable_keys(tree: Migration) -> None:
     """Rewrite `enable` and `enabled` to the spelling that each block uses, as newer upstream Kairos does."""
     for paths, known, other in ((ENABLE, "enable", "enabled"), (ENABLED, "enabled", "enable")):
         for path in paths:
             tree.move((*path, other), (*path, known))
 
 
-def indent_margin(tree: Rewriting, blocks: Mapping[str, Sequence[str]], foreign: frozenset[str]) -> None:
+def nest_unindented_keys(tree: Migration, blocks: Mapping[str, Sequence[str]], foreign: frozenset[str]) -> None:
     """Move unindented keys into the empty block above them, unless they are the names of top-level blocks.
 
     `blocks` maps each of our blocks to its keys. A top-level `network_token` always moves to `p2p`.
@@ -44,7 +44,7 @@ def indent_margin(tree: Rewriting, blocks: Mapping[str, Sequence[str]], foreign:
             tree.warnings.append(f"{node.mark}: {where}. Indent it by two spaces under {block}.")
 
 
-def sort_strays(tree: Rewriting, sections: Mapping[str, Model]) -> None:
+def nest_misplaced_keys(tree: Migration, sections: Mapping[str, Model]) -> None:
     """Move keys one level deeper where a plugin's model expects them (`Settings.STRAYS`)."""
     for section, model in sections.items():
         path = tuple(section.split("."))
@@ -57,7 +57,7 @@ def sort_strays(tree: Rewriting, sections: Mapping[str, Model]) -> None:
                     tree.warnings.append(f"{node.mark}: {dotted((*path, key))} is read as {there}. Move it there.")
 
 
-def mend_arguments(tree: Rewriting, blocks: Sequence[str]) -> None:
+def repair_arguments(tree: Migration, blocks: Sequence[str]) -> None:
     """Replace unusual spaces in `args` by plain ones, and typographic dashes before their flags by hyphens."""
     for block in blocks:
         path = (block, "args")
@@ -68,7 +68,7 @@ def mend_arguments(tree: Rewriting, blocks: Sequence[str]) -> None:
         tree.root = with_node(tree.root, path, replace(arguments, value=items))
 
 
-def _repaired(tree: Rewriting, item: YamlNode, name: str) -> YamlNode:
+def _repaired(tree: Migration, item: YamlNode, name: str) -> YamlNode:
     if not isinstance(item.value, str) or item.value.isascii():
         return item
     spaced = item.value.translate(PLAIN_SPACES)
@@ -82,7 +82,7 @@ def _repaired(tree: Rewriting, item: YamlNode, name: str) -> YamlNode:
     return item if text == item.value else replace(item, value=text, text=text)
 
 
-def remarks(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
+def repair_warnings(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
     """Yield a warning for each value in our blocks that the YAML reader had to repair."""
     for block in blocks:
         node = root.at((block,))
@@ -92,7 +92,7 @@ def remarks(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
 
 def _remarks(node: YamlNode, path: tuple[str | int, ...]) -> Iterator[str]:
     if node.remark:
-        yield f"{node.mark}: {dotted(path)}: {node.remark}. {MEND}"
+        yield f"{node.mark}: {dotted(path)}: {node.remark}. {FIX_ADVICE}"
     for key, child in node.children.items():
         yield from _remarks(child, (*path, key))
     for number, item in enumerate(node.value if isinstance(node.value, list) else ()):

@@ -15,7 +15,7 @@ Network: TypeAlias = IPv4Network | IPv6Network
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class KubernetesRange:
     """A pod or service CIDR of Kubernetes. `who` is "pods" or "services"; `way_out` is the setting that changes it."""
 
     engine: str
@@ -35,7 +35,7 @@ _K3S = (("pods", "cluster-cidr", "10.42.0.0/16"), ("services", "service-cidr", "
 """For each CIDR of k3s: its purpose, its flag and its default. Source: docs.k3s.io, cli/server."""
 
 
-def shared_ranges(config: CloudConfig) -> Iterator[str]:
+def overlap_warnings(config: CloudConfig) -> Iterator[str]:
     """Yield a warning for each configured network that is unusable, or overlaps a pod or service CIDR."""
     taken = kubernetes_ranges(config)
     for name, network in _ours(config):
@@ -49,7 +49,7 @@ def shared_ranges(config: CloudConfig) -> Iterator[str]:
                 )
 
 
-def kubernetes_ranges(config: CloudConfig) -> tuple[Taken, ...]:
+def kubernetes_ranges(config: CloudConfig) -> tuple[KubernetesRange, ...]:
     """Return the pod and service CIDRs according to this node's configuration.
 
     The core reads the `k3s` block itself. Other engines list their CIDRs in the `address_ranges` property of their
@@ -58,11 +58,11 @@ def kubernetes_ranges(config: CloudConfig) -> tuple[Taken, ...]:
     engine = config.p2p.plugins.engine if config.p2p is not None else None
     if engine is None or engine == "k3s":
         found = ((who, f"--{flag} in k3s.args", _given(config, flag, default)) for who, flag, default in _K3S)
-        return tuple(Taken("k3s", who, network, way) for who, way, networks in found for network in networks)
+        return tuple(KubernetesRange("k3s", who, network, way) for who, way, networks in found for network in networks)
     settings = config.settings.get(engine) if isinstance(config, Config) else None
     ranges: Sequence[AddressRange] = getattr(settings, "address_ranges", ())
     return tuple(
-        Taken(engine, each.purpose, network, each.setting)
+        KubernetesRange(engine, each.purpose, network, each.setting)
         for each in ranges
         for network in _networks(each.networks.split(","))
     )

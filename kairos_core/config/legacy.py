@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kairos_core.config.error_messages import Problem, dotted, nearest, unknown_key
-from kairos_core.config.migration import Rewriting
+from kairos_core.config.migration import Migration
 from kairos_core.config.yaml.tree import Path, YamlNode, without_node
 
 _VPN_OFF = (("p2p", "vpn", "create"), ("p2p", "vpn", "use"))
@@ -37,7 +37,7 @@ INSTALLER_KEYS = frozenset(("offline", "reboot", "device", "poweroff"))
 """The keys that `create-config` used to print with the token. The installer now reads them from `install:`."""
 
 
-def modernise(tree: Rewriting) -> None:
+def modernise(tree: Migration) -> None:
     """Rewrite the deprecated settings of earlier versions."""
     has_old_block = False
     for name in LEGACY_BLOCKS:
@@ -54,7 +54,7 @@ def modernise(tree: Rewriting) -> None:
         tree.root = without_node(tree.root, ("p2p", "vpn", "auto"))
 
 
-def _move(tree: Rewriting, old: Path, new: Path) -> None:
+def _move(tree: Migration, old: Path, new: Path) -> None:
     node = tree.move(old, new)
     if node is not None:
         tree.warn_of_old(node, old, dotted(new))
@@ -63,7 +63,7 @@ def _move(tree: Rewriting, old: Path, new: Path) -> None:
 class _Block:
     """A block with an old name, whose keys move to `p2p`; keys of bundles and of the installer stay."""
 
-    def __init__(self, tree: Rewriting, name: str, node: YamlNode) -> None:
+    def __init__(self, tree: Migration, name: str, node: YamlNode) -> None:
         self._tree, self._name, self._node = tree, name, node
 
     def rewrite(self) -> None:

@@ -6,7 +6,7 @@ from kairos_core.config.error_messages import Problem, dotted
 from kairos_core.config.yaml.tree import Path, YamlNode, leaves, with_node, without_node
 
 
-class Rewriting:
+class Migration:
     """A configuration tree (`root`) that is being migrated, with the warnings and errors found so far."""
 
     def __init__(self, root: YamlNode) -> None:

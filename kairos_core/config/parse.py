@@ -14,13 +14,19 @@ from typing import Any, TypeAlias
 
 from pydantic import TypeAdapter, ValidationError
 
-from kairos_core.config.aliases import indent_margin, mend_arguments, remarks, sort_strays, unify_switches
+from kairos_core.config.aliases import (
+    nest_misplaced_keys,
+    nest_unindented_keys,
+    repair_arguments,
+    repair_warnings,
+    unify_enable_keys,
+)
 from kairos_core.config.error_messages import Problem, from_validation, nearest, raise_any, unknown_key
 from kairos_core.config.introspection import Model, fields, is_open, models, select
 from kairos_core.config.legacy import LEGACY_BLOCKS, modernise
-from kairos_core.config.migration import Rewriting
+from kairos_core.config.migration import Migration
 from kairos_core.config.sections import CloudConfig, Config
-from kairos_core.config.warnings import advice, wants_kubernetes
+from kairos_core.config.warnings import config_warnings, wants_kubernetes
 from kairos_core.config.yaml.loader import Document, read_document
 from kairos_core.config.yaml.tree import Mark, YamlNode, merge, printable, show_key, without_node
 from kairos_core.errors import ConfigError
@@ -57,29 +63,29 @@ def parse_config(documents: Sequence[tuple[str, str]], sections: Sections | None
     settings, refused = _settings(tree.root, sections)
     raise_any([*problems, *found, *refused])
     assert config is not None
-    warnings = (*tree.warnings, *_misspelt_blocks(tree.root, sections), *advice(config, tree.root))
+    warnings = (*tree.warnings, *_misspelt_blocks(tree.root, sections), *config_warnings(config, tree.root))
     warnings = tuple(map(printable, warnings))
     ours = {field.name: getattr(config, field.name) for field in dataclasses.fields(config)}
     return Config(**ours, settings=settings, warnings=warnings)
 
 
-def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Rewriting:
+def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migration:
     """Read and merge files, and rewrite old settings to the present ones. Raises ConfigError for invalid YAML."""
     document = _read(documents)
-    tree, blocks = Rewriting(document.root), _blocks(sections)
+    tree, blocks = Migration(document.root), _blocks(sections)
     tree.warnings += document.warnings
-    tree.warnings += remarks(tree.root, (*blocks, *LEGACY_BLOCKS))
+    tree.warnings += repair_warnings(tree.root, (*blocks, *LEGACY_BLOCKS))
     known = {block: tuple(_known_keys((block,), _models_at((block,), sections), sections)) for block in blocks}
-    indent_margin(tree, known, OTHER_TOOLS)
+    nest_unindented_keys(tree, known, OTHER_TOOLS)
     modernise(tree)
-    unify_switches(tree)
-    sort_strays(tree, sections)
-    mend_arguments(tree, blocks)
+    unify_enable_keys(tree)
+    nest_misplaced_keys(tree, sections)
+    repair_arguments(tree, blocks)
     _drop_p2p_without_token(tree)
     return tree
 
 
-def _drop_p2p_without_token(tree: Rewriting) -> None:
+def _drop_p2p_without_token(tree: Migration) -> None:
     """Drop a `p2p` block without a token if a Kubernetes block is enabled: Kubernetes then runs standalone."""
     block = tree.root.at(("p2p",))
     if block is None or not isinstance(block.value, dict) or not wants_kubernetes(tree.root):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from kairos_core.config.cidr_overlap import shared_ranges
+from kairos_core.config.cidr_overlap import overlap_warnings
 from kairos_core.config.sections import P2P, CloudConfig
 from kairos_core.config.values import DEFAULT_TUNNEL
 from kairos_core.config.yaml.tree import YamlNode
@@ -20,7 +20,7 @@ _INVALID_NAME = re.compile(r"[^A-Za-z0-9.-]|^[.-]|[.-]$|\.[.-]|-\.|^.{254}")
 """Matches a node name that Kubernetes rejects (RFC 1123). Upper case is allowed, since k3s converts it."""
 
 
-def advice(config: CloudConfig, root: YamlNode) -> Iterator[str]:
+def config_warnings(config: CloudConfig, root: YamlNode) -> Iterator[str]:
     """Yield a warning for each setting that has no effect or an unexpected one. `root` is the merged YAML tree."""
     if config.p2p is None and not wants_kubernetes(root):
         yield "there is no p2p block: this machine joins no network. Set p2p.network_token."
@@ -30,7 +30,7 @@ def advice(config: CloudConfig, root: YamlNode) -> Iterator[str]:
         yield from _unsupported(config.p2p)
     if config.kubevip.enable and config.kubevip.eip is None:
         yield "kubevip.enable is true, but there is no elastic IP: kube-vip stays off. Set kubevip.eip."
-    yield from shared_ranges(config)
+    yield from overlap_warnings(config)
     yield from _tunnel(config, root)
     yield from _node_names(config)
     if config.k3s_agent.embedded_registry:

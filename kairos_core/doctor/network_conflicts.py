@@ -9,7 +9,7 @@ from ipaddress import ip_address, ip_network
 
 from kairos_core.agent.plan_preview import possible_roles
 from kairos_core.config import Config
-from kairos_core.config.cidr_overlap import Taken, kubernetes_ranges, shared_ranges
+from kairos_core.config.cidr_overlap import KubernetesRange, kubernetes_ranges, overlap_warnings
 from kairos_core.errors import KairosError
 from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.host.netlink import InterfaceAddress, interface_addresses
@@ -52,14 +52,14 @@ def examine_host_networks(
         return
     around, taken = around or read_host_networks(), kubernetes_ranges(config)
     if has_ranges_in_plugin(config):  # else `Config.warnings` has it
-        yield from (Finding("addresses", Severity.WRONG, sentence, "") for sentence in shared_ranges(config))
+        yield from (Finding("addresses", Severity.WRONG, sentence, "") for sentence in overlap_warnings(config))
     yield from _lan(around, taken)
     yield from _elastic_ip(config, around, roles, taken)
     yield from _node_ip(config, around)
     yield from _services(around, taken)
 
 
-def _lan(around: HostNetworks, taken: Sequence[Taken]) -> Iterator[Finding]:
+def _lan(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Finding]:
     """Is the LAN inside the networks that Kubernetes gives out?"""
     for card in around.lan:
         for other in taken:
@@ -73,14 +73,14 @@ def _lan(around: HostNetworks, taken: Sequence[Taken]) -> Iterator[Finding]:
 
 
 def _elastic_ip(
-    config: Config, around: HostNetworks, roles: Collection[Role], taken: Sequence[Taken]
+    config: Config, around: HostNetworks, roles: Collection[Role], taken: Sequence[KubernetesRange]
 ) -> Iterator[Finding]:
     """Can neighbours resolve the elastic IP? One that routers learn by BGP needs no neighbours."""
     if not any(role.is_master for role in roles):
         return
     for eip in map(ip_address, neighbour_elastic_ips(config)):
         networks = [each for each in around.lan if not each.is_lone and each.own.version == eip.version]
-        is_clash = any(other.clash(ip_network(eip)) for other in taken)  # `shared_ranges` reports it
+        is_clash = any(other.clash(ip_network(eip)) for other in taken)  # `overlap_warnings` reports it
         if not is_clash and not any(eip in each.own.network for each in networks):
             shown = ", ".join(f"{each.own.network} of {each.interface}" for each in networks[:_SHOWN]) or "it has none"
             message = f"the elastic IP {eip} is in no network of this machine ({shown}), so nobody can reach it by ARP"
@@ -99,7 +99,7 @@ def _node_ip(config: Config, around: HostNetworks) -> Iterator[Finding]:
             )
 
 
-def _services(around: HostNetworks, taken: Sequence[Taken]) -> Iterator[Finding]:
+def _services(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Finding]:
     """Does the kernel have a route to services? It looks for one before kube-proxy rewrites the address to a pod's."""
     lan = next((each.interface for each in around.lan if each.own.version == 4), None)
     networks = [other.network for other in taken if other.who == "services" and other.network.version == 4]

@@ -15,7 +15,7 @@ from kairos_core.config.yaml.repair import FENCE, Repaired, fenced, repair
 from kairos_core.config.yaml.tree import YamlNode, printable
 from kairos_core.errors import ConfigError
 
-MEND = "Fix the file: other tools may fail to read it."
+FIX_ADVICE = "Fix the file: other tools may fail to read it."
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,9 @@ def _composed(name: str, text: str, order: int, repaired: Repaired) -> Document:
 
 
 def _warnings(name: str, repaired: Repaired) -> tuple[str, ...]:
-    return tuple(f"{printable(name)}, {_lines(lines)}: {what}. {MEND}" for what, lines in repaired.changes.items())
+    return tuple(
+        f"{printable(name)}, {_lines(lines)}: {what}. {FIX_ADVICE}" for what, lines in repaired.changes.items()
+    )
 
 
 def _lines(lines: Sequence[int]) -> str:

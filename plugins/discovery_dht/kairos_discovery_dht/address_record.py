@@ -58,7 +58,7 @@ class Record:
     address: Address | None
 
 
-class Page:
+class AddressList:
     """This node's copy of the address list for one epoch."""
 
     def __init__(self, secret: bytes) -> None:

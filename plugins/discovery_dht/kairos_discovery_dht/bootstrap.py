@@ -7,7 +7,7 @@ import secrets
 from kairos_core import Address, ProtocolError
 from kairos_discovery_dht.drops import DhtDrop
 from kairos_discovery_dht.krpc import ID, Query, decode_message
-from kairos_discovery_dht.rate_limit import ANSWERS, ANSWERS_TO_ONE, Allowance
+from kairos_discovery_dht.rate_limit import ANSWERS, ANSWERS_TO_ONE, DatagramLimiter
 from kairos_discovery_dht.storage import Storage
 
 
@@ -16,7 +16,7 @@ class BootstrapNode:
 
     def __init__(self) -> None:
         self._storage = Storage(secrets.token_bytes(ID), secrets.token_bytes(32), closest=lambda _target: ())
-        self._answers = Allowance(ANSWERS_TO_ONE, ANSWERS)
+        self._answers = DatagramLimiter(ANSWERS_TO_ONE, ANSWERS)
 
     def answer(self, data: bytes, source: Address, now: float) -> bytes:
         """Return the reply to a datagram. Raises ProtocolError, with a reason of `DhtDrop`."""

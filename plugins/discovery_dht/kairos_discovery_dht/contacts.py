@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 
-from kairos_core import Address
+from kairos_core import Address, keep_old_names
 from kairos_discovery_dht.krpc import ID, Contact
 from kairos_discovery_dht.lookup import CLOSEST
 from kairos_discovery_dht.public import ENTRIES, FORMER_ENTRIES
@@ -65,7 +65,7 @@ class Contacts:
         return json.dumps({"bootstrap": sorted(bootstrap), "nodes": nodes})
 
 
-def restored(text: str, bootstrap: Iterable[str]) -> Contacts:
+def load_contacts(text: str, bootstrap: Iterable[str]) -> Contacts:
     """Load the nodes from the JSON that `Contacts.saved` returned, skipping invalid entries.
 
     Nodes saved with other bootstrap addresses are ignored: they belong to a DHT that is no longer configured.
@@ -85,3 +85,6 @@ def restored(text: str, bootstrap: Iterable[str]) -> Contacts:
                     if len(node.id) == ID:
                         contacts.heard(node)
     return contacts
+
+
+keep_old_names(__name__)

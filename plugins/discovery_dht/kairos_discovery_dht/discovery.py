@@ -15,7 +15,7 @@ from kairos_discovery_dht.public import ENTRIES, VARIABLE, is_allowed
 from kairos_discovery_dht.settings import DhtSettings
 
 if TYPE_CHECKING:
-    from kairos_discovery_dht.driver import Participant
+    from kairos_discovery_dht.driver import DhtDriver
 
 log = logging.getLogger("kairos.discovery.dht")
 
@@ -30,7 +30,7 @@ class DhtDiscovery(Discovery):
         self._policy = OWN if settings.bootstrap else PUBLIC
         self._bootstrap = settings.bootstrap or ENTRIES
         self._haste, self._is_disabled = haste, False
-        self._driver: Participant | None = None
+        self._driver: DhtDriver | None = None
 
     async def run(self, beacon: DiscoveryHost) -> None:
         """Exchange addresses with peers through the DHT until cancelled; then mark this node's records as left.
@@ -41,9 +41,9 @@ class DhtDiscovery(Discovery):
             self._is_disabled = True
             log.info("the DHT discovery %s", self._reason)
             await asyncio.Event().wait()
-        from kairos_discovery_dht.driver import Participant  # noqa: PLC0415 - saves 0.4 MB
+        from kairos_discovery_dht.driver import DhtDriver  # noqa: PLC0415 - saves 0.4 MB
 
-        self._driver = Participant(self._bootstrap, beacon, self._policy, self._haste)
+        self._driver = DhtDriver(self._bootstrap, beacon, self._policy, self._haste)
         try:
             await self._driver.run()
         finally:

@@ -13,8 +13,8 @@ from pathlib import Path
 from random import SystemRandom
 
 from kairos_core import Address, DiscoveryHost, Finding, Reachability, Severity, interface_addresses
-from kairos_discovery_dht.contacts import MAX_FILE, Contacts, restored
-from kairos_discovery_dht.external_address import ask_mirrors
+from kairos_discovery_dht.contacts import MAX_FILE, Contacts, load_contacts
+from kairos_discovery_dht.external_address import query_external_address
 from kairos_discovery_dht.family import BLOCKED_AFTER
 from kairos_discovery_dht.nat import REACHABILITY
 from kairos_discovery_dht.policy import Policy
@@ -47,14 +47,14 @@ CHECK_INTERVAL = 1.0
 """Seconds between checks of whether the node is searching for peers."""
 
 
-class Participant:
+class DhtDriver:
     """Runs a `Rendezvous` on the real socket, clock and disk."""
 
     def __init__(self, bootstrap: Sequence[str], beacon: DiscoveryHost, policy: Policy, haste: float) -> None:
         self._bootstrap, self._host, self._policy, self._haste = bootstrap, beacon, policy, haste
         directory = beacon.state_directory
         self._file = directory / FILE if directory is not None else None
-        self._contacts = restored(_read(self._file), bootstrap)
+        self._contacts = load_contacts(_read(self._file), bootstrap)
         self._rendezvous = Rendezvous(beacon.secret, (), self._contacts, SystemRandom(), policy)
         self._timer = asyncio.Event()
         self._reported: Address | None = None  # the external address last reported to the node
@@ -124,7 +124,7 @@ class Participant:
         """Return the external address of another socket of this machine, as DHT nodes see it."""
         nodes = self._rendezvous.mirrors
         is_sole = not self._policy.is_public and len(nodes) == 1  # the administrator trusts that node
-        return await ask_mirrors(udp, nodes, agreeing=1 if is_sole else 2)
+        return await query_external_address(udp, nodes, agreeing=1 if is_sole else 2)
 
     def _now(self) -> float:
         return time.monotonic() * self._haste

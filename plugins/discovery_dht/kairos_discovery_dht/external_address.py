@@ -18,7 +18,7 @@ REPLY_TIMEOUT = 0.4
 """Seconds to wait for replies. A higher value works on slower links, but delays network startup if no node replies."""
 
 
-async def ask_mirrors(udp: socket.socket, nodes: Sequence[Address], agreeing: int = 2) -> Address | None:
+async def query_external_address(udp: socket.socket, nodes: Sequence[Address], agreeing: int = 2) -> Address | None:
     """Return a bound socket's external address once `agreeing` nodes report the same one; otherwise None.
 
     Other datagrams that arrive meanwhile are lost.

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from kairos_core import Address
-from kairos_discovery_dht.pending_queries import Questions
-from kairos_discovery_dht.record_poller import Reading
+from kairos_discovery_dht.pending_queries import PendingQueries
+from kairos_discovery_dht.record_poller import RecordPoller
 
 BLOCKED_AFTER = 2
 """Consecutive lookups without a reply after which UDP counts as blocked. A higher value is slower but more accurate."""
@@ -20,9 +20,9 @@ class Family:
     is_ipv6: bool
     who: bytes
     """The ID of this node's record. A record holds one address, so each family has its own."""
-    questions: Questions
+    questions: PendingQueries
     bootstrap: Sequence[Address] = ()
-    readings: dict[str, Reading] = field(default_factory=dict)
+    readings: dict[str, RecordPoller] = field(default_factory=dict)
     """The poller for each rendezvous name."""
     unanswered: int = 0
     """Lookups without a reply since the last reply."""

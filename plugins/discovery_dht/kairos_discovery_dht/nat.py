@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Container
 from enum import StrEnum
 
-from kairos_core import Address, Finding, Reachability, Severity
+from kairos_core import Address, Finding, Reachability, Severity, keep_old_names
 
 CHECK = "NAT"
 """The name of the finding: `kairos status` shows it too."""
@@ -37,7 +37,7 @@ REACHABILITY = {
 """The reachability that is published to peers for each NAT type, once a DHT node has replied."""
 
 
-class Reports:
+class AddressReports:
     """The reports of other hosts on our external address."""
 
     def __init__(self) -> None:
@@ -100,3 +100,6 @@ class Reports:
         if len(alike) < 2:  # one report cannot show the NAT type
             return Nat.UNKNOWN
         return Nat.SAME if count > len(alike) / 2 else Nat.SYMMETRIC
+
+
+keep_old_names(__name__)

@@ -12,8 +12,8 @@ from kairos_discovery_dht.bencode import Value
 from kairos_discovery_dht.drops import DhtDrop
 from kairos_discovery_dht.krpc import Failure, Reply, encode_query
 from kairos_discovery_dht.lookup import LOST
-from kairos_discovery_dht.nat import Reports
-from kairos_discovery_dht.rate_limit import Allowance
+from kairos_discovery_dht.nat import AddressReports
+from kairos_discovery_dht.rate_limit import DatagramLimiter
 
 TO_ALL = 150
 """Queries per ten seconds to all hosts of a family. A higher value speeds up lookups if many nodes are dead."""
@@ -26,7 +26,7 @@ class _Pending:
     then: Callable[[Reply, float], None]
 
 
-class Questions:
+class PendingQueries:
     """Sends KRPC queries, and gives each reply to the callback of its query."""
 
     def __init__(self, me: bytes, random: Random, to_one: int) -> None:
@@ -34,11 +34,11 @@ class Questions:
         self.me = me
         self.unsent: deque[tuple[bytes, Address]] = deque()
         """Datagrams to send; the driver removes them."""
-        self.reports = Reports()
+        self.reports = AddressReports()
         """This node's external address, as the replying nodes report it (BEP 42)."""
         self._random = random
         self._waiting: dict[bytes, _Pending] = {}  # oldest first, since all have the same timeout
-        self._limiter = Allowance(to_one, TO_ALL)
+        self._limiter = DatagramLimiter(to_one, TO_ALL)
 
     def ask(
         self,

@@ -13,7 +13,7 @@ ANSWERS_TO_ONE, ANSWERS = 200, 2000
 site share one external address, so a lower per-host limit slows down discovery for large sites."""
 
 
-class Allowance:
+class DatagramLimiter:
     """Allows `each` datagrams per host and `whole` in total per window. It tracks at most `whole` hosts."""
 
     def __init__(self, each: int, whole: int) -> None:

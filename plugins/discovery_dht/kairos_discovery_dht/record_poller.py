@@ -7,11 +7,11 @@ from functools import partial
 from random import Random
 
 from kairos_core import Address
-from kairos_discovery_dht.address_record import NONCE, Page
+from kairos_discovery_dht.address_record import NONCE, AddressList
 from kairos_discovery_dht.bencode import Value
 from kairos_discovery_dht.krpc import Contact, Reply
 from kairos_discovery_dht.lookup import Lookup
-from kairos_discovery_dht.pending_queries import Questions
+from kairos_discovery_dht.pending_queries import PendingQueries
 
 ANNOUNCED = 1500.0
 """Seconds until an announcement is repeated: nodes keep it for 45 minutes, some for 30."""
@@ -21,10 +21,10 @@ FALLBACK, MAX_FALLBACK = 5.0, 300.0
 list is then retried, because the failure may be temporary and other members still use the list."""
 
 
-class Reading:
+class RecordPoller:
     """Polls one address list, and calls `found` with each address as soon as it is read."""
 
-    def __init__(self, page: Page, questions: Questions, found: Callable[[Address, bool], None]) -> None:
+    def __init__(self, page: AddressList, questions: PendingQueries, found: Callable[[Address, bool], None]) -> None:
         """`found` receives an address, and whether a member signed it: announcements (BEP 5) are not signed."""
         self.page, self.due, self.rounds = page, 0.0, 0
         """`due` is when the next lookup begins, `rounds` the number of lookups since our address last changed."""

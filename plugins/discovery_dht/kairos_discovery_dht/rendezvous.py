@@ -18,17 +18,17 @@ from dataclasses import replace
 from random import Random
 
 from kairos_core import Address, ProtocolError, RendezvousNames
-from kairos_discovery_dht.address_record import WHO, Page, Record
+from kairos_discovery_dht.address_record import WHO, AddressList, Record
 from kairos_discovery_dht.contacts import Contacts
 from kairos_discovery_dht.drops import DhtDrop
 from kairos_discovery_dht.family import BLOCKED_AFTER, Family
 from kairos_discovery_dht.krpc import ID, Contact, Query, Reply, decode_message, is_in_a_lan
-from kairos_discovery_dht.nat import Reports
+from kairos_discovery_dht.nat import AddressReports
 from kairos_discovery_dht.node_id import make_node_id
-from kairos_discovery_dht.pending_queries import Questions
+from kairos_discovery_dht.pending_queries import PendingQueries
 from kairos_discovery_dht.policy import OWN, Policy
-from kairos_discovery_dht.rate_limit import ANSWERS, ANSWERS_TO_ONE, Allowance
-from kairos_discovery_dht.record_poller import Reading
+from kairos_discovery_dht.rate_limit import ANSWERS, ANSWERS_TO_ONE, DatagramLimiter
+from kairos_discovery_dht.record_poller import RecordPoller
 from kairos_discovery_dht.relay_list import RelayList
 from kairos_discovery_dht.storage import Refusal, Storage
 
@@ -90,18 +90,18 @@ class Rendezvous:
         self._secret, self._random, self._policy = secret, random, policy
         me = random.randbytes(ID)
         self._families = [
-            Family(is_ipv6=is_ipv6, who=random.randbytes(WHO), questions=Questions(me, random, policy.to_one))
+            Family(is_ipv6=is_ipv6, who=random.randbytes(WHO), questions=PendingQueries(me, random, policy.to_one))
             for is_ipv6 in (False, True)
         ]
         for family in self._families:
             contacts.set_own_id(me, is_ipv6=family.is_ipv6)
         self._storage = Storage(me, random.randbytes(32), contacts.closest)
         self._storage.written = self._written
-        self._answers = Allowance(ANSWERS_TO_ONE, ANSWERS)
+        self._answers = DatagramLimiter(ANSWERS_TO_ONE, ANSWERS)
         self._announced: tuple[str, ...] = ()
         self._is_leaving = False
         self._found: dict[Address, None] = {}
-        self._unsigned, self._now = Allowance(UNSIGNED_PER_HOST, UNSIGNED_TOTAL), 0.0
+        self._unsigned, self._now = DatagramLimiter(UNSIGNED_PER_HOST, UNSIGNED_TOTAL), 0.0
         self.enter(bootstrap, 0.0)
 
     @property
@@ -120,7 +120,7 @@ class Rendezvous:
         return self._preferred.entrance(self.mapped)
 
     @property
-    def reports(self) -> Reports:
+    def reports(self) -> AddressReports:
         """The reports of DHT nodes about this node's external address."""
         return self._preferred.questions.reports
 
@@ -156,7 +156,7 @@ class Rendezvous:
             for place, name in enumerate(order):
                 poller = before.get(name)
                 if poller is None:
-                    poller = Reading(Page(self._secret(f"page {name}")), family.questions, self._add_found)
+                    poller = RecordPoller(AddressList(self._secret(f"page {name}")), family.questions, self._add_found)
                     poller.due = now + (self._random.uniform(0, SPREAD) if is_settled else self._policy.stagger * place)
                     poller.rounds = len(EARLY) if is_settled else 0
                 family.readings[name] = poller
@@ -245,14 +245,14 @@ class Rendezvous:
         """The family that status reports: IPv4, which more peers have, unless only IPv6 works."""
         return min(self._families, key=lambda family: (family.outside is None, family.unanswered >= BLOCKED_AFTER))
 
-    def _pollers(self) -> Iterator[Reading]:
+    def _pollers(self) -> Iterator[RecordPoller]:
         return (poller for family in self._families for poller in family.readings.values())
 
     def _entries(self, family: Family) -> Sequence[Address]:
         """Return the public bootstrap hosts, which only refer to other nodes and store nothing."""
         return family.bootstrap if self._policy.is_public else ()
 
-    def _begin(self, family: Family, poller: Reading, now: float) -> None:
+    def _begin(self, family: Family, poller: RecordPoller, now: float) -> None:
         poller.page.read(self._storage.item(poller.page.target, now))
         known = self.contacts.closest(poller.page.target, is_ipv6=family.is_ipv6)
         there = {contact.address for contact in known}
@@ -283,7 +283,7 @@ class Rendezvous:
         slower = 1 if others or name in self._announced else self._policy.apart if is_searching else EMPTY_LIST_FACTOR
         poller.due = now + self._pause(family, poller, others) * slower
 
-    def _update_record(self, family: Family, page: Page, unix_now: float, *, is_wanted: bool) -> None:
+    def _update_record(self, family: Family, page: AddressList, unix_now: float, *, is_wanted: bool) -> None:
         """Set our record in an address list to our external address, or mark it as left."""
         own, entrance = page.records.get(family.who), family.entrance(self.mapped)
         if entrance is None or not (is_wanted or own is not None):
@@ -293,7 +293,7 @@ class Rendezvous:
             page.add(Record(family.who, max(own.since + 1 if own else 0, int(unix_now)), address))
             page.name_relays(() if self._is_leaving else self.named_relays)
 
-    def _pause(self, family: Family, poller: Reading, others: int) -> float:
+    def _pause(self, family: Family, poller: RecordPoller, others: int) -> float:
         if poller.rounds <= len(EARLY) and (self.is_lonely or not self._policy.is_public):
             return EARLY[poller.rounds - 1]
         if self.is_lonely:
@@ -302,7 +302,7 @@ class Rendezvous:
             return IDLE_INTERVAL
         return self._policy.steady * (others + 1) * self._random.uniform(0.5, 1.5)
 
-    def _keep(self, poller: Reading, now: float) -> None:
+    def _keep(self, poller: RecordPoller, now: float) -> None:
         """Store the address list locally too: this may be the only DHT node that other members can reach."""
         try:
             self._storage.put(poller.page.target, poller.page.item, "", now)

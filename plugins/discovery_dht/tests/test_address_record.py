@@ -4,7 +4,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_discovery_dht.address_record import MAX_RECORDS, Page, Record, signed_text
+from kairos_discovery_dht.address_record import MAX_RECORDS, AddressList, Record, signed_text
 from kairos_discovery_dht.bencode import Value, encode
 from kairos_discovery_dht.krpc import Contact, encode_reply, pack_contacts
 
@@ -18,15 +18,15 @@ def record(number: int, since: int = 1000) -> Record:
     return Record(number.to_bytes(6), since, Address(f"198.51.100.{number % 250 + 1}", 7373))
 
 
-def written(*records: Record, secret: bytes = SECRET, nonce: int = 1) -> Page:
-    page = Page(secret)
+def written(*records: Record, secret: bytes = SECRET, nonce: int = 1) -> AddressList:
+    page = AddressList(secret)
     page.add(*records)
     page.write(nonce.to_bytes(12), nonce)
     return page
 
 
 def test_a_member_can_read_records_that_another_member_wrote() -> None:
-    page, six = Page(SECRET), Record(b"sixsix", 7, Address("2001:db8::7", 1))
+    page, six = AddressList(SECRET), Record(b"sixsix", 7, Address("2001:db8::7", 1))
     assert page.read(written(record(1), six).item)
     assert page.records == {each.who: each for each in (record(1), six)}
     assert page.is_written
@@ -37,9 +37,9 @@ def test_the_signed_bytes_match_the_bep_44_test_vector() -> None:
 
 
 def test_a_different_secret_has_a_different_target_and_cannot_read_the_list() -> None:
-    non_member = Page(b"x" * 32)
-    assert non_member.target != Page(SECRET).target
-    assert non_member.announcement != Page(SECRET).announcement
+    non_member = AddressList(b"x" * 32)
+    assert non_member.target != AddressList(SECRET).target
+    assert non_member.announcement != AddressList(SECRET).announcement
     assert not non_member.read(written(record(1)).item)
 
 
@@ -62,7 +62,7 @@ def test_a_tampered_address_list_is_ignored(field: bytes) -> None:
     item = dict(written(record(1)).item)
     value = item[field]
     item[field] = value + 1 if isinstance(value, int) else bytes(len(value))  # type: ignore[arg-type]
-    page = Page(SECRET)
+    page = AddressList(SECRET)
     assert not page.read(item)
     assert (page.records, page.version) == ({}, 0)
 
@@ -70,12 +70,12 @@ def test_a_tampered_address_list_is_ignored(field: bytes) -> None:
 def test_an_address_list_signed_with_another_key_is_ignored() -> None:
     key, value = Ed25519PrivateKey.from_private_bytes(b"k" * 32), bytes(700)
     item: dict[bytes, Value] = {b"v": value, b"seq": 1, b"sig": key.sign(signed_text(1, value))}
-    assert not Page(SECRET).read(item | {b"k": key.public_key().public_bytes_raw()})
+    assert not AddressList(SECRET).read(item | {b"k": key.public_key().public_bytes_raw()})
 
 
 def test_a_replayed_address_list_neither_removes_nor_restores_members() -> None:
     old = written(record(1), record(2))
-    page = Page(SECRET)
+    page = AddressList(SECRET)
     page.read(old.item)
     gone = replace(record(2), since=1001, address=None)
     page.add(gone, record(3))
@@ -87,7 +87,7 @@ def test_a_replayed_address_list_neither_removes_nor_restores_members() -> None:
 
 
 def test_a_full_address_list_drops_departed_members_first_and_then_the_oldest() -> None:
-    page = Page(SECRET)
+    page = AddressList(SECRET)
     page.add(*(record(number, 1000 + number) for number in range(1, MAX_RECORDS + 1)))
     page.add(replace(record(90, 5000), address=None))
     assert len(page.records) == MAX_RECORDS
@@ -98,7 +98,7 @@ def test_a_full_address_list_drops_departed_members_first_and_then_the_oldest() 
 
 
 def test_a_restarted_node_is_listed_once_and_stale_records_are_not_counted() -> None:
-    page = Page(SECRET)
+    page = AddressList(SECRET)
     page.add(record(1, 10_000), Record(b"before", 9_000, record(1).address), record(2, 10_500), record(3, 1_000))
     assert b"before" not in page.records
     assert len(page.records) == 3
@@ -108,7 +108,7 @@ def test_a_restarted_node_is_listed_once_and_stale_records_are_not_counted() -> 
 @given(st.lists(st.tuples(st.integers(1, 9), st.integers(0, 9)), max_size=12))
 def test_merging_records_gives_the_same_result_in_any_order(changes: list[tuple[int, int]]) -> None:
     records = [record(number, since) for number, since in changes]
-    one, other = Page(SECRET), Page(SECRET)
+    one, other = AddressList(SECRET), AddressList(SECRET)
     one.add(*records)
     for each in reversed(records):
         other.add(each)
@@ -120,4 +120,4 @@ JUNK = st.none() | st.integers() | st.binary(max_size=70) | st.just(bytes(700))
 
 @given(st.fixed_dictionaries({}, optional={b"v": JUNK, b"seq": JUNK, b"sig": JUNK | st.just(bytes(64)), b"k": JUNK}))
 def test_random_items_are_rejected_as_address_lists(item: dict[bytes, Value]) -> None:
-    assert not Page(SECRET).read(item)
+    assert not AddressList(SECRET).read(item)

@@ -2,7 +2,7 @@ import json
 
 from hypothesis import example, given
 from hypothesis import strategies as st
-from kairos_discovery_dht.contacts import MAX_CONTACTS, Contacts, restored
+from kairos_discovery_dht.contacts import MAX_CONTACTS, Contacts, load_contacts
 from kairos_discovery_dht.krpc import Contact
 from kairos_discovery_dht.public import ENTRIES
 
@@ -19,7 +19,7 @@ def test_saved_contacts_can_be_loaded() -> None:
     contacts = Contacts()
     for number in range(2 * MAX_CONTACTS):
         contacts.heard(node(number))
-    again = restored(contacts.saved(HERE), HERE)
+    again = load_contacts(contacts.saved(HERE), HERE)
     assert again.closest(bytes(20)) == contacts.closest(bytes(20)) == [node(n) for n in range(8)]
 
 
@@ -28,27 +28,27 @@ def test_each_family_has_its_own_table() -> None:
     contacts.heard(node(1))
     for number in range(2 * MAX_CONTACTS):
         contacts.heard(Contact(number.to_bytes(20), Address(f"2001:db8::{number + 1:x}", 6881)))
-    again = restored(contacts.saved(HERE), HERE)
+    again = load_contacts(contacts.saved(HERE), HERE)
     assert again.closest(bytes(20), is_ipv6=False) == [node(1)]
     assert [each.address.is_ipv6 for each in again.closest(bytes(20), is_ipv6=True)] == [True] * 8
 
 
 def test_a_file_with_both_families_in_any_order_loads() -> None:
     nodes = [["01" * 20, "[2001:db8::1]:6881"], ["02" * 20, "198.51.100.1:6881"], ["03" * 20, "[2001:db8::3]:6881"]]
-    contacts = restored(json.dumps({"bootstrap": [*HERE], "nodes": nodes}), HERE)
+    contacts = load_contacts(json.dumps({"bootstrap": [*HERE], "nodes": nodes}), HERE)
     assert (contacts.count(is_ipv6=False), contacts.count(is_ipv6=True)) == (1, 2)
 
 
 def test_saved_nodes_of_another_dht_are_not_loaded() -> None:
     contacts = Contacts()
     contacts.heard(node(1))
-    assert len(restored(contacts.saved(("other.example:1",)), HERE)) == 0
+    assert len(load_contacts(contacts.saved(("other.example:1",)), HERE)) == 0
 
 
 def test_public_nodes_saved_with_the_former_bootstrap_hosts_load() -> None:
     former = ["dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bittorrent.com:6881"]
     text = json.dumps({"bootstrap": former, "nodes": [["01" * 20, "198.51.100.1:6881"]]})
-    assert (len(restored(text, ENTRIES)), len(restored(text, HERE))) == (1, 0)
+    assert (len(load_contacts(text, ENTRIES)), len(load_contacts(text, HERE))) == (1, 0)
 
 
 def test_an_unresponsive_contact_is_removed() -> None:
@@ -66,4 +66,4 @@ JSON = st.recursive(st.none() | st.integers() | st.text(max_size=5), lambda inne
 @example("[" * 5000)
 @example(json.dumps({"bootstrap": [*HERE], "nodes": [["00" * 20, "host:1"], ["zz", "host:1"], 7, ["", None]]}))
 def test_a_corrupt_contacts_file_loads_as_empty(text: str) -> None:
-    assert len(restored(text, HERE)) == 0
+    assert len(load_contacts(text, HERE)) == 0

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 from kairos_discovery_dht.discovery import DhtDiscovery
-from kairos_discovery_dht.driver import Participant
+from kairos_discovery_dht.driver import DhtDriver
 from kairos_discovery_dht.policy import OWN
 from kairos_discovery_dht.settings import DhtSettings
 
@@ -91,7 +91,7 @@ async def test_a_bootstrap_host_name_resolves_to_all_its_addresses(monkeypatch):
         return [(type, type, 17, "", (each, port)) for each in ("198.51.100.7", "2001:db8::7")]
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", known)
-    driver = Participant(("nowhere.example:1", "dht.example:6881"), FakeBeacon("ours", 7001, wire=Wire()), OWN, 1.0)
+    driver = DhtDriver(("nowhere.example:1", "dht.example:6881"), FakeBeacon("ours", 7001, wire=Wire()), OWN, 1.0)
     task = asyncio.create_task(driver.run())
     async with asyncio.timeout(10):
         while not driver._rendezvous.bootstrap:  # noqa: ASYNC110 - there is no event to wait for

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from kairos_discovery_dht.external_address import ask_mirrors
+from kairos_discovery_dht.external_address import query_external_address
 from kairos_discovery_dht.krpc import Query, decode_message, encode_reply
 
 from kairos_core import Address
@@ -44,11 +44,11 @@ async def test_the_external_address_is_returned_only_if_two_nodes_agree(ports, f
         nodes = [
             stack.enter_context(node(f"127.0.0.{at}", Address(SEEN.host, port))) for at, port in enumerate(ports, 1)
         ]
-        assert await ask_mirrors(udp, nodes) == found
+        assert await query_external_address(udp, nodes) == found
         assert udp.getblocking()
 
 
 async def test_one_reply_is_enough_if_the_caller_requires_only_one():
     with socket.socket(type=socket.SOCK_DGRAM) as udp, node("127.0.0.1", SEEN) as only:
         udp.bind(("127.0.0.1", 0))
-        assert await ask_mirrors(udp, [only], agreeing=1) == SEEN
+        assert await query_external_address(udp, [only], agreeing=1) == SEEN

@@ -1,13 +1,13 @@
 import pytest
-from kairos_discovery_dht.nat import AGREEING, VOTES, Nat, Reports
+from kairos_discovery_dht.nat import AGREEING, VOTES, AddressReports, Nat
 
 from kairos_core import Address
 
 OLD, NEW = Address("203.0.113.5", 7373), Address("203.0.113.99", 7373)
 
 
-def reported(*seen: Address) -> Reports:
-    reports = Reports()
+def reported(*seen: Address) -> AddressReports:
+    reports = AddressReports()
     for number, each in enumerate(seen):
         reports.note(f"198.51.{number}.1", each)
     return reports

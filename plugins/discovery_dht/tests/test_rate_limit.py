@@ -1,10 +1,10 @@
-from kairos_discovery_dht.rate_limit import WINDOW, Allowance
+from kairos_discovery_dht.rate_limit import WINDOW, DatagramLimiter
 
 from kairos_core import Address
 
 
 def test_datagrams_are_limited_per_host_and_in_total_until_the_window_ends():
-    limiter = Allowance(2, 3)
+    limiter = DatagramLimiter(2, 3)
 
     def allowed(host, now):
         return sum(limiter.spend(Address(host, port), now) for port in range(1, 9))

@@ -2,7 +2,7 @@
 
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_discovery_dht.address_record import MAX_RECORDS, Page, Record
+from kairos_discovery_dht.address_record import MAX_RECORDS, AddressList, Record
 from kairos_discovery_dht.relay_list import RelayList
 
 from kairos_core import Address
@@ -11,7 +11,7 @@ RELAYS = ("relay.example:443", "[2001:db8::7]:8443")
 
 
 def written(members, relays, chance=0):
-    page = Page(bytes(32))
+    page = AddressList(bytes(32))
     page.add(*(Record(bytes([n + 1]) * 6, 1000 + n, Address(f"198.51.100.{n + 1}", 7373)) for n in range(members)))
     page.name_relays(relays)
     page.write(bytes(12), chance)
@@ -30,7 +30,7 @@ def test_a_relay_address_that_does_not_fit_is_omitted():
 
 
 def test_a_full_address_list_makes_room_for_relays_and_keeps_its_size():
-    page, reader = written(MAX_RECORDS, RELAYS), Page(bytes(32))
+    page, reader = written(MAX_RECORDS, RELAYS), AddressList(bytes(32))
     assert reader.read(page.item)
     assert (reader.relays.addresses, len(reader.records), reader.is_written) == (RELAYS, MAX_RECORDS - 2, True)
     assert len(page.item[b"v"]) == len(written(1, ()).item[b"v"])

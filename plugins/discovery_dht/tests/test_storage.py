@@ -1,7 +1,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_discovery_dht.address_record import Page, Record
+from kairos_discovery_dht.address_record import AddressList, Record
 from kairos_discovery_dht.bencode import Value
 from kairos_discovery_dht.krpc import Contact, Failure, Query, Reply, decode_message
 from kairos_discovery_dht.storage import KEPT_ITEM, MAX_OF_HOST, MAX_STORED, TOKEN_TIME, Storage
@@ -24,15 +24,15 @@ def ask(
     return answer
 
 
-def page(version: int = 1, secret: bytes = b"s" * 32) -> Page:
-    made = Page(secret)
+def page(version: int = 1, secret: bytes = b"s" * 32) -> AddressList:
+    made = AddressList(secret)
     made.add(Record(b"sixsix", version, HERE))
     for _ in range(version):
         made.write(bytes(12), 0)
     return made
 
 
-def put(store: Storage, made: Page, now: float = 0.0, source: Address = HERE, **more: Value) -> Reply | Failure:
+def put(store: Storage, made: AddressList, now: float = 0.0, source: Address = HERE, **more: Value) -> Reply | Failure:
     found = ask(store, b"get", {b"target": made.target}, now, source)
     assert isinstance(found, Reply)
     assert found.token is not None
@@ -61,7 +61,7 @@ def test_an_older_item_or_a_different_item_with_the_same_version_is_refused() ->
     store = storage()
     put(store, page(2))
     assert put(store, page(1)) == Failure(b"t", 302)
-    other = Page(b"s" * 32)
+    other = AddressList(b"s" * 32)
     other.add(Record(b"others", 1, HERE))
     other.write(bytes(12), 0)
     other.write(bytes(12), 0)

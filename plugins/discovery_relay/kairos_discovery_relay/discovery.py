@@ -8,11 +8,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from kairos_core import Address, Discovery, DiscoveryHost, Finding, PeerId, Severity
-from kairos_discovery_relay.known import relays_to_use
+from kairos_discovery_relay.relay_selection import relays_to_use
 from kairos_discovery_relay.settings import RelaySettings
 
 if TYPE_CHECKING:
-    from kairos_discovery_relay.client.client import Member
+    from kairos_discovery_relay.client.client import RelayClient
 
 NO_RELAY = "not in use: p2p.relays is empty, and no other node publishes a relay"
 
@@ -25,7 +25,7 @@ class RelayDiscovery(Discovery):
 
     def __init__(self, settings: RelaySettings | None = None) -> None:
         self._relays = (settings or RelaySettings()).relays
-        self._client: Member | None = None
+        self._client: RelayClient | None = None
         self._wake = asyncio.Event()
 
     async def run(self, beacon: DiscoveryHost) -> None:
@@ -50,9 +50,9 @@ class RelayDiscovery(Discovery):
 
     async def _run_client(self, relays: Sequence[str], beacon: DiscoveryHost) -> None:
         """Stay connected to these relays until the selection changes."""
-        from kairos_discovery_relay.client.client import Member  # noqa: PLC0415 - saves 1 MB
+        from kairos_discovery_relay.client.client import RelayClient  # noqa: PLC0415 - saves 1 MB
 
-        self._client = Member(relays, beacon, is_configured=bool(self._relays))
+        self._client = RelayClient(relays, beacon, is_configured=bool(self._relays))
         task = asyncio.create_task(self._client.run(), name="relay: member")
         task.add_done_callback(lambda _: self._wake.set())
         try:

@@ -297,7 +297,7 @@ async def test_the_client_switches_from_a_near_relay_that_drops_datagrams_to_a_w
 
 
 def test_a_late_probe_reply_does_not_mark_a_relay_as_healthy():
-    ours, theirs = health_probes.Echoes(), health_probes.Echoes()
+    ours, theirs = health_probes.HealthProbes(), health_probes.HealthProbes()
     reply = theirs.receive("slow", ours.request_to_send(["slow", "quick"], 0.0), 0.0)
     ours.receive("quick", reply, 0.1)
     assert ours.request_to_send(["slow", "quick"], 1.0) is None

@@ -1,13 +1,13 @@
 """The mapping of members to loopback addresses."""
 
 import pytest
-from kairos_discovery_relay.client.hosts import MAX_MEMBERS, DetourHosts
+from kairos_discovery_relay.client.hosts import MAX_MEMBERS, LoopbackAddresses
 
 from kairos_core import Address, ProtocolError
 
 
 def test_each_member_has_a_stable_unique_loopback_address():
-    hosts = DetourHosts()
+    hosts = LoopbackAddresses()
     members = [bytes(8), b"\xff" * 8, (65534).to_bytes(8), (2 * 65534).to_bytes(8)]  # three of them collide
     found = [hosts.host_of(member) for member in members]
     assert len(set(found)) == len(members)
@@ -18,7 +18,7 @@ def test_each_member_has_a_stable_unique_loopback_address():
 
 
 def test_the_number_of_members_with_a_loopback_address_is_limited():
-    hosts = DetourHosts()
+    hosts = LoopbackAddresses()
     for number in range(MAX_MEMBERS):
         hosts.host_of(number.to_bytes(8))
     with pytest.raises(ProtocolError, match="relay_crowded"):

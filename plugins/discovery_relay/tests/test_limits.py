@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Hello, Purpose
-from kairos_discovery_relay.server.hosts import Hosts, host_of
+from kairos_discovery_relay.server.connection_counts import ConnectionCounts, host_of
 from kairos_discovery_relay.server.limits import Limits
-from kairos_discovery_relay.server.pending_streams import Calls
-from kairos_discovery_relay.server.rooms import Rooms
+from kairos_discovery_relay.server.pending_streams import PendingStreams
+from kairos_discovery_relay.server.room_table import RoomTable
 
 from kairos_core import ProtocolError
 
 
 def test_a_room_is_deleted_when_its_last_member_leaves() -> None:
-    rooms: Rooms[str] = Rooms(Limits())
+    rooms: RoomTable[str] = RoomTable(Limits())
     links, replaced = rooms.enter(b"room", b"a", "link a")
     rooms.enter(b"room", b"b", "link b")
     assert (links, replaced, rooms.members, len(rooms)) == ({b"a": "link a", b"b": "link b"}, None, 2, 1)
@@ -24,7 +24,7 @@ def test_a_room_is_deleted_when_its_last_member_leaves() -> None:
 
 
 def test_a_member_can_reconnect_to_a_full_room() -> None:
-    rooms: Rooms[str] = Rooms(Limits(members=1))
+    rooms: RoomTable[str] = RoomTable(Limits(members=1))
     rooms.enter(b"room", b"a", "old")
     assert rooms.enter(b"room", b"a", "new")[1] == "old"
     assert not rooms.leave(b"room", b"a", "old")
@@ -34,7 +34,7 @@ def test_a_member_can_reconnect_to_a_full_room() -> None:
 
 
 def test_at_the_room_limit_members_can_still_join_existing_rooms() -> None:
-    rooms: Rooms[str] = Rooms(Limits(rooms=1))
+    rooms: RoomTable[str] = RoomTable(Limits(rooms=1))
     rooms.enter(b"room", b"a", "a")
     with pytest.raises(ProtocolError, match=RelayDrop.NO_ROOM):
         rooms.enter(b"another", b"a", "a")
@@ -47,7 +47,7 @@ ANSWER = Hello(Purpose.ANSWER, b"room", b"b", call=b"1")
 
 
 def test_a_stream_can_be_accepted_only_once_and_only_by_the_called_member() -> None:
-    calls: Calls[str] = Calls(Limits())
+    calls: PendingStreams[str] = PendingStreams(Limits())
     calls.open(CALL, "caller")
     with pytest.raises(ProtocolError, match=RelayDrop.UNANSWERED):
         calls.answer(Hello(Purpose.ANSWER, b"room", b"c", call=b"1"))
@@ -60,7 +60,7 @@ def test_a_stream_can_be_accepted_only_once_and_only_by_the_called_member() -> N
 
 
 def test_streams_are_limited_per_room_and_closing_one_frees_its_slot() -> None:
-    calls: Calls[str] = Calls(Limits(calls=1))
+    calls: PendingStreams[str] = PendingStreams(Limits(calls=1))
     calls.open(CALL, "caller")
     with pytest.raises(ProtocolError, match=RelayDrop.BUSY):
         calls.open(Hello(Purpose.CALL, b"room", b"a", receiver=b"b", call=b"2"), "second")
@@ -78,7 +78,7 @@ def test_a_host_is_an_ipv4_address_or_an_ipv6_network() -> None:
 
 
 def test_handshakes_and_connections_are_limited_per_host_and_in_total() -> None:
-    hosts = Hosts(Limits(greeting=1, host=2, connections=3))
+    hosts = ConnectionCounts(Limits(greeting=1, host=2, connections=3))
     hosts.arrive("a")
     with pytest.raises(ProtocolError, match=RelayDrop.CROWDED):
         hosts.arrive("a")

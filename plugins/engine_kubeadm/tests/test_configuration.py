@@ -10,7 +10,7 @@ from kairos_engine_kubeadm.tokens import JoinSecrets
 
 from kairos_core import Join, Role
 from kairos_core.config import parse_config
-from kairos_core.config.cidr_overlap import shared_ranges
+from kairos_core.config.cidr_overlap import overlap_warnings
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import Network
 from kairos_testing.plans import NETWORKS, plan_of
@@ -52,6 +52,6 @@ def test_settings_that_cannot_work_are_refused(cluster, message):
 
 def test_a_vpn_inside_the_pod_range_is_reported_with_the_setting_to_change():
     text = Network.new(1).cloud_config(plugins={"engine": "kubeadm"}, vpn={"subnet": "10.244.7.0/24"})
-    [warning] = shared_ranges(parse_config([("kairos.yaml", text)], load_plugins().sections()))
+    [warning] = overlap_warnings(parse_config([("kairos.yaml", text)], load_plugins().sections()))
     assert "which kubeadm gives to pods" in warning
     assert "networking.podSubnet in kubeadm.cluster" in warning

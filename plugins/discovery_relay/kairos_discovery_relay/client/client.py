@@ -16,11 +16,11 @@ from functools import partial
 
 from kairos_core import Address, DiscoveryHost, Finding, NetworkError, PeerId, ProtocolError, Severity
 from kairos_discovery_relay.client.credentials import Credentials
-from kairos_discovery_relay.client.datagrams import DatagramDetours, bind_to_loopback
-from kairos_discovery_relay.client.health_probes import Echoes, is_echo
-from kairos_discovery_relay.client.hosts import DetourHosts
-from kairos_discovery_relay.client.link import Link
-from kairos_discovery_relay.client.streams import StreamDetours
+from kairos_discovery_relay.client.datagrams import DatagramForwarder, bind_to_loopback
+from kairos_discovery_relay.client.health_probes import HealthProbes, is_probe
+from kairos_discovery_relay.client.hosts import LoopbackAddresses
+from kairos_discovery_relay.client.link import RelayLink
+from kairos_discovery_relay.client.streams import StreamForwarder
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CALL, Frame, Kind
 
@@ -39,7 +39,7 @@ RECENT = 60.0
 _ATTEMPTS = 32  # ports to try until one is free for UDP and TCP
 
 
-class Member:
+class RelayClient:
     """Provides relayed addresses to this node's services, and runs the relay connections behind them."""
 
     def __init__(self, relays: Sequence[str], beacon: DiscoveryHost, *, is_configured: bool = True) -> None:
@@ -48,11 +48,13 @@ class Member:
             raise NetworkError("the discovery host provides no peer ID; the relay client needs a running node")
         self._host = beacon
         self._credentials = Credentials(beacon.secret, beacon.me)
-        self._links = [Link(relay, self._credentials, self._receive, is_configured=is_configured) for relay in relays]
-        self._hosts = DetourHosts()
-        self._probes: defaultdict[bytes, Echoes] = defaultdict(Echoes)  # bounded by MAX_MEMBERS
-        self._sockets: dict[int, DatagramDetours] = {}
-        self._streams = StreamDetours(self._find_link, beacon.dropped)
+        self._links = [
+            RelayLink(relay, self._credentials, self._receive, is_configured=is_configured) for relay in relays
+        ]
+        self._hosts = LoopbackAddresses()
+        self._probes: defaultdict[bytes, HealthProbes] = defaultdict(HealthProbes)  # bounded by MAX_MEMBERS
+        self._sockets: dict[int, DatagramForwarder] = {}
+        self._streams = StreamForwarder(self._find_link, beacon.dropped)
         self._has_new = asyncio.Event()
 
     async def run(self) -> None:
@@ -97,9 +99,9 @@ class Member:
         """Return the `kairos doctor` finding for each relay."""
         return [_finding(link) for link in self._links]
 
-    def _open(self, service: str, port: int, udp: socket.socket) -> DatagramDetours:
+    def _open(self, service: str, port: int, udp: socket.socket) -> DatagramForwarder:
         lane = _service_number(service)
-        opened = self._sockets[lane] = DatagramDetours(udp, port, partial(self._forward, lane))
+        opened = self._sockets[lane] = DatagramForwarder(udp, port, partial(self._forward, lane))
         return opened
 
     def _forward(self, lane: int, host: str, data: bytes, size: int) -> None:
@@ -109,7 +111,7 @@ class Member:
         except ProtocolError as error:
             self._host.dropped(error.drop)
 
-    def _find_link(self, host: str) -> tuple[Link, bytes]:
+    def _find_link(self, host: str) -> tuple[RelayLink, bytes]:
         """Return the relay link and the member ID for a loopback address. Raises ProtocolError (relay_absent)."""
         member = self._hosts.member_at(host)
         links = [link for link in self._links if member in link.members]
@@ -122,12 +124,12 @@ class Member:
                 _send_probe(link, member, request)
         return self._best(links, member), member
 
-    def _best(self, links: Sequence[Link], member: bytes) -> Link:
+    def _best(self, links: Sequence[RelayLink], member: bytes) -> RelayLink:
         """Return the lowest-latency relay to a member, preferring relays that passed the last health probe."""
         silent = self._probes[member].silent if member in self._probes else ()
         return min(links, key=lambda link: (link.relay in silent, link.round_trip))
 
-    def _receive(self, link: Link, frame: Frame) -> None:
+    def _receive(self, link: RelayLink, frame: Frame) -> None:
         """Handle a frame from a relay."""
         if frame.kind == Kind.HERE:
             self._has_new.set()
@@ -138,7 +140,7 @@ class Member:
             host, opened = self._hosts.host_of(frame.member), self._sockets.get(frame.lane)
             if opened is None:
                 raise ProtocolError(RelayDrop.ABSENT, "service")
-            if frame.lane == _service_number(GOSSIP) and is_echo(frame.data):
+            if frame.lane == _service_number(GOSSIP) and is_probe(frame.data):
                 if reply := self._probes[frame.member].receive(link.relay, frame.data, time.monotonic()):
                     _send_probe(link, frame.member, reply)
             elif frame.kind == Kind.DATAGRAMS:
@@ -166,7 +168,7 @@ class Member:
                     await self._has_new.wait()
 
 
-def _send_probe(link: Link, member: bytes, echo: bytes) -> None:
+def _send_probe(link: RelayLink, member: bytes, echo: bytes) -> None:
     with suppress(ProtocolError):  # a congested relay fails the probe
         link.send(Frame(Kind.DATAGRAMS, member, echo, _service_number(GOSSIP), len(echo)))
 
@@ -193,7 +195,7 @@ def _bind_pair() -> tuple[socket.socket, socket.socket]:
     raise NetworkError(f"cannot open a local port for the relay: {failure.strerror}. List the ports in use: ss -tuln")
 
 
-def _finding(link: Link) -> Finding:
+def _finding(link: RelayLink) -> Finding:
     if link.is_up:
         delay = "" if link.round_trip == float("inf") else f" in {max(1.0, link.round_trip * 1000):.0f} ms"
         reached = sum(heard > time.monotonic() - RECENT for heard in link.heard_from.values())

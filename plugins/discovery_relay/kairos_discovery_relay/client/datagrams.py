@@ -53,7 +53,7 @@ def bind_to_loopback(kind: socket.SocketKind, port: int) -> socket.socket:
     return opened
 
 
-class DatagramDetours:
+class DatagramForwarder:
     """The relay socket for one service. The service itself listens on the local port `home`."""
 
     def __init__(self, udp: socket.socket, home: int, forward: Forward) -> None:

@@ -17,7 +17,7 @@ ROUND = 2.0
 relays for bad ones. A round costs 2 x 22 bytes per relay."""
 
 
-class Echoes:
+class HealthProbes:
     """The state of the health probes to one member."""
 
     def __init__(self) -> None:
@@ -44,6 +44,6 @@ class Echoes:
         return None
 
 
-def is_echo(data: bytes) -> bool:
+def is_probe(data: bytes) -> bool:
     """Return True if a gossip datagram is a health probe or its reply."""
     return len(data) == SIZE and data.startswith((REQUEST, REPLY))

@@ -11,7 +11,7 @@ MAX_MEMBERS = 4096
 _HOSTS = (1 << 16) - 2  # without the network and broadcast addresses
 
 
-class DetourHosts:
+class LoopbackAddresses:
     """Maps members to loopback addresses. An address does not change while the agent runs."""
 
     def __init__(self) -> None:

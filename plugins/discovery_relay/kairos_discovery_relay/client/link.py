@@ -18,7 +18,7 @@ from kairos_discovery_relay.client.credentials import Credentials
 from kairos_discovery_relay.client.hosts import MAX_MEMBERS
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CHALLENGE_SIZE, MAGIC, Frame, FrameReader, Kind, Purpose, encode_frame
-from kairos_discovery_relay.known import is_local
+from kairos_discovery_relay.relay_selection import is_local
 
 log = logging.getLogger("kairos.discovery.relay")
 
@@ -54,7 +54,7 @@ to 100 % keeps clients from reconnecting together. A higher fraction retries les
 CHUNK = 1 << 18
 
 
-class Link:
+class RelayLink:
     """The connection to one relay. `receive` is called with its frames, and may raise ProtocolError.
 
     Only a relay that `is_configured` on this machine may resolve to a local address.
@@ -64,7 +64,7 @@ class Link:
         self,
         relay: str,
         credentials: Credentials,
-        receive: Callable[[Link, Frame], None],
+        receive: Callable[[RelayLink, Frame], None],
         *,
         is_configured: bool = True,
     ) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from kairos_core import ProtocolError
-from kairos_discovery_relay.client.link import Link, Streams
+from kairos_discovery_relay.client.link import RelayLink, Streams
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import CALL, Purpose
 
@@ -20,10 +20,10 @@ MAX_STREAMS = 64
 CHUNK = 1 << 16
 
 
-class StreamDetours:
+class StreamForwarder:
     """Forwards the transport's connections to members, and members' connections to the transport."""
 
-    def __init__(self, find_link: Callable[[str], tuple[Link, bytes]], dropped: Callable[[str], None]) -> None:
+    def __init__(self, find_link: Callable[[str], tuple[RelayLink, bytes]], dropped: Callable[[str], None]) -> None:
         """`find_link` returns the relay link and the member ID for a loopback address, or raises ProtocolError."""
         self._find_link, self._dropped = find_link, dropped
         self._tasks: set[asyncio.Task[None]] = set()
@@ -44,7 +44,7 @@ class StreamDetours:
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._begin(self._call(reader, writer), writer)
 
-    def answer(self, link: Link, call: bytes, home: tuple[str, int], host: str) -> None:
+    def answer(self, link: RelayLink, call: bytes, home: tuple[str, int], host: str) -> None:
         """Accept a member's stream, and connect it to the transport at `home` from the loopback address `host`."""
         self._begin(self._answer(link, call, home, host), None)
 
@@ -65,7 +65,7 @@ class StreamDetours:
             there = await link.connect(Purpose.CALL, member, secrets.token_bytes(CALL))
             await _join((reader, writer), there)
 
-    async def _answer(self, link: Link, call: bytes, home: tuple[str, int], host: str) -> None:
+    async def _answer(self, link: RelayLink, call: bytes, home: tuple[str, int], host: str) -> None:
         with self._suppress_errors():
             there = await link.connect(Purpose.ANSWER, call=call)
             with _closing(there[1]):

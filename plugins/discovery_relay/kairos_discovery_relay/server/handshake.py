@@ -9,11 +9,11 @@ from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import HELLO_SIZE, MAGIC, NONCE, decode_hello
 from kairos_discovery_relay.server.connection import drop_of
-from kairos_discovery_relay.server.hosts import host_of
+from kairos_discovery_relay.server.connection_counts import host_of
 from kairos_discovery_relay.server.state import RelayState
 
 
-class Greeting(asyncio.BufferedProtocol):
+class Handshake(asyncio.BufferedProtocol):
     """Reads exactly the hello, and leaves any later bytes for the protocol that takes over."""
 
     transport: asyncio.Transport

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 
-from kairos_core import TCP_NOTSENT_LOWAT, Address, ConfigError, NetworkError
+from kairos_core import TCP_NOTSENT_LOWAT, Address, ConfigError, NetworkError, keep_old_names
 from kairos_discovery_relay.server.dht_port import DhtNode, serving_dht
 from kairos_discovery_relay.server.limits import Limits
 from kairos_discovery_relay.server.relay import Relay
@@ -93,14 +93,14 @@ async def run_relay(listen: Listen, limits: Limits, metrics: Address | None) -> 
         from kairos_discovery_relay.server.metrics import serving_metrics  # noqa: PLC0415 - the import costs 3 MB
 
         with serving_metrics(relay, metrics) if metrics else nullcontext():
-            give_up_root()
+            drop_privileges()
             where = ", ".join(map(str, listen.addresses)) or f"port {listen.port} of all addresses"
             log.info("relay on %s%s%s", where, " with TLS" * bool(listen.tls), f"; metrics: http://{metrics}/metrics")
             await stop.wait()
     log.info("relay stopped")
 
 
-def give_up_root() -> None:
+def drop_privileges() -> None:
     """If running as root, switch permanently to the user `nobody`, so untrusted input is parsed without privileges."""
     if os.geteuid() == 0:
         nobody = pwd.getpwnam("nobody")
@@ -153,3 +153,6 @@ def _listen_error(address: Address, error: OSError) -> str:
     # Python adds its own text to the kernel's message. Negative numbers are getaddrinfo errors.
     reason = os.strerror(number) if number > 0 else "the host name does not resolve"
     return f"cannot listen on {where}: {reason}. {_ADVICE.get(number, 'Choose another address with --listen.')}"
+
+
+keep_old_names(__name__)

@@ -13,7 +13,7 @@ from kairos_discovery_relay.server.limits import Limits
 End = TypeVar("End")
 
 
-class Calls(Generic[End]):
+class PendingStreams(Generic[End]):
     """Matches the caller of a stream with the member that accepts it."""
 
     def __init__(self, limits: Limits) -> None:

@@ -8,9 +8,9 @@ from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Frame, Hello, Kind, Purpose, encode_frame
 from kairos_discovery_relay.server.connection import Connection
-from kairos_discovery_relay.server.handshake import Greeting
-from kairos_discovery_relay.server.pending_streams import Calls
-from kairos_discovery_relay.server.rooms import Rooms
+from kairos_discovery_relay.server.handshake import Handshake
+from kairos_discovery_relay.server.pending_streams import PendingStreams
+from kairos_discovery_relay.server.room_table import RoomTable
 from kairos_discovery_relay.server.session import Session
 from kairos_discovery_relay.server.state import RelayState
 from kairos_discovery_relay.server.stream import Stream
@@ -19,13 +19,13 @@ from kairos_discovery_relay.server.stream import Stream
 class Relay(RelayState):
     """A relay without its sockets. It is bound to the event loop in which it was created."""
 
-    rooms: Rooms[Session]
-    calls: Calls[Stream]
-    connections: set[Greeting | Connection]
+    rooms: RoomTable[Session]
+    calls: PendingStreams[Stream]
+    connections: set[Handshake | Connection]
 
-    def accept(self) -> Greeting:
+    def accept(self) -> Handshake:
         """Return the protocol of a new connection."""
-        return Greeting(self)
+        return Handshake(self)
 
     def admit(self, hello: Hello, transport: asyncio.Transport, host: str) -> None:
         if hello.purpose == Purpose.MEMBER:

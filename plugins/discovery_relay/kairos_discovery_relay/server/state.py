@@ -11,11 +11,11 @@ from typing import Any
 
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Hello
-from kairos_discovery_relay.server.hosts import Hosts
+from kairos_discovery_relay.server.buffer_usage import BufferUsage
+from kairos_discovery_relay.server.connection_counts import ConnectionCounts
 from kairos_discovery_relay.server.limits import Limits
-from kairos_discovery_relay.server.memory import Memory
-from kairos_discovery_relay.server.pending_streams import Calls
-from kairos_discovery_relay.server.rooms import Rooms
+from kairos_discovery_relay.server.pending_streams import PendingStreams
+from kairos_discovery_relay.server.room_table import RoomTable
 
 BUFFER = 1 << 18
 """Size of the shared read buffer; larger than the largest frame. A higher value saves system calls under load."""
@@ -27,14 +27,14 @@ class RelayState(ABC):
     def __init__(self, limits: Limits, tls: ssl.SSLContext | None = None) -> None:
         self.limits, self.tls = limits, tls
         self.loop = asyncio.get_running_loop()
-        self.rooms: Rooms[Any] = Rooms(limits)
-        self.calls: Calls[Any] = Calls(limits)
-        self.hosts = Hosts(limits)
+        self.rooms: RoomTable[Any] = RoomTable(limits)
+        self.calls: PendingStreams[Any] = PendingStreams(limits)
+        self.hosts = ConnectionCounts(limits)
         self.connections: set[Any] = set()
         self.buffer = memoryview(bytearray(BUFFER))
         self.drops: Counter[str] = Counter()
         self.ports: list[int] = []  # the listening ports
-        self.buffered: Memory[Any] = Memory()
+        self.buffered: BufferUsage[Any] = BufferUsage()
         self.bytes = self.frames = self.dht_replies = 0
         self._tasks: set[asyncio.Task[None]] = set()
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from kairos_discovery_relay.known import MAX_RELAYS, TOPIC, relays_to_use
+from kairos_discovery_relay.relay_selection import MAX_RELAYS, TOPIC, relays_to_use
 
 from kairos_core import PeerId
 from kairos_testing.discoveries import FakeBeacon

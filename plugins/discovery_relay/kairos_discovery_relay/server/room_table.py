@@ -11,7 +11,7 @@ from kairos_discovery_relay.server.limits import Limits
 Link = TypeVar("Link")
 
 
-class Rooms(Generic[Link]):
+class RoomTable(Generic[Link]):
     """Maps each room's member IDs to their connections. A room exists while it has members."""
 
     def __init__(self, limits: Limits) -> None:

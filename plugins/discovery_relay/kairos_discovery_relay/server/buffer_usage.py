@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 Holder = TypeVar("Holder")
 
 
-class Memory(Generic[Holder]):
+class BufferUsage(Generic[Holder]):
     """Buffered bytes per room. A room may use all free memory; at the limit it is guaranteed an equal share."""
 
     def __init__(self) -> None:

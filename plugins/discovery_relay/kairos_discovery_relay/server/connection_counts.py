@@ -20,7 +20,7 @@ def host_of(address: str) -> str:
     return str(IPv6Address(int(found) >> 64 << 64))
 
 
-class Hosts:
+class ConnectionCounts:
     """Counts each host's connections: all of them, and those that are still in the handshake."""
 
     def __init__(self, limits: Limits) -> None:
