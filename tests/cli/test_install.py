@@ -241,7 +241,7 @@ def test_agent_and_relay_are_uninstalled_separately(image: Path) -> None:
     ("arguments", "reason"),
     [
         (("--relay", "--", "--listen", "nowhere"), "is not an address"),
-        (("--relay", "--", "--tls-cert", "/a.pem"), "--tls-cert and --tls-key belong together"),
+        (("--relay", "--", "--tls-cert", "/a.pem"), "--tls-cert and --tls-key must be used together"),
         (("--", "--listen", "0.0.0.0:8443"), "accepted only with --relay"),
     ],
 )

@@ -35,7 +35,7 @@ def bad(tmp_path: Path) -> Path:
 def test_a_valid_file_passes_and_its_warnings_go_to_standard_error(good: Path) -> None:
     result = run(str(good))
     assert (result.exit_code, result.stdout) == (0, "valid\n")
-    assert result.stderr == f"Warning: {good}, line 4: p2p.ha is an old spelling; write p2p.auto.ha.\n"
+    assert result.stderr == f"Warning: {good}, line 4: p2p.ha is deprecated; use p2p.auto.ha.\n"
 
 
 def test_each_error_is_one_line_on_standard_error_and_the_exit_code_is_1(good: Path, bad: Path) -> None:

@@ -1,4 +1,4 @@
-"""Files damaged by a word processor, a chat tool, a web page or a terminal are repaired."""
+"""Files damaged by a document editor, a chat tool, a web page or a terminal are repaired."""
 
 import time
 from dataclasses import replace

@@ -39,13 +39,17 @@ def found() -> Found:
 @pytest.mark.parametrize(
     ("addresses", "text", "said"),
     [
-        ("10.42.1.7/24", "", "the LAN 10.42.1.0/24 of eth0 lies in 10.42.0.0/16, which k3s gives to pods"),
+        ("10.42.1.7/24", "", "the LAN 10.42.1.0/24 of eth0 is inside 10.42.0.0/16, which k3s uses for pods"),
         (
             "192.168.1.7/24 10.43.0.7/16",
             "",
-            "the LAN 10.43.0.0/16 of eth1 lies in 10.43.0.0/16, which k3s gives to serv",
+            "the LAN 10.43.0.0/16 of eth1 is inside 10.43.0.0/16, which k3s uses for serv",
         ),
-        ("10.50.0.7/24", "k3s: {args: [--cluster-cidr=10.50.0.0/16]}", "of eth0 lies in 10.50.0.0/16, which k3s gives"),
+        (
+            "10.50.0.7/24",
+            "k3s: {args: [--cluster-cidr=10.50.0.0/16]}",
+            "of eth0 is inside 10.50.0.0/16, which k3s uses",
+        ),
         (
             "10.0.2.15/24 192.168.56.11/24",
             "kubevip: {eip: 192.168.99.5}",

@@ -186,9 +186,9 @@ async def test_the_doctor_names_a_symmetric_nat(lab: Lab) -> None:
 
     async def is_told() -> bool:
         seen = await agent.status()
-        return seen is not None and "another port for each destination" in seen["nat"]
+        return seen is not None and "a different port for each destination" in seen["nat"]
 
     await until_true(is_told)
     told = (await site.run("kairos", "doctor", check=False)).stdout
-    assert "note   NAT: others see this machine at" in told
+    assert "note   NAT: the external address is" in told
     assert "7373" not in await published(site) or router.ipv4 not in await published(site)

@@ -1,4 +1,4 @@
-"""Typographic characters that word processors and web pages put in place of plain ones."""
+"""Typographic characters that document editors and web pages put in place of plain ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads a YAML file into a tree, and repairs damage from word processors, chat tools and terminals.
+"""Reads a YAML file into a tree, and repairs damage from document editors, chat tools and terminals.
 
 Valid YAML without suspect lines is read unchanged. Other text is repaired only where its meaning is unambiguous. Each
 repair gives a warning, because other tools read the same file and do not repair it.

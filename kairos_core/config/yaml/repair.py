@@ -1,4 +1,4 @@
-"""Repairs YAML text that a word processor, a chat tool or a terminal has changed, line by line.
+"""Repairs YAML text that a document editor, a chat tool or a terminal has changed, line by line.
 
 Used for files that are not valid YAML, or have suspect lines. Line numbers are preserved. The content of block scalars
 (`content: |`) is kept, since it belongs to other tools. One pass, in linear time.

@@ -27,7 +27,7 @@ def public(internet):
         addresses = [Address(f"198.51.{200 - n}.2", 7373) for n in range(PUBLIC_NODES)]
         entries = addresses[:3]
         for n in range(PUBLIC_NODES):
-            host = net.add(200 - n, f"stranger {n}", [])
+            host = net.add(200 - n, f"public node {n}", [])
             host.rendezvous.use(RendezvousNames((), frozenset()), 0.0)  # it runs no lookups
         ids = {address: net.hosts[address].rendezvous._families[0].questions.me for address in addresses}
         for n, address in enumerate(addresses):

@@ -53,5 +53,5 @@ def test_settings_that_cannot_work_are_refused(cluster, message):
 def test_a_vpn_inside_the_pod_range_is_reported_with_the_setting_to_change():
     text = Network.new(1).cloud_config(plugins={"engine": "kubeadm"}, vpn={"subnet": "10.244.7.0/24"})
     [warning] = overlap_warnings(parse_config([("kairos.yaml", text)], load_plugins().sections()))
-    assert "which kubeadm gives to pods" in warning
+    assert "which kubeadm uses for pods" in warning
     assert "networking.podSubnet in kubeadm.cluster" in warning
