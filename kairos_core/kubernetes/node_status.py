@@ -25,6 +25,9 @@ lower one detects a deleted node sooner."""
 POLL_INTERVAL = 1.0
 """Seconds between requests about a node that is not ready."""
 
+BACKOFF, MAX_POLL_INTERVAL = 3, 15.0
+"""A slow API server is asked less often: the interval is at least BACKOFF times the last request's duration."""
+
 GRACE = 50.0
 """Seconds for which a ready node stays ready while no API server is reachable, as in Kubernetes itself."""
 
@@ -74,8 +77,10 @@ class OwnNode:
     async def health(self, kubeconfig: Path) -> NodeHealth:
         """Return the health of the node; `kubeconfig` is the file of its kubelet."""
         if self._clock() >= self._until:
+            began = self._clock()
             self._health = await self._ask(kubeconfig)
-            self._until = self._clock() + (POLL_INTERVAL if self._health.trouble else TRUSTED)
+            pause = max(POLL_INTERVAL if self._health.trouble else TRUSTED, BACKOFF * (self._clock() - began))
+            self._until = self._clock() + min(pause, MAX_POLL_INTERVAL)
         return self._health
 
     async def _ask(self, kubeconfig: Path) -> NodeHealth:

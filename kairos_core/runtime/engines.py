@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from collections.abc import Awaitable, Callable
 
 from kairos_core.errors import EngineError
@@ -15,6 +16,9 @@ logger = logging.getLogger(__name__)
 
 LOOK_STARTING = 0.25
 """Seconds between status polls while Kubernetes starts: the maximum delay in reporting that it is ready."""
+
+REST = 10
+"""On a busy machine, the pause grows to this multiple of the slowest recent status check, up to LOOK_RUNNING."""
 
 LOOK_RUNNING = 3.0
 """Seconds between status polls while Kubernetes runs. A lower value detects failures sooner, but uses idle CPU."""
@@ -85,6 +89,7 @@ class EngineRunner:
         with contextlib.suppress(Exception):  # engine errors are reported when a plan is applied
             self._was_installed = await self._engine.service() is not None
         await self._new_plan.wait()
+        slowest = 0.0
         while True:
             if self._new_plan.is_set():
                 self._new_plan.clear()
@@ -95,9 +100,11 @@ class EngineRunner:
             if self._plan is None:
                 await self._new_plan.wait()
                 continue
+            began = time.monotonic()
             self._set(await self._poll_status())
             is_steady = self.status.state in (EngineState.READY, EngineState.STOPPED)
-            await self._pause(LOOK_RUNNING if is_steady else LOOK_STARTING)
+            slowest = max(0.9 * slowest, time.monotonic() - began)
+            await self._pause(LOOK_RUNNING if is_steady else min(LOOK_RUNNING, max(LOOK_STARTING, REST * slowest)))
 
     async def _execute(self) -> bool:
         """Carry out the latest request (apply, stop or remove); return True on success."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+import zlib
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -28,6 +29,10 @@ SETTLE = 2.0
 
 GRACE = 10.0
 """Seconds that a remembered holder keeps a disputed address while the lists of the witnesses arrive."""
+
+WITNESSES, LASTING_DISPUTE = 8, 60.0
+"""Besides the masters, about WITNESSES nodes publish whom they saw first at a disputed address; the others only after
+LASTING_DISPUTE seconds. Most disputes are accidents that end sooner, and every node verifies every witness's entry."""
 
 UPDATE_PAUSE = 1.0
 """The minimum number of seconds between two updates of the remembered holders."""
@@ -235,7 +240,7 @@ class Leases:
         was_in_grace, self._in_grace = self._in_grace, self._grace_periods(disputes)
         if was_in_grace - self._in_grace:
             self._driver.wake()  # the holder may have changed although the ledger has not
-        return bool(self._new_since or self._in_grace)
+        return bool(self._new_since or self._in_grace) or not all(map(self._is_witness, disputes))
 
     def _forget(self, claims: Sequence[Claim]) -> None:
         is_released, claimed = self._release_check(claims), {claim.holding for claim in claims}
@@ -277,12 +282,18 @@ class Leases:
     def _publish(self, claims: Sequence[Claim], disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
         """Publish the first holder seen for each disputed address, and the reservations that too few others publish."""
         me, claimed = self._driver.me, {claim.holding for claim in claims}
-        listed = [known for rivals in disputes.values() if (known := self._earliest(rivals)) and known.peer != me]
+        witnessed = (self._earliest(rivals) for address, rivals in disputes.items() if self._is_witness(address))
+        listed = [known for known in witnessed if known and known.peer != me]
         if absent := [each for each in self._remembered if each not in claimed and each.peer != me]:
             copies = Counter(each for author, theirs in self._lists().items() if author < me for each in theirs)
             listed += [each for each in absent if copies[each] < COPIES]
         value = {"holders": leases.encode_holdings(listed[: leases.MAX_LISTED])} if listed else None
         self._driver.publish(HOLDERS, str(me), value)
+
+    def _is_witness(self, address: IPv4Address) -> bool:
+        me, now = self._driver.me, time.monotonic()
+        is_drawn = zlib.crc32(me.public_key + address.packed) % self._driver.gossip.membership.size < WITNESSES
+        return is_drawn or me in self._masters() or now - self._disputed_since.get(address, now) >= LASTING_DISPUTE
 
     async def _save(self) -> None:
         """Save the holders that are machines. A failure is only logged, since the network works without the file."""

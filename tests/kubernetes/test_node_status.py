@@ -152,3 +152,17 @@ async def test_a_response_without_a_ready_condition_counts_as_not_ready(
 ) -> None:
     watched.answer = answer
     assert (await watched.after(0)).trouble.startswith(f"the node {NAME} is not Ready in Kubernetes: ")
+    assert (await watched.after(0)).trouble.startswith(f"Kubernetes does not call the node {NAME} ready: ")
+
+
+async def test_a_slow_api_server_is_asked_less_often(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def time_out(*_: object, accept: str) -> None:
+        watched.now, watched.asked = watched.now + 4.0, watched.asked + 1
+        raise TimeoutError
+
+    monkeypatch.setattr(node, "ask_server", time_out)
+    await watched.after(0.0)
+    await watched.after(11.0)
+    assert watched.asked == 1
+    await watched.after(1.0)
+    assert watched.asked == 2

@@ -266,3 +266,16 @@ async def test_a_malformed_list_of_holders_is_ignored(site, value):
     async with site.member("one") as one:
         one.peer.write(HOLDERS, value)
         assert one.leases.reserved(POOL) == {}
+
+
+async def test_a_node_that_is_not_drawn_as_a_witness_publishes_only_a_lasting_dispute(site, monkeypatch):
+    monkeypatch.setattr(leases_module, "WITNESSES", 0)
+    async with site.member("witness") as witness, site.member("holder", witness) as holder:
+        await holder.host.lease(POOL, FIRST)
+        await site.remembered("witness", holder, FIRST)
+        async with site.member("rival", witness, holder) as rival:
+            rival.boast(FIRST)
+            await site.world.until(lambda: FIRST in witness.leases._in_grace)
+            assert witness.peer.reads(HOLDERS, str(witness.id)) is None
+            monkeypatch.setattr(leases_module, "LASTING_DISPUTE", 0.0)
+            await site.world.until(lambda: witness.peer.reads(HOLDERS, str(witness.id)))

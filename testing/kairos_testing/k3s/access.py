@@ -16,8 +16,8 @@ from urllib.parse import urlsplit
 from kairos_testing.k3s.log import log
 from kairos_testing.k3s.pair import Pair, authority_hash
 
-TIMEOUT = 5.0
-"""Seconds for one request; k3s takes 10. Raising it slows the fail-over to another server."""
+TIMEOUT, HEARTBEAT_TIMEOUT = 10.0, 5.0
+"""Seconds for one request, as in k3s. Heartbeats get less, so that tests fail over to another server sooner."""
 
 
 class JoinRefusal(Exception):
@@ -135,8 +135,9 @@ class Access:
                 return self._exchange_on(connection, request)
             except (ConnectionError, http.client.HTTPException):  # closed meanwhile, perhaps by the end of the server
                 pass
+        timeout = HEARTBEAT_TIMEOUT if self.is_frequent else TIMEOUT
         return self._exchange_on(
-            http.client.HTTPSConnection(self._host, self._port, timeout=TIMEOUT, context=self._context), request
+            http.client.HTTPSConnection(self._host, self._port, timeout=timeout, context=self._context), request
         )
 
     def _exchange_on(

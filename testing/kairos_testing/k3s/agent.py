@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import threading
+import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,13 @@ from kairos_testing.k3s.store import Heartbeat
 
 BEAT = 1.0
 """Seconds between two heartbeats, and before another try to join."""
+
+MAX_PAUSE = 10.0
+"""Seconds between two heartbeats of a real kubelet. The fake slows down to this when the server answers slowly."""
+
+
+def _pause(began: float) -> float:
+    return min(MAX_PAUSE, max(BEAT, 10 * (time.monotonic() - began)))
 
 
 def run_agent(options: Options, environment: Mapping[str, str], stop: threading.Event) -> None:
@@ -62,6 +70,7 @@ def join(
     `reached` is called when the server answers: only then does k3s look at its own settings.
     """
     while not stop.is_set():
+        began = time.monotonic()
         try:
             access = Access.validated(server, token, "node")
         except (JoinRefusal, Unreachable) as error:
@@ -77,7 +86,7 @@ def join(
             except (JoinRefusal, Unreachable) as error:
                 asking = "failed to retrieve configuration from server: " if isinstance(error, Unauthorized) else ""
                 log("info", f"Waiting to retrieve agent configuration; server is not ready: {asking}{error}")
-        stop.wait(BEAT)
+        stop.wait(_pause(began))
     return None
 
 
@@ -107,8 +116,10 @@ def keep_alive(
     known = [access.url]
     failing = False
     access.is_frequent = True
-    while not stop.wait(BEAT):
+    pause = BEAT
+    while not stop.wait(pause):
         for url in list(known):
+            began = time.monotonic()
             try:
                 answer = _beat(access.at(url), heartbeat)
             except (JoinRefusal, Unreachable) as error:
@@ -125,3 +136,4 @@ def keep_alive(
             break
         else:
             failing = True
+        pause = _pause(began)

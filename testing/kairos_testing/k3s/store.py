@@ -206,8 +206,12 @@ class Store:
                 state["cordons"][name] = max(life, state["cordons"].get(name, life))
 
     def nodes(self, grace: float) -> list[tuple[str, Mapping[str, Any], bool]]:
-        """Return the nodes: name, record, and whether it sent a heartbeat within `grace` seconds."""
-        with self._transaction() as state:
+        """Return the nodes: name, record, and whether it sent a heartbeat within `grace` seconds.
+
+        Above 25 nodes the grace grows, up to fourfold, because heartbeats slow down with the server.
+        """
+        with self._transaction(read_only=True) as state:
+            grace *= min(4.0, max(1.0, len(state["nodes"]) / 25))
             now = self._clock()
             present = sorted(
                 (name, {**node, "unschedulable": state["cordons"].get(name) == node["life"]})
@@ -217,7 +221,7 @@ class Store:
             return [(name, node, now - self._advanced.get(name, -grace) <= grace) for name, node in present]
 
     @contextmanager
-    def _transaction(self) -> Iterator[dict[str, Any]]:
+    def _transaction(self, *, read_only: bool = False) -> Iterator[dict[str, Any]]:
         """Yield the state for a change; parts that must outlast a restart are written at the end.
 
         A shared file is read first, and locked against the other servers meanwhile.
@@ -225,13 +229,13 @@ class Store:
         with self._lock, self._file_lock():
             if self.shared:
                 self._state = self._read()
-            before = self._lasting()
+            before = None if read_only else self._lasting()
             yield self._state
             for name, node in self._state["nodes"].items():
                 if _age(node) > self._ages.get(name, _age(node)):
                     self._advanced[name] = self._clock()
                 self._ages[name] = _age(node)
-            if self._lasting() != before:
+            if not read_only and self._lasting() != before:
                 write_private(self._path, json.dumps(self._state))
 
     def _lasting(self) -> str:

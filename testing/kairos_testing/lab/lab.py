@@ -124,8 +124,7 @@ class Lab:
         return await Namespaces.make([*unshare, "--", *script], rootless=self.rootless)
 
     async def _close(self) -> None:
-        for machine in self.machines:
-            await machine.power_off()
+        await asyncio.gather(*[machine.power_off() for machine in self.machines])
         if self._hub is not None:
             await self._hub.close()
         shutil.rmtree(self.directory, ignore_errors=True)  # the hub has done it, if there was one
