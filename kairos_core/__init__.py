@@ -5,7 +5,6 @@ This module exports the plugin API; everything else is internal. Each name is im
 """
 
 import sys
-from importlib import import_module
 from typing import Any
 
 from kairos_core.deprecation import MovedModuleFinder
@@ -34,6 +33,7 @@ _EXPORTS = {
     ),
     "guest_access": "GuestAccess read_guests write_guests",
     "hookspecs": "Register hookimpl",
+    "host": "netlink",
     "host.commands": "locate_program",
     "host.connections": "close_connections",
     "firewall.guest_filter": "FilteredGuest GuestFilter",
@@ -103,7 +103,7 @@ def __getattr__(name: str) -> Any:
     current = _ALIASES.get(name, name)
     if current not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = globals()[name] = getattr(import_module(f"{__name__}.{_MODULES[current]}"), current)
+    value = globals()[name] = getattr(__import__(f"{__name__}.{_MODULES[current]}", fromlist=[current]), current)
     return value
 
 

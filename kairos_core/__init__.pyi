@@ -43,6 +43,7 @@ from kairos_core.guest_access import read_guests as read_guests
 from kairos_core.guest_access import write_guests as write_guests
 from kairos_core.hookspecs import Register as Register
 from kairos_core.hookspecs import hookimpl as hookimpl
+from kairos_core.host import netlink as netlink
 from kairos_core.host.commands import locate_program as locate_program
 from kairos_core.host.connections import close_connections as close_connections
 from kairos_core.host.lan_interfaces import is_lan_interface as is_lan_interface

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import socket
-import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
-from ipaddress import IPv4Network, IPv6Interface, IPv6Network, ip_address
+from ipaddress import IPv4Network, IPv6Network, ip_address
 from pathlib import Path
 
+from kairos_core.host import netlink
 from kairos_core.host.lan_interfaces import is_lan_interface
-from kairos_core.host.netlink import InterfaceAddress, interface_addresses
+from kairos_core.host.netlink import interface_addresses
 from kairos_core.model import Address, Attachment
-
-_SIOCGIFFLAGS = 0x8913  # linux/sockios.h
-_IFF_UP = 1
-_LINK_SCOPE = "20"  # /proc/net/if_inet6, fourth column
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,11 +39,13 @@ def lan_addresses() -> list[LanAddress]:
     may hold at the moment, is in none, and may stand before its own.
     """
     preferred = default_interface()
-    names = [name for _, name in socket.if_nameindex() if is_lan_interface(name) and _is_up(name)]
-    names.sort(key=lambda name: name != preferred)
-    found = interface_addresses()
-    four = [own for name in names for own in _ipv4([each for each in found if each.interface == name])]
-    return four + [address for address in _ipv6() if address.interface in names]
+    lan = [each for each in netlink.interfaces() if each.is_up and is_lan_interface(each.name)]
+    ipv4, ipv6 = [], []
+    for interface in sorted(lan, key=lambda each: each.name != preferred):
+        ranked = sorted(interface.addresses, key=lambda a: a.is_lone if a.own.version == 4 else not a.is_stable)
+        ipv4 += [each for each in ranked if each.own.version == 4][:1]
+        ipv6 += [each for each in ranked if each.own.version == 6 and not each.own.is_link_local]
+    return [LanAddress(each.interface, str(each.own.ip), each.own.network) for each in ipv4 + ipv6]
 
 
 def is_linked(network: Path = Path("/sys/class/net")) -> bool:
@@ -69,12 +66,7 @@ def _has_carrier(file: Path) -> bool:
 
 def default_interface() -> str | None:
     """Return the interface of the IPv4 default route with the lowest metric."""
-    try:
-        rows = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
-    except OSError:
-        return None
-    routes = [(int(row[6]), row[0]) for row in rows if len(row) > 7 and row[1] == "00000000" and row[7] == "00000000"]
-    return min(routes)[1] if routes else None
+    return next((route.interface for route in netlink.default_routes(4)), None)
 
 
 def lan_attachment(towards: Iterable[Address] = ()) -> Attachment:
@@ -124,31 +116,3 @@ def _source_of_route(towards: Address) -> str | None:
             return str(probe.getsockname()[0])
         except OSError:
             return None
-
-
-def _ioctl(request: int, interface: str) -> bytes | None:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as handle:
-        try:
-            return fcntl.ioctl(handle, request, struct.pack("256s", interface[:15].encode()))
-        except OSError:
-            return None
-
-
-def _is_up(interface: str) -> bool:
-    answer = _ioctl(_SIOCGIFFLAGS, interface)
-    return answer is not None and bool(struct.unpack_from("h", answer, 16)[0] & _IFF_UP)
-
-
-def _ipv4(found: Sequence[InterfaceAddress]) -> list[LanAddress]:
-    """Return the address to use of those that one interface has, if there is any."""
-    four = sorted((each for each in found if each.own.version == 4), key=lambda each: each.is_lone)
-    return [LanAddress(each.interface, str(each.own.ip), each.own.network) for each in four[:1]]
-
-
-def _ipv6() -> list[LanAddress]:
-    try:
-        rows = [line.split() for line in Path("/proc/net/if_inet6").read_text().splitlines()]
-    except OSError:
-        return []
-    found = [(row[5], IPv6Interface((bytes.fromhex(row[0]), int(row[2], 16)))) for row in rows if row[3] != _LINK_SCOPE]
-    return [LanAddress(name, str(own.ip), own.network) for name, own in found]

@@ -1,76 +1,433 @@
-"""The addresses of this machine's network interfaces with their networks, as rtnetlink(7) lists them.
+"""Reads and changes the kernel's network interfaces, addresses, routes and routing rules (rtnetlink(7)).
 
-They are those in the network namespace of the calling thread.
+Each call opens its own socket, so it acts on the network namespace of the calling thread and never returns stale data.
+Calls are short enough to make from the event loop, and raise OSError if the kernel rejects the request.
+
+pyroute2 encodes and decodes the messages, and is imported on first use. Its `IPRoute` is not used: it runs its own
+event loop, which fails inside the agent's.
 """
 
 from __future__ import annotations
 
+import asyncio
+import errno
+import os
 import socket
 import struct
-from collections.abc import Iterator
-from dataclasses import dataclass
-from ipaddress import IPv4Interface, IPv6Interface, ip_interface
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field, replace
+from functools import cache, partial
+from importlib import import_module
+from ipaddress import (
+    IPv4Address,
+    IPv4Interface,
+    IPv6Address,
+    IPv6Interface,
+    ip_address,
+    ip_interface,
+    ip_network,
+)
+from typing import Any, TypeAlias, TypeVar
 
-_NETLINK_ROUTE = 0
-_RTM_NEWADDR, _RTM_GETADDR = 20, 22  # linux/rtnetlink.h
-_REQUEST_DUMP = 0x301  # linux/netlink.h: NLM_F_REQUEST | NLM_F_DUMP
-_ERROR, _DONE = 2, 3
-_HEADER = struct.Struct("=IHHII")  # nlmsghdr
-_MESSAGE = struct.Struct("=BBBBI")  # ifaddrmsg: family, prefix length, flags, scope, index
-_ATTRIBUTE = struct.Struct("=HH")
-_ADDRESS, _LOCAL = 1, 2  # linux/if_addr.h: the other end of a link, and ours; the same but on point-to-point links
-_BUFFER = 1 << 16
+from kairos_core.prefixes import Prefix
+
+Ip: TypeAlias = IPv4Address | IPv6Address
+_T = TypeVar("_T")
+
+PROTOCOL = 75
+"""Marks the routes and rules that Kairos owns (`ip route show proto 75`). No other known software uses this number."""
+
+DEBOUNCE = 0.1
+"""Seconds that `Monitor.wait` collects further changes: a new DHCP lease removes one address and adds another."""
+
+# Sources: linux/netlink.h, rtnetlink.h, if.h, if_addr.h and fib_rules.h.
+MAIN_TABLE, UNICAST, UNREACHABLE, THROW = 254, 1, 7, 9
+_LINK, _ADDRESS, _ROUTE, _NEIGHBOR, _RULE = 16, 20, 24, 28, 32  # RTM_NEW*
+_MESSAGES = {_LINK: "ifinfmsg", _ADDRESS: "ifaddrmsg", _ROUTE: "rtmsg", _NEIGHBOR: "ndmsg", _RULE: "fibmsg"}
+# Each operation is an offset from RTM_NEW*, and the NLM_F_* flags.
+_ADD, _REPLACE, _CHANGE, _DELETE, _DUMP = (0, 0x605), (0, 0x505), (0, 0x005), (1, 0x005), (2, 0x301)
+_ERROR, _DONE, _INTERRUPTED, _HEADER_SIZE = 2, 3, 0x10, 16
+_IFF_UP, _IFF_LOOPBACK, _IFF_POINTOPOINT, _IFF_MULTICAST = 0x1, 0x8, 0x10, 0x1000
+_TEMPORARY, _UNUSABLE = 0x01, 0x08 | 0x20 | 0x40  # IFA_F_*; unusable is duplicate, deprecated or tentative
+_SCOPE_GLOBAL, _SCOPE_LINK, _SCOPE_ANY, _CLONED, _LOOKUP = 0, 253, 255, 0x200, 1
+_LINK_GROUP, _ADDRESS_GROUPS = 0x1, 0x10 | 0x100
+_FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
 @dataclass(frozen=True, slots=True)
 class InterfaceAddress:
-    """An address of a network interface, with the network that it is in."""
+    """An IP address of a network interface, with its prefix length."""
 
     interface: str
     own: IPv4Interface | IPv6Interface
+    _: KW_ONLY
+    has_global_scope: bool = field(default=True, compare=False, repr=False)
+    is_stable: bool = field(default=True, compare=False, repr=False)
+    """False for a tentative, duplicate, deprecated or temporary (RFC 8981) address."""
 
     @property
     def is_lone(self) -> bool:
-        """Whether the address is in no network but its own, like the elastic IP that kube-vip adds."""
+        """Whether this is a /32 or /128 address, such as the elastic IP that kube-vip adds."""
         return self.own.network.prefixlen == self.own.max_prefixlen
 
 
+@dataclass(frozen=True, slots=True)
+class Interface:
+    """A network interface and its addresses. `flags` holds the IFF_* bits of netdevice(7)."""
+
+    name: str
+    _: KW_ONLY
+    index: int
+    flags: int
+    mtu: int = 1500
+    alias: str = ""
+    addresses: tuple[InterfaceAddress, ...] = ()
+
+    @property
+    def is_up(self) -> bool:
+        return bool(self.flags & _IFF_UP)
+
+    @property
+    def is_multicast(self) -> bool:
+        """Whether multicast can reach several machines: False for loopback and point-to-point interfaces."""
+        return self.flags & (_IFF_MULTICAST | _IFF_LOOPBACK | _IFF_POINTOPOINT) == _IFF_MULTICAST
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """A route, or the first hop of a multipath route. `interface` is empty if the route has none."""
+
+    interface: str
+    destination: Prefix
+    _: KW_ONLY
+    gateway: Ip | None = None
+    source: Ip | None = None
+    metric: int = 0
+    table: int = MAIN_TABLE
+    protocol: int = PROTOCOL
+    kind: int = UNICAST
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """A policy routing rule (ip-rule(8)): packets from `source` that match the other fields are routed by `table`."""
+
+    priority: int
+    source: Prefix
+    _: KW_ONLY
+    table: int | None = None
+    mark: int | None = None
+    input_interface: str | None = None
+    suppress_prefix_length: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Neighbor:
+    """An entry of the ARP or NDP table, or of a VXLAN interface's forwarding database."""
+
+    interface: str
+    ip: Ip
+    mac: str
+
+
+def interfaces() -> list[Interface]:
+    """Return all network interfaces, ordered by index."""
+    addresses: dict[str, list[InterfaceAddress]] = {}
+    for address in _read(_ADDRESS, _address, "IFA_ADDRESS IFA_LOCAL"):
+        addresses.setdefault(address.interface, []).append(address)
+    found = sorted(_read(_LINK, _interface, "IFLA_MTU IFLA_IFALIAS"), key=lambda each: each.index)
+    return [replace(each, addresses=tuple(addresses.get(each.name, ()))) for each in found]
+
+
+def find_interface(name: str) -> Interface | None:
+    """Return the interface with this name, or None."""
+    return next((each for each in interfaces() if each.name == name), None)
+
+
 def interface_addresses() -> tuple[InterfaceAddress, ...]:
-    """Return all addresses of all interfaces, in the order of `ip address`; none where the kernel refuses."""
+    """Return the addresses of all interfaces, IPv4 first. Returns nothing, instead of raising, if netlink fails."""
     try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_ROUTE) as kernel:
-            request = _MESSAGE.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
-            kernel.send(_HEADER.pack(_HEADER.size + len(request), _RTM_GETADDR, _REQUEST_DUMP, 1, 0) + request)
-            return tuple(_read(kernel, dict(socket.if_nameindex())))
+        return tuple(_read(_ADDRESS, _address, "IFA_ADDRESS IFA_LOCAL"))
     except OSError:
         return ()
 
 
-def _read(kernel: socket.socket, names: dict[int, str]) -> Iterator[InterfaceAddress]:
-    while True:
-        answer = kernel.recv(_BUFFER)
-        while len(answer) >= _HEADER.size:
-            length, kind, *_ = _HEADER.unpack_from(answer)
-            if kind in (_DONE, _ERROR) or length < _HEADER.size:
-                return
-            if kind == _RTM_NEWADDR:
-                yield from _address(answer[_HEADER.size : length], names)
-            answer = answer[_aligned(length) :]
+def routes(table: int = MAIN_TABLE) -> list[Route]:
+    """Return the IPv4 and IPv6 routes of a routing table."""
+    attributes = "RTA_DST RTA_OIF RTA_GATEWAY RTA_VIA RTA_MULTIPATH RTA_PREFSRC RTA_PRIORITY RTA_TABLE"
+    return [route for route in _read(_ROUTE, _route, attributes) if route.table == table]
 
 
-def _address(message: bytes, names: dict[int, str]) -> Iterator[InterfaceAddress]:
-    family, length, _, _, index = _MESSAGE.unpack_from(message)
-    attributes, rest = {}, message[_MESSAGE.size :]
-    while len(rest) >= _ATTRIBUTE.size:
-        size, kind = _ATTRIBUTE.unpack_from(rest)
-        if size < _ATTRIBUTE.size:
-            break
-        attributes[kind] = rest[_ATTRIBUTE.size : size]
-        rest = rest[_aligned(size) :]
-    raw = attributes.get(_LOCAL) or attributes.get(_ADDRESS)
-    if raw and index in names and family in (socket.AF_INET, socket.AF_INET6):
-        yield InterfaceAddress(names[index], ip_interface(f"{socket.inet_ntop(family, raw)}/{length}"))
+def default_routes(version: int) -> list[Route]:
+    """Return the usable default routes for IP version 4 or 6, lowest metric first."""
+    found = (each for each in routes() if each.kind == UNICAST and each.destination.prefixlen == 0)
+    return sorted((each for each in found if each.destination.version == version), key=lambda each: each.metric)
 
 
-def _aligned(length: int) -> int:
-    return (length + 3) & ~3
+def neighbors(family: int) -> list[Neighbor]:
+    """Return the resolved neighbors for AF_INET or AF_INET6, or the forwarding database for AF_BRIDGE."""
+    return _read(_NEIGHBOR, _neighbor, "NDA_DST NDA_LLADDR", family)
+
+
+def create_interface(name: str, kind: str) -> None:
+    """Create a virtual interface of a kind such as `wireguard`."""
+    _request(_LINK, _ADD, IFLA_IFNAME=name, IFLA_LINKINFO={"attrs": [("IFLA_INFO_KIND", kind)]})
+
+
+def configure_interface(name: str, *, mtu: int | None = None, alias: str | None = None, up: bool | None = None) -> None:
+    """Change an interface. None leaves a setting unchanged."""
+    flags = {} if up is None else {"flags": _IFF_UP * up, "change": _IFF_UP}
+    _request(_LINK, _CHANGE, **flags, IFLA_IFNAME=name, IFLA_MTU=mtu, IFLA_IFALIAS=alias)
+
+
+def delete_interface(name: str) -> None:
+    """Delete an interface, and with it its addresses and routes."""
+    _request(_LINK, _DELETE, IFLA_IFNAME=name)
+
+
+def add_address(interface: str, address: IPv4Interface | IPv6Interface) -> None:
+    """Add an address to an interface, unless it is already there. The kernel adds the route to its subnet."""
+    with suppress(FileExistsError):
+        _request(_ADDRESS, _ADD, **_address_fields(interface, address))
+
+
+def delete_address(interface: str, address: IPv4Interface | IPv6Interface) -> None:
+    """Remove an address from an interface."""
+    _request(_ADDRESS, _DELETE, **_address_fields(interface, address))
+
+
+def add_route(route: Route, *, overwrite: bool = False) -> None:
+    """Add a route. Without `overwrite`, raises FileExistsError if one has the same destination and metric."""
+    is_on_link = route.interface and route.gateway is None and route.destination.prefixlen
+    scope, source = _SCOPE_LINK if is_on_link else _SCOPE_GLOBAL, route.source and str(route.source)
+    operation = _REPLACE if overwrite else _ADD
+    _request(_ROUTE, operation, **_route_fields(route), type=route.kind, scope=scope, RTA_PREFSRC=source)
+
+
+def delete_route(route: Route) -> None:
+    """Delete a route, if it exists. The protocol must match, so routes of other software are safe."""
+    with suppress(ProcessLookupError):  # ESRCH
+        _request(_ROUTE, _DELETE, **_route_fields(route), scope=_SCOPE_ANY)
+
+
+def owned_routes(interface: str) -> dict[Prefix, Ip | None]:
+    """Return the destination and source address of each Kairos route through an interface, in the main table."""
+    return {r.destination: r.source for r in routes() if r.protocol == PROTOCOL and r.interface == interface}
+
+
+def sync_routes(interface: str, wanted: Mapping[Prefix, Ip | None], keep: Collection[Prefix] = ()) -> dict[Prefix, str]:
+    """Make `owned_routes` equal to `wanted`, but do not delete those in `keep`. Return the reason for each failure."""
+    present = owned_routes(interface)
+    for prefix in present.keys() - wanted.keys() - set(keep):
+        delete_route(Route(interface, prefix))
+    failed = {}
+    for prefix, source in sorted(wanted.items() - present.items(), key=str):
+        try:
+            try:
+                add_route(Route(interface, prefix, source=source), overwrite=prefix in present)
+            except OSError as error:
+                if error.errno != errno.EINVAL or source is None:
+                    raise
+                add_route(Route(interface, prefix), overwrite=prefix in present)  # the source is missing or tentative
+        except OSError as error:
+            is_taken = error.errno == errno.EEXIST
+            failed[prefix] = "this machine has another route there" if is_taken else error.strerror or str(error)
+    return failed
+
+
+def add_rule(rule: Rule) -> None:
+    """Add a routing rule, unless it is already there."""
+    with suppress(FileExistsError):
+        _request(_RULE, _ADD, **_rule_fields(rule))
+
+
+def delete_rule(rule: Rule) -> None:
+    """Delete the first matching Kairos rule, if there is one. None and a /0 source match any value."""
+    with suppress(FileNotFoundError):
+        _request(_RULE, _DELETE, **_rule_fields(rule))
+
+
+class Monitor:
+    """Waits for changes to this machine's addresses and, with `links`, to its interfaces. Close it after use."""
+
+    def __init__(self, *, links: bool = False) -> None:
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+        self._socket.bind((0, _ADDRESS_GROUPS | _LINK_GROUP * links))
+
+    async def wait(self, seconds: float) -> None:
+        """Return when something has changed since the last call, or after `seconds`."""
+        try:
+            async with asyncio.timeout(seconds):
+                with suppress(OSError):  # ENOBUFS: the notifications overflowed the socket buffer
+                    await asyncio.get_running_loop().sock_recv(self._socket, 1)
+        except TimeoutError:
+            return
+        await asyncio.sleep(DEBOUNCE)
+        with suppress(OSError):
+            while self._socket.recv(1):  # discards the rest of the notification
+                pass
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+# A decoder returns the interface index, and a function that builds the value from the interface name. Names are
+# resolved on every read, so a cached result stays valid when an interface is renamed.
+_Decoded: TypeAlias = tuple[int, Callable[[str], _T]] | None
+
+
+def _interface(message: Any) -> _Decoded[Interface]:
+    index, mtu, alias = message["index"], message.get_attr("IFLA_MTU"), message.get_attr("IFLA_IFALIAS", "")
+    return index, partial(Interface, index=index, flags=message["flags"], mtu=mtu, alias=os.fsdecode(alias))
+
+
+def _address(message: Any) -> _Decoded[InterfaceAddress]:
+    if message["family"] not in _FAMILIES.values():
+        return None
+    host = message.get_attr("IFA_LOCAL") or message.get_attr("IFA_ADDRESS")  # on point-to-point links they differ
+    own = ip_interface((host, message["prefixlen"]))
+    is_stable = not message["flags"] & (_UNUSABLE | _TEMPORARY * (own.version == 6))  # for IPv4 it means "secondary"
+    is_global = message["scope"] == _SCOPE_GLOBAL
+    return message["index"], partial(InterfaceAddress, own=own, has_global_scope=is_global, is_stable=is_stable)
+
+
+def _route(message: Any) -> _Decoded[Route]:
+    if message["family"] not in _FAMILIES.values() or message["flags"] & _CLONED:  # cloned: a cached path MTU
+        return None
+    hop = (message.get_attr("RTA_MULTIPATH") or [message])[0]
+    gateway = hop.get_attr("RTA_GATEWAY") or hop.get_attr("RTA_VIA", {"addr": None})["addr"]
+    destination = message.get_attr("RTA_DST", bytes(4 if message["family"] == socket.AF_INET else 16))
+    source = message.get_attr("RTA_PREFSRC")
+    return message.get_attr("RTA_OIF", 0) if hop is message else hop["oif"], partial(
+        Route,
+        destination=ip_network((destination, message["dst_len"])),
+        gateway=ip_address(gateway) if gateway else None,
+        source=ip_address(source) if source else None,
+        metric=message.get_attr("RTA_PRIORITY", 0),
+        table=message.get_attr("RTA_TABLE"),
+        protocol=message["proto"],
+        kind=message["type"],
+    )
+
+
+def _neighbor(message: Any) -> _Decoded[Neighbor]:
+    ip, mac = message.get_attr("NDA_DST"), message.get_attr("NDA_LLADDR")
+    return (message["ifindex"], partial(Neighbor, ip=ip_address(ip), mac=mac)) if ip and mac else None
+
+
+def _address_fields(interface: str, address: IPv4Interface | IPv6Interface) -> dict[str, Any]:
+    return {
+        "family": _FAMILIES[address.version],
+        "prefixlen": address.network.prefixlen,
+        "index": _index(interface),
+        "IFA_LOCAL": str(address.ip),
+        "IFA_ADDRESS": str(address.ip),
+    }
+
+
+def _route_fields(route: Route) -> dict[str, Any]:
+    return {
+        "family": _FAMILIES[route.destination.version],
+        "dst_len": route.destination.prefixlen,
+        "proto": route.protocol,
+        "RTA_DST": str(route.destination.network_address),
+        "RTA_OIF": _index(route.interface) if route.interface else None,
+        "RTA_GATEWAY": route.gateway and str(route.gateway),
+        "RTA_PRIORITY": route.metric or None,
+        "RTA_TABLE": route.table,
+    }
+
+
+def _rule_fields(rule: Rule) -> dict[str, Any]:
+    return {
+        "family": _FAMILIES[rule.source.version],
+        "src_len": rule.source.prefixlen,
+        "action": _LOOKUP,
+        "FRA_SRC": str(rule.source.network_address) if rule.source.prefixlen else None,
+        "FRA_PRIORITY": rule.priority,
+        "FRA_PROTOCOL": PROTOCOL,
+        "FRA_TABLE": rule.table,
+        "FRA_FWMARK": rule.mark,
+        "FRA_IIFNAME": rule.input_interface,
+        "FRA_SUPPRESS_PREFIXLEN": rule.suppress_prefix_length,
+    }
+
+
+def _index(interface: str) -> int:
+    try:
+        return socket.if_nametoindex(interface)
+    except OSError:  # Python raises it without an errno
+        raise OSError(errno.ENODEV, os.strerror(errno.ENODEV), interface) from None
+
+
+_last_read: dict[tuple[int, int], dict[bytes, _Decoded[Any]]] = {}
+
+
+def _read(kind: int, decode: Callable[[Any], _Decoded[_T]], attributes: str, family: int = 0) -> list[_T]:
+    """Dump a kernel table. Decoding is slow, so only entries that differ from those of the last read are decoded."""
+    for _ in range(5):
+        replies = _request(kind, _DUMP, family=family)
+        if not any(struct.unpack_from("=6xH", reply)[0] & _INTERRUPTED for reply in replies):
+            break  # otherwise the table changed during the dump, and entries may be missing
+    names, last = {0: "", **dict(socket.if_nameindex())}, _last_read.get((kind, family), {})
+    current: dict[bytes, _Decoded[_T]] = {}
+    for reply in replies:
+        entry = _trim(reply, *_layout(kind, attributes))
+        if entry in last:
+            current[entry] = last[entry]
+        else:
+            message = _message_class(kind)(entry)
+            message.decode()
+            current[entry] = decode(message)
+    _last_read[kind, family] = current
+    return [build(names[index]) for index, build in filter(None, current.values()) if index in names]
+
+
+def _trim(reply: bytes, start: int, wanted: frozenset[int]) -> bytes:
+    """Return a message with only the wanted attributes. The others hold counters and timers, which always change."""
+    kept = (each for number, each in _split(reply[start:], "=HH") if number in wanted)
+    body = reply[_HEADER_SIZE:start] + b"".join(kept)
+    return struct.pack("=I12x", _HEADER_SIZE + len(body)) + body
+
+
+@cache
+def _layout(kind: int, attributes: str) -> tuple[int, frozenset[int]]:
+    """Return the offset of a message's first attribute, and the type numbers of the named attributes."""
+    message = _message_class(kind)
+    start = _HEADER_SIZE + struct.calcsize("=" + "".join(code for _, code in message.fields))
+    return start, frozenset([name for name, *_ in message.nla_map].index(name) for name in attributes.split())
+
+
+@cache
+def _message_class(kind: int) -> Any:
+    return getattr(import_module(f"pyroute2.netlink.rtnl.{_MESSAGES[kind]}"), _MESSAGES[kind])
+
+
+def _request(kind: int, operation: tuple[int, int], **values: Any) -> list[bytes]:
+    """Send a request and return the replies. Upper-case keys are attributes (None omits one); the others are fields."""
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
+        message = _message_class(kind)()
+        message["header"].update(type=kind + operation[0], flags=operation[1])
+        message.update({key: value for key, value in values.items() if key.islower()})
+        message["attrs"] = [(key, value) for key, value in values.items() if key.isupper() and value is not None]
+        message.encode()
+        kernel.send(message.data)
+        replies: list[bytes] = []
+        while True:
+            for number, reply in _split(kernel.recv(1 << 16), "=IH"):
+                if number in (_ERROR, _DONE):
+                    if code := -struct.unpack_from("=i", reply, _HEADER_SIZE)[0]:
+                        raise OSError(code, os.strerror(code))
+                    return replies
+                replies.append(reply)
+
+
+def _split(data: bytes, header: str) -> Iterator[tuple[int, bytes]]:
+    """Yield the type and bytes of each message or attribute. `header` is the struct format of its length and type."""
+    start = 0
+    while start < len(data):
+        length, number = struct.unpack_from(header, data, start)
+        end = start + (length + 3 & ~3)
+        yield number, data[start:end]
+        start = end

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.host import lan_addresses
+from kairos_core.host import lan_addresses, netlink
 from kairos_core.host.lan_addresses import LanAddress, is_linked, lan_attachment
 from kairos_core.host.netlink import InterfaceAddress
 from kairos_core.model import Address, Attachment
@@ -93,10 +93,8 @@ def test_the_interface_in_a_network_of_a_peer_is_taken(
 def test_an_elastic_ip_that_is_listed_first_is_not_the_address_of_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     found = tuple(InterfaceAddress("eth0", ip_interface(text)) for text in ("192.168.56.5/32", "192.168.56.11/24"))
     monkeypatch.undo()
-    monkeypatch.setattr(lan_addresses, "card_addresses", lambda: found)
-    monkeypatch.setattr(lan_addresses.socket, "if_nameindex", lambda: [(2, "eth0")])
-    monkeypatch.setattr(lan_addresses, "_is_up", lambda name: True)
-    monkeypatch.setattr(lan_addresses, "_ipv6", list)
+    monkeypatch.setattr(lan_addresses, "interface_addresses", lambda: found)
+    monkeypatch.setattr(netlink, "interfaces", lambda: [netlink.Interface("eth0", index=2, flags=1, addresses=found)])
     assert [each.host for each in lan_addresses.lan_addresses()] == ["192.168.56.11"]
     assert lan_addresses.lan_attachment_of("192.168.56.11") == Attachment("eth0", "192.168.56.11")
     assert lan_addresses.lan_attachment_of("192.168.56.5") == Attachment()

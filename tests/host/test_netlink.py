@@ -1,15 +1,160 @@
-"""The addresses of this machine, as the kernel lists them: the loopback interface is on each."""
+"""The netlink layer against a real kernel. `ip` from iproute2 is the independent reader and writer."""
 
-from ipaddress import ip_interface
+import asyncio
+import ctypes
+import errno
+import os
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import closing
+from ipaddress import ip_address, ip_interface, ip_network
 
-from kairos_core import InterfaceAddress, interface_addresses
+import pytest
+
+from kairos_core import InterfaceAddress, interface_addresses, netlink
+
+CLONE_NEWNET = 0x40000000
 
 
-def test_the_addresses_of_this_machine_are_listed_with_their_networks() -> None:
+def ip(*commands: str) -> str:
+    done = subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), check=True, capture_output=True, text=True)
+    return " ".join(done.stdout.split())
+
+
+@pytest.fixture
+def namespace():
+    """Move this thread into a new network namespace, where eth0 has 192.0.2.1/24."""
+    libc = ctypes.CDLL(None)
+    with open("/proc/thread-self/ns/net") as original:
+        if libc.unshare(CLONE_NEWNET):
+            pytest.skip("network namespaces need root")
+        try:
+            ip("link add eth0 type veth peer name eth1", "link set eth0 up", "link set eth1 up", "link set lo up")
+            ip("address add 192.0.2.1/24 dev eth0")
+            yield
+        finally:
+            assert libc.setns(original.fileno(), CLONE_NEWNET) == 0
+
+
+def test_the_loopback_address_is_listed_with_its_prefix_length():
     assert InterfaceAddress("lo", ip_interface("127.0.0.1/8")) in interface_addresses()
 
 
-def test_an_address_without_a_network_is_known() -> None:
+def test_only_a_full_length_prefix_is_a_lone_address():
     assert InterfaceAddress("eth0", ip_interface("192.168.56.5/32")).is_lone
     assert InterfaceAddress("eth0", ip_interface("fd00::5/128")).is_lone
     assert not InterfaceAddress("eth0", ip_interface("192.168.56.5/24")).is_lone
+
+
+def test_no_addresses_are_listed_if_netlink_is_forbidden(monkeypatch):
+    def forbidden(*_):
+        raise PermissionError
+
+    monkeypatch.setattr(socket, "socket", forbidden)
+    assert interface_addresses() == ()
+
+
+def test_importing_the_layer_does_not_import_pyroute2():
+    code = "import sys; from kairos_core import netlink; assert 'pyroute2' not in sys.modules"
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+async def test_reads_work_inside_the_event_loop_and_leave_no_socket_or_thread():
+    before = set(os.listdir("/proc/self/fd")), set(threading.enumerate())
+    assert netlink.find_interface("lo").is_up
+    assert netlink.routes(255)
+    assert len(os.listdir("/proc/self/fd")) <= len(before[0])
+    assert set(threading.enumerate()) <= before[1]
+
+
+@pytest.mark.system
+@pytest.mark.usefixtures("namespace")
+class TestInNamespace:
+    def test_an_interface_is_created_configured_and_deleted(self):
+        netlink.create_interface("br0", "bridge")
+        netlink.configure_interface("br0", mtu=1400, alias="kairos /state", up=True)
+        for address in ("10.1.0.2/24", "10.1.0.2/24", "10.2.0.2/24"):
+            netlink.add_address("br0", ip_interface(address))
+        netlink.delete_address("br0", ip_interface("10.2.0.2/24"))
+        found = netlink.find_interface("br0")
+        assert (found.mtu, found.alias, found.is_up, found.is_multicast) == (1400, "kairos /state", True, True)
+        assert [str(each.own) for each in found.addresses if each.has_global_scope] == ["10.1.0.2/24"]
+        assert "mtu 1400" in ip("link show br0")
+        netlink.delete_interface("br0")
+        assert netlink.find_interface("br0") is None
+        with pytest.raises(OSError, match=os.strerror(errno.ENODEV)):
+            netlink.add_address("br0", ip_interface("10.1.0.2/24"))
+
+    def test_secondary_and_point_to_point_addresses_are_stable_but_deprecated_ones_are_not(self):
+        ip("address add 192.0.2.2/24 dev eth0", "address add 10.0.0.1 peer 10.0.0.2 dev eth0")
+        ip("address add fd00::1/64 dev eth0 nodad", "address add fd00::2/64 dev eth0 nodad preferred_lft 0")
+        stable = {str(each.own.ip) for each in interface_addresses() if each.has_global_scope and each.is_stable}
+        assert stable == {"192.0.2.1", "192.0.2.2", "10.0.0.1", "fd00::1"}
+
+    def test_a_renamed_interface_is_reported_under_its_new_name(self):
+        assert InterfaceAddress("eth0", ip_interface("192.0.2.1/24")) in interface_addresses()
+        ip("link set eth0 down", "link set eth0 name lan0")
+        assert InterfaceAddress("lan0", ip_interface("192.0.2.1/24")) in interface_addresses()
+
+    def test_changed_traffic_counters_do_not_cause_decoding(self, monkeypatch):
+        before = netlink.find_interface("lo")
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+            udp.sendto(b"counted", ("127.0.0.1", 9))
+        decode, decoded = netlink._interface, []
+        monkeypatch.setattr(netlink, "_interface", lambda message: decoded.append(message["index"]) or decode(message))
+        assert netlink.find_interface("lo") == before
+        assert before.index not in decoded
+
+    def test_default_routes_are_sorted_by_metric_and_exclude_unreachable_ones_and_other_tables(self):
+        ip(
+            "route add default via 192.0.2.7 metric 700",
+            "route add default metric 50 nexthop via 192.0.2.5 nexthop via 192.0.2.6",
+            "route add 0.0.0.0/0 metric 60 via inet6 fe80::1 dev eth0",
+            "route add unreachable default metric 1",
+            "route add default via 192.0.2.9 table 1000",
+        )
+        found = [(each.interface, str(each.gateway)) for each in netlink.default_routes(4)]
+        assert found == [("eth0", "192.0.2.5"), ("eth0", "fe80::1"), ("eth0", "192.0.2.7")]
+        assert [each.gateway for each in netlink.routes(1000)] == [ip_address("192.0.2.9")]
+        assert netlink.default_routes(6) == []
+
+    def test_syncing_routes_repairs_ours_and_never_changes_those_of_other_software(self):
+        ours, kept, foreign, ipv6 = map(ip_network, ("10.1.0.0/24", "10.2.0.0/24", "10.3.0.0/24", "fd01::/48"))
+        ip(f"route add {foreign} dev eth0")
+        failed = netlink.sync_routes("eth0", dict.fromkeys((ours, kept, foreign, ipv6)))
+        assert list(failed) == [foreign]
+        ip(f"route delete {ours}")
+        assert netlink.sync_routes("eth0", {ours: ip_address("192.0.2.1")}, keep=[kept]) == {}
+        assert ip("route show proto 75") == f"{ours} dev eth0 scope link src 192.0.2.1 {kept} dev eth0 scope link"
+        netlink.delete_route(netlink.Route("eth0", foreign))
+        assert netlink.sync_routes("eth0", {}) == netlink.owned_routes("eth0") == {}
+        assert ip(f"route show {foreign}")
+
+    def test_adding_or_deleting_a_rule_twice_is_harmless(self):
+        rule = netlink.Rule(100, ip_network("10.1.0.0/24"), table=7373, mark=75, input_interface="lo")
+        for _ in range(2):
+            netlink.add_rule(rule)
+        assert ip("rule show priority 100") == "100: from 10.1.0.0/24 fwmark 0x4b iif lo lookup 7373 proto 75"
+        for _ in range(2):
+            netlink.delete_rule(rule)
+        assert ip("rule show priority 100") == ""
+
+    def test_only_resolved_neighbors_are_listed(self):
+        ip("neighbor add 192.0.2.8 lladdr 02:00:00:00:00:08 dev eth0", "neighbor add 192.0.2.9 nud failed dev eth0")
+        expected = netlink.Neighbor("eth0", ip_address("192.0.2.8"), "02:00:00:00:00:08")
+        assert netlink.neighbors(socket.AF_INET) == [expected]
+
+    @pytest.mark.parametrize(
+        ("links", "change"), [(False, "address add 192.0.2.{}/24 dev eth0"), (True, "link set eth0 mtu 14{}")]
+    )
+    async def test_a_burst_of_changes_wakes_the_monitor_once(self, links, change):
+        ip("link set eth0 down", "link set eth1 down")  # otherwise IPv6 autoconfiguration causes notifications
+        with closing(netlink.Monitor(links=links)) as monitor:
+            ip(*(change.format(number) for number in range(10, 15)))
+            async with asyncio.timeout(30):
+                await monitor.wait(60)
+            began = asyncio.get_running_loop().time()
+            await monitor.wait(0.3)
+            assert asyncio.get_running_loop().time() - began >= 0.29

@@ -6,11 +6,11 @@ import asyncio
 import base64
 import logging
 import secrets
+from contextlib import closing
 from itertools import chain, repeat
 
-from kairos_core import Discovery, DiscoveryHost, NetworkError, RendezvousNames, Settings, setting
+from kairos_core import Discovery, DiscoveryHost, NetworkError, RendezvousNames, Settings, netlink, setting
 from kairos_discovery_mdns.lan import Lan, lan_of
-from kairos_discovery_mdns.links import LinkWatch, read_links
 from kairos_discovery_mdns.responder import Responder
 
 log = logging.getLogger("kairos.discovery.mdns")
@@ -46,7 +46,7 @@ OVERLAP = 30.0
 RELOOK = 10.0
 """Seconds between two reads of the interfaces, should a notice of the kernel be lost. Costs 100 us each."""
 
-SETTLE = 0.2
+SETTLE = 0.1
 """Seconds to wait after a change of interfaces: changes come in bursts."""
 
 
@@ -77,20 +77,30 @@ class MdnsDiscovery(Discovery):
         # Neither name says anything of the machine, so an observer of the LAN cannot tell whose node it is.
         responder = Responder(beacon.port, suffix=_random_name(), host=_random_name())
         responder.report(lambda: beacon.names().accept, beacon.found)
-        with LinkWatch() as watch:
+        try:
+            monitor = netlink.Monitor(links=True)
+        except OSError as error:
+            raise NetworkError(f"cannot watch the network interfaces: {error}. Allow AF_NETLINK sockets") from error
+        with closing(monitor):
             try:
                 self._lan = self._look()
                 await responder.start(self._lan)
                 async with asyncio.TaskGroup() as tasks:
                     tasks.create_task(self._rotate(beacon, responder), name="mdns: rotate names")
-                    tasks.create_task(self._follow(watch, responder), name="mdns: follow interfaces")
+                    tasks.create_task(self._follow(monitor, responder), name="mdns: follow interfaces")
                     tasks.create_task(self._pulse(beacon, responder), name="mdns: pulse")
                     tasks.create_task(self._call(beacon, responder), name="mdns: call")
             finally:
                 await responder.close()
 
+    def _read_lan(self) -> Lan:
+        try:
+            return lan_of(netlink.interfaces(), self._interfaces)
+        except OSError as error:
+            raise NetworkError(f"cannot read the network interfaces: {error}. Allow AF_NETLINK sockets") from error
+
     def _look(self) -> Lan:
-        lan = lan_of(read_links(), self._interfaces)
+        lan = self._read_lan()
         if lan.names:
             log.info("announcing by mDNS on %s", ", ".join(lan.names))
         else:
@@ -117,11 +127,11 @@ class MdnsDiscovery(Discovery):
         if name not in beacon.names().announce:  # a corrected clock can bring a name back
             await responder.withdraw([name])
 
-    async def _follow(self, watch: LinkWatch, responder: Responder) -> None:
+    async def _follow(self, monitor: netlink.Monitor, responder: Responder) -> None:
         while True:
-            await watch.changed(at_most=RELOOK)
+            await monitor.wait(RELOOK)
             try:
-                if lan_of(read_links(), self._interfaces) == self._lan:
+                if self._read_lan() == self._lan:
                     continue
                 await asyncio.sleep(SETTLE)
                 self._lan = await responder.use(self._look())

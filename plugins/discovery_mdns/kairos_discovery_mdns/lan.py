@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Interface
+from ipaddress import IPv4Interface, IPv6Interface
 
-from kairos_core import is_lan_interface
-from kairos_discovery_mdns.links import Interface, Link
+from kairos_core import is_lan_interface, netlink
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,13 +22,13 @@ class Lan:
     names: tuple[str, ...] = ()
 
 
-def lan_of(links: Sequence[Link], forced: Sequence[str] = ()) -> Lan:
+def lan_of(links: Sequence[netlink.Interface], forced: Sequence[str] = ()) -> Lan:
     """Choose the interfaces: those of `forced` that are up, else all that look like a local network."""
     sources: list[str | int] = []
     addresses: list[str] = []
     names: list[str] = []
     for link in links:
-        usable = _reachable(link.addresses)
+        usable = _reachable(link)
         if not link.is_up or not usable or not _is_chosen(link, forced):
             continue
         names.append(link.name)
@@ -39,17 +38,14 @@ def lan_of(links: Sequence[Link], forced: Sequence[str] = ()) -> Lan:
     return Lan(tuple(sources), tuple(dict.fromkeys(addresses)), tuple(names))
 
 
-def _is_chosen(link: Link, forced: Sequence[str]) -> bool:
+def _is_chosen(link: netlink.Interface, forced: Sequence[str]) -> bool:
     if forced:
         return link.name in forced
-    return link.is_broadcast and is_lan_interface(link.name)
+    return link.is_multicast and is_lan_interface(link.name)
 
 
-def _reachable(addresses: Sequence[Interface]) -> list[Interface]:
-    # A /32 beside the address of a subnet is an elastic IP that is here today and elsewhere tomorrow.
-    has_subnet = any(isinstance(a, IPv4Interface) and a.network.prefixlen < 32 for a in addresses)
-    return [
-        a
-        for a in addresses
-        if not a.ip.is_loopback and not (has_subnet and isinstance(a, IPv4Interface) and a.network.prefixlen == 32)
-    ]
+def _reachable(link: netlink.Interface) -> list[IPv4Interface | IPv6Interface]:
+    usable = [each for each in link.addresses if each.is_stable and not each.own.ip.is_loopback]
+    # A /32 next to a subnet address is an elastic IP, which can move to another node.
+    has_subnet = any(each.own.version == 4 and not each.is_lone for each in usable)
+    return [each.own for each in usable if not (has_subnet and each.own.version == 4 and each.is_lone)]

@@ -1,14 +1,16 @@
 from ipaddress import ip_interface
 
 from kairos_discovery_mdns.lan import Lan, lan_of
-from kairos_discovery_mdns.links import Link
+
+from kairos_core import InterfaceAddress, netlink
 
 UP, LOOPBACK, TUNNEL, MULTICAST = 0x1, 0x8, 0x10, 0x1000
 ETHERNET = UP | MULTICAST
 
 
-def link(name: str, *addresses: str, index: int = 2, flags: int = ETHERNET) -> Link:
-    return Link(index, name, flags, tuple(ip_interface(a) for a in addresses))
+def link(name: str, *addresses: str, index: int = 2, flags: int = ETHERNET) -> netlink.Interface:
+    own = tuple(InterfaceAddress(name, ip_interface(each)) for each in addresses)
+    return netlink.Interface(name, index=index, flags=flags, addresses=own)
 
 
 def test_a_lan_interface_is_announced_with_all_its_addresses() -> None:

@@ -13,11 +13,10 @@ import pytest
 from kairos_discovery_mdns import MdnsDiscovery, MdnsSettings
 from kairos_discovery_mdns.instance import SERVICE_TYPE
 from kairos_discovery_mdns.lan import lan_of
-from kairos_discovery_mdns.links import read_links
 from kairos_discovery_mdns.responder import Responder
 from zeroconf import ServiceStateChange
 
-from kairos_core import Address, NetworkError
+from kairos_core import Address, NetworkError, netlink
 from kairos_testing.discoveries import FakeBeacon, check_discovery
 
 pytestmark = pytest.mark.system
@@ -161,7 +160,7 @@ def test_nothing_is_announced_on_what_is_no_lan(machines) -> None:
 
 def test_addresses_of_the_kernel_are_read_with_their_interface(lan) -> None:
     async def read() -> dict[str, set[str]]:
-        return {link.name: {str(address) for address in link.addresses} for link in read_links()}
+        return {link.name: {str(address.own) for address in link.addresses} for link in netlink.interfaces()}
 
     assert "10.77.0.1/24" in lan[0].start(read).result(10)["eth0"]
     assert "127.0.0.1/8" in lan[0].start(read).result(10)["lo"]
@@ -203,7 +202,7 @@ def test_forged_instances_cost_a_bounded_number_of_questions(lan) -> None:
         beacon = FakeBeacon("ours", 7001)
         responder = Responder(7001, suffix="me", host="host")
         responder.report(lambda: beacon.names().accept, beacon.found)
-        await responder.start(lan_of(read_links()))
+        await responder.start(lan_of(netlink.interfaces()))
         rendezvous = beacon.names().announce[0]
         for n in range(5000):
             name = f"{rendezvous}-{n}.{SERVICE_TYPE}"

@@ -3,21 +3,14 @@
 from __future__ import annotations
 
 import socket
-import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
-from pathlib import Path
 
-from kairos_core import interface_addresses
+from kairos_core import interface_addresses, netlink
 
 PORT = 5351
 """The router's UDP port, of PCP and NAT-PMP alike."""
-
-ROUTES = Path("/proc/net/route")
-"""The kernel's IPv4 routes, in the network namespace of the reader."""
-
-_USABLE = 0x3  # linux/route.h: RTF_UP | RTF_GATEWAY
 
 PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
 """Networks behind a NAT. Sources: RFC 1918 and, for the NAT of a provider, RFC 6598."""
@@ -36,7 +29,8 @@ class Gateway:
 def find_gateway() -> Gateway:
     """Read the default gateway from the kernel. Sends nothing."""
     try:
-        address = default_gateway(ROUTES.read_text())
+        gateways = (route.gateway for route in netlink.default_routes(4))
+        address = next((str(gateway) for gateway in gateways if isinstance(gateway, IPv4Address)), "")
         hosts = [each.own.ip for each in interface_addresses()]
         reason = objection(address, (host for host in hosts if isinstance(host, IPv4Address)))
         if reason:
@@ -46,16 +40,6 @@ def find_gateway() -> Gateway:
             return Gateway(address, udp.getsockname()[0])
     except OSError as error:
         return Gateway(objection=f"the kernel's routes cannot be read: {error.strerror}")
-
-
-def default_gateway(routes: str) -> str:
-    """Return the gateway of the default route with the lowest metric in /proc/net/route; "" where there is none."""
-    found = []
-    for line in routes.splitlines()[1:]:
-        _, destination, gateway, flags, _, _, metric, mask, *_ = line.split()
-        if int(destination, 16) == int(mask, 16) == 0 and int(flags, 16) & _USABLE == _USABLE:
-            found.append((int(metric), str(IPv4Address(int(gateway, 16).to_bytes(4, sys.byteorder)))))
-    return min(found, default=(0, ""))[1]
 
 
 def is_private(host: str) -> bool:

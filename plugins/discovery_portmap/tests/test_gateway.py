@@ -1,34 +1,35 @@
+import subprocess
 import sys
 from ipaddress import IPv4Address
 
 import pytest
-from kairos_discovery_portmap.gateway import default_gateway, is_private, objection
+from kairos_discovery_portmap.gateway import is_private, objection
 
-HEAD = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n"
-
-
-def number(host: str) -> str:
-    """Return an address as the kernel prints it: the number that its bytes are in this machine's memory."""
-    return f"{int.from_bytes(IPv4Address(host).packed, sys.byteorder):08X}"
+LAN = "ip link add eth0 type veth peer name eth1; ip addr add 192.168.1.2/16 dev eth0; ip link set eth0 up"
 
 
-def route(gateway: str, metric: int, network: str = "0.0.0.0", mask: str = "0.0.0.0", flags: int = 3) -> str:
-    return f"eth0\t{number(network)}\t{number(gateway)}\t{flags:04X}\t0\t0\t{metric}\t{number(mask)}\t0\t0\t0\n"
-
-
-def test_the_default_gateway_is_that_of_the_default_route_with_the_lowest_metric():
-    routes = [
-        route("192.168.9.9", 10, "10.0.0.0", "255.0.0.0"),
-        route("192.168.2.1", 600),
-        route("192.168.1.1", 100),
-        route("0.0.0.0", 0, flags=1),  # a default route into a tunnel
-    ]
-    assert default_gateway(HEAD + "".join(routes)) == "192.168.1.1"
-
-
-@pytest.mark.parametrize("routes", ["", HEAD, HEAD + route("0.0.0.0", 0, "192.168.1.0", "255.255.255.0", 1)])
-def test_a_machine_may_have_no_default_gateway(routes):
-    assert default_gateway(routes) == ""
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("routes", "expected"),
+    [
+        ([], ""),
+        (["default dev eth0"], ""),
+        (
+            [
+                "10.0.0.0/8 via 192.168.9.9 metric 10",
+                "default via 192.168.2.1 metric 600",
+                "default via 192.168.1.1 metric 100",
+                "default dev eth0",
+            ],
+            "192.168.1.1",
+        ),
+    ],
+)
+def test_the_gateway_comes_from_the_default_route_with_the_lowest_metric(routes, expected):
+    setup = "; ".join([LAN, *(f"ip route add {route}" for route in routes)])
+    code = "from kairos_discovery_portmap.gateway import find_gateway; print(find_gateway().address)"
+    command = ["unshare", "--map-root-user", "--net", "sh", "-ec", f'{setup}; "$0" -c "$1"', sys.executable, code]
+    assert subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip() == expected
 
 
 @pytest.mark.parametrize(

@@ -1,21 +1,11 @@
-"""The interface that carries the elastic IP, and this machine's address on it.
-
-All values are those of the calling thread's network namespace. Numbers are those of linux/route.h; the formats
-of /proc are those of proc(5).
-"""
+"""Finds the interface that carries the elastic IP, and this machine's own address on it."""
 
 from __future__ import annotations
 
-import socket
-from ipaddress import IPv4Interface, IPv6Interface, ip_interface
-from pathlib import Path
+from ipaddress import IPv4Interface, IPv6Interface
 
-from kairos_core import NetworkError, interface_addresses, is_lan_interface
+from kairos_core import NetworkError, is_lan_interface, netlink
 from kairos_net_kubevip.settings import Ip
-
-_PROC = Path("/proc/thread-self/net")
-_RTF_UP, _RTF_REJECT = 0x1, 0x200
-_IFA_F_UNUSABLE = 0x01 | 0x08 | 0x20 | 0x40  # temporary, failed, deprecated, tentative
 
 Interface = IPv4Interface | IPv6Interface
 
@@ -27,15 +17,14 @@ def carrier_of(eip: Ip, configured: str = "") -> tuple[str, Interface] | tuple[N
     route; never a bridge or tunnel of containers or of our own. Raises NetworkError if the configured interface does
     not exist or has no address.
     """
-    names = [name for _, name in socket.if_nameindex()]
+    own = {each.name: _own_address(each, eip) for each in netlink.interfaces()}
     if configured:
-        return configured, _own_address(configured, names, eip)
-    addresses = {name: found for name in names if is_lan_interface(name) and (found := _address(name, eip))}
-    for name, address in addresses.items():
-        if eip in address.network:
-            return name, address
-    default = next((name for name in _default_routes(eip) if name in addresses), None)
-    return (default, addresses[default]) if default else (None, None)
+        return configured, _configured_address(configured, own, eip)
+    lan = {name: address for name, address in own.items() if address and is_lan_interface(name)}
+    on_link = [name for name, address in lan.items() if eip in address.network]
+    default = [route.interface for route in netlink.default_routes(eip.version) if route.interface in lan]
+    name = next(iter(on_link + default), None)
+    return (name, lan[name]) if name else (None, None)
 
 
 def default_interface() -> str | None:
@@ -43,16 +32,16 @@ def default_interface() -> str | None:
 
     Source: kube-vip v1.2, pkg/vip/util.go, GetDefaultGatewayInterface.
     """
-    return next(iter(_default_routes_ipv4() or _default_routes_ipv6()), None)
+    return next((route.interface for route in netlink.default_routes(4) or netlink.default_routes(6)), None)
 
 
-def _own_address(name: str, names: list[str], eip: Ip) -> Interface:
-    if name not in names:
+def _configured_address(name: str, own: dict[str, Interface | None], eip: Ip) -> Interface:
+    if name not in own:
         raise NetworkError(
-            f"kubevip.interface is {name!r}, but this machine has only {', '.join(sorted(names))}. "
+            f"kubevip.interface is {name!r}, but this machine has only {', '.join(sorted(own))}. "
             "Name one of these, or leave it empty"
         )
-    address = _address(name, eip)
+    address = own[name]
     if address is None:
         raise NetworkError(
             f"the interface {name!r} of kubevip.interface has no IPv{eip.version} address. "
@@ -61,59 +50,13 @@ def _own_address(name: str, names: list[str], eip: Ip) -> Interface:
     return address
 
 
-def _address(name: str, eip: Ip) -> Interface | None:
-    return _ipv4_address(name, eip) if eip.version == 4 else _ipv6_address(name)
+def _own_address(interface: netlink.Interface, eip: Ip) -> Interface | None:
+    """Return the interface's own address. On a running master, the elastic IP may be listed before it.
 
-
-def _ipv4_address(name: str, eip: Ip) -> IPv4Interface | None:
-    """Return this machine's own address: the elastic IP, which a live master holds too, may be listed before it.
-
-    The elastic IP is returned if there is no other: then the operator took the machine's own address for it.
+    An IPv4 elastic IP is returned if there is no other address: then `kubevip.eip` is the machine's own address.
     """
-    found = [
-        each.own for each in interface_addresses() if each.interface == name and isinstance(each.own, IPv4Interface)
-    ]
-    found.sort(key=lambda own: (own.ip == eip, own.network.prefixlen == own.max_prefixlen, eip not in own.network))
-    return found[0] if found else None
-
-
-def _ipv6_address(name: str) -> IPv6Interface | None:
-    for line in _lines("if_inet6"):
-        raw, _, prefix, scope, flags, owner = line.split()
-        if owner == name and scope == "00" and not int(flags, 16) & _IFA_F_UNUSABLE and int(prefix, 16) < 128:
-            found = ip_interface(f"{socket.inet_ntop(socket.AF_INET6, bytes.fromhex(raw))}/{int(prefix, 16)}")
-            return found if isinstance(found, IPv6Interface) else None
-    return None
-
-
-def _default_routes(eip: Ip) -> list[str]:
-    return _default_routes_ipv4() if eip.version == 4 else _default_routes_ipv6()
-
-
-def _default_routes_ipv4() -> list[str]:
-    routes = []
-    for line in _lines("route")[1:]:
-        name, destination, _, flags, _, _, metric, mask, *_ = line.split()
-        if int(destination, 16) == 0 == int(mask, 16) and _is_usable(flags):
-            routes.append((int(metric), name))
-    return [name for _, name in sorted(routes)]
-
-
-def _default_routes_ipv6() -> list[str]:
-    routes = []
-    for line in _lines("ipv6_route"):
-        destination, prefix, _, _, _, metric, _, _, flags, name = line.split()
-        if int(destination, 16) == 0 == int(prefix, 16) and _is_usable(flags):
-            routes.append((int(metric, 16), name))
-    return [name for _, name in sorted(routes)]
-
-
-def _is_usable(flags: str) -> bool:
-    return int(flags, 16) & (_RTF_UP | _RTF_REJECT) == _RTF_UP
-
-
-def _lines(name: str) -> list[str]:
-    try:
-        return (_PROC / name).read_text().splitlines()
-    except OSError:  # a kernel without this protocol
-        return []
+    found = [each for each in interface.addresses if each.own.version == eip.version]
+    if eip.version == 6:
+        found = [each for each in found if each.has_global_scope and each.is_stable and not each.is_lone]
+    found.sort(key=lambda each: (each.own.ip == eip, each.is_lone, eip not in each.own.network))
+    return found[0].own if found else None

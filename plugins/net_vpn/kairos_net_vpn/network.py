@@ -11,7 +11,17 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
 from pathlib import Path
 from typing import Any
 
-from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkError, NetworkHost, PeerId, VpnSettings
+from kairos_core import (
+    Attachment,
+    Finding,
+    GuestFilter,
+    Network,
+    NetworkError,
+    NetworkHost,
+    PeerId,
+    VpnSettings,
+    netlink,
+)
 from kairos_core.overlay.attachment import PSK_PURPOSE, lease_address, preview_attachment, require_free_pool
 from kairos_core.overlay.entries import RECORD_VERSION, VPN_TOPIC
 from kairos_core.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
@@ -20,7 +30,6 @@ from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
 from kairos_net_vpn import preflight
 from kairos_net_vpn.dataplane.messages import Configure
 from kairos_net_vpn.host import masquerade
-from kairos_net_vpn.host.address_monitor import AddressMonitor
 from kairos_net_vpn.host.device import TunDevice
 from kairos_net_vpn.host.forwarding import ensure_forwarding
 from kairos_net_vpn.host.lan import Lan, is_up, read_lan
@@ -205,7 +214,7 @@ class _AttachedNode:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Publish this node's entry and follow ledger changes. On exit, withdraw the node's endpoints."""
-        self._address_monitor = AddressMonitor()
+        self._address_monitor = netlink.Monitor()
         filtering = partial(self._guests.maintain, self._refresh, self._supervisor.stats)
         tasks = [
             asyncio.create_task(_retry_forever("following the ledger", self._follow)),

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kairos_core import ConnectedNetwork, Prefix, interface_addresses, is_lan_interface
+from kairos_core import ConnectedNetwork, Prefix, is_lan_interface, netlink
 
 _ETHERNET_MTU = 1500
 _STRICT, _LOOSE = 1, 2
@@ -35,11 +35,12 @@ class Lan:
 
 def read_lan(tunnel: str) -> Lan:
     """Return what this machine has beside the tunnel. Costs some tenths of a millisecond."""
-    cards = [card for card in interface_addresses() if card.interface not in ("lo", tunnel)]
-    lan = [card for card in cards if is_lan_interface(card.interface) and not (card.is_lone or card.own.is_link_local)]
-    mtus = [_mtu(name) for name in {card.interface for card in lan}]
-    networks = {card.own.network: card.interface for card in cards if not card.own.is_link_local}
-    return Lan(tuple(dict.fromkeys(str(card.own.ip) for card in lan)), min(mtus, default=_ETHERNET_MTU), networks)
+    others = [each for each in netlink.interfaces() if each.name not in ("lo", tunnel)]
+    found = [(address, each.mtu) for each in others for address in each.addresses if not address.own.is_link_local]
+    found.sort(key=lambda pair: pair[0].own.version)
+    lan = {str(each.own.ip): mtu for each, mtu in found if is_lan_interface(each.interface) and not each.is_lone}
+    networks = {each.own.network: each.interface for each, _ in found}
+    return Lan(tuple(lan), min(lan.values(), default=_ETHERNET_MTU), networks)
 
 
 def has_ipv6(root: Path = Path("/")) -> bool:
@@ -99,10 +100,3 @@ def _filter(settings: Path) -> int:
         return int((settings / "rp_filter").read_text())
     except (OSError, ValueError):  # the interface is gone
         return 0
-
-
-def _mtu(interface: str) -> int:
-    try:
-        return int(Path("/sys/class/net", interface, "mtu").read_text())
-    except (OSError, ValueError):
-        return _ETHERNET_MTU

@@ -1,38 +1,28 @@
 """Creates and configures the kernel's WireGuard interface, by netlink. Imported only while a node is attached.
 
-pyroute2 takes 20 MB and a third of a second to import. Its calls wait for the kernel, so a thread makes them.
+pyroute2's `WireGuard` runs its own event loop, so `Interface` must be called from a worker thread.
 """
 
 from __future__ import annotations
 
 import base64
 import errno
+import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
 from pathlib import Path
-from typing import Any
 
-from pyroute2 import IPRoute, WireGuard
+from pyroute2 import WireGuard
 from pyroute2.netlink.exceptions import NetlinkError
 
-from kairos_core import NetworkError, Prefix
+from kairos_core import NetworkError, Prefix, netlink
 from kairos_core.overlay.topology import Ip
 from kairos_net_wireguard.kernel_state import KernelState, PeerChange
-from kairos_net_wireguard.links import (
-    change_route,
-    find_link,
-    gateways_of,
-    reason_of,
-    remove_owned,
-    routes_of,
-    set_addresses,
-)
 from kairos_net_wireguard.messages import peer_attributes, read_state
 
 KIND = "wireguard"
 _MAX_ALIAS = 255  # IFALIASZ - 1, linux/if.h
-_IFF_UP = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,29 +52,24 @@ class Interface:
     def ensure(self) -> KernelState:
         """Make the interface what the settings say: create it, or take over that of the agent before."""
         settings = self._settings
-        with IPRoute() as links:
-            remove_owned(links, settings.owner, keep=settings.name)
-            index = _find(links, settings)
-            is_new = index is None
-            if index is None:
-                index = _create(links, settings)
-            try:
-                links.link("set", index=index, mtu=settings.mtu)
-                set_addresses(links, index, settings.addresses)
-                self._open(links, index, is_new=is_new)
-            except (NetlinkError, NetworkError) as error:
-                if is_new:
-                    links.link("del", index=index)
-                if isinstance(error, NetworkError):
-                    raise
-                raise NetworkError(_trouble(settings.name, error)) from error
+        remove_interfaces(settings.owner, keep=settings.name)
+        is_new = _create_if_missing(settings)
+        try:
+            netlink.configure_interface(settings.name, mtu=settings.mtu)
+            _set_addresses(settings)
+            self._open(is_new=is_new)
+        except (NetlinkError, OSError, NetworkError) as error:
+            if is_new:
+                remove_interfaces(settings.owner)
+            if isinstance(error, NetworkError):
+                raise
+            raise _creation_error(settings.name, error) from error
         return self.read()
 
     def ensure_up(self) -> KernelState:
         """Return the interface as the kernel has it; mend it when somebody has deleted it or taken it down."""
-        with IPRoute() as links:
-            link = find_link(links, self._settings.name)
-        return self.read() if link is not None and link["flags"] & _IFF_UP else self.ensure()
+        link = netlink.find_interface(self._settings.name)
+        return self.read() if link is not None and link.is_up else self.ensure()
 
     def read(self) -> KernelState:
         """Return the interface as the kernel has it."""
@@ -92,7 +77,7 @@ class Interface:
             with WireGuard() as device:
                 return read_state(device.info(self._settings.name))
         except NetlinkError as error:
-            raise NetworkError(f"the interface {self._settings.name} cannot be read: {reason_of(error)}") from error
+            raise NetworkError(f"cannot read {self._settings.name}: {os.strerror(error.code)}") from error
 
     def apply(self, changes: Iterable[PeerChange]) -> None:
         """Tell the kernel of changed peers."""
@@ -102,38 +87,26 @@ class Interface:
                     device.set(self._settings.name, peer=peer_attributes(change))
                 except NetlinkError as error:
                     key = base64.b64encode(change.key).decode()
-                    raise NetworkError(f"the kernel refuses the peer {key}: {reason_of(error)}") from error
+                    raise NetworkError(f"the kernel refuses the peer {key}: {os.strerror(error.code)}") from error
 
     def gateways(self) -> dict[Prefix, IPv4Address]:
         """Return the node to which other programs route each network through the interface."""
-        with IPRoute() as links:
-            link = find_link(links, self._settings.name)
-            return dict(gateways_of(links, int(link["index"]))) if link is not None else {}
+        routes = (r for r in netlink.routes() if r.interface == self._settings.name and r.destination.prefixlen)
+        return {r.destination: r.gateway for r in routes if isinstance(r.gateway, IPv4Address)}
 
     def set_routes(self, wanted: Mapping[Prefix, Ip | None]) -> dict[Prefix, str]:
         """Make Kairos' routes through the interface the wanted ones; return why a route cannot be made.
 
         Routes of other programs are never changed.
         """
-        with IPRoute() as links:
-            link = find_link(links, self._settings.name)
-            if link is None:
-                return {}
-            index = int(link["index"])
-            present = dict(routes_of(links, index))
-            for prefix in present.keys() - wanted.keys():
-                change_route(links, "del", prefix, index)
-            failed = {
-                prefix: change_route(links, "replace" if prefix in present else "add", prefix, index, source)
-                for prefix, source in wanted.items() - present.items()
-            }
-        return {prefix: reason for prefix, reason in failed.items() if reason}
+        name = self._settings.name
+        return netlink.sync_routes(name, wanted) if netlink.find_interface(name) else {}
 
     def remove(self) -> None:
         """Delete the interface; the kernel deletes its addresses and routes too."""
         remove_interfaces(self._settings.owner)
 
-    def _open(self, links: Any, index: int, *, is_new: bool) -> None:
+    def _open(self, *, is_new: bool) -> None:
         """Set key and port, and bring the interface up, which opens the UDP port."""
         name, ports = self._settings.name, self._settings.ports
         key = base64.b64encode(clamped(self._settings.private_key)).decode()
@@ -145,10 +118,10 @@ class Interface:
             for number in ports:
                 try:
                     device.set(name, listen_port=number)
-                    links.link("set", index=index, state="up")
+                    netlink.configure_interface(name, up=True)
                     return
-                except NetlinkError as error:
-                    if error.code != errno.EADDRINUSE:
+                except (NetlinkError, OSError) as error:
+                    if _errno(error) != errno.EADDRINUSE:
                         raise
         raise NetworkError(
             f"cannot listen on UDP port {ports[0]}: another program has it. "
@@ -161,43 +134,54 @@ def clamped(key: bytes) -> bytes:
     return bytes((key[0] & 248, *key[1:31], key[31] & 127 | 64))
 
 
-def remove_interfaces(owner: str) -> None:
-    """Delete all interfaces that belong to an agent; do nothing when there are none. Raises NetworkError."""
+def remove_interfaces(owner: str, keep: str = "") -> None:
+    """Delete the interfaces that belong to an agent, except the one named `keep`. Raises NetworkError."""
     try:
-        with IPRoute() as links:
-            remove_owned(links, owner)
-    except NetlinkError as error:
-        raise NetworkError(f"cannot delete the WireGuard interface: {reason_of(error)}") from error
+        for each in netlink.interfaces():
+            if each.alias == owner and each.name != keep:
+                netlink.delete_interface(each.name)
+    except OSError as error:
+        raise NetworkError(f"cannot delete the WireGuard interface: {error.strerror}") from error
 
 
-def _find(links: Any, settings: InterfaceSettings) -> int | None:
-    """Return the index of the interface that the agent before has left; None when there is none of this name."""
-    link = find_link(links, settings.name)
-    if link is not None and link.get_attr("IFLA_IFALIAS") != settings.owner:
+def _create_if_missing(settings: InterfaceSettings) -> bool:
+    """Create the interface and return True, or return False if the previous agent left it in place."""
+    link = netlink.find_interface(settings.name)
+    if link is not None and link.alias != settings.owner:
         raise NetworkError(
             f"cannot create the tunnel {settings.name!r}: another program has an interface of this name. "
             f"Remove it with: ip link delete {settings.name}; or choose another name with p2p.vpn.interface."
         )
-    return int(link["index"]) if link is not None else None
+    if link is None:
+        try:
+            netlink.create_interface(settings.name, KIND)
+            netlink.configure_interface(settings.name, alias=settings.owner)
+        except OSError as error:
+            raise _creation_error(settings.name, error) from error
+    return link is None
 
 
-def _create(links: Any, settings: InterfaceSettings) -> int:
-    try:
-        links.link("add", ifname=settings.name, kind=KIND)
-        (index,) = links.link_lookup(ifname=settings.name)
-        links.link("set", index=index, ifalias=settings.owner)
-    except NetlinkError as error:
-        raise NetworkError(_trouble(settings.name, error)) from error
-    return int(index)
+def _set_addresses(settings: InterfaceSettings) -> None:
+    """Add the wanted addresses and remove others, such as an earlier lease. Routing daemons need link-local ones."""
+    for each in netlink.interface_addresses():
+        if each.interface == settings.name and each.own not in settings.addresses and not each.own.is_link_local:
+            netlink.delete_address(settings.name, each.own)
+    for address in settings.addresses:
+        netlink.add_address(settings.name, address)
 
 
-def _trouble(name: str, error: NetlinkError) -> str:
-    if error.code == errno.EOPNOTSUPP:
+def _errno(error: NetlinkError | OSError) -> int:
+    return int(error.errno or 0) if isinstance(error, OSError) else int(error.code)
+
+
+def _creation_error(name: str, error: NetlinkError | OSError) -> NetworkError:
+    code = _errno(error)
+    if code == errno.EOPNOTSUPP:
         reason = "this kernel has no WireGuard"
         advice = "Install the distribution's full kernel (Linux 5.6 or later), or set p2p.plugins.networks: [vpn]."
-    elif error.code in (errno.EPERM, errno.EACCES):
+    elif code in (errno.EPERM, errno.EACCES):
         reason = "this process may not configure networks"
         advice = "Run as root or grant CAP_NET_ADMIN, or set p2p.vpn.create: false."
     else:
-        reason, advice = reason_of(error), "Set p2p.vpn.create: false to do without."
-    return f"cannot create the tunnel {name!r}: {reason}. {advice}"
+        reason, advice = os.strerror(code), "Set p2p.vpn.create: false to do without."
+    return NetworkError(f"cannot create the tunnel {name!r}: {reason}. {advice}")

@@ -1,7 +1,6 @@
 """Creates the data plane's UDP socket and TUN device; the MTU is chosen by `kairos_core.VpnSettings.inner_mtu`.
 
-Plain ioctls, since a netlink library takes 0.4 s and 20 MB to import, for four settings. Sources: linux/if_tun.h,
-linux/sockios.h, netdevice(7).
+Source: linux/if_tun.h.
 """
 
 from __future__ import annotations
@@ -13,17 +12,14 @@ import os
 import socket
 import struct
 from contextlib import suppress
-from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
+from ipaddress import IPv4Interface, IPv6Interface
 from pathlib import Path
 
-from kairos_core import NetworkError
+from kairos_core import NetworkError, interface_addresses, netlink
 
 _CLONE = "/dev/net/tun"
 _TUNSETIFF, _TUNSETPERSIST = 0x400454CA, 0x400454CB
 _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR, _IFF_TUN_EXCL = 0x0001, 0x1000, 0x4000, 0x8000
-_SIOCGIFFLAGS, _SIOCSIFFLAGS = 0x8913, 0x8914
-_SIOCSIFADDR, _SIOCDIFADDR, _SIOCSIFNETMASK, _SIOCSIFMTU = 0x8916, 0x8936, 0x891C, 0x8922
-_IFF_UP = 1
 _NO_GENERATED_ADDRESS = "1"  # IN6_ADDR_GEN_MODE_NONE, linux/if_link.h
 _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 _IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER, _PMTUDISC_DONT = 10, 23, 0
@@ -104,14 +100,16 @@ class TunDevice:
                     fcntl.ioctl(self._descriptor, _TUNSETPERSIST, int(persistent))
 
     def _configure_ipv6(self) -> None:
-        _remove_other_ipv6(self.name, self.ipv6)
+        for each in interface_addresses():  # the previous agent may have had another address
+            is_ours = each.interface == self.name and each.own.version == 6 and each.has_global_scope
+            if is_ours and each.own != self.ipv6:
+                with suppress(OSError):
+                    netlink.delete_address(self.name, each.own)
         if self.ipv6 is None:
             return
         try:
-            _add_ipv6(self.name, self.ipv6)
+            netlink.add_address(self.name, self.ipv6)  # without duplicate address detection: TUN has no NDP
         except OSError as error:
-            if error.errno == errno.EEXIST:
-                return
             _log.warning("the tunnel %s goes without IPv6: %s", self.name, error.strerror)
             self.ipv6 = None
 
@@ -195,55 +193,12 @@ def _configure(name: str, address: IPv4Interface, mtu: int) -> None:
     # Else the kernel gives the interface a link-local address too, and asks through the tunnel for IPv6 routers.
     with suppress(OSError), open(f"/proc/sys/net/ipv6/conf/{name}/addr_gen_mode", "w") as mode:
         mode.write(_NO_GENERATED_ADDRESS)
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
-
-        def set_interface(request: int, value: bytes) -> bytes:
-            return fcntl.ioctl(control, request, struct.pack("16s24s", name.encode(), value))
-
-        set_interface(_SIOCSIFMTU, struct.pack("i", mtu))
-        set_interface(_SIOCSIFADDR, _socket_address(address.ip))
-        set_interface(_SIOCSIFNETMASK, _socket_address(address.netmask))
-        (flags,) = struct.unpack_from("H", set_interface(_SIOCGIFFLAGS, b""), 16)
-        set_interface(_SIOCSIFFLAGS, struct.pack("H", flags | _IFF_UP))
-
-
-def _add_ipv6(name: str, address: IPv6Interface) -> None:
-    """Give the interface an IPv6 address and the route to its prefix (struct in6_ifreq, linux/ipv6.h). Raises OSError.
-
-    The kernel does not probe for duplicate addresses: a TUN device has no neighbour discovery.
-    """
-    request = struct.pack("=16sIi", address.packed, address.network.prefixlen, socket.if_nametoindex(name))
-    with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as control:
-        fcntl.ioctl(control, _SIOCSIFADDR, request)
-
-
-def _remove_other_ipv6(name: str, kept: IPv6Interface | None) -> None:
-    """Remove all global IPv6 addresses but one from the interface: the previous agent may have had another."""
-    for address in _global_ipv6_of(name):
-        if kept is None or address != kept:
-            request = struct.pack("=16sIi", address.packed, address.network.prefixlen, socket.if_nametoindex(name))
-            with suppress(OSError), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as control:
-                fcntl.ioctl(control, _SIOCDIFADDR, request)
-
-
-def _global_ipv6_of(name: str) -> list[IPv6Interface]:
-    """Return the global IPv6 addresses of an interface.
-
-    Source: net/ipv6/addrconf.c, if6_seq_show: address, index, prefix length, scope, flags, name.
-    """
-    try:
-        rows = [line.split() for line in Path("/proc/net/if_inet6").read_text().splitlines()]
-    except OSError:  # no IPv6
-        return []
-    return [
-        IPv6Interface((bytes.fromhex(address), int(prefix, 16)))
-        for address, _, prefix, scope, _, of in rows
-        if of == name and scope == "00"
-    ]
-
-
-def _socket_address(address: IPv4Address) -> bytes:
-    return struct.pack("=HH4s8x", socket.AF_INET, 0, address.packed)
+    netlink.configure_interface(name, mtu=mtu)
+    present = [each.own for each in interface_addresses() if each.interface == name and each.own.version == 4]
+    if present and address not in present:  # the previous agent had another lease
+        netlink.delete_address(name, present[0])
+    netlink.add_address(name, address)
+    netlink.configure_interface(name, up=True)
 
 
 def open_udp(port: int, last_port: int = 0) -> socket.socket:

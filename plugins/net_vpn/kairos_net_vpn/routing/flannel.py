@@ -9,31 +9,25 @@ flannel-io/flannel pkg/backend/vxlan/vxlan_network.go and pkg/backend/hostgw; li
 from __future__ import annotations
 
 import socket
-import struct
-from collections.abc import Iterable, Iterator, Mapping
-from ipaddress import ip_address
+from collections.abc import Iterable, Mapping
 
-from kairos_core import Prefix, interface_addresses
+from kairos_core import Prefix, interface_addresses, netlink
 from kairos_core.overlay.topology import Ip
-from kairos_net_vpn.host.lan import gateway_routes
-from kairos_net_vpn.host.netlink import attributes, dump
 from kairos_net_vpn.host.reverse_path import FLANNEL
-
-_GET_NEIGHBOURS, _DESTINATION, _LINK = 30, 1, 2
-_NEIGHBOUR = struct.Struct("=BxxxiHBB")  # struct ndmsg
 
 
 def read_pod_nodes(tunnel: str) -> Mapping[Ip, Ip]:
     """Return each node's address by the first address of its pod network; empty where flannel has no tables."""
-    nodes: dict[Ip, Ip] = dict(gateway_routes(tunnel))
-    indices = {index for index, name in socket.if_nameindex() if name.startswith(FLANNEL)}
-    if not indices:
-        return nodes
-    forwarded = {(index, link): node for index, node, link in _neighbours(socket.AF_BRIDGE, indices)}
-    for family in (socket.AF_INET, socket.AF_INET6):
-        for index, first, link in _neighbours(family, indices):
-            if (index, link) in forwarded:
-                nodes[first] = forwarded[index, link]
+    nodes: dict[Ip, Ip] = {
+        route.destination.network_address: route.gateway
+        for route in netlink.routes()
+        if route.interface == tunnel and route.destination.version == 4 and route.gateway
+    }
+    if any(name.startswith(FLANNEL) for _, name in socket.if_nameindex()):
+        forwarded = {(each.interface, each.mac): each.ip for each in _neighbors(socket.AF_BRIDGE)}
+        for each in (*_neighbors(socket.AF_INET), *_neighbors(socket.AF_INET6)):
+            if (each.interface, each.mac) in forwarded:
+                nodes[each.ip] = forwarded[each.interface, each.mac]
     return nodes
 
 
@@ -46,12 +40,8 @@ def read_sources(own: Iterable[Prefix]) -> Mapping[int, Ip]:
     return {prefix.version: prefix.network_address for prefix in own if prefix.network_address in held}
 
 
-def _neighbours(family: int, indices: set[int]) -> Iterator[tuple[int, Ip, bytes]]:
-    """Yield (interface index, IP address, link address) of the neighbours on these interfaces."""
+def _neighbors(family: int) -> list[netlink.Neighbor]:
     try:
-        for message in dump(_GET_NEIGHBOURS, _NEIGHBOUR.pack(family, 0, 0, 0, 0)):
-            index, values = _NEIGHBOUR.unpack_from(message)[1], attributes(message, _NEIGHBOUR.size)
-            if index in indices and _DESTINATION in values and _LINK in values:
-                yield index, ip_address(values[_DESTINATION]), values[_LINK]
+        return [each for each in netlink.neighbors(family) if each.interface.startswith(FLANNEL)]
     except OSError:  # a kernel without this address family
-        return
+        return []

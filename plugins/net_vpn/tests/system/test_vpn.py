@@ -196,25 +196,6 @@ def test_the_tunnel_survives_a_change_of_lan_address(three: Any, wait: Any) -> N
     wait(lambda: bob.entry["hosts"] == ["192.0.2.200"], 5, "published")
 
 
-_NOTICE = """
-import asyncio, subprocess, time
-from kairos_net_vpn.host.address_monitor import AddressMonitor
-async def main():
-    changes = AddressMonitor()
-    loop = asyncio.get_running_loop()
-    loop.call_later(0.1, lambda: subprocess.Popen(["ip", "addr", "add", "192.0.2.99/24", "dev", "eth0"]).wait())
-    began = time.monotonic()
-    await changes.wait(20)
-    changes.close()
-    print(time.monotonic() - began)
-asyncio.run(main())
-"""
-
-
-def test_an_address_change_is_detected_through_a_kernel_event(lab: Any) -> None:
-    assert 0.1 < float(lab.add().python(_NOTICE)) < 3
-
-
 def test_a_small_lan_mtu_lowers_the_tunnel_mtu(lab: Any) -> None:
     alice, bob = lab.add(mtu=1450), lab.add(mtu=1450)
     for machine in (alice, bob):
