@@ -52,7 +52,7 @@ def memfd_create(name: str) -> int:
 
 
 def spawn_in_session(command: Sequence[str], environment: Mapping[str, str], output: int) -> int:
-    """Start a program, given by its path, in a new session. Return its pid, which the caller must reap.
+    """Start an executable, given by its path, in a new session. Return its pid, which the caller must reap.
 
     It reads /dev/null, writes its output and errors to the descriptor `output`, and starts with no signal blocked and
     with the default action for SIGPIPE and SIGINT. Raises OSError.

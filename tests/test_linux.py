@@ -23,7 +23,7 @@ NOT_PORTABLE = re.compile(
     r"|signal\.pidfd_send_signal|socket\.(TCP_NOTSENT_LOWAT|SO_INCOMING_CPU|IPPROTO_MPTCP)"
     r"|fcntl\.F_\w*SEAL\w*|mmap\.MADV_FREE|select\.EPOLLEXCLUSIVE"
 )
-"""What conda-forge's Python 3.14 or Debian's 3.11 lacks, entirely or in part."""
+"""The calls that conda-forge's Python 3.14 or Debian's 3.11 lacks, entirely or in part."""
 
 
 def dotted_names(source: str) -> set[str]:
@@ -91,7 +91,7 @@ def test_a_memory_file_needs_no_wrapper_in_the_c_library(monkeypatch: pytest.Mon
 
 
 @pytest.mark.usefixtures("any_python")
-def test_a_spawned_program_leads_a_session_with_default_signals(tmp_path: Path) -> None:
+def test_a_spawned_process_leads_a_session_with_default_signals(tmp_path: Path) -> None:
     command = ["/bin/cat", "-", "/proc/self/environ", "/proc/self/status", "/missing"]
     handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
@@ -112,12 +112,12 @@ def test_a_spawned_program_leads_a_session_with_default_signals(tmp_path: Path) 
 
 
 @pytest.mark.usefixtures("any_python")
-def test_spawning_a_missing_program_names_it() -> None:
+def test_the_error_for_a_missing_executable_names_it() -> None:
     with pytest.raises(FileNotFoundError, match="/missing"):
         spawn_in_session(["/missing"], {}, 2)
 
 
-def test_the_kernel_accepts_the_limit_of_unsent_bytes() -> None:
+def test_the_kernel_accepts_tcp_notsent_lowat() -> None:
     assert getattr(socket, "TCP_NOTSENT_LOWAT", TCP_NOTSENT_LOWAT) == TCP_NOTSENT_LOWAT
     with socket.socket() as tcp:
         tcp.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, 4096)

@@ -19,31 +19,30 @@ from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.node_ip import wanted_addresses
 
 _SHOWN = 4
-"""Networks of this machine that a message names."""
+"""Maximum number of local networks listed in a message."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostNetworks:
-    """The networks of this machine; `is_routed` says whether the kernel has a way to an address."""
+    """This machine's addresses. `is_routed` returns True if the kernel has a route to an address."""
 
     cards: Sequence[InterfaceAddress]
     is_routed: Callable[[str], bool]
 
     @property
     def lan(self) -> list[InterfaceAddress]:
-        """The addresses that are in a local network."""
+        """The addresses of LAN interfaces, except link-local ones."""
         return [each for each in self.cards if is_lan_interface(each.interface) and not each.own.is_link_local]
 
 
 def read_host_networks() -> HostNetworks:
-    """Read the networks of this machine."""
     return HostNetworks(interface_addresses(), _is_routed)
 
 
 def examine_host_networks(
     config: Config, plugins: PluginRegistry, around: HostNetworks | None = None
 ) -> Iterator[Finding]:
-    """Yield the conflicts of the configuration with this machine's networks; none where no Kubernetes is to run."""
+    """Yield conflicts between the configuration and this machine's networks; none if Kubernetes will not run here."""
     try:
         roles = [role for role in possible_roles(config, plugins) if role is not Role.NONE]
     except KairosError:  # reported elsewhere
@@ -51,7 +50,7 @@ def examine_host_networks(
     if not roles:
         return
     around, taken = around or read_host_networks(), kubernetes_ranges(config)
-    if has_ranges_in_plugin(config):  # else `Config.warnings` has it
+    if has_ranges_in_plugin(config):  # otherwise `Config.warnings` reports it
         yield from (Finding("addresses", Severity.WRONG, sentence, "") for sentence in overlap_warnings(config))
     yield from _lan(around, taken)
     yield from _elastic_ip(config, around, roles, taken)
@@ -60,56 +59,54 @@ def examine_host_networks(
 
 
 def _lan(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Finding]:
-    """Is the LAN inside the networks that Kubernetes gives out?"""
-    for card in around.lan:
+    """Report a LAN that overlaps the pod or Service networks."""
+    for address in around.lan:
         for other in taken:
-            clash = "" if card.is_lone else other.clash(card.own.network)
+            clash = "" if address.is_lone else other.clash(address.own.network)
             if clash:
-                message = (
-                    f"the LAN {card.own.network} of {card.interface} {clash}: nodes and pods take each other's packets"
-                )
-                remedy = f"before the cluster starts, move theirs on all masters with {other.way_out}"
+                message = f"the LAN {address.own.network} of {address.interface} {clash}, so traffic will be misrouted"
+                remedy = f"before the cluster starts, change that range on all masters with {other.way_out}"
                 yield Finding("addresses", Severity.WRONG, message, remedy)
 
 
 def _elastic_ip(
     config: Config, around: HostNetworks, roles: Collection[Role], taken: Sequence[KubernetesRange]
 ) -> Iterator[Finding]:
-    """Can neighbours resolve the elastic IP? One that routers learn by BGP needs no neighbours."""
+    """Report an elastic IP that is outside the local subnets, unless it is announced by BGP instead of ARP."""
     if not any(role.is_master for role in roles):
         return
     for eip in map(ip_address, neighbour_elastic_ips(config)):
         networks = [each for each in around.lan if not each.is_lone and each.own.version == eip.version]
         is_clash = any(other.clash(ip_network(eip)) for other in taken)  # `overlap_warnings` reports it
         if not is_clash and not any(eip in each.own.network for each in networks):
-            shown = ", ".join(f"{each.own.network} of {each.interface}" for each in networks[:_SHOWN]) or "it has none"
-            message = f"the elastic IP {eip} is in no network of this machine ({shown}), so nobody can reach it by ARP"
-            remedy = "set kubevip.eip to a free address of the LAN, or tell routers of it by BGP"
+            shown = ", ".join(f"{each.own.network} of {each.interface}" for each in networks[:_SHOWN]) or "none"
+            message = f"the elastic IP {eip} is outside this machine's subnets ({shown}), so ARP cannot reach it"
+            remedy = "set kubevip.eip to a free address of the LAN, or announce it by BGP"
             yield Finding("elastic IP", Severity.WRONG, message, remedy)
 
 
 def _node_ip(config: Config, around: HostNetworks) -> Iterator[Finding]:
-    """Does this machine have the node address that the operator's arguments name?"""
+    """Report a `--node-ip` argument that is not an address of this machine."""
     ours = {str(each.own.ip) for each in around.cards}
     for host in wanted_addresses(config):
         if host not in ours:
-            message = f"--node-ip={host} is no address of this machine, so Kubernetes does not take it for its node"
+            message = f"--node-ip={host} is not an address of this machine, so Kubernetes will not use it"
             yield Finding(
-                "addresses", Severity.WRONG, message, "name one that `ip address` shows, or leave the flag out"
+                "addresses", Severity.WRONG, message, "use an address that `ip address` shows, or remove the flag"
             )
 
 
 def _services(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Finding]:
-    """Does the kernel have a route to services? It looks for one before kube-proxy rewrites the address to a pod's."""
+    """Report a missing route to the Service network. The kernel needs one before kube-proxy rewrites the address."""
     lan = next((each.interface for each in around.lan if each.own.version == 4), None)
     networks = [other.network for other in taken if other.who == "services" and other.network.version == 4]
     for network in networks:
         if lan and not around.is_routed(str(network[1])):
             message = (
-                f"there is no default route, so this machine itself reaches no service of the cluster ({network}): "
-                "webhooks and extensions of the API fail"
+                f"there is no default route, so this machine cannot reach the cluster's Services ({network}): "
+                "webhooks and API extensions will fail"
             )
-            remedy = f"ip route add {network} dev {lan}; and in the network's configuration, to last"
+            remedy = f"ip route add {network} dev {lan}; also add it to the network configuration to keep it"
             yield Finding("default route", Severity.NOTE, message, remedy)
 
 

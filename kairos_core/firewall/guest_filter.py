@@ -26,7 +26,7 @@ from kairos_core.vpn_settings import NEVER_ROUTED, Prefix, VpnSettings
 logger = logging.getLogger(__name__)
 
 TABLE_PREFIX = "kairos_guests_"
-"""Starts the name of a table, and of its script in the state directory. Without a script, nft is never run."""
+"""Name prefix of a table, and of its script in the state directory. Without a script, nft is never run."""
 
 CHECK_INTERVAL = 4.0
 """Seconds for which a table counts as loaded, or a failure is not retried. `nft flush ruleset` deletes the table, and
@@ -57,7 +57,7 @@ class GuestFilter:
     def __init__(
         self, settings: VpnSettings, state_directory: Path, *, address: IPv4Address, ula: IPv6Network | None
     ) -> None:
-        """`address` is this node's in the VPN, and `ula` the prefix of the VPN's IPv6 addresses."""
+        """`address` is this node's VPN address, and `ula` is the prefix of the VPN's IPv6 addresses."""
         self._settings, self._address = settings, address
         self._own = [ip_network(address), *([ip_network(ula.network_address + int(address))] if ula else [])]
         self._file = state_directory / (TABLE_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", settings.interface))
@@ -160,7 +160,7 @@ class GuestFilter:
     def _destinations(self, target: str | Prefix) -> Iterator[tuple[int, str]]:
         if target == INTERNET:  # an exit node carries only IPv4, and its LAN may have public addresses
             offered = (route for route in self._settings.routes if route.prefixlen)
-            local = (*offered, self._settings.pool, *(card.own.network for card in interface_addresses()))
+            local = (*offered, self._settings.pool, *(each.own.network for each in interface_addresses()))
             return _matches("daddr !=", [each for each in (*_PRIVATE, *NEVER_ROUTED, *local) if each.version == 4])
         if isinstance(target, str):
             return _matches("daddr", self._own if target == NODES else ())

@@ -1,9 +1,9 @@
-"""The packets that this machine's firewall must let in for peers and Kubernetes, and the commands to do so. Pure.
+"""Lists the traffic that this machine's firewall must allow for peers and Kubernetes, and the commands for it. Pure.
 
-Where Kubernetes uses the VPN, other nodes use only the VPN's interface to reach it: all packets from there are let in.
-Pods and services have networks of their own, from which they reach this machine with or without a VPN.
+If Kubernetes uses the VPN, other nodes reach it only through the VPN interface, so all traffic from there is allowed.
+Pods and Services reach this machine from their own networks, with or without a VPN.
 
-Source: docs.k3s.io, installation/requirements; firewall-cmd(1); ufw(8); nft(8).
+Sources: docs.k3s.io, installation/requirements; firewall-cmd(1); ufw(8); nft(8).
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ Ruleset = Sequence[Mapping[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class RequiredPorts:
-    """Ports for the LAN ("6443/tcp", "2379-2380/tcp"), and the interface and networks from which all is let in.
+    """The ports to open on the LAN ("6443/tcp", "2379-2380/tcp"), and the interface and networks to trust fully.
 
-    `inside` are the ports that are used on that interface.
+    `inside` lists the ports that are used on that interface.
     """
 
     ports: tuple[str, ...]
@@ -36,9 +36,9 @@ class RequiredPorts:
 
 
 def openings_of(peers: Sequence[str], previews: Sequence[tuple[NodePlan, Preview]]) -> RequiredPorts:
-    """Return the openings for peers at their ports, and for Kubernetes in each role that this machine may get.
+    """Return the ports required for peers, and for Kubernetes in every role that this machine may get.
 
-    The VPN's interface is recognised by its name. One that an operator named like a card gets single ports only.
+    The VPN interface is recognized by name. If it is named like a LAN interface, only individual ports are listed.
     """
     kubernetes = tuple(dict.fromkeys(port for _, each in previews for port in each.inbound.ports))
     trusted = tuple(dict.fromkeys(network for _, each in previews for network in each.inbound.networks))
@@ -51,28 +51,28 @@ def openings_of(peers: Sequence[str], previews: Sequence[tuple[NodePlan, Preview
 
 
 def examine_firewall(ruleset: Ruleset | None, ufw: str, openings: RequiredPorts, lan: Sequence[LanAddress]) -> Finding:
-    """Return the finding on openings that the firewall shuts, with the commands to open them; `ufw` are ufw's rules."""
+    """Return a finding that lists blocked ports, with the commands to open them. `ufw` is the text of ufw's rules."""
     listed = ", ".join(openings.ports)
     if ruleset is None:
-        message = "the firewall's rules cannot be read (nft, as root)"
-        return Finding("firewall", Severity.NOTE, message, f"check that these come in: {listed}")
+        message = "cannot read the firewall rules (this needs nft and root)"
+        return Finding("firewall", Severity.NOTE, message, f"check that these ports are allowed: {listed}")
     found = {name: _passage(ruleset, ufw, packet) for name, packet in _packets(openings, lan)}
-    shut = [name for name, each in found.items() if each is Passage.SHUT]
-    if shut:
+    blocked = [name for name, each in found.items() if each is Passage.SHUT]
+    if blocked:
         chains = (shutting_chain(ruleset, packet) for _, packet in _packets(openings, lan))
         chain = next(filter(None, chains), "inet filter input")
         kind = _kind(ruleset)
         who = kind if kind != "nftables" else f"the chain {chain!r} of nftables"
         remedy = "; ".join(_COMMANDS[kind](openings, chain))
-        return Finding("firewall", Severity.WRONG, f"{who} shuts out {', '.join(shut)}", remedy)
+        return Finding("firewall", Severity.WRONG, f"{who} blocks {', '.join(blocked)}", remedy)
     if Passage.UNKNOWN in found.values():
-        message = f"the rules may or may not let these in, and are not simple enough to tell: {listed}"
+        message = f"the rules are too complex to check whether they allow these ports: {listed}"
         return Finding("firewall", Severity.OK, message)
-    return Finding("firewall", Severity.OK, f"what other nodes send comes in: {listed}")
+    return Finding("firewall", Severity.OK, f"the required ports are allowed: {listed}")
 
 
 def _packets(openings: RequiredPorts, lan: Sequence[LanAddress]) -> Iterator[tuple[str, Packet]]:
-    """Yield an example of each packet that must come in, with a name for it."""
+    """Yield a label and a sample packet for each kind of traffic that must be allowed."""
     interface, source = (lan[0].interface, lan[0].host) if lan else ("", "")
     for port in openings.ports:
         yield port, Packet(*first_port(port), interface, source)
@@ -90,7 +90,7 @@ def first_port(port: str) -> tuple[str, int]:
 
 
 def _kind(ruleset: Ruleset) -> str:
-    """Return the program that made the rules, by the names that firewalld and ufw give."""
+    """Return which firewall created the rules, from the table and chain names that firewalld and ufw use."""
     if any(entry.get("table", {}).get("name") == "firewalld" for entry in ruleset):
         return "firewalld"
     chains = (str(entry.get("chain", {}).get("name")) for entry in ruleset)
@@ -98,7 +98,7 @@ def _kind(ruleset: Ruleset) -> str:
 
 
 def _passage(ruleset: Ruleset, ufw: str, packet: Packet) -> Passage:
-    """Judge a packet, by ufw's own list where the rules are ufw's and cannot be read."""
+    """Evaluate a packet. If ufw created the rules and the result is unknown, use ufw's own rules file."""
     found = passage(ruleset, packet)
     if found is not Passage.UNKNOWN or _kind(ruleset) != "ufw" or not ufw:
         return found

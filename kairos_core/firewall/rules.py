@@ -30,10 +30,10 @@ _CHECK = "VPN firewall"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortFilter:
-    """What the firewall closes, and its exceptions.
+    """The ports that the firewall closes, and the exceptions.
 
-    `interface` is the VPN's; "" if Kubernetes uses no VPN, and then nothing can be closed. `endpoints` are the elastic
-    IPs, at which the API stays open.
+    `interface` is the VPN interface, or "" if Kubernetes uses no VPN and so nothing can be closed. `endpoints` are the
+    elastic IPs, where the API stays open.
     """
 
     interface: str
@@ -75,7 +75,7 @@ class PortFilter:
         yield "counter drop"
 
     def _service_rules(self, networks: Sequence[IPv4Network | IPv6Network]) -> Iterator[str]:
-        """Yield the rules against a neighbor that routes the `kubernetes` Service through this node.
+        """Yield the rules that stop a LAN host from reaching the `kubernetes` Service by routing through this node.
 
         kube-proxy would forward that to a master over the VPN, from this node's address.
         """
@@ -91,7 +91,7 @@ def is_own(entry: Mapping[str, Any]) -> bool:
 
 
 def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool) -> Finding:
-    """Return the finding for a machine that has the setting on."""
+    """Return a finding on whether the rules are loaded, for a machine with `p2p.vpn.firewall` enabled."""
     if not has_nft:
         return Finding(_CHECK, Severity.WRONG, "Kubernetes' ports are open: nft is missing", INSTALL_NFT)
     if ruleset is None:

@@ -1,4 +1,4 @@
-"""Runs a program to its end, with or without an event loop, and words the ways in which that fails."""
+"""Runs a command until it exits, with or without an event loop, and reports failures with consistent messages."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ START_STOP_TIMEOUT = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A command line, the exit codes that count as success, and the seconds after which the program is killed."""
+    """A command line, the exit codes that count as success, and the timeout in seconds after which it is killed."""
 
     argv: tuple[str, ...]
     accept: Container[int] = (0,)
@@ -29,16 +29,16 @@ class Command:
         return " ".join(self.argv)
 
     async def run(self) -> tuple[int, str]:
-        """Run the program for an engine; return its exit code and output. Raises EngineError."""
+        """Run the command for an engine and return its exit code and output. Raises EngineError."""
         code, output, errors = await self.complete()
         if code not in self.accept:
             raise EngineError(self._failed(code, errors.strip() or output.strip()))
         return code, output
 
     async def complete(self) -> tuple[int, str, str]:
-        """Run the program; return its exit code, accepted or not, its stdout and its stderr. Raises EngineError.
+        """Run the command and return its exit code (accepted or not), stdout and stderr. Raises EngineError.
 
-        The program is also killed when the caller is cancelled. It reaches private addresses without the agent's proxy.
+        The process is killed if the caller is cancelled. It reaches private addresses without the agent's HTTP proxy.
         """
         environment = {**os.environ, **proxy_variables({}, os.environ, ())}
         try:
@@ -59,9 +59,9 @@ class Command:
         return process.returncode or 0, output.decode(errors="replace"), errors.decode(errors="replace")
 
     def run_blocking(self, see: str = "") -> tuple[int, str]:
-        """Run the program for an operator's command; return its exit code and output. Raises ServiceError.
+        """Run the command from the CLI and return its exit code and output. Raises ServiceError.
 
-        The program keeps our stdin, so it can ask for a password. `see` is a command that explains a failure.
+        The process inherits stdin, so it can prompt for a password. `see` is a command that explains a failure.
         """
         try:
             done = subprocess.run(
@@ -70,7 +70,7 @@ class Command:
         except OSError as error:
             raise ServiceError(self._not_started(error)) from None
         except subprocess.TimeoutExpired:
-            raise ServiceError(f"{self._killed()} Try it by hand.") from None
+            raise ServiceError(f"{self._killed()} Try running it manually.") from None
         if done.returncode not in self.accept:
             failure = self._failed(done.returncode, " ".join((done.stderr or done.stdout).split()))
             raise ServiceError(f"{failure} See: {see}" if see else failure)
@@ -80,16 +80,16 @@ class Command:
         return f"cannot run '{self}': {error.strerror}. Is {self.argv[0]} installed?"
 
     def _killed(self) -> str:
-        return f"'{self}' did not end within {self.timeout:.0f} s, and was killed."
+        return f"'{self}' did not exit within {self.timeout:.0f} s and was killed."
 
-    def _failed(self, code: int, said: str) -> str:
-        return f"'{self}' failed with exit code {code}: {said or 'it said nothing'}"
+    def _failed(self, code: int, output: str) -> str:
+        return f"'{self}' failed with exit code {code}: {output or 'no output'}"
 
 
 def locate_program(name: str, places: Sequence[str], root: Path = Path("/")) -> str | None:
-    """Return the path of a program: that in PATH, else the first of `places` (absolute paths) that can be run.
+    """Return the path of an executable: from PATH, or else the first executable one of `places` (absolute paths).
 
-    Under another root than / PATH is not used, since it is that of this machine.
+    PATH is ignored if `root` is not /, because it describes the running system.
     """
     found = shutil.which(name) if root == Path("/") else None
     paths = (str(root / place.lstrip("/")) for place in places)

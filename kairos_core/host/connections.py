@@ -1,4 +1,4 @@
-"""Closes the TCP connections that any program in this network namespace has to one address, as `ss --kill` does.
+"""Closes all TCP connections from this network namespace to one address, as `ss --kill` does.
 
 pyroute2 is not used: its `DiagSocket` can neither destroy a socket nor report an error.
 Source: sock_diag(7); linux/include/uapi/linux/inet_diag.h.
@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 _NETLINK_SOCK_DIAG = 4
 _ERROR, _DONE, _SOCK_DIAG_BY_FAMILY, _SOCK_DESTROY = 2, 3, 20, 21
 _REQUEST, _ACK, _DUMP = 0x1, 0x4, 0x300
-_IN_USE = 1 << 1 | 1 << 2 | 1 << 8  # ESTABLISHED, SYN_SENT, CLOSE_WAIT: a program may be waiting on these
+_IN_USE = 1 << 1 | 1 << 2 | 1 << 8  # ESTABLISHED, SYN_SENT, CLOSE_WAIT: a process may be waiting on these
 
 _HEADER = struct.Struct("=IHHII")  # nlmsghdr: length, type, flags, sequence number, port id
 _QUERY = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, socket id
@@ -33,7 +33,7 @@ _STATUS = struct.Struct("=i")
 def close_connections(address: Address) -> int:
     """Close all TCP connections from this network namespace to an IP address and port; return how many were closed.
 
-    The programs that own them get ECONNABORTED at once, instead of waiting minutes for a host that has lost power.
+    Their processes get ECONNABORTED immediately, instead of waiting minutes for a host that has lost power.
     This needs CAP_NET_ADMIN and a kernel with CONFIG_INET_DIAG_DESTROY. Without either, or for a host name, the reason
     is logged once and nothing is closed. The call blocks while the kernel lists its sockets, usually for milliseconds.
     """
@@ -51,7 +51,7 @@ def close_connections(address: Address) -> int:
 
 
 def has_connections(address: Address) -> bool:
-    """Return whether this network namespace has a TCP connection to an address; True if the kernel does not say."""
+    """Return True if this network namespace has a TCP connection to the address, or if that cannot be checked."""
     try:
         with _open() as kernel:
             return any(_find(kernel, address))
@@ -67,7 +67,7 @@ def _find(kernel: socket.socket, address: Address) -> Iterator[tuple[int, bytes]
     """Yield the family and the id of each socket that is connected to an address. Raises OSError or ValueError."""
     host, port = _unmapped(ip_address(address.host.partition("%")[0])), address.port
     for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):  # an IPv6 socket may have an IPv4 peer
-        for answer in _ask(kernel, _SOCK_DIAG_BY_FAMILY, _DUMP, family, _SOCKET_ID.pack(port, b"")):
+        for answer in _request(kernel, _SOCK_DIAG_BY_FAMILY, _DUMP, family, _SOCKET_ID.pack(port, b"")):
             socket_id = answer[4 : 4 + _SOCKET_ID.size]
             remote_port, remote = _SOCKET_ID.unpack(socket_id)
             if remote_port == port and _unmapped(ip_address(remote[:size])) == host:
@@ -77,7 +77,7 @@ def _find(kernel: socket.socket, address: Address) -> Iterator[tuple[int, bytes]
 def _destroy(kernel: socket.socket, family: int, socket_id: bytes) -> bool:
     """Destroy one socket; return whether it still existed. Raises OSError."""
     try:
-        _ask(kernel, _SOCK_DESTROY, _ACK, family, socket_id)
+        _request(kernel, _SOCK_DESTROY, _ACK, family, socket_id)
     except OSError as error:
         if error.errno in (errno.ENOENT, errno.ESTALE):
             return False
@@ -85,8 +85,8 @@ def _destroy(kernel: socket.socket, family: int, socket_id: bytes) -> bool:
     return True
 
 
-def _ask(kernel: socket.socket, kind: int, flags: int, family: int, socket_id: bytes) -> list[bytes]:
-    """Send one request and return the payloads of its answers. Raises OSError."""
+def _request(kernel: socket.socket, kind: int, flags: int, family: int, socket_id: bytes) -> list[bytes]:
+    """Send one request and return the payloads of its replies. Raises OSError."""
     query = _QUERY.pack(family, socket.IPPROTO_TCP, _IN_USE, socket_id)
     kernel.send(_HEADER.pack(_HEADER.size + len(query), kind, _REQUEST | flags, 0, 0) + query)
     answers: list[bytes] = []
@@ -109,4 +109,4 @@ def _unmapped(host: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
 
 @cache
 def _warn_once(reason: str) -> None:
-    logger.warning("cannot close stale TCP connections: %s. Programs will wait for their own timeouts", reason)
+    logger.warning("cannot close stale TCP connections: %s. Clients will wait for their own timeouts", reason)

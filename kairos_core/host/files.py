@@ -1,4 +1,4 @@
-"""Files of this machine: cloud-config files are read, others written whole."""
+"""Reads cloud-config files, and writes files atomically."""
 
 from __future__ import annotations
 
@@ -19,17 +19,16 @@ _NAMES = frozenset(("cloud-config",))
 
 
 def read_documents(paths: Sequence[Path] = (), defaults: Sequence[Path] = DEFAULT_DIRECTORIES) -> list[tuple[str, str]]:
-    """Read files, and the configuration files of directories, as (name, text) in the order of merging.
+    """Read configuration files and directories, and return (name, text) pairs in merge order.
 
-    Of a directory, `*.yaml`, `*.yml` and `cloud-config` are read in lexical order. Without paths the default
-    directories are read, as far as they exist. Raises ConfigError for a path that is not there, cannot be
-    read, is no text, or is too large.
+    In a directory, `*.yaml`, `*.yml` and `cloud-config` are read in lexical order. Without `paths`, the default
+    directories that exist are read. Raises ConfigError if a path is missing, unreadable, not text, or too large.
     """
     return [(str(file), _text(file)) for file in _files(paths, defaults)]
 
 
 def write_whole(file: Path, content: bytes) -> None:
-    """Write, fsync, rename, fsync the directory: a reader sees the old file or the new one, never half of it.
+    """Write a file atomically and durably: a reader sees the old content or the new one, never a mix.
 
     The new file has the mode 0600. Raises OSError.
     """
@@ -83,7 +82,7 @@ def _text(file: Path) -> str:
         ) from None
     if len(raw) > MAX_TEXT:
         raise ConfigError(
-            f"the file {printable(str(file))} has more than {MAX_TEXT} bytes. Is it a cloud-config? Name another file."
+            f"the file {printable(str(file))} has more than {MAX_TEXT} bytes. Check that it is a cloud-config."
         )
     try:
         return decode_text(raw)
@@ -93,5 +92,5 @@ def _text(file: Path) -> str:
 
 def _advice(error: OSError) -> str:
     if isinstance(error, PermissionError):
-        return "Run as root, or let this user read it."
-    return "Check the path." if isinstance(error, FileNotFoundError) else "Name another one."
+        return "Run as root, or give this user read permission."
+    return "Check the path." if isinstance(error, FileNotFoundError) else "Specify another path."

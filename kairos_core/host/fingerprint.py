@@ -1,9 +1,8 @@
-"""The fingerprint of a machine, kept in the file `machine` beside its identity, to notice a copied disk.
+"""Detects a cloned disk by a fingerprint of the machine, saved in the file `machine` next to the node's identity.
 
-The fingerprint is the machine id (machine-id(5)) and the hardware addresses of the network cards. Neither proves by
-itself that a disk was copied: a copied system has the machine id of the original, a new card or a repaired machine has
-another address, and a container may have both anew at each start. So a fingerprint that differs only raises the
-question, and the network answers it: see `twins`.
+The fingerprint is the machine ID (machine-id(5)) and the MAC addresses of the NICs. Neither is proof: a clone has the
+machine ID of the original, a replaced NIC has a new MAC, and a container may get both new at each start. So a changed
+fingerprint only triggers a search for a duplicate node on the network: see `agent/clone_detection.py`.
 """
 
 from __future__ import annotations
@@ -22,12 +21,12 @@ from kairos_core.host.lan_interfaces import is_lan_interface
 logger = logging.getLogger(__name__)
 
 _FILE = "machine"
-_NONE = "00:00:00:00:00:00"
+_NO_MAC = "00:00:00:00:00:00"
 
 
 @dataclass(frozen=True, slots=True)
 class Fingerprint:
-    """The marks that tell this machine from others. `system` is a hash of the machine id, which stays private."""
+    """Identifies this machine. `system` is a hash of the machine ID, which stays private; `cards` are MAC addresses."""
 
     system: str
     cards: frozenset[str]
@@ -38,7 +37,7 @@ class Fingerprint:
         return hashlib.sha256(" ".join((self.system, *sorted(self.cards))).encode()).hexdigest()[:16]
 
     def is_like(self, other: Fingerprint) -> bool:
-        """Say whether two fingerprints may be of one machine: same system, and a common card if both know cards."""
+        """Return True if both may be the same machine: same machine ID, and a common MAC address if both have any."""
         is_unknown = not self.cards or not other.cards
         return self.system == other.system and (is_unknown or bool(self.cards & other.cards))
 
@@ -48,18 +47,18 @@ def read_fingerprint(root: Path = Path("/")) -> Fingerprint:
     cards = set()
     for path in (root / "sys/class/net").glob("*/address"):
         try:
-            cards.add(path.read_text().strip() if is_lan_interface(path.parent.name) else _NONE)
-        except OSError:  # the card was removed meanwhile, or has no address
+            cards.add(path.read_text().strip() if is_lan_interface(path.parent.name) else _NO_MAC)
+        except OSError:  # the interface was just removed, or has no address
             continue
     system = hashlib.sha256(f"kairos machine {machine_id()}".encode()).hexdigest()[:32]
-    return Fingerprint(system, frozenset(cards - {_NONE, ""}))
+    return Fingerprint(system, frozenset(cards - {_NO_MAC, ""}))
 
 
 class FingerprintFile:
     """The saved fingerprint of the machine to which the identity in a state directory belongs."""
 
     def __init__(self, state: Path, fingerprint: Fingerprint | None = None) -> None:
-        """Compare this machine with the file; without a file (a new identity, or an older version) write one."""
+        """Compare this machine with the saved fingerprint. Save one if there is none (new identity, or an upgrade)."""
         self.fingerprint = fingerprint or read_fingerprint()
         self._file = state / _FILE
         recorded = self._read()
@@ -73,7 +72,7 @@ class FingerprintFile:
         """Save the fingerprint of this machine."""
         self.is_elsewhere = False
         if self._recorded is not None and self._recorded.is_like(self.fingerprint) and not self.fingerprint.cards:
-            return  # the kernel has found no card yet; keep the cards in the file
+            return  # the kernel has not detected a NIC yet, so keep the saved MAC addresses
         if self._recorded == self.fingerprint:
             return
         self._recorded = self.fingerprint
@@ -81,7 +80,7 @@ class FingerprintFile:
         try:
             write_whole(self._file, content.encode())
         except OSError as error:
-            logger.warning("cannot write %s: %s. The question is asked again at the next start", self._file, error)
+            logger.warning("cannot write %s: %s. The clone check will run again at the next start", self._file, error)
 
     def _read(self) -> Fingerprint | None:
         try:
@@ -92,7 +91,7 @@ class FingerprintFile:
 
 
 def machine_id() -> str:
-    """Return the machine id (machine-id(5)); without one, a stand-in made from the host name."""
+    """Return the machine ID (machine-id(5)), or a hash of the host name if there is none."""
     try:
         found = Path("/etc/machine-id").read_text().strip()
     except OSError:

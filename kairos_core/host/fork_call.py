@@ -15,20 +15,20 @@ T = TypeVar("T")
 
 
 class ForkCall(Generic[T]):
-    """A function call in a child process, begun when the object is made; `result` waits for it.
+    """A function call in a child process. The constructor starts it, and `result` waits for it.
 
-    The child is a fork, so make it before there are threads or an event loop. The result or the exception comes back
-    pickled, over a pipe that no other process has.
+    The child is a fork, so create it before any thread or event loop. The result or exception is pickled and returned
+    over a private pipe.
     """
 
     def __init__(self, work: Callable[[], T]) -> None:
         for stream in (sys.stdout, sys.stderr):
-            stream.flush()  # else the child would write again what waits in the buffers
+            stream.flush()  # otherwise the child would write the buffered output again
         reading, writing = os.pipe()
         self._child = os.fork()
         if self._child == 0:
             os.close(reading)
-            _answer(work, writing)
+            _run_child(work, writing)
         os.close(writing)
         self._reading = reading
 
@@ -39,17 +39,19 @@ class ForkCall(Generic[T]):
         _, status = os.waitpid(self._child, 0)
         if not answer:
             code = os.waitstatus_to_exitcode(status)
-            how = f"signal {-code} ended it" if code < 0 else f"it ended with {code}"
-            raise KairosError(f"a child process gave no answer: {how}. See the kernel log (dmesg), and try again.")
-        # Our own fork has written it: an attacker who could change it could change this process.
+            how = f"killed by signal {-code}" if code < 0 else f"exit code {code}"
+            raise KairosError(
+                f"a child process returned no result ({how}). Check the kernel log (dmesg) and try again."
+            )
+        # Written by our own child: an attacker who can change it can also change this process.
         is_error, value = pickle.loads(answer)  # noqa: S301
         if is_error:
             raise value
         return cast("T", value)
 
 
-def _answer(work: Callable[[], Any], writing: int) -> None:
-    """Run the function, write its outcome and exit at once, so that no `finally` or `atexit` of the parent runs."""
+def _run_child(work: Callable[[], Any], writing: int) -> None:
+    """Run the function, write the result and exit immediately, without the parent's `finally` or `atexit` code."""
     code = 1
     try:
         answer = _outcome(work)
@@ -57,7 +59,7 @@ def _answer(work: Callable[[], Any], writing: int) -> None:
             pipe.write(answer)
         code = 0
     except KeyboardInterrupt:
-        pass  # the parent was interrupted too, and says so
+        pass  # the parent was interrupted too, and reports it
     except BaseException:
         traceback.print_exc()
     finally:
@@ -70,5 +72,5 @@ def _outcome(work: Callable[[], Any]) -> bytes:
         return pickle.dumps((False, work()))
     except Exception as error:
         if not isinstance(error, KairosError):
-            error.add_note("".join(traceback.format_exception(error)))  # where in the child it happened
+            error.add_note("".join(traceback.format_exception(error)))  # the child's traceback
         return pickle.dumps((True, error))

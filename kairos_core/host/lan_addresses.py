@@ -17,14 +17,14 @@ from kairos_core.model import Address, Attachment
 
 @dataclass(frozen=True, slots=True)
 class LanAddress:
-    """An address of a local network and the interface that has it; `network` is None where it is in none."""
+    """A LAN address of this machine, with its interface and its subnet (None if unknown)."""
 
     interface: str
     host: str
     network: IPv4Network | IPv6Network | None = None
 
     def is_near(self, address: Address) -> bool:
-        """Say whether an address is in the network of this one, or has this interface as its scope."""
+        """Return True if an address is in the same subnet, or has this interface as its IPv6 zone."""
         host, _, scope = address.host.partition("%")
         try:
             return scope == self.interface or (self.network is not None and ip_address(host) in self.network)
@@ -33,10 +33,10 @@ class LanAddress:
 
 
 def lan_addresses() -> list[LanAddress]:
-    """Return this machine's addresses in local networks, the interface of the default route first, IPv4 first.
+    """Return this machine's LAN addresses: IPv4 before IPv6, and the default route's interface first.
 
-    Of several IPv4 addresses of one interface it is the first that is in a network: an elastic IP, which this machine
-    may hold at the moment, is in none, and may stand before its own.
+    Each interface contributes one IPv4 address: the first that has a subnet. That skips an elastic IP (/32), which may
+    be listed before the machine's own address.
     """
     preferred = default_interface()
     lan = [each for each in netlink.interfaces() if each.is_up and is_lan_interface(each.name)]
@@ -49,7 +49,7 @@ def lan_addresses() -> list[LanAddress]:
 
 
 def is_linked(network: Path = Path("/sys/class/net")) -> bool:
-    """Say whether an interface that may lead to the LAN has a carrier (cable or Wi-Fi); True where unknown."""
+    """Return True if a LAN interface has a carrier (cable or Wi-Fi), or if that is unknown."""
     try:
         names = [interface.name for interface in network.iterdir() if is_lan_interface(interface.name)]
     except OSError:
@@ -70,14 +70,14 @@ def default_interface() -> str | None:
 
 
 def lan_attachment(towards: Iterable[Address] = ()) -> Attachment:
-    """Return the attachment of a node without VPN: by the first interface that leads to a peer, else by the first.
+    """Return the interface and node IP to use without a VPN: the first interface that reaches a peer, or else the
+    first.
 
-    `towards` are addresses where peers may be. Those in a network of ours count before those behind a router: the
-    default route leads everywhere, and to no peer where it is the NAT of a virtual machine. Our own addresses among
-    them do not count: with VirtualBox each machine has 10.0.2.15 on its first interface.
+    `towards` are possible peer addresses. Those in a local subnet are preferred to routed ones, because the default
+    route may only lead to a virtual machine's NAT. Our own addresses are ignored: in VirtualBox, every machine has
+    10.0.2.15.
 
-    Always the first address of the interface is taken, whichever one leads to the peer: Kubernetes restarts when the
-    address changes.
+    The interface's first address is always used, whichever one reaches the peer: a change would restart Kubernetes.
     """
     addresses = lan_addresses()
     ours = {address.host for address in addresses}
@@ -93,13 +93,13 @@ def lan_attachment(towards: Iterable[Address] = ()) -> Attachment:
 
 
 def attachment_of(host: str) -> Attachment:
-    """Return the attachment by an address of this machine on any interface; empty where no interface has it."""
+    """Return the attachment for an address on any interface of this machine; empty if no interface has it."""
     found = (each.interface for each in interface_addresses() if str(each.own.ip) == host)
     return next((Attachment(interface, host) for interface in found), Attachment())
 
 
 def lan_attachment_of(host: str) -> Attachment:
-    """Return the attachment by an address of a LAN that this machine has; empty for an elastic IP that it holds."""
+    """Return the attachment for one of this machine's own LAN addresses; empty for others, such as an elastic IP."""
     usual = {address.host for address in lan_addresses()}
     for each in interface_addresses():
         is_own = host in usual or not each.is_lone

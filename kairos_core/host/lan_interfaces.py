@@ -1,7 +1,7 @@
-"""Recognises the interfaces that lead to the local network by their names. Pure.
+"""Defines which network interfaces count as LAN interfaces. Pure.
 
-A container's interface is called `eth0` though it is a veth of the kernel. So the kind of an interface says nothing;
-its name says which program made it.
+The name decides, because it shows which software created the interface. The kind does not: a container's `eth0` is a
+veth.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ _NOT_LAN = re.compile(
 
 
 def is_lan_interface(name: str) -> bool:
-    """Say whether an interface of this name may lead to the local network.
+    """Return True if an interface with this name may connect to the local network.
 
-    False for loopback, tunnels and what containers, Kubernetes and virtual machines make (`docker0`, `veth1a2b`,
-    `cni0`, `flannel.1`, `kairos0`). Other names that an operator gave to such interfaces are not recognised.
+    False for loopback, tunnels, and interfaces of containers, Kubernetes and virtual machines (`docker0`, `veth1a2b`,
+    `cni0`, `flannel.1`, `kairos0`). Such interfaces are not recognized if they have custom names.
     """
     return _NOT_LAN.fullmatch(name) is None

@@ -1,7 +1,6 @@
-"""Finds the processes that hold needed ports, from /proc alone: a machine need not have `ss`.
+"""Finds the processes that use the required ports. It reads only /proc, so `ss` need not be installed.
 
-The holder of a socket is the process that has it open. Only root can see those of other users. Source: proc(5), and
-get_tcp4_sock in linux/net/ipv4/tcp_ipv4.c for the tables.
+Only root can see the sockets of other users' processes. Sources: proc(5), get_tcp4_sock in linux/net/ipv4/tcp_ipv4.c.
 """
 
 from __future__ import annotations
@@ -18,19 +17,19 @@ from kairos_core.model import Finding, Severity
 _TABLES = ("tcp", "tcp6", "udp", "udp6")
 _LISTENS = "0A"  # TCP_LISTEN, linux/include/net/tcp_states.h
 _WORDS = 4
-"""Words of a command line that are searched for a program: it may follow an interpreter and its flags."""
+"""How many words of a command line are searched for the executable, which may follow an interpreter and its flags."""
 _ANCESTORS = 16
-"""Parents of a process that are followed: a bound for a process table that changes meanwhile."""
+"""How many parent processes are followed. The limit matters because the process table changes while it is read."""
 
 
 @dataclass(frozen=True, slots=True)
 class Port:
-    """A port that is needed on this machine: `protocol` is tcp or udp, `purpose` ends "is needed for …"."""
+    """A port required on this machine. `protocol` is tcp or udp, and `purpose` completes "needed for …"."""
 
     protocol: str
     number: int
     purpose: str
-    remedy: str = ""  # how to take another one, beside stopping whoever has it
+    remedy: str = ""  # how to configure another port
 
     def __str__(self) -> str:
         return f"{self.protocol.upper()} {self.number}"
@@ -38,9 +37,9 @@ class Port:
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """A process that has a port; `programs` are its names, and those of its ancestors.
+    """A process that has a port open. `programs` holds its names and those of its ancestors.
 
-    A module that Python runs (`-m one.two`) is known by its whole name and by its last part.
+    A Python module (`-m one.two`) is listed by its full name and by its last part.
     """
 
     pid: int
@@ -51,27 +50,27 @@ class Holder:
 def check_ports(
     check: str, ports: Sequence[Port], ours: Collection[str], root: Path = Path("/"), *, must: bool = True
 ) -> Finding:
-    """Return the finding on ports that a foreign process holds; `ours` are the names of our own programs.
+    """Return a finding that reports the ports in use by other software. `ours` are the names of our own executables.
 
-    Children of our programs count as ours too. Without `must` a taken port is only worth a note.
+    Their child processes count as ours too. Without `must`, a port in use is only a note.
     """
     taken = [
         (port, holders) for port, holders in _taken(ports, root) if not any(_is_of(ours, each) for each in holders)
     ]
     if not taken:
         listed = ", ".join(map(str, dict.fromkeys(ports)))
-        return Finding(check, Severity.OK, f"{listed}: free, or held by our own" if listed else "none is fixed")
-    message = "; ".join(f"{port}, needed for {port.purpose}, is held by {_named(who)}" for port, who in taken)
-    remedies = dict.fromkeys(_stop(who) for _, who in taken)
+        return Finding(check, Severity.OK, f"{listed}: free, or in use by Kairos" if listed else "no fixed ports")
+    message = "; ".join(f"{port}, needed for {port.purpose}, is held by {_named(users)}" for port, users in taken)
+    remedies = dict.fromkeys(_stop(users) for _, users in taken)
     others = dict.fromkeys(port.remedy for port, _ in taken if port.remedy)
-    # Only root sees the sockets of other users' processes: for others an unknown holder may well be ours.
-    is_sure = must and (os.geteuid() == 0 or all(who for _, who in taken))
+    # Only root sees the sockets of other users' processes, so for other users an unidentified process may be ours.
+    is_sure = must and (os.geteuid() == 0 or all(users for _, users in taken))
     verdict = Severity.WRONG if is_sure else Severity.NOTE
     return Finding(check, verdict, message, ", or ".join(filter(None, (*remedies, *others))))
 
 
 def _taken(ports: Sequence[Port], root: Path) -> Iterator[tuple[Port, tuple[Holder, ...]]]:
-    """Yield each taken port with its holders; twice where two of its sockets have different ones."""
+    """Yield each port in use with its processes, once for each different set of processes."""
     wanted = {(port.protocol, port.number): port for port in ports}
     sockets = {inode: key for key, inode in _sockets(root) if key in wanted}
     holders = _holders(root, sockets) if sockets else {}
@@ -98,7 +97,7 @@ def _holders(root: Path, inodes: Collection[str]) -> Mapping[str, tuple[Holder, 
 
 
 def _links(directory: Path) -> Iterator[str]:
-    with contextlib.suppress(OSError):  # it has ended, or is another user's
+    with contextlib.suppress(OSError):  # the process has exited, or belongs to another user
         for entry in os.scandir(directory):
             with contextlib.suppress(OSError):
                 yield os.readlink(entry.path)
@@ -110,12 +109,12 @@ def _holder(root: Path, pid: int) -> Holder:
     for _ in range(_ANCESTORS):
         head, _, tail = _text(root / f"proc/{each}/stat").rpartition(")")
         name = name or head.partition("(")[2]
-        # Some programs write all of their arguments into the first, so that none shows.
+        # Some processes rewrite their command line as one argument, so split at spaces too.
         words = _text(root / f"proc/{each}/cmdline").replace("\0", " ").split()
         programs.update(Path(word).name for word in words[:_WORDS])
         programs.update(after.rpartition(".")[2] for word, after in pairwise(words[:_WORDS]) if word == "-m")
         parent = tail.split()[1:2]
-        if not parent or int(parent[0]) <= 1:  # in a container the agent may be the first, and all others its children
+        if not parent or int(parent[0]) <= 1:  # in a container, the agent may be PID 1 and the parent of everything
             break
         each = int(parent[0])
     return Holder(pid, name or "?", frozenset(programs))
@@ -126,7 +125,7 @@ def _is_of(ours: Collection[str], holder: Holder) -> bool:
 
 
 def _named(holders: Sequence[Holder]) -> str:
-    """Return the names of the holders, without their arguments, which may contain secrets."""
+    """Return the names of the processes, without their arguments, which may contain secrets."""
     if not holders:
         return "the kernel, or a process that cannot be seen from here"
     return " and ".join(f"{each.name} (process {each.pid})" for each in holders)
@@ -134,7 +133,7 @@ def _named(holders: Sequence[Holder]) -> str:
 
 def _stop(holders: Sequence[Holder]) -> str:
     if not holders:
-        return "look as root, and outside of containers"
+        return "check again as root, outside any container"
     return f"stop {' and '.join(dict.fromkeys(each.name for each in holders))}"
 
 

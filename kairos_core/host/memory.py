@@ -1,7 +1,7 @@
-"""Tunes the garbage collector and the allocator, and returns freed memory to the system.
+"""Tunes the garbage collector and the allocator, and returns freed memory to the operating system.
 
-A start takes more memory than a node at rest: modules are read, dozens of TLS handshakes run at once, the whole ledger
-comes in. glibc keeps the memory that is freed then, in pieces between blocks that are still in use.
+Startup needs more memory than an idle node: modules are loaded, dozens of TLS handshakes run concurrently, and the
+whole ledger arrives. glibc keeps the freed memory as fragments between blocks that are still in use.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 FIRST_TRIM = 15.0
-"""Seconds after the start: the network has been joined by then."""
+"""Seconds from startup to the first memory trim. The node has joined the network by then."""
 
 TRIM_INTERVAL = 600.0
-"""Seconds between further trims. Each costs a few milliseconds; raising it keeps the memory of a burst for longer."""
+"""Seconds between later trims. Each costs a few milliseconds; a higher value holds unused memory for longer."""
 
 
 @contextmanager
 def permanent_objects() -> Iterator[None]:
-    """Pause the garbage collector, then exempt all objects that exist from later collections (`gc.freeze`).
+    """Pause the garbage collector, then exempt all existing objects from later collections (`gc.freeze`).
 
-    For the imports of a start, once in a process: modules and classes stay, and each full collection would scan them
-    for 70 ms. Reference cycles that are garbage by then stay too, 0.4 MB in an agent.
+    Use it once, around the imports at startup: modules and classes are never freed, and each full collection would scan
+    them for 70 ms. Reference cycles that are already garbage stay too (0.4 MB in an agent).
     """
     gc.disable()
     try:
@@ -35,7 +35,7 @@ def permanent_objects() -> Iterator[None]:
 
 
 async def keep_small() -> None:
-    """Give free memory back now and then, until cancelled."""
+    """Periodically return free memory to the operating system, until cancelled."""
     pause = FIRST_TRIM
     while True:
         await asyncio.sleep(pause)
@@ -44,7 +44,7 @@ async def keep_small() -> None:
 
 
 def expect_large_buffers() -> None:
-    """Let glibc reuse buffers of some hundred kB; else it unmaps each, and the next one costs its page faults again.
+    """Make glibc reuse buffers of a few hundred kB, instead of unmapping each one and page-faulting on the next.
 
     Freeing one mapped block raises the thresholds for mapping and trimming to its size (mallopt(3), M_MMAP_THRESHOLD).
     """
@@ -52,7 +52,7 @@ def expect_large_buffers() -> None:
 
 
 def give_back() -> None:
-    """Return free memory to the system, where the C library can (malloc_trim(3); musl does so by itself)."""
+    """Return free memory to the operating system with malloc_trim(3). musl lacks it and does so automatically."""
     gc.collect()  # objects in reference cycles hold memory too
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:

@@ -1,8 +1,8 @@
-"""Says whether this machine's nftables rules let a packet in, as far as they tell. Only `find_nft` and
-`read_ruleset` look at the machine.
+"""Evaluates whether this machine's nftables rules accept an incoming packet. Pure, except `find_nft` and
+`read_ruleset`.
 
-Source of the JSON: libnftables-json(5). Only plain matches are evaluated. A rule with others (marks, named sets,
-matches of iptables) may apply or not; where that makes a difference, the answer is `UNKNOWN`.
+Only simple matches are evaluated. If the result depends on others (marks, named sets, iptables matches), it is
+`UNKNOWN`. Source of the JSON format: libnftables-json(5).
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from ipaddress import ip_address, ip_network
 from typing import Any
 
 NFT_TIMEOUT = 5.0
-"""Seconds for nft to answer."""
+"""Timeout in seconds for running nft."""
 
 _DEPTH = 16
-"""Jumps from chain to chain that are followed: as many as the kernel takes. Source: NFT_JUMP_STACK_SIZE."""
+"""Maximum depth of jumps between chains, the same as the kernel's NFT_JUMP_STACK_SIZE."""
 
 Chain = tuple[str, str, str]
 """Family, table and name."""
 
-_ACCEPTED, _REFUSED, _GOES_ON = "accept", "drop", "continue"
+_ACCEPTED, _REFUSED, _CONTINUE = "accept", "drop", "continue"
 
 
 @dataclass(frozen=True, slots=True)
 class Packet:
-    """The first packet of a connection to a port of this machine; "" stands for an unknown interface or source."""
+    """The first packet of a connection to a port of this machine. An empty interface or source means unknown."""
 
     protocol: str
     port: int
@@ -39,7 +39,7 @@ class Packet:
 
 
 class Passage(Enum):
-    """The fate of a packet to a port of this machine."""
+    """Whether the firewall accepts a packet to a port of this machine."""
 
     OPEN = "open"
     UNKNOWN = "unknown"
@@ -52,7 +52,7 @@ def find_nft() -> str | None:
 
 
 def read_ruleset() -> Sequence[Mapping[str, Any]] | None:
-    """Return the rules of nftables; None when they cannot be read (no nft, no right to)."""
+    """Return the nftables ruleset, or None if it cannot be read (nft is missing, or no permission)."""
     try:
         done = subprocess.run(
             [find_nft() or "nft", "-j", "list", "ruleset"],
@@ -67,9 +67,9 @@ def read_ruleset() -> Sequence[Mapping[str, Any]] | None:
 
 
 def passage(ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> Passage:
-    """Say whether a packet comes in. The strictest chain of all counts."""
+    """Return whether the ruleset accepts a packet. The strictest input chain decides."""
     rules = _rules(ruleset)
-    found = [_through(rules, chain, packet) for chain in _inputs(ruleset)]
+    found = [_evaluate(rules, chain, packet) for chain in _inputs(ruleset)]
     for each in (Passage.SHUT, Passage.UNKNOWN):
         if each in found:
             return each
@@ -77,10 +77,10 @@ def passage(ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> Passage:
 
 
 def shutting_chain(ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> str | None:
-    """Return the name of a chain that shuts a packet out ("inet filter input"), None when none does."""
+    """Return the name of a chain that blocks a packet ("inet filter input"), or None."""
     rules = _rules(ruleset)
     for chain in _inputs(ruleset):
-        if _through(rules, chain, packet) is Passage.SHUT:
+        if _evaluate(rules, chain, packet) is Passage.SHUT:
             return " ".join(_key(chain, "name"))
     return None
 
@@ -105,44 +105,44 @@ def _key(entry: Mapping[str, Any], name: str) -> Chain:
     return str(entry.get("family")), str(entry.get("table")), str(entry.get(name))
 
 
-def _through(rules: Mapping[Chain, Sequence[Any]], chain: Mapping[str, Any], packet: Packet) -> Passage:
-    """Follow the rules of a base chain as the kernel does, and judge by all ends that the packet may find."""
-    ends = _ends(rules, _key(chain, "name"), packet, _DEPTH)
-    if _GOES_ON in ends:
-        ends = ends - {_GOES_ON} | {_ACCEPTED if chain.get("policy", "accept") == "accept" else _REFUSED}
-    return Passage.UNKNOWN if len(ends) > 1 else Passage.OPEN if ends == {_ACCEPTED} else Passage.SHUT
+def _evaluate(rules: Mapping[Chain, Sequence[Any]], chain: Mapping[str, Any], packet: Packet) -> Passage:
+    """Evaluate a base chain as the kernel does, considering every verdict that the packet may get."""
+    verdicts = _verdicts(rules, _key(chain, "name"), packet, _DEPTH)
+    if _CONTINUE in verdicts:
+        verdicts = verdicts - {_CONTINUE} | {_ACCEPTED if chain.get("policy", "accept") == "accept" else _REFUSED}
+    return Passage.UNKNOWN if len(verdicts) > 1 else Passage.OPEN if verdicts == {_ACCEPTED} else Passage.SHUT
 
 
-def _ends(rules: Mapping[Chain, Sequence[Any]], chain: Chain, packet: Packet, depth: int) -> frozenset[str]:
+def _verdicts(rules: Mapping[Chain, Sequence[Any]], chain: Chain, packet: Packet, depth: int) -> frozenset[str]:
     """Return the possible verdicts of a chain on a packet: accept, drop, or continue in the calling chain."""
     if chain not in rules or not depth:
-        return frozenset((_ACCEPTED, _REFUSED, _GOES_ON))
+        return frozenset((_ACCEPTED, _REFUSED, _CONTINUE))
     found: frozenset[str] = frozenset()
     for expressions in rules[chain]:
-        applies, verdict, target = _reading(expressions, packet)
+        applies, verdict, target = _parse_rule(expressions, packet)
         if applies is False or verdict is None:
             continue
         if verdict in ("jump", "goto"):
-            ends = _ends(rules, (*chain[:2], target), packet, depth - 1)
+            verdicts = _verdicts(rules, (*chain[:2], target), packet, depth - 1)
         else:
-            ends = _VERDICTS.get(verdict, frozenset((_ACCEPTED, _REFUSED, _GOES_ON)))
-        leaves = verdict in ("goto", "return") or _GOES_ON not in ends
-        found |= ends if verdict in ("goto", "return") else ends - {_GOES_ON}
+            verdicts = _VERDICTS.get(verdict, frozenset((_ACCEPTED, _REFUSED, _CONTINUE)))
+        leaves = verdict in ("goto", "return") or _CONTINUE not in verdicts
+        found |= verdicts if verdict in ("goto", "return") else verdicts - {_CONTINUE}
         if applies and leaves:
             return found
-    return found | {_GOES_ON}
+    return found | {_CONTINUE}
 
 
 _VERDICTS = {
     "accept": frozenset((_ACCEPTED,)),
     "drop": frozenset((_REFUSED,)),
     "reject": frozenset((_REFUSED,)),
-    "return": frozenset((_GOES_ON,)),
+    "return": frozenset((_CONTINUE,)),
 }
 
 
-def _reading(expressions: Sequence[Any], packet: Packet) -> tuple[bool | None, str | None, str]:
-    """Return whether a rule applies to a packet (None: perhaps), its verdict (None: none), and where it leads."""
+def _parse_rule(expressions: Sequence[Any], packet: Packet) -> tuple[bool | None, str | None, str]:
+    """Return whether a rule matches a packet (None if unknown), its verdict (or None), and its jump target."""
     applies: bool | None = True
     verdict, target = None, ""
     for expression in expressions:
@@ -163,7 +163,7 @@ def _reading(expressions: Sequence[Any], packet: Packet) -> tuple[bool | None, s
 
 
 def _is_mapped(vmap: Mapping[str, Any], packet: Packet) -> bool | None:
-    """Say whether a map of verdicts may have one for a packet (None); False when it has none."""
+    """Return False if a verdict map has no entry for the packet, and None if it may have one."""
     pairs = vmap["data"].get("set", ()) if isinstance(vmap.get("data"), dict) else [("@map", None)]
     answers = [_matches({"op": "==", "left": vmap.get("key"), "right": key}, packet) for key, _ in pairs]
     return False if all(answer is False for answer in answers) else None
@@ -177,29 +177,29 @@ def _matches(match: Mapping[str, Any], packet: Packet) -> bool | None:
         if payload.get("field") == "dport":
             if payload.get("protocol") not in (packet.protocol, "th"):
                 return False
-            found = _holds(right, packet.port)
+            found = _contains(right, packet.port)
         elif payload.get("field") in ("protocol", "nexthdr"):
-            found = _holds(right, packet.protocol)
+            found = _contains(right, packet.protocol)
         elif payload.get("field") == "saddr":
-            found = _holds(right, packet.source) if packet.source else None
+            found = _contains(right, packet.source) if packet.source else None
         elif payload.get("protocol") in ("icmp", "icmpv6"):
             return False
     elif isinstance(left, dict) and left.get("meta", {}).get("key") == "l4proto":
-        found = _holds(right, packet.protocol)
+        found = _contains(right, packet.protocol)
     elif isinstance(left, dict) and left.get("meta", {}).get("key") in ("iif", "iifname"):
-        found = _holds(right, packet.interface) if packet.interface else False if right == "lo" else None
+        found = _contains(right, packet.interface) if packet.interface else False if right == "lo" else None
     elif isinstance(left, dict) and left.get("ct", {}).get("key") in ("state", "status"):
-        # New, and with no status yet: nobody has translated its address.
-        found = _holds(right, "new")
+        # The connection is new and has no status yet, because no NAT has been applied.
+        found = _contains(right, "new")
     return found if is_equal or found is None else not found
 
 
-def _holds(right: Any, value: int | str) -> bool | None:
-    """Say whether the right side of a match (a value, set or range) holds a value; None when it cannot be told."""
+def _contains(right: Any, value: int | str) -> bool | None:
+    """Return whether the right side of a match (a value, set or range) contains a value, or None if unknown."""
     if isinstance(right, list):
         right = {"set": right}
     if isinstance(right, dict) and "set" in right:
-        answers = [_holds(each, value) for each in right["set"]]
+        answers = [_contains(each, value) for each in right["set"]]
         return True if True in answers else None if None in answers else False
     if isinstance(right, dict) and "range" in right and isinstance(value, int):
         low, high = right["range"]
@@ -209,6 +209,6 @@ def _holds(right: Any, value: int | str) -> bool | None:
         return ip_address(value) in ip_network(f"{prefix.get('addr')}/{prefix.get('len')}", strict=False)
     if isinstance(right, str) and right.startswith("@"):
         return None
-    if isinstance(right, str) and right.endswith("*"):  # names of interfaces
+    if isinstance(right, str) and right.endswith("*"):  # an interface name pattern
         return str(value).startswith(right[:-1])
     return right == value if isinstance(right, int | str) else None

@@ -1,6 +1,6 @@
-"""Redaction: takes secrets out of text that other people will read. Pure.
+"""Redacts secrets from text such as logs and support bundles. Pure.
 
-It removes the secrets that this machine knows, wherever they stand, and all text that looks like a secret.
+It removes every known secret of this machine, and all text that looks like a secret.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from kairos_core.settings import SecretStr
 
 REDACTION = "***"
 MIN_SECRET_LENGTH = 6
-"""Characters of the shortest secret that is removed by value; shorter ones would remove innocent words."""
+"""Length of the shortest secret that is removed by value. Shorter ones would match ordinary words."""
 
-# A log's words may be long and hostile. So each pattern begins at one place of a word alone, and no two parts that
-# follow each other can share what they take: else the work grows with the square of the length.
+# Log lines may be long and hostile. To avoid quadratic backtracking, each pattern can start at only one position in a
+# word, and adjacent parts of a pattern never match the same characters.
 _KEY_BLOCK = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)", re.DOTALL)
 _K3S_TOKEN = re.compile(r"\bK10[0-9a-f]{8,}::\S+")
 _K0S_TOKEN = re.compile(r"\bH4sI[A-Za-z0-9+/=]{16,}")
@@ -60,7 +60,7 @@ def secrets_in(value: Any) -> set[str]:
 
 
 def _texts(value: Any) -> set[str]:
-    """Return every text anywhere in a value, secret or not."""
+    """Return every string nested in a value, secret or not."""
     if isinstance(value, str):
         return {value}
     if isinstance(value, Mapping):

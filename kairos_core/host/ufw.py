@@ -1,7 +1,7 @@
-"""Says which packets ufw lets in, by its own list of rules: the kernel does not show the matches of iptables.
+"""Evaluates which packets ufw allows, from its own rules file, because nft does not show iptables matches.
 
-Rules are like `### tuple ### allow tcp 22,8000:8010 0.0.0.0/0 any 10.0.0.0/8 in_eth0 comment=6869`, the ports of
-applications replaced by their numbers. Source: ufw, backend_iptables.py, _write_rules. Pure but for `read_ufw`.
+A rule looks like `### tuple ### allow tcp 22,8000:8010 0.0.0.0/0 any 10.0.0.0/8 in_eth0 comment=6869`, with application
+profiles replaced by port numbers. Source: ufw, backend_iptables.py, _write_rules. Pure, except `read_ufw`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _ANYWHERE = "0.0.0.0/0"
 
 
 def read_ufw(root: Path = Path("/")) -> str:
-    """Return the text of the operators' ufw rules; "" where there are none, or they cannot be read."""
+    """Return the text of ufw's user rules, or "" if the file is missing or unreadable."""
     try:
         return (root / "etc/ufw/user.rules").read_text(errors="replace")
     except OSError:
@@ -25,7 +25,7 @@ def read_ufw(root: Path = Path("/")) -> str:
 
 
 def is_let_in(rules: str, packet: Packet, *, by_default: bool) -> bool:
-    """Say whether the first rule for a packet lets it in; `by_default` is the answer where there is none."""
+    """Return True if the first matching ufw rule allows the packet, or `by_default` if no rule matches."""
     words = [line.removeprefix(_MARK).split() for line in rules.splitlines() if line.startswith(_MARK)]
     action = next((rule[0] for rule in words if _applies(rule, packet)), None)
     return by_default if action is None else action.startswith(("allow", "limit"))
@@ -43,7 +43,7 @@ def _applies(rule: Sequence[str], packet: Packet) -> bool:
             and (ports == "any" or any(_has(each, packet.port) for each in ports.split(",")))
             and (source == _ANYWHERE or (packet.source != "" and ip_address(packet.source) in ip_network(source)))
         )
-    except (ValueError, IndexError):  # a rule of another version
+    except (ValueError, IndexError):  # a rule in the format of another ufw version
         return False
 
 

@@ -1,8 +1,8 @@
-"""Chooses the LAN address of this machine that Kubernetes uses where there is no VPN, and keeps it.
+"""Chooses and saves the node IP that Kubernetes uses when there is no VPN.
 
-Until Kubernetes is to run here, the choice follows the peers that are found: only they show which interface leads to
-the others. From then on the address is kept in the file `lan-address`, over restarts too: Kubernetes restarts when the
-address changes, and etcd does not know a further master under another one.
+Until Kubernetes starts here, the choice follows the discovered peers, which show the interface that reaches the other
+nodes. After that, the address is saved in the file `lan-address` and reused across restarts: a change would restart
+Kubernetes, and etcd would not recognize a master at a new address.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from kairos_core.service.settings import ServiceSettings
 logger = logging.getLogger(__name__)
 
 LOOKED_AT = 8
-"""Peers whose addresses are looked at to find the interface that leads to the others. Raising it finds a second
-interface more surely."""
+"""How many peers are examined to find the interface that reaches the other nodes. More makes the choice more reliable.
+"""
 
 _FILE = "lan-address"
 _NODE_IP = re.compile(r"(?:--?node-ip|(?<!\S)-i)[= ]+[\"']?([0-9a-fA-F.:]{2,45})")
@@ -36,15 +36,15 @@ class NodeAddress:
     def __init__(
         self, driver: GossipDriver, state: Path, is_in_use: Callable[[], bool], wanted: tuple[str, ...] = ()
     ) -> None:
-        """`is_in_use` says whether a Kubernetes is to run here, or does."""
+        """`is_in_use` returns True if Kubernetes is running here, or is about to."""
         self.wanted = wanted
-        """The node addresses in the operator's arguments."""
+        """The `--node-ip` addresses from the configured Kubernetes arguments."""
         self._driver, self._file, self._is_in_use = driver, state / _FILE, is_in_use
         self._kept: str | None = None
-        self._seen: frozenset[PeerId] | None = None  # the living peers at the last choice
+        self._seen: frozenset[PeerId] | None = None  # the live peers at the last choice
 
     def choose(self) -> Attachment:
-        """Return the attachment to the LAN; an empty one where there is no address yet."""
+        """Return the LAN interface and node IP to use; empty if the machine has no address yet."""
         self._seen = self._driver.gossip.membership.alive_peers
         wanted = (attachment for host in self.wanted if (attachment := attachment_of(host)).interface)
         chosen = next(wanted, None) or lan_attachment_of(self._kept or self._remembered())
@@ -54,40 +54,41 @@ class NodeAddress:
         return chosen
 
     def is_outdated(self) -> bool:
-        """Say whether to choose anew: the living peers have changed, and no Kubernetes uses the address yet."""
+        """Return True if the live peers have changed since the last choice, and Kubernetes does not use the address
+        yet."""
         return self._driver.gossip.membership.alive_peers is not self._seen and not self._is_in_use()
 
     def keep(self, attachment: Attachment) -> None:
-        """Keep an address once Kubernetes uses it."""
+        """Save the address once Kubernetes uses it."""
         if attachment.node_ip and attachment.node_ip != self._kept and self._is_in_use():
             self._kept = attachment.node_ip
             try:
                 write_whole(self._file, attachment.node_ip.encode())
             except OSError as error:
-                logger.warning("cannot write %s: %s. The address is chosen anew at a restart", self._file, error)
+                logger.warning("cannot write %s: %s. The node IP may change at the next restart", self._file, error)
 
     def _remembered(self) -> str:
-        """Return the address that the agent before this one gave to Kubernetes; "" for none."""
+        """Return the node IP that the previous agent gave to Kubernetes, or ""."""
         try:
             return self._file.read_text()[:64].strip()
         except (OSError, ValueError):
             return self._reported()
 
     def _reported(self) -> str:
-        """Return the address in this node's last report, for agents that kept no file; "" if a peer has it too."""
+        """Return the address in this node's last report (older agents saved no file), or "" if a peer has it too."""
         report = self._driver.get(REPORTS, str(self._driver.me))
-        said = report.content if report is not None and isinstance(report.content, dict) else {}
-        host = str(said.get("address", "")) if said.get("engine") in ("starting", "ready") else ""
+        content = report.content if report is not None and isinstance(report.content, dict) else {}
+        host = str(content.get("address", "")) if content.get("engine") in ("starting", "ready") else ""
         return "" if any(address.host == host for address in self._towards()) else host
 
     def _towards(self) -> list[Address]:
-        """Return the addresses of the living peers, else of those in the saved ledger."""
+        """Return the addresses of the live peers or, if there are none, of the peers in the saved ledger."""
         membership = self._driver.gossip.membership
         members = membership.alive() or list(membership.members.values())
         return [address for member in members[:LOOKED_AT] for address in member.candidates]
 
 
 def wanted_addresses(config: Config) -> tuple[str, ...]:
-    """Return the node addresses that the arguments of Kubernetes name (`--node-ip`), in the order of their blocks."""
+    """Return the `--node-ip` addresses in the Kubernetes arguments, in the order of their configuration sections."""
     blocks = (block.in_force for block in config.settings.values() if isinstance(block, ServiceSettings))
     return tuple(dict.fromkeys(host for block in blocks for host in _NODE_IP.findall(" ".join(block.args))))

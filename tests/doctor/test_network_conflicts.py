@@ -1,4 +1,4 @@
-"""A machine whose networks do not suit its configuration says so before Kubernetes starts."""
+"""Conflicts between a machine's networks and its configuration are reported before Kubernetes starts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Found = Callable[..., list[Finding]]
 
 @pytest.fixture(scope="module")
 def found() -> Found:
-    """Give a function that examines a machine with these addresses, on eth0, eth1, …, and this configuration."""
+    """Return a function that checks a configuration on a machine with the given addresses on eth0, eth1, …"""
     plugins = load_plugins()
 
     def examine(addresses: str, text: str = "", *, p2p: str = "", is_routed: bool = True) -> list[Finding]:
@@ -53,17 +53,17 @@ def found() -> Found:
         (
             "10.0.2.15/24 192.168.56.11/24",
             "kubevip: {eip: 192.168.99.5}",
-            "192.168.99.5 is in no network of this machine (10.0.2.0/24 of eth0, 192.168.56.0/24 of eth1), so nobody",
+            "192.168.99.5 is outside this machine's subnets (10.0.2.0/24 of eth0, 192.168.56.0/24 of eth1), so ARP",
         ),
-        ("192.168.1.7/24", "kubevip: {eip: '192.168.1.9,fd00::9'}", "the elastic IP fd00::9 is in no network"),
+        ("192.168.1.7/24", "kubevip: {eip: '192.168.1.9,fd00::9'}", "the elastic IP fd00::9 is outside"),
         (
             "192.168.1.7/24",
             "k3s: {args: [--node-ip=192.168.1.8]}",
-            "--node-ip=192.168.1.8 is no address of this machine",
+            "--node-ip=192.168.1.8 is not an address of this machine",
         ),
     ],
 )
-def test_what_cannot_work_is_wrong(addresses: str, text: str, said: str, found: Found) -> None:
+def test_a_network_conflict_is_reported_as_an_error(addresses: str, text: str, said: str, found: Found) -> None:
     [finding] = found(addresses, text)
     assert finding.verdict is Severity.WRONG
     assert said in finding.message
@@ -80,25 +80,25 @@ def test_what_cannot_work_is_wrong(addresses: str, text: str, said: str, found: 
         ("192.168.1.7/24", "k3s: {args: [--node-ip=192.168.1.7]}"),
     ],
 )
-def test_what_works_is_not_mentioned(addresses: str, text: str, found: Found) -> None:
+def test_a_configuration_without_conflicts_gives_no_finding(addresses: str, text: str, found: Found) -> None:
     assert found(addresses, text) == []
 
 
-def test_only_a_master_needs_the_elastic_ip_in_its_network(found: Found) -> None:
+def test_only_a_master_needs_the_elastic_ip_in_its_subnet(found: Found) -> None:
     assert found("192.168.1.7/24", "kubevip: {eip: 10.9.9.9}", p2p=", role: worker") == []
 
 
-def test_without_kubernetes_nothing_is_said(found: Found) -> None:
+def test_no_conflict_is_reported_without_kubernetes(found: Found) -> None:
     assert found("10.42.1.7/24", p2p=", role: none") == []
 
 
-def test_a_machine_without_a_default_route_is_told_how_to_reach_services(found: Found) -> None:
+def test_a_missing_default_route_is_reported_with_a_route_for_services(found: Found) -> None:
     [finding] = found("192.168.1.7/24", is_routed=False)
     assert finding.verdict is Severity.NOTE
-    assert "reaches no service of the cluster (10.43.0.0/16)" in finding.message
+    assert "cannot reach the cluster's Services (10.43.0.0/16)" in finding.message
     assert finding.remedy.startswith("ip route add 10.43.0.0/16 dev eth0")
 
 
-def test_this_machine_can_be_looked_at() -> None:
+def test_the_networks_of_the_real_machine_can_be_read() -> None:
     assert not read_host_networks().is_routed("255.255.255.255"), "a socket may not broadcast unless it asks for it"
     assert read_host_networks().is_routed("127.0.0.1")

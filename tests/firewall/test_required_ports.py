@@ -1,4 +1,4 @@
-"""What a firewall must let in, whether it does, and that the advice does what it says."""
+"""The ports that a firewall must allow, the check for them, and the suggested commands."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def openings(interface: str, endpoint: str | None = None) -> RequiredPorts:
     return openings_of(PEERS, [(plan, Preview("k3s", "k3s server", (), INBOUND))])
 
 
-def test_on_the_lan_kubernetes_needs_its_ports_and_through_the_vpn_its_interface() -> None:
+def test_kubernetes_needs_open_ports_on_a_lan_and_a_trusted_interface_on_the_vpn() -> None:
     assert openings("eth0") == RequiredPorts((*PEERS, *INBOUND.ports), networks=INBOUND.networks)
     through = RequiredPorts(PEERS, "kairos0", INBOUND.ports, INBOUND.networks)
     assert openings("kairos0") == through
@@ -30,7 +30,7 @@ def test_on_the_lan_kubernetes_needs_its_ports_and_through_the_vpn_its_interface
     assert openings_of(PEERS, ()) == RequiredPorts(PEERS)
 
 
-def test_an_elastic_ip_needs_the_ports_that_the_engine_names_on_the_lan() -> None:
+def test_an_elastic_ip_needs_the_api_ports_open_on_the_lan() -> None:
     plan = NodePlan(Role.MASTER, "a", Attachment("kairos0", endpoint="192.168.1.110"))
     master, worker = Inbound(api=("7443/tcp", "9345/tcp")), Inbound(api=())
     previews = [(plan, Preview("k3s", "k3s", (), inbound)) for inbound in (master, master, worker)]
@@ -38,7 +38,7 @@ def test_an_elastic_ip_needs_the_ports_that_the_engine_names_on_the_lan() -> Non
 
 
 def listed(rules: str) -> str:
-    """Return a script that makes a firewall in a namespace."""
+    """Return a script that sets up a firewall in a network namespace."""
     return f"nft 'add table inet t; add chain inet t input {{ type filter hook input priority 0; {rules} }}'"
 
 
@@ -52,27 +52,27 @@ def examined(script: str, needed: RequiredPorts, ufw: str = "") -> Finding:
 
 @pytest.mark.system
 @pytest.mark.parametrize("interface", ["eth0", "kairos0"])
-def test_the_commands_for_nftables_let_in_what_was_shut_out(interface: str) -> None:
+def test_the_suggested_nft_commands_open_the_blocked_ports(interface: str) -> None:
     needed = openings(interface)
     script = listed("policy drop;")
     found = examined(script, needed)
     assert found.verdict is Severity.WRONG
-    assert "'inet t input' of nftables shuts out 7373/tcp" in found.message
+    assert "'inet t input' of nftables blocks 7373/tcp" in found.message
     assert ("iifname kairos0 accept" in found.remedy) is (interface == "kairos0")
     assert ("6443" in found.remedy) is (interface == "eth0")
     assert examined(f"{script}\n{found.remedy}", needed).verdict is Severity.OK
 
 
 @pytest.mark.system
-def test_where_nothing_is_in_the_way_there_is_no_advice() -> None:
+def test_no_fix_is_suggested_if_no_port_is_blocked() -> None:
     found = examined(listed("policy accept;"), openings("eth0"))
     assert (found.verdict, found.remedy) == (Severity.OK, "")
 
 
-def test_each_firewall_is_told_in_its_own_words() -> None:
+def test_the_suggested_commands_match_the_installed_firewall() -> None:
     chain = {"family": "inet", "table": "firewalld", "name": "filter_INPUT", "hook": "input", "policy": "drop"}
     found = examine_firewall([{"table": {"name": "firewalld"}}, {"chain": chain}], "", openings("kairos0"), LAN)
-    assert found.message.startswith("firewalld shuts out 7373/tcp")
+    assert found.message.startswith("firewalld blocks 7373/tcp")
     assert found.remedy.split("; ") == [
         "firewall-cmd --permanent --add-port=7373/tcp --add-port=7373/udp",
         "firewall-cmd --permanent --zone=trusted --add-interface=kairos0",
@@ -94,9 +94,9 @@ ALLOWED = """
 """
 
 
-def test_ufw_is_judged_by_its_own_list() -> None:
+def test_ufw_is_evaluated_from_its_own_rules_file() -> None:
     found = examine_firewall(UFW, "### tuple ### limit tcp 22 0.0.0.0/0 any 0.0.0.0/0 in\n", openings("eth0"), LAN)
-    assert found.message.startswith("ufw shuts out 7373/tcp, 7373/udp, 6443/tcp")
+    assert found.message.startswith("ufw blocks 7373/tcp, 7373/udp, 6443/tcp")
     assert found.remedy.split("; ") == [
         "ufw allow proto tcp to any port 7373,6443,2379:2380,10250",
         "ufw allow proto udp to any port 7373,8472",

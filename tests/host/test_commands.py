@@ -1,4 +1,4 @@
-"""The calls of systemctl and rc-service, for engines and for the agent, and the error when a program fails."""
+"""The systemctl and rc-service calls for engines and the agent, and the errors for failed commands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kairos_core.service.systemd import Systemd
 
 @pytest.fixture
 def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return the file in which stand-ins note their arguments; no real init system is in PATH."""
+    """Return the file in which the fake commands record their arguments. No real init system is in PATH."""
     for name in ("systemctl", "rc-service", "rc-update"):
         (tmp_path / name).write_text(f"#!/bin/sh\nprintf '%s; ' \"$*\" >> {tmp_path}/calls\n")
         (tmp_path / name).chmod(0o755)
@@ -25,7 +25,7 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("supervisor", "told"),
+    ("supervisor", "expected"),
     [
         (
             Systemd(),
@@ -40,16 +40,16 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     ],
     ids=["systemd", "OpenRC"],
 )
-async def test_the_service_of_an_engine_is_enabled_until_it_stops(
-    supervisor: Supervisor, told: str, calls: Path
+async def test_an_engine_service_is_enabled_on_start_and_disabled_on_stop(
+    supervisor: Supervisor, expected: str, calls: Path
 ) -> None:
     for step in (supervisor.start, supervisor.restart, supervisor.is_running, supervisor.stop):
         await step("a")
-    assert calls.read_text() == told
+    assert calls.read_text() == expected
 
 
 @pytest.mark.parametrize(
-    ("init", "told"),
+    ("init", "expected"),
     [
         (
             SystemdInit(),
@@ -60,13 +60,15 @@ async def test_the_service_of_an_engine_is_enabled_until_it_stops(
     ],
     ids=["systemd", "OpenRC"],
 )
-def test_agent_and_relay_are_waited_for_under_their_own_names(init: Init, told: str, calls: Path) -> None:
+def test_the_agent_and_the_relay_are_controlled_under_their_own_service_names(
+    init: Init, expected: str, calls: Path
+) -> None:
     init.reload()
     init.start(afresh=False)
     init.start(afresh=True)
     init.is_running()
     init.for_relay().stop()
-    assert calls.read_text() == told
+    assert calls.read_text() == expected
 
 
 async def test_an_accepted_exit_code_is_returned_with_the_output() -> None:
@@ -78,12 +80,14 @@ async def test_an_accepted_exit_code_is_returned_with_the_output() -> None:
     ("command", "message"),
     [
         (Command(("sh", "-c", "echo broken >&2; exit 3")), "failed with exit code 3: broken"),
-        (Command(("false",)), "'false' failed with exit code 1: it said nothing"),
+        (Command(("false",)), "'false' failed with exit code 1: no output"),
         (Command(("/no/such/program",)), "Is /no/such/program installed"),
-        (Command(("sleep", "600"), timeout=0.01), "'sleep 600' did not end within 0 s, and was killed"),
+        (Command(("sleep", "600"), timeout=0.01), "'sleep 600' did not exit within 0 s and was killed"),
     ],
 )
-async def test_a_failure_has_the_same_words_with_and_without_an_event_loop(command: Command, message: str) -> None:
+async def test_a_failed_command_gives_the_same_error_with_and_without_an_event_loop(
+    command: Command, message: str
+) -> None:
     with pytest.raises(EngineError, match=message):
         await command.run()
     with pytest.raises(ServiceError, match=message):

@@ -1,4 +1,4 @@
-"""Work apart is done in a child process; its answer, its error or its end comes back, and nothing else."""
+"""ForkCall runs a function in a child process and returns only its result, exception or exit status."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from kairos_core import ConfigError, KairosError
 from kairos_core.host.fork_call import ForkCall
 
 
-def test_what_the_work_returns_comes_back() -> None:
+def test_the_return_value_of_the_child_reaches_the_parent() -> None:
     assert ForkCall(lambda: {"pid": [1, 2]}).result() == {"pid": [1, 2]}
 
 
-def test_the_work_is_done_in_another_process() -> None:
+def test_the_function_runs_in_another_process() -> None:
     assert ForkCall(os.getpid).result() != os.getpid()
 
 
-def test_two_can_run_at_once_and_a_large_answer_fits() -> None:
+def test_two_calls_run_concurrently_and_return_large_results() -> None:
     first, second = ForkCall(lambda: b"1" * 3_000_000), ForkCall(lambda: b"2" * 3_000_000)
     assert (len(second.result()), len(first.result())) == (3_000_000, 3_000_000)
 
@@ -32,7 +32,7 @@ class OfPydantic(BaseModel):
     size: int
 
 
-def test_the_settings_of_a_plugin_that_uses_pydantic_come_back() -> None:
+def test_pydantic_plugin_settings_can_be_returned_from_the_child() -> None:
     assert ForkCall(lambda: {"p2p.x": OfPydantic(size=3)}).result() == {"p2p.x": OfPydantic(size=3)}
 
 
@@ -40,7 +40,7 @@ def refuse() -> None:
     raise ConfigError("a.yaml, line 3: p2p is wrong")
 
 
-def test_an_error_made_on_purpose_comes_back_as_it_was() -> None:
+def test_a_kairos_error_in_the_child_is_raised_unchanged() -> None:
     with pytest.raises(ConfigError, match=r"^a\.yaml, line 3: p2p is wrong$") as caught:
         ForkCall(refuse).result()
     assert not hasattr(caught.value, "__notes__")
@@ -50,23 +50,23 @@ def stumble() -> None:
     raise ZeroDivisionError("a defect")
 
 
-def test_a_defect_comes_back_with_the_place_where_it_happened() -> None:
+def test_an_unexpected_exception_includes_the_traceback_of_the_child() -> None:
     with pytest.raises(ZeroDivisionError) as caught:
         ForkCall(stumble).result()
     assert "in stumble" in caught.value.__notes__[0]
 
 
-def test_a_child_that_was_killed_is_an_error_that_says_so() -> None:
-    with pytest.raises(KairosError, match="signal 9 ended it"):
+def test_a_killed_child_raises_an_error_that_names_the_signal() -> None:
+    with pytest.raises(KairosError, match="killed by signal 9"):
         ForkCall(lambda: os.kill(os.getpid(), signal.SIGKILL)).result()
 
 
-def test_an_answer_that_cannot_travel_is_an_error() -> None:
+def test_a_result_that_cannot_be_pickled_raises_an_error() -> None:
     with pytest.raises(TypeError, match="cannot pickle 'generator'"):
         ForkCall(lambda: (yield)).result()
 
 
-def test_nothing_of_the_parent_runs_in_the_child() -> None:
+def test_the_cleanup_code_of_the_parent_does_not_run_in_the_child() -> None:
     code = (
         "import atexit, sys; from kairos_core.host.fork_call import ForkCall\n"
         "atexit.register(print, 'end'); sys.stdout.write('waits ')\n"
@@ -75,10 +75,10 @@ def test_nothing_of_the_parent_runs_in_the_child() -> None:
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.count("waits") == done.stdout.count("end\n") == 1
-    assert "it ended with 1" in done.stdout
+    assert "(exit code 1)" in done.stdout
 
 
-def test_what_the_child_imports_is_not_here(tmp_path: Path) -> None:
+def test_modules_imported_by_the_child_are_not_loaded_in_the_parent(tmp_path: Path) -> None:
     (tmp_path / "never_seen_here.py").write_text("VALUE = 7")
 
     def work() -> int:
@@ -89,7 +89,7 @@ def test_what_the_child_imports_is_not_here(tmp_path: Path) -> None:
     assert "never_seen_here" not in sys.modules
 
 
-def test_no_descriptor_and_no_child_is_left() -> None:
+def test_a_call_leaks_no_descriptor_or_child_process() -> None:
     before = os.listdir("/proc/self/fd")
     ForkCall(lambda: None).result()
     with pytest.raises(ConfigError):

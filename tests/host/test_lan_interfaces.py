@@ -6,7 +6,7 @@ from kairos_core import is_lan_interface
 @pytest.mark.parametrize(
     "name", ["eth0", "ens18", "enp3s0f1np1", "wlan0", "bond0", "br0", "br-lan", "vmbr0", "eth0.100", "lan1"]
 )
-def test_an_interface_of_the_machine_is_lan(name: str) -> None:
+def test_ordinary_interface_names_count_as_lan(name: str) -> None:
     assert is_lan_interface(name)
 
 
@@ -34,5 +34,5 @@ def test_an_interface_of_the_machine_is_lan(name: str) -> None:
         "edgevpn0",
     ],
 )
-def test_what_software_made_is_not_lan(name: str) -> None:
+def test_container_and_tunnel_interfaces_do_not_count_as_lan(name: str) -> None:
     assert not is_lan_interface(name)

@@ -1,4 +1,4 @@
-"""Who holds a port, told from /proc: one of this process, and those of made-up machines."""
+"""Finding the process that uses a port, in the real /proc and in fake ones."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ HEAD = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrn
 
 
 class Proc:
-    """The /proc of a made-up machine."""
+    """A fake /proc directory."""
 
     def __init__(self, root: Path) -> None:
         self.root, self._inode = root, 100
@@ -47,17 +47,17 @@ def examined(proc: Proc, *ports: Port, must: bool = True) -> Finding:
     return check_ports("ports", ports or (API,), {"k3s"}, proc.root, must=must)
 
 
-def test_a_port_that_nobody_has_is_free(proc: Proc) -> None:
+def test_a_port_without_a_listener_is_reported_as_free(proc: Proc) -> None:
     proc.process(7, "nginx")
     proc.socket("tcp", 80, 7)
     proc.socket("tcp", 6443, 7, state="01")  # a connection
     proc.socket("udp", 6443, 7)
     found = examined(proc)
-    assert (found.verdict, found.message) == (Severity.OK, "TCP 6443: free, or held by our own")
+    assert (found.verdict, found.message) == (Severity.OK, "TCP 6443: free, or in use by Kairos")
 
 
 @pytest.mark.parametrize("table", ["tcp", "tcp6"])
-def test_whoever_holds_a_port_is_named_without_its_arguments(proc: Proc, table: str) -> None:
+def test_the_process_that_uses_a_port_is_named_without_its_arguments(proc: Proc, table: str) -> None:
     proc.process(7, "nginx --password=hush")
     proc.socket(table, 6443, 7)
     found = examined(proc)
@@ -75,13 +75,13 @@ def test_whoever_holds_a_port_is_named_without_its_arguments(proc: Proc, table: 
         "/usr/local/bin/k3s\0server\0\0",
     ],
 )
-def test_our_own_program_may_hold_it(proc: Proc, command: str) -> None:
+def test_a_port_used_by_our_own_process_is_not_a_conflict(proc: Proc, command: str) -> None:
     proc.process(7, command)
     proc.socket("tcp6", 6443, 7)
     assert examined(proc).verdict is Severity.OK
 
 
-def test_what_our_own_program_has_started_may_hold_it_but_not_what_the_first_process_has(proc: Proc) -> None:
+def test_children_of_our_processes_count_as_ours_except_those_of_pid_1(proc: Proc) -> None:
     proc.process(1, "k3s server", parent=0)
     proc.process(7, "k3s server")
     proc.process(8, "sh -c x", parent=7)
@@ -95,7 +95,7 @@ def test_what_our_own_program_has_started_may_hold_it_but_not_what_the_first_pro
     assert "apiserver" not in found.message
 
 
-def test_a_socket_that_a_process_shares_with_ours_is_ours(proc: Proc) -> None:
+def test_a_socket_shared_with_our_process_is_not_a_conflict(proc: Proc) -> None:
     proc.process(7, "k3s server")
     proc.process(8, "worker")
     proc.socket("tcp", 6443, 7, 8)
@@ -103,7 +103,7 @@ def test_a_socket_that_a_process_shares_with_ours_is_ours(proc: Proc) -> None:
 
 
 @pytest.mark.parametrize(("user", "verdict"), [(0, Severity.WRONG), (1000, Severity.NOTE)])
-def test_a_holder_that_cannot_be_seen_is_sure_to_be_another_for_root_only(
+def test_a_port_used_by_an_unidentified_process_is_an_error_only_for_root(
     proc: Proc, user: int, verdict: Severity, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: user)
@@ -111,7 +111,7 @@ def test_a_holder_that_cannot_be_seen_is_sure_to_be_another_for_root_only(
     assert (examined(proc).verdict, "cannot be seen" in examined(proc).message) == (verdict, True)
 
 
-def test_several_ports_make_one_finding_and_a_note_where_another_port_will_do(proc: Proc) -> None:
+def test_port_conflicts_form_one_finding_which_is_a_note_for_optional_ports(proc: Proc) -> None:
     proc.process(7, "nginx")
     proc.socket("tcp", 6443, 7)
     proc.socket("udp", 51820, 7)
@@ -122,14 +122,14 @@ def test_several_ports_make_one_finding_and_a_note_where_another_port_will_do(pr
     assert examined(proc, vpn, must=False).verdict is Severity.NOTE
 
 
-def test_a_machine_without_tables_is_no_trouble(tmp_path: Path) -> None:
+def test_missing_socket_tables_in_proc_are_not_an_error(tmp_path: Path) -> None:
     assert check_ports("ports", [API], {"k3s"}, tmp_path).verdict is Severity.OK
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
 def test_a_real_socket_is_found_with_its_process(kind: socket.SocketKind) -> None:
     with socket.socket(socket.AF_INET, kind) as held:
-        held.bind(("127.0.0.1", free_port(kind)))  # not one that the kernel may give to another test after this one
+        held.bind(("127.0.0.1", free_port(kind)))  # not an ephemeral port, which another test might get next
         if kind is socket.SOCK_STREAM:
             held.listen()
         port = Port("tcp" if kind is socket.SOCK_STREAM else "udp", held.getsockname()[1], "a test")

@@ -17,7 +17,7 @@ def _program(root: Path, place: str, mode: int = 0o755) -> str:
     return str(path)
 
 
-def test_the_first_place_with_a_program_that_can_be_run_counts(tmp_path: Path) -> None:
+def test_the_first_executable_location_is_returned(tmp_path: Path) -> None:
     assert locate_program("example", PLACES, tmp_path) is None
     last = _program(tmp_path, PLACES[1])
     assert locate_program("example", PLACES, tmp_path) == last
@@ -27,7 +27,7 @@ def test_the_first_place_with_a_program_that_can_be_run_counts(tmp_path: Path) -
     assert locate_program("example", PLACES, tmp_path) == first
 
 
-def test_path_goes_first_and_is_not_asked_for_another_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_path_is_searched_first_but_not_under_another_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     in_path = _program(tmp_path, "/somewhere/example")
     monkeypatch.setenv("PATH", str(Path(in_path).parent))
     elsewhere = _program(tmp_path, "/usr/local/bin/example")

@@ -1,4 +1,4 @@
-"""Memory that is free again goes back to the system."""
+"""Freed memory is returned to the operating system."""
 
 from __future__ import annotations
 
@@ -43,17 +43,17 @@ print(early() is None, late() is None)
 """
 
 
-def test_the_collector_skips_the_objects_of_the_start_and_frees_later_ones() -> None:
+def test_the_garbage_collector_skips_startup_objects_and_frees_later_ones() -> None:
     done = subprocess.run([sys.executable, "-c", CYCLES], capture_output=True, text=True, check=True)
     assert done.stdout.split() == ["False", "True"]
 
 
-def test_what_a_burst_left_in_pieces_is_given_back() -> None:
+def test_fragmented_free_memory_is_returned_to_the_system() -> None:
     done = subprocess.run([sys.executable, "-c", BURST], capture_output=True, text=True, check=True)
     assert int(done.stdout) > 20e6
 
 
-async def test_it_is_done_soon_after_the_start_and_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_memory_is_trimmed_soon_after_startup_and_then_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     done = asyncio.Event()
     pauses: list[float] = []
 

@@ -1,4 +1,4 @@
-"""What rules of nftables do to a port, read from their JSON; and the same asked of the kernel's own rules."""
+"""Evaluating nftables rules for a port, from JSON written here and from the real nft."""
 
 from __future__ import annotations
 
@@ -65,12 +65,12 @@ CASES = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_each_kind_of_rules_is_read_for_what_it_says(name: str) -> None:
+def test_each_kind_of_rule_gives_the_expected_verdict(name: str) -> None:
     ruleset, expected = CASES[name]
     assert passage(ruleset, PEERS) is expected
 
 
-def test_the_strictest_of_several_chains_counts_and_is_named() -> None:
+def test_the_strictest_chain_decides_and_is_named() -> None:
     other = {**INPUT, "table": "guard", "policy": "drop"}
     ruleset = [*rules("accept"), {"chain": other}]
     assert passage(ruleset, PEERS) is SHUT
@@ -78,7 +78,7 @@ def test_the_strictest_of_several_chains_counts_and_is_named() -> None:
     assert shutting_chain(rules("accept"), PEERS) is None
 
 
-def test_chains_of_other_hooks_do_not_matter() -> None:
+def test_chains_on_hooks_other_than_input_are_ignored() -> None:
     forward = {"chain": {**INPUT, "hook": "forward", "policy": "drop"}}
     assert passage([forward], PEERS) is OPEN
 
@@ -95,7 +95,7 @@ chain input { type filter hook input priority 10; policy accept; ct state { esta
 
 
 def listed(chains: str) -> list[dict[str, Any]]:
-    """Return chains as nft lists them, after the kernel has taken them in a namespace."""
+    """Load chains in a network namespace, and return them as nft lists them."""
     done = subprocess.run(
         ["unshare", "--net", "sh", "-c", "nft -f - && nft -j list ruleset"],
         input=f"table inet t {{\n{chains}\n}}\n", capture_output=True, text=True, check=True, timeout=20,
@@ -105,7 +105,7 @@ def listed(chains: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.system
-def test_chains_are_followed_by_interface_and_source() -> None:
+def test_jumps_by_interface_and_source_address_are_followed() -> None:
     ruleset = listed(ZONES)
     expected = {
         Packet("udp", 7373, "eth0"): OPEN,
@@ -129,7 +129,7 @@ def test_chains_are_followed_by_interface_and_source() -> None:
         ('iifname "eth*" accept', OPEN),
     ],
 )
-def test_maps_and_patterns_of_names_are_no_false_alarm(rule: str, expected: Passage) -> None:
+def test_verdict_maps_and_interface_patterns_cause_no_false_alarm(rule: str, expected: Passage) -> None:
     ruleset = listed(f"chain input {{ type filter hook input priority 0; policy drop; {rule}; }}")
     assert passage(ruleset, Packet("udp", 7373, "eth0")) is expected
 
@@ -146,7 +146,7 @@ def test_maps_and_patterns_of_names_are_no_false_alarm(rule: str, expected: Pass
         ("policy drop; ip protocol udp udp dport 7373 limit rate 5/second accept", OPEN),
     ],
 )
-def test_the_kernel_s_own_words_are_understood(text: str, expected: Passage) -> None:
+def test_the_output_of_the_real_nft_is_evaluated_correctly(text: str, expected: Passage) -> None:
     policy, *given = text.split("; ")
     chain = f"type filter hook input priority 0; {policy};\n" + "\n".join(given)
     assert passage(listed(f"chain input {{\n{chain}\n}}"), PEERS) is expected

@@ -1,4 +1,4 @@
-"""Text for other eyes holds no secret, whether it is known or only looks like one."""
+"""Redacted text contains no known secret, and nothing that looks like one."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ KEY = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIB\nabc=\n-----END EC PRIVATE KEY
 
 
 @given(st.text(), st.text(min_size=MIN_SECRET_LENGTH), st.text())
-def test_a_known_secret_is_nowhere_in_the_text(before: str, secret: str, after: str) -> None:
+def test_every_occurrence_of_a_known_secret_is_redacted(before: str, secret: str, after: str) -> None:
     text = redacted(f"{before}{secret}{after}", [secret])
     assert secret not in text or secret in REDACTION * len(text)
 
 
-def test_of_secrets_that_hold_each_other_nothing_is_left() -> None:
+def test_a_secret_that_contains_another_secret_is_fully_redacted() -> None:
     assert redacted("a hush-hush-more b", ["hush-hush", "hush-hush-more"]) == f"a {REDACTION} b"
 
 
@@ -43,7 +43,7 @@ def test_of_secrets_that_hold_each_other_nothing_is_left() -> None:
         ("password='very secret' user=me", "very secret"),
     ],
 )
-def test_what_looks_like_a_secret_goes_and_the_rest_stays(text: str, secret: str) -> None:
+def test_text_that_looks_like_a_secret_is_redacted_and_the_rest_is_kept(text: str, secret: str) -> None:
     clean = redacted(text)
     assert secret not in clean
     assert REDACTION in clean
@@ -53,7 +53,7 @@ def test_what_looks_like_a_secret_goes_and_the_rest_stays(text: str, secret: str
 @pytest.mark.parametrize(
     "text", ["10.1.0.7 is node-1", "token: ", "2026-11-27T12:00:00 k3s is ready", "", "https://db:5432/k3s"]
 )
-def test_innocent_text_is_left_alone(text: str) -> None:
+def test_text_without_secrets_is_unchanged(text: str) -> None:
     assert redacted(text) == text
 
 
@@ -61,13 +61,13 @@ WORDS = ["x", "a-", "://:", ":", "secret", "token ", "K10a", "bearer ", "-----BE
 
 
 @pytest.mark.parametrize("word", WORDS)
-def test_a_long_word_takes_no_longer_than_many_short_ones(word: str) -> None:
+def test_redacting_one_long_word_is_not_slower_than_many_short_words(word: str) -> None:
     began = time.process_time()
     redacted(f"://{word * 100_000}")
-    assert time.process_time() - began < 5, "seconds of the processor, where milliseconds do"
+    assert time.process_time() - began < 5, "took seconds of CPU time instead of milliseconds"
 
 
-def test_all_that_is_secret_in_a_configuration_is_known() -> None:
+def test_all_secrets_in_a_configuration_are_collected() -> None:
     text = f"""
 p2p:
   network_token: {format_token(TOKEN)}

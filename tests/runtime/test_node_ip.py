@@ -1,4 +1,4 @@
-"""Which address Kubernetes is given in the LAN: it follows the peers until Kubernetes runs, and stays from then on."""
+"""The node IP on the LAN follows the peers until Kubernetes runs, and is fixed after that."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ OWN = {NAT: Attachment("eth0", NAT), SHARED: Attachment("eth1", SHARED)}
 
 @pytest.fixture(autouse=True)
 def machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine of VirtualBox; a peer is reached by its second interface."""
+    """A VirtualBox machine that reaches its peer through its second interface."""
     for name in ("attachment_of", "lan_attachment_of"):
         monkeypatch.setattr(node_ip, name, lambda host: OWN.get(host, Attachment()))
     monkeypatch.setattr(node_ip, "lan_attachment", lambda towards: OWN[SHARED if list(towards) else NAT])
 
 
-async def test_the_address_follows_the_peers_until_kubernetes_runs(world: Any, tmp_path: Path) -> None:
+async def test_the_node_ip_follows_the_peers_until_kubernetes_runs(world: Any, tmp_path: Path) -> None:
     one, other = await world.peer("one"), await world.peer("other")
     runs = SimpleNamespace(kubernetes=False)
     found = NodeAddress(one.driver, tmp_path, lambda: runs.kubernetes)
@@ -38,7 +38,7 @@ async def test_the_address_follows_the_peers_until_kubernetes_runs(world: Any, t
     assert found.choose().node_ip == SHARED
     runs.kubernetes = True
     found.keep(OWN[SHARED])
-    # A restarted agent is alone at first.
+    # A restarted agent has no peers at first.
     again = NodeAddress((await world.peer("three")).driver, tmp_path, lambda: True)
     assert again.choose().node_ip == SHARED
     assert not again.is_outdated()
@@ -48,7 +48,7 @@ async def test_the_address_follows_the_peers_until_kubernetes_runs(world: Any, t
     ("engine", "others", "expected"),
     [("ready", "192.168.56.12", NAT), ("absent", "192.168.56.12", SHARED), ("ready", NAT, SHARED)],
 )
-async def test_what_an_earlier_version_gave_to_kubernetes_stays_unless_another_machine_has_it(
+async def test_the_node_ip_of_an_older_version_is_kept_unless_a_peer_has_it(
     engine: str, others: str, expected: str, world: Any, tmp_path: Path
 ) -> None:
     one, other = await world.peer("one"), await world.peer("other")
@@ -63,11 +63,11 @@ async def test_what_an_earlier_version_gave_to_kubernetes_stays_unless_another_m
     "arguments",
     [["--node-ip=192.168.56.11"], ["--debug", "--node-ip 192.168.56.11,fd00::1"], ["-i", "192.168.56.11"]],
 )
-async def test_the_address_in_the_arguments_comes_first(arguments: list[str], world: Any, tmp_path: Path) -> None:
+async def test_the_node_ip_argument_takes_precedence(arguments: list[str], world: Any, tmp_path: Path) -> None:
     block = ServiceSettings(args=tuple(arguments))
     found = NodeAddress((await world.peer("one")).driver, tmp_path, lambda: False)
     found.wanted = wanted_addresses(Config(settings={"k3s": block}))
     assert found.choose() == OWN[SHARED]
     assert wanted_addresses(Config(settings={"k3s": ServiceSettings(enabled=False, args=tuple(arguments))})) == ()
-    found.wanted = ("203.0.113.9",)  # of no interface here
+    found.wanted = ("203.0.113.9",)  # not on any interface
     assert found.choose().node_ip == NAT

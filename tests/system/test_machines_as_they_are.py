@@ -116,7 +116,7 @@ async def test_networks_that_do_not_suit_are_told_by_plan_and_doctor_and_status(
     agent.configure(Network.new(1).cloud_config(vpn={"create": False}) + "kubevip: {eip: 192.168.99.5}\n")
     words = (
         "the LAN 10.42.1.0/24 of eth0 is inside 10.42.0.0/16, which k3s uses for pods",
-        "the elastic IP 192.168.99.5 is in no network of this machine (10.42.1.0/24 of eth0)",
+        "the elastic IP 192.168.99.5 is outside this machine's subnets (10.42.1.0/24 of eth0)",
         "there is no default route",
     )
     plan = await machine.run("kairos", "plan", CONFIG)

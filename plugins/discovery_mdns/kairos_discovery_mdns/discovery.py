@@ -16,35 +16,33 @@ from kairos_discovery_mdns.responder import Responder
 log = logging.getLogger("kairos.discovery.mdns")
 
 EARLY = (0.3, 0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 30.0)
-"""Seconds between pulses (announce, query, report) after a start or a change of interfaces.
+"""Seconds between the first rounds (announce, query, report) after startup or an interface change.
 
-Each costs about 700 bytes, and a response of each node not known yet. RFC 6762 asks for doubling intervals.
+Each round costs about 700 bytes, plus a response from each unknown node. RFC 6762 requires doubling intervals.
 """
 
 FOUND_ENOUGH = 8
-"""New peers after which the early pulses stop: this node has reached its network, and learns the rest by gossip."""
+"""Number of new peers after which the early rounds stop. The node then learns the other peers by gossip."""
 
 STEADY = 60.0
-"""Seconds between pulses later on: the time after which two halves of a LAN that were apart know each other.
+"""Seconds between later rounds. This is how long the two halves of a partitioned LAN need to find each other again.
 
-Traffic is two packets (IPv4, IPv6) of 260 bytes per node in this time. Half of `TTL` at most, so no record expires.
+Each node sends two packets (IPv4, IPv6) of 260 bytes per round. Keep it at most half of `TTL`, so no record expires.
 """
 
 WAITING = 2.0
-"""Seconds between announcements while the node waits for peers: its LAN was cut off when it started, and no event tells
-when the LAN is whole again. Raising it lets the halves of a network meet later; lowering it costs 260 bytes each time
-and more, from the waiting nodes only.
-"""
+"""Seconds between announcements while the node waits for peers, since no event signals the end of a LAN partition. A
+higher value delays the recovery; each announcement costs at least 260 bytes, from waiting nodes only."""
 
 PEERS_PER_WAIT = 4
-"""A node that knows more peers than this waits proportionally longer, so that a large LAN has as many announcements
-each second as a small one: every node has to read all of them."""
+"""Above this number of peers, `WAITING` grows proportionally. Every node must read every announcement, so this keeps
+the total rate the same on a large LAN."""
 
 OVERLAP = 30.0
 """Seconds for which an old name stays announced after a change, for nodes whose clocks are behind."""
 
 RELOOK = 10.0
-"""Seconds between two reads of the interfaces, should a notice of the kernel be lost. Costs 100 us each."""
+"""Seconds between periodic reads of the interfaces, in case a kernel notification is lost."""
 
 SETTLE = 0.1
 """Seconds to wait after a change of interfaces: changes come in bursts."""
@@ -55,7 +53,7 @@ class MdnsSettings(Settings):
 
     interfaces: list[str] = setting(
         default_factory=list,
-        description="Announce on these network interfaces only. Empty: on all that lead to a local network.",
+        description="Announce on these network interfaces only. If empty, all LAN interfaces are used.",
     )
 
 
@@ -63,7 +61,7 @@ class MdnsDiscovery(Discovery):
     """Finds peers on the local network by multicast DNS (RFC 6762) and service discovery (RFC 6763)."""
 
     def __init__(self, settings: MdnsSettings | None = None, *, overlap: float = OVERLAP) -> None:
-        """Take the settings; `overlap` shortens the time that an old name is kept, for tests."""
+        """`overlap` is how many seconds an old name stays announced. Tests shorten it."""
         self._interfaces = tuple((settings or MdnsSettings()).interfaces)
         self._overlap = overlap
         self._lan = Lan()
@@ -74,7 +72,7 @@ class MdnsDiscovery(Discovery):
 
         Raises NetworkError when port 5353 or netlink cannot be used.
         """
-        # Neither name says anything of the machine, so an observer of the LAN cannot tell whose node it is.
+        # Both names are random, so an observer on the LAN learns nothing about the machine.
         responder = Responder(beacon.port, suffix=_random_name(), host=_random_name())
         responder.report(lambda: beacon.names().accept, beacon.found)
         try:
@@ -83,13 +81,13 @@ class MdnsDiscovery(Discovery):
             raise NetworkError(f"cannot watch the network interfaces: {error}. Allow AF_NETLINK sockets") from error
         with closing(monitor):
             try:
-                self._lan = self._look()
+                self._lan = self._read_and_log_lan()
                 await responder.start(self._lan)
                 async with asyncio.TaskGroup() as tasks:
                     tasks.create_task(self._rotate(beacon, responder), name="mdns: rotate names")
                     tasks.create_task(self._follow(monitor, responder), name="mdns: follow interfaces")
-                    tasks.create_task(self._pulse(beacon, responder), name="mdns: pulse")
-                    tasks.create_task(self._call(beacon, responder), name="mdns: call")
+                    tasks.create_task(self._announce_periodically(beacon, responder), name="mdns: pulse")
+                    tasks.create_task(self._announce_while_waiting(beacon, responder), name="mdns: call")
             finally:
                 await responder.close()
 
@@ -99,7 +97,7 @@ class MdnsDiscovery(Discovery):
         except OSError as error:
             raise NetworkError(f"cannot read the network interfaces: {error}. Allow AF_NETLINK sockets") from error
 
-    def _look(self) -> Lan:
+    def _read_and_log_lan(self) -> Lan:
         lan = self._read_lan()
         if lan.names:
             log.info("announcing by mDNS on %s", ", ".join(lan.names))
@@ -134,12 +132,12 @@ class MdnsDiscovery(Discovery):
                 if self._read_lan() == self._lan:
                     continue
                 await asyncio.sleep(SETTLE)
-                self._lan = await responder.use(self._look())
+                self._lan = await responder.use(self._read_and_log_lan())
                 self._restart.set()
             except (NetworkError, OSError, RuntimeError) as error:
-                log.warning("cannot follow the network interfaces: %s; trying again in %.0f s", error, RELOOK)
+                log.warning("cannot update the mDNS interfaces: %s; retrying in %.0f s", error, RELOOK)
 
-    async def _pulse(self, beacon: DiscoveryHost, responder: Responder) -> None:
+    async def _announce_periodically(self, beacon: DiscoveryHost, responder: Responder) -> None:
         while True:
             self._restart.clear()
             known = len(beacon.peers)
@@ -154,8 +152,9 @@ class MdnsDiscovery(Discovery):
                 else:
                     await responder.ask()
 
-    async def _call(self, beacon: DiscoveryHost, responder: Responder) -> None:
-        """While the node waits for peers, repeat its announcement so that they dial it, and report the known peers."""
+    async def _announce_while_waiting(self, beacon: DiscoveryHost, responder: Responder) -> None:
+        """While the node waits for peers, repeat its announcement so that they connect, and report the known peers
+        again."""
         while True:
             await asyncio.sleep(min(STEADY, WAITING * max(1.0, len(beacon.peers) / PEERS_PER_WAIT)))
             if beacon.is_waiting:

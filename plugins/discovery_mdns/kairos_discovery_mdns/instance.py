@@ -1,7 +1,7 @@
-"""The names of service instances (RFC 6763), and the addresses in a peer's records. Pure; the records are hostile.
+"""Builds and parses service instance names (RFC 6763), and the addresses in a peer's untrusted records. Pure.
 
-An instance is `<rendezvous>-<random>._kairos._udp.local.`: the rendezvous name of the epoch, and sixteen random
-characters, drawn at each start, that tell our nodes apart. Source: RFC 6763, sections 4 and 7; RFC 6762, section 11.
+An instance is `<rendezvous>-<random>._kairos._udp.local.`: the rendezvous name of the current epoch, and sixteen random
+characters per start that distinguish the nodes. Sources: RFC 6763, sections 4 and 7; RFC 6762, section 11.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from kairos_core import Address
 SERVICE_TYPE = "_kairos._udp.local."
 
 MAX_ADDRESSES = 16
-"""Addresses taken from one instance. Raising it lets one forged record make us try more hosts."""
+"""Maximum addresses accepted from one instance. This limits how many hosts a forged record can make us contact."""
 
 
 def instance_name(rendezvous: str, suffix: str) -> str:
-    """Return the full name of our instance."""
+    """Return the full DNS name of this node's service instance."""
     return f"{rendezvous}-{suffix}.{SERVICE_TYPE}"
 
 
 def rendezvous_of(name: str) -> str | None:
-    """Return the rendezvous name in the full name of an instance, None when there is none."""
-    lowered = name.lower()  # names in the DNS have no case
+    """Return the rendezvous name contained in an instance name, or None."""
+    lowered = name.lower()  # DNS names are case-insensitive
     if not lowered.endswith("." + SERVICE_TYPE):
         return None
     rendezvous, dash, _ = lowered.removesuffix("." + SERVICE_TYPE).partition("-")
@@ -55,7 +55,7 @@ def _host(text: str, links: Mapping[int, str]) -> str | None:
         return None
     if not isinstance(ip, IPv6Address) or not ip.is_link_local:
         return text.partition("%")[0]
-    # Without its scope a link-local address leads anywhere: it came over IPv4, and will come again over IPv6.
+    # A link-local address is unusable without its zone. This record came over IPv4 and will come again over IPv6.
     scope = ip.scope_id or ""
     link = links.get(int(scope)) if scope.isdecimal() and len(scope) < 10 else None
     return f"{text.partition('%')[0]}%{link}" if link else None

@@ -1,4 +1,4 @@
-"""The choice of interfaces for multicast DNS, and of the addresses to announce there. Pure."""
+"""Selects the interfaces for multicast DNS, and the addresses to announce on them. Pure."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from kairos_core import is_lan_interface, netlink
 
 @dataclass(frozen=True, slots=True)
 class Lan:
-    """The interfaces of this machine that carry multicast DNS. While they are equal, zeroconf needs no update."""
+    """The interfaces and addresses used for multicast DNS. zeroconf is updated only when this value changes."""
 
     sources: tuple[str | int, ...] = ()
-    """The interfaces to which zeroconf binds: of each one IPv4 address and, for IPv6, its index."""
+    """What zeroconf binds to: for each interface, one IPv4 address and, for IPv6, the interface index."""
 
     addresses: tuple[str, ...] = ()
     """The addresses that we announce."""
@@ -23,7 +23,7 @@ class Lan:
 
 
 def lan_of(links: Sequence[netlink.Interface], forced: Sequence[str] = ()) -> Lan:
-    """Choose the interfaces: those of `forced` that are up, else all that look like a local network."""
+    """Select the interfaces that are up: those named in `forced`, or else all LAN interfaces."""
     sources: list[str | int] = []
     addresses: list[str] = []
     names: list[str] = []

@@ -1,7 +1,7 @@
-"""The sockets, announcements and cache of multicast DNS, by zeroconf.
+"""Runs the multicast DNS sockets, announcements and cache, using zeroconf.
 
-What makes it fast: our instance names are random, so the 1.2 s of probing for a name already in use is left
-out; queries are repeated soon, since the first packets of a network that is coming up are often lost.
+Instance names are random, so the 1.2 s of probing for name conflicts is skipped. Queries are repeated quickly, because
+the first packets are often lost while a network comes up.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from kairos_discovery_mdns.lan import Lan
 log = logging.getLogger("kairos.discovery.mdns")
 
 TTL = 120
-"""Seconds for which peers keep our records after the last announcement (RFC 6762, section 10).
+"""Seconds for which peers cache our records after the last announcement (RFC 6762, section 10).
 
-Raising it lets a crashed node be reported longer; lowering it below twice the pulse makes peers query for us.
+A higher value reports a crashed node for longer. Below twice the announcement interval, peers have to query for us.
 """
 
 MAX_REPORTED = 1024
-"""Instances reported in one pass. A host that floods the network with forged ones costs us no more."""
+"""Maximum instances reported in one pass. This limits the cost of a flood of forged instances."""
 
 MAX_RESOLVING = 32
-"""Instances whose addresses are queried at once; more are left to the next pulse."""
+"""Maximum concurrent address queries. Further instances are resolved in the next round."""
 
 _MDNS_PORT = 5353  # RFC 6762, section 2
 _PTR, _IN = 12, 1  # RFC 1035, sections 3.2.2 and 3.2.4
@@ -74,7 +74,7 @@ class Responder:
         return self._zeroconf.zeroconf
 
     async def use(self, lan: Lan) -> Lan:
-        """Announce on these interfaces from now on; takes half a second in which announcements are repeated."""
+        """Switch to these interfaces. Takes half a second, during which the announcements are repeated."""
         self._lan = lan
         for info in self._ours.values():
             info.addresses = _packed(lan)
@@ -83,11 +83,11 @@ class Responder:
         return lan
 
     async def announce(self, rendezvous: Iterable[str]) -> None:
-        """Announce these names too; takes half a second in which the announcement is repeated."""
+        """Also announce these rendezvous names. Takes half a second, during which the announcement is repeated."""
         names = {instance_name(name, self._suffix) for name in rendezvous} - set(self._ours)
         infos = [self._info(name) for name in names]
         self._ours |= {info.name: info for info in infos}
-        # "Cooperating" means: do not probe for conflicts. Ours is the only node with this random suffix.
+        # "Cooperating" skips probing for conflicts: no other node has this random suffix.
         started = [await self._engine.async_register_service(info, cooperating_responders=True) for info in infos]
         await asyncio.gather(*started)
 
@@ -118,7 +118,7 @@ class Responder:
         """Report the known instances, and query for others; known ones need not respond (RFC 6762, section 7.1)."""
         if self._browser is not None:
             await self._browser.async_cancel()
-        # By multicast: with two nodes on one machine, a unicast answer reaches either of them.
+        # Ask for multicast responses: with two nodes on one machine, a unicast response reaches only one of them.
         self._browse(DNSQuestionType.QM)
 
     def _browse(self, question: DNSQuestionType | None = None) -> None:
@@ -127,7 +127,7 @@ class Responder:
         )
 
     def report_known(self) -> None:
-        """Report all peers in the cache again: the accepted names change, and nodes forget addresses."""
+        """Report all cached peers again, because the accepted names change and the node may have dropped addresses."""
         accept, pointers = self._accept(), self._engine.cache.async_all_by_details(SERVICE_TYPE, _PTR, _IN)
         names = (str(getattr(pointer, "alias", "")) for pointer in pointers)
         for name in islice((name for name in names if self._is_wanted(name, accept)), MAX_REPORTED):
@@ -136,7 +136,7 @@ class Responder:
     def _is_wanted(self, name: str, accept: frozenset[str]) -> bool:
         return rendezvous_of(name) in accept and name.lower() not in self._ours
 
-    # zeroconf passes these by name
+    # zeroconf passes these arguments by keyword
     def _changed(self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
         if state_change is not ServiceStateChange.Removed and self._is_wanted(name, self._accept()):
             self._report(name)
@@ -144,7 +144,7 @@ class Responder:
     def _report(self, name: str) -> None:
         info = AsyncServiceInfo(SERVICE_TYPE, name)
         if info.load_from_cache(self._engine):
-            self._tell(info)
+            self._report_addresses(info)
         elif name not in self._resolving and len(self._resolving) < MAX_RESOLVING:
             task = asyncio.create_task(self._resolve(info), name=f"mdns: resolve {name}")
             self._resolving[name] = task
@@ -152,9 +152,9 @@ class Responder:
 
     async def _resolve(self, info: AsyncServiceInfo) -> None:
         if await info.async_request(self._engine, timeout=3000):
-            self._tell(info)
+            self._report_addresses(info)
 
-    def _tell(self, info: AsyncServiceInfo) -> None:
+    def _report_addresses(self, info: AsyncServiceInfo) -> None:
         links = dict(socket.if_nameindex())
         for address in addresses_of(info.port, info.parsed_scoped_addresses(), links):
             self._found(address)
@@ -196,7 +196,7 @@ def _check_port(family: socket.AddressFamily) -> None:
 def _refused(error: Exception) -> NetworkError:
     if isinstance(error, OSError) and error.errno == errno.EADDRINUSE:
         return NetworkError(
-            "cannot announce this node by mDNS: another program holds UDP port 5353 for itself. "
+            "cannot announce this node by mDNS: another process has exclusive use of UDP port 5353. "
             "If it is avahi, set disallow-other-stacks=no in /etc/avahi/avahi-daemon.conf; "
             "or list the nodes under p2p.peers"
         )

@@ -15,7 +15,7 @@ _CLONE_NEWNET = 0x40000000
 
 
 class Machine:
-    """A network namespace that stands for a machine."""
+    """A network namespace that acts as a machine."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -26,18 +26,18 @@ class Machine:
         return run("ip", "-n", self.name, *arguments)
 
     def cut(self) -> None:
-        """Let no frame in. Nothing tells the machine: its own cable stays in."""
+        """Drop all incoming frames. The link stays up, so the machine gets no notification."""
         self._nft("table netdev cut { chain c { type filter hook ingress device eth0 priority 0; policy drop; }; }")
 
     def mend(self) -> None:
-        """Let frames in again."""
+        """Accept incoming frames again."""
         self._nft("delete table netdev cut")
 
     def _nft(self, rules: str) -> None:
         run("ip", "netns", "exec", self.name, "nft", rules)
 
     def start(self, main: Callable[[], Coroutine[Any, Any, Any]]) -> "Future[Any]":
-        """Run a coroutine in a thread of its own that is in this namespace."""
+        """Run a coroutine in a new thread inside this namespace."""
         result: Future[Any] = Future()
 
         def enter() -> None:

@@ -1,4 +1,4 @@
-"""What Debian's avahi sees of a node: another implementation of the same standards, from another machine."""
+"""Interoperability with Debian's avahi, which browses from another machine."""
 
 import asyncio
 import re
@@ -20,7 +20,7 @@ _BUS = """<busconfig><type>system</type><listen>unix:path=/run/dbus/system_bus_s
 </busconfig>
 """
 _AVAHI = "[server]\nhost-name=observer\nuse-ipv4=yes\nuse-ipv6=yes\nallow-interfaces=eth0\n"
-# In a mount and a process namespace of its own: /run is private, and all daemons end with the script.
+# Separate mount and PID namespaces: /run is private, and all daemons exit with the script.
 _BROWSE = """
 mount -t tmpfs none /run && mkdir -p /run/dbus /run/avahi-daemon && mount --make-private /run
 dbus-daemon --nofork --config-file={bus} &
@@ -46,7 +46,7 @@ def browse(machine: str, directory: Path) -> list[list[str]]:
     return [line.split(";") for line in done.stdout.splitlines() if line.startswith("=")]
 
 
-def test_avahi_sees_the_service_by_ipv4_and_ipv6_and_nothing_that_names_the_machine(lan, tmp_path) -> None:
+def test_avahi_resolves_the_service_over_ipv4_and_ipv6_and_sees_no_machine_name(lan, tmp_path) -> None:
     missing = [tool for tool in ("avahi-daemon", "avahi-browse", "dbus-daemon") if not shutil.which(tool)]
     assert not missing, f"{missing} are missing; install avahi-daemon, avahi-utils and dbus"
 

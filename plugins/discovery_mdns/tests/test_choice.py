@@ -22,7 +22,7 @@ def test_a_lan_interface_is_announced_with_all_its_addresses() -> None:
     )
 
 
-def test_what_is_no_lan_is_left_out() -> None:
+def test_interfaces_that_are_virtual_down_or_without_an_address_are_skipped() -> None:
     links = [
         link("lo", "127.0.0.1/8", flags=UP | LOOPBACK),
         link("docker0", "172.17.0.1/16"),
@@ -35,18 +35,18 @@ def test_what_is_no_lan_is_left_out() -> None:
     assert lan_of(links) == Lan()
 
 
-def test_forced_interfaces_are_the_only_ones() -> None:
+def test_only_the_configured_interfaces_are_used() -> None:
     links = [link("eth0", "192.168.1.7/24"), link("docker0", "172.17.0.1/16", index=3)]
     assert lan_of(links, ["docker0"]).names == ("docker0",)
 
 
-def test_an_interface_with_ipv6_only_is_a_lan_too() -> None:
+def test_an_ipv6_only_interface_is_used() -> None:
     assert lan_of([link("eth0", "fe80::7/64", index=4)]).sources == (4,)
 
 
-def test_an_elastic_ip_is_not_announced_as_ours() -> None:
+def test_an_elastic_ip_is_not_announced() -> None:
     assert lan_of([link("eth0", "192.168.1.7/24", "192.168.1.110/32")]).addresses == ("192.168.1.7",)
 
 
-def test_a_machine_whose_only_address_is_a_host_route_is_announced() -> None:
+def test_a_32_bit_prefix_address_is_announced_if_it_is_the_only_one() -> None:
     assert lan_of([link("eth0", "95.217.1.2/32")]).addresses == ("95.217.1.2",)

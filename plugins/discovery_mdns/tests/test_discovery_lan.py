@@ -31,7 +31,7 @@ async def finish(task: "asyncio.Task[None]") -> None:
 
 
 class Timed(FakeBeacon):
-    """Notes after how many seconds an address was found; `enough` is set when there are `wanted` of them."""
+    """Records after how many seconds each address was found. `enough` is set once there are `wanted` addresses."""
 
     def __init__(self, network: str, port: int, wanted: int) -> None:
         super().__init__(network, port)
@@ -46,10 +46,10 @@ class Timed(FakeBeacon):
 
 
 def node(port: int, within: float, *, wanted: int = 1000, network: str = "ours", **more: Any) -> Main:
-    """A node that runs until it found so many addresses, at most `within` seconds; gives who was found when.
+    """Run a node until it finds `wanted` addresses or `within` seconds pass. Return when each was found.
 
-    `together` is a barrier at which nodes that are done wait for the others; `interfaces` a setting; `beacon` the kind.
-    `since` is the moment from which seconds count, by default the node's start.
+    `together` is a barrier at which finished nodes wait for the others, `interfaces` is the setting, and `beacon` is
+    the host class. Times count from `since`, by default the node's start.
     """
     together, kind = more.pop("together", Barrier(1)), more.pop("beacon", Timed)
     since = more.pop("since", None)
@@ -82,19 +82,19 @@ def test_two_machines_find_each_other_by_ipv4_and_ipv6_within_a_second_and_a_hal
 def test_a_node_that_starts_later_is_found_within_half_a_second(lan) -> None:
     together = Barrier(2)
     early = lan[0].start(node(7001, 15, wanted=1, together=together))
-    time.sleep(2)  # the wall time of another process, not a wait for a result
+    time.sleep(2)  # lets the other node run for a while; does not wait for a result
     late = lan[1].start(node(7002, 10, wanted=1, together=together)).result(20)
     assert late[Address("10.77.0.1", 7001)] < 0.5
     assert Address("10.77.0.2", 7002) in early.result(20)
 
 
-def test_a_stranger_with_another_token_is_not_reported(lan) -> None:
+def test_a_node_with_another_token_is_not_reported(lan) -> None:
     ours = lan[0].start(node(7001, 3))
     theirs = lan[1].start(node(7002, 3, network="theirs"))
     assert (ours.result(20), theirs.result(20)) == ({}, {})
 
 
-def test_the_contract_of_a_discovery_is_kept(lan) -> None:
+def test_mdns_passes_the_discovery_conformance_check(lan) -> None:
     async def check() -> None:
         await check_discovery(lambda: MdnsDiscovery(overlap=0.5))
 
@@ -119,7 +119,7 @@ def test_an_old_name_is_withdrawn_after_the_overlap(lan) -> None:
     lan[0].start(rotate).result(60)
 
 
-def test_an_interface_that_gets_its_address_later_is_followed(machines) -> None:
+def test_an_interface_that_gets_its_address_later_is_used(machines) -> None:
     together, began = Barrier(2), time.monotonic()
     results = [m.start(node(7001 + n, 10, wanted=2, together=together, since=began)) for n, m in enumerate(machines)]
     time.sleep(1)
@@ -133,7 +133,7 @@ def test_an_interface_that_gets_its_address_later_is_followed(machines) -> None:
     assert any(address.is_ipv6 for address in first), "IPv6 was not followed when its address became usable"
 
 
-def test_an_address_that_changes_is_announced_anew(lan) -> None:
+def test_a_changed_address_is_announced(lan) -> None:
     together = Barrier(2)
     looking = lan[0].start(node(7001, 15, wanted=3, together=together))
     moving = lan[1].start(node(7002, 15, wanted=1, together=together))
@@ -144,7 +144,7 @@ def test_an_address_that_changes_is_announced_anew(lan) -> None:
     assert Address("10.77.0.1", 7001) in moving.result(20)
 
 
-def test_nothing_is_announced_on_what_is_no_lan(machines) -> None:
+def test_a_non_lan_interface_is_used_only_if_configured(machines) -> None:
     for n, machine in enumerate(machines, 1):
         machine.ip("link", "set", "eth0", "name", "cni0")
         machine.ip("addr", "add", f"10.77.0.{n}/24", "dev", "cni0")
@@ -158,7 +158,7 @@ def test_nothing_is_announced_on_what_is_no_lan(machines) -> None:
     assert all(result.result(20) for result in forced)
 
 
-def test_addresses_of_the_kernel_are_read_with_their_interface(lan) -> None:
+def test_addresses_are_read_from_the_namespace_of_the_calling_thread(lan) -> None:
     async def read() -> dict[str, set[str]]:
         return {link.name: {str(address.own) for address in link.addresses} for link in netlink.interfaces()}
 
@@ -166,7 +166,7 @@ def test_addresses_of_the_kernel_are_read_with_their_interface(lan) -> None:
     assert "127.0.0.1/8" in lan[0].start(read).result(10)["lo"]
 
 
-def test_port_5353_in_the_hands_of_another_is_an_error_with_advice(lan) -> None:
+def test_port_5353_in_exclusive_use_gives_an_error_with_a_fix(lan) -> None:
     async def refused() -> str:
         with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as greedy:
             greedy.bind(("::", 5353))
@@ -179,7 +179,7 @@ def test_port_5353_in_the_hands_of_another_is_an_error_with_advice(lan) -> None:
         assert word in message
 
 
-def test_garbage_on_the_wire_does_not_stop_discovery(lan) -> None:
+def test_malformed_packets_do_not_stop_discovery(lan) -> None:
     noise, together = random.Random(7), Barrier(2)
 
     async def shout() -> None:
@@ -187,7 +187,7 @@ def test_garbage_on_the_wire_does_not_stop_discovery(lan) -> None:
             loud.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("10.77.0.2"))
             for n in range(2000):
                 body = noise.randbytes(noise.randrange(600))
-                head = b"" if n % 2 else b"\0\0\x84\0\0\0\0\x04\0\0\0\0"  # every other one claims to be answers
+                head = b"" if n % 2 else b"\0\0\x84\0\0\0\0\x04\0\0\0\0"  # every second packet has a response header
                 loud.sendto(head + body, ("224.0.0.251", 5353))
                 await asyncio.sleep(0.0005)
             await node(7002, 10, wanted=1, together=together)()
@@ -197,7 +197,7 @@ def test_garbage_on_the_wire_does_not_stop_discovery(lan) -> None:
     assert Address("10.77.0.2", 7002) in listening.result(20)
 
 
-def test_forged_instances_cost_a_bounded_number_of_questions(lan) -> None:
+def test_forged_instances_cause_a_bounded_number_of_queries(lan) -> None:
     async def flood() -> int:
         beacon = FakeBeacon("ours", 7001)
         responder = Responder(7001, suffix="me", host="host")
@@ -215,7 +215,7 @@ def test_forged_instances_cost_a_bounded_number_of_questions(lan) -> None:
 
 
 class Waiting(Timed):
-    """Of a node that cannot go on without others."""
+    """The host of a node that is waiting for peers."""
 
     @property
     def is_waiting(self) -> bool:
@@ -223,7 +223,7 @@ class Waiting(Timed):
 
 
 @pytest.mark.parametrize("waiting", [0, 1])
-def test_halves_that_were_apart_find_each_other_within_seconds_while_one_of_them_waits(lan, waiting: int) -> None:
+def test_a_waiting_node_finds_its_peer_within_seconds_after_a_partition_heals(lan, waiting: int) -> None:
     for machine in lan:
         machine.cut()
     together, began = Barrier(2), time.monotonic()
@@ -232,11 +232,11 @@ def test_halves_that_were_apart_find_each_other_within_seconds_while_one_of_them
         m.start(node(7001 + n, 20, wanted=1, together=together, beacon=kinds[n], since=began))
         for n, m in enumerate(lan)
     ]
-    apart = 4.5  # after the announcements of the start, and 3 s before the next regular one
+    apart = 4.5  # after the initial announcements, and 3 s before the next regular one
     time.sleep(apart)
     for machine in lan:
         machine.mend()
     mended = time.monotonic() - began
     for result in found:
-        after = result.result(30).values()  # of each of the other's addresses
+        after = result.result(30).values()  # one time for each address of the other node
         assert apart < min(after) <= max(after) < mended + 2.5

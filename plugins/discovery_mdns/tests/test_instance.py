@@ -17,7 +17,7 @@ def test_the_rendezvous_name_is_read_back_from_an_instance() -> None:
     assert rendezvous_of(instance_name(RENDEZVOUS, "x7y2")) == RENDEZVOUS
 
 
-def test_names_have_no_case() -> None:
+def test_instance_names_are_case_insensitive() -> None:
     assert rendezvous_of(instance_name(RENDEZVOUS, "x7y2").upper()) == RENDEZVOUS
 
 
@@ -30,12 +30,12 @@ def test_an_instance_of_another_service_has_no_rendezvous() -> None:
 
 @settings(deadline=None)
 @given(st.text(max_size=300))
-def test_any_name_is_read_without_an_error(name: str) -> None:
+def test_parsing_an_instance_name_never_raises(name: str) -> None:
     found = rendezvous_of(name)
     assert found is None or (found and "-" not in found)
 
 
-def test_a_peer_is_tried_by_ipv4_first_and_by_link_local_last() -> None:
+def test_peer_addresses_are_ordered_ipv4_first_and_link_local_last() -> None:
     found = addresses_of(7373, ["fe80::9%2", "2001:4860::1", "192.168.1.7"], LINKS)
     assert [str(address) for address in found] == [
         "192.168.1.7:7373",
@@ -48,7 +48,7 @@ def test_a_link_local_address_without_a_known_interface_is_left_out() -> None:
     assert addresses_of(7373, ["fe80::9", "fe80::9%3", "fe80::9%eth0"], LINKS) == ()
 
 
-def test_what_cannot_be_a_peer_on_the_lan_is_left_out() -> None:
+def test_addresses_that_no_lan_peer_can_have_are_ignored() -> None:
     hostile = [
         "127.0.0.1",
         "::1",
@@ -62,7 +62,7 @@ def test_what_cannot_be_a_peer_on_the_lan_is_left_out() -> None:
     assert addresses_of(7373, hostile, LINKS) == ()
 
 
-def test_a_record_without_a_port_gives_nothing() -> None:
+def test_a_record_without_a_port_gives_no_address() -> None:
     for port in (None, 0, -1, 65536):
         assert addresses_of(port, ["192.168.1.7"], LINKS) == ()
 
@@ -74,7 +74,7 @@ def test_one_record_gives_a_bounded_number_of_addresses() -> None:
 
 @settings(deadline=None)
 @given(st.one_of(st.none(), st.integers()), hosts)
-def test_any_record_gives_addresses_that_can_be_dialled_or_none(port: int | None, hosts: list[str]) -> None:
+def test_any_record_gives_only_addresses_that_can_be_dialed(port: int | None, hosts: list[str]) -> None:
     found = addresses_of(port, hosts, LINKS)
     assert len(found) <= MAX_ADDRESSES
     for address in found:

@@ -1,10 +1,10 @@
-"""Has the router forward ports to this machine, so that peers in other networks reach it directly.
+"""Requests port mappings from the router, so that peers in other networks can reach this machine directly.
 
-permission.py               the variable by which a machine asks no router
-messages.py  drops.py       what is asked and responded, and why a response is dropped
-pcp.py  nat_pmp.py          the same as bytes, in each of the two protocols
-epoch.py  client.py         the mappings at one router: when to ask for which; without IO
-gateway.py                  the default gateway, and whether it may be asked
+permission.py               the environment variable that disables port mapping
+messages.py  drops.py       requests, responses, and the reasons for dropping a response
+pcp.py  nat_pmp.py          the wire format of each protocol
+epoch.py  client.py         the state machine for the mappings at one router, without I/O
+gateway.py                  the default gateway, and whether port mapping applies to it
 session.py  discovery.py    the drivers: a socket to the router, and the discovery `portmap`
 """
 
@@ -17,5 +17,5 @@ __all__ = ["PortmapDiscovery", "PortmapDrop", "register_discovery"]
 
 @hookimpl
 def register_discovery(register: Register[Discovery]) -> None:
-    """Offer the discovery `portmap`."""
+    """Register the `portmap` discovery."""
     register("portmap", PortmapDiscovery, feature="port-mapping")

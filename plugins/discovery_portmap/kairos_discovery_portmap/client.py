@@ -1,10 +1,10 @@
-"""The mappings that this machine has at one router, and when it asks for which. Pure.
+"""The state machine that requests and renews this machine's port mappings at one router. Pure.
 
     want(port)  ->  handle_timer()  ->  datagrams_to_send(), next_timer()
     receive(data)  ->  external(port)
 
-A router that has not responded is asked for one port alone: three times by PCP, then three times by NAT-PMP. If it
-stays silent, the client rests, each time twice as long.
+Until the router responds, only one port is requested: three times by PCP, then three times by NAT-PMP. If there
+is still no response, the client backs off exponentially.
 """
 
 from __future__ import annotations
@@ -21,38 +21,37 @@ from kairos_discovery_portmap.epoch import EpochClock
 from kairos_discovery_portmap.messages import InternalPort, Protocol, Request, Response
 
 LIFETIME = 1800
-"""Seconds for which a mapping is asked; it is renewed at half of them. Raising it sends less, and notices later that
-the router was started anew: until then nobody gets in."""
+"""Requested lifetime of a mapping in seconds; it is renewed after half. A higher value sends less, but detects a router
+restart later, and the ports are closed until then."""
 
 TRIES, FIRST_WAIT = 3, 0.5
-"""Requests until a protocol counts as unanswered, and seconds until the second one; each further wait is twice as
-long. Raising them finds slower routers, and the older protocol later."""
+"""Attempts per protocol, and the seconds before the first retry, which then double. Higher values tolerate slower
+routers, but delay the fallback to NAT-PMP."""
 
 SHORTEST_REST, LONGEST_REST = 60.0, 21600.0
-"""Seconds between attempts at a router that does not respond, or refuses. A router may start together with the
-machines, so the first rest is short; it doubles up to six hours. Lowering the second burdens routers that will never do
-it."""
+"""Minimum and maximum backoff in seconds for a router that refuses or does not respond. The minimum is short because
+the router may boot together with the machines. A lower maximum adds load on routers without port mapping."""
 
 RESPREAD = 5.0
-"""Seconds over which mappings are asked for anew when a router has lost them (RFC 6887, section 8.5): all machines of a
-LAN notice at once."""
+"""Seconds over which new requests are spread after a router loses its mappings (RFC 6887, section 8.5), because all
+machines on the LAN detect that at the same time."""
 
 MAX_PORTS = 8
-"""Ports that are asked for. A router has room for some dozens of mappings, and other machines want some too."""
+"""Maximum number of mapped ports. A router holds only a few dozen mappings for all machines."""
 
 UNWANTED = 60.0
-"""Seconds after which a port that nobody asks about is not renewed."""
+"""Seconds after the last call of `want` at which a mapping is no longer renewed."""
 
 
 @dataclass(slots=True)
 class _Mapping:
     port: InternalPort
-    wanted: float  # when somebody last wanted it; infinite: always
-    due: float = 0.0  # when to ask next
+    wanted: float  # time of the last `want`; infinite means always
+    due: float = 0.0  # time of the next request
     tries: int = 0  # requests since the last response
     number: int = 0  # the external port; 0: none
     host: str | None = None
-    until: float = math.inf  # when the mapping ends unless it is renewed
+    until: float = math.inf  # when the mapping expires unless it is renewed
     refusal: str = ""
     refusals: int = 0  # in a row
 
@@ -62,26 +61,26 @@ class _Mapping:
 
 
 class Client:
-    """This machine's side of PCP and NAT-PMP, with one router."""
+    """A PCP and NAT-PMP client for one router."""
 
     def __init__(self, own: str, nonce: Callable[[InternalPort], bytes], random: Random) -> None:
-        """Take this machine's IPv4 address towards the router (`own`), and what gives the nonce of a port.
+        """`own` is this machine's IPv4 address towards the router, and `nonce` returns the nonce for a port.
 
-        A nonce has 12 bytes and is always the same: else a machine that has crashed could not renew its mappings.
+        A port's nonce has 12 bytes and must never change, so that a machine can renew its mappings after a crash.
         """
         self.is_answered = False
-        """Whether the router responds, be it by a refusal."""
+        """Whether the router responds, even if only with a refusal."""
         self.has_rested = False
-        """Whether the router was given up at least once, since it last responded."""
+        """Whether the client has backed off at least once since the router last responded."""
         self._own, self._nonce, self._random = own, nonce, random
-        self._speaks_pcp = True
+        self._uses_pcp = True
         self._mappings: dict[InternalPort, _Mapping] = {}
         self._clock, self._host = EpochClock(), ""
-        self._rests_until, self._rest = 0.0, SHORTEST_REST
+        self._backoff_until, self._backoff = 0.0, SHORTEST_REST
         self._unsent: list[bytes] = []
 
     def want(self, port: InternalPort, now: float) -> bool:
-        """Have a port forwarded from now on. Return whether it is new; then `handle_timer` should be called."""
+        """Request a mapping for a port. Return True if the port is new; then call `handle_timer`."""
         mapping = self._mappings.get(port)
         if mapping is not None:
             mapping.wanted = max(mapping.wanted, now)
@@ -91,7 +90,7 @@ class Client:
         return False
 
     def external(self, port: InternalPort) -> Address | None:
-        """Return the external address from which the router forwards to a port."""
+        """Return the external address that the router forwards to a port, or None."""
         mapping = self._mappings.get(port)
         return mapping.external if mapping is not None else None
 
@@ -102,46 +101,46 @@ class Client:
 
     @property
     def refusal(self) -> str:
-        """Why the router does not forward a port; "" where it refuses none."""
+        """Why the router refuses a mapping; "" if it refuses none."""
         return next((mapping.refusal for mapping in self._mappings.values() if mapping.refusal), "")
 
     @property
     def protocol(self) -> str:
-        """The name of the protocol that the router speaks."""
-        return "PCP" if self._speaks_pcp else "NAT-PMP"
+        """The name of the protocol in use with the router."""
+        return "PCP" if self._uses_pcp else "NAT-PMP"
 
     def receive(self, data: bytes, now: float) -> None:
-        """Take a datagram of the router. Raises ProtocolError, with a reason of `PortmapDrop`."""
+        """Process a datagram from the router. Raises ProtocolError with a `PortmapDrop` reason."""
         is_pcp = data[:1] != bytes([nat_pmp.VERSION])
         response = pcp.decode_response(data) if is_pcp else nat_pmp.decode_response(data)
-        if response.refusal == pcp.UNSUPPORTED_VERSION or (self._speaks_pcp and not is_pcp):
-            if self._speaks_pcp:
-                self._speak(is_pcp=False)
+        if response.refusal == pcp.UNSUPPORTED_VERSION or (self._uses_pcp and not is_pcp):
+            if self._uses_pcp:
+                self._use_protocol(is_pcp=False)
             return
         mapping = self._mappings.get(response.port) if response.port is not None else None
         if mapping is None and (response.port is not None or is_pcp):
             raise ProtocolError(PortmapDrop.UNASKED)
         if mapping is not None and is_pcp and response.nonce != self._nonce(mapping.port):
             raise ProtocolError(PortmapDrop.UNASKED, "nonce")
-        self._speaks_pcp, self.is_answered, self.has_rested, self._rest = is_pcp, True, False, SHORTEST_REST
+        self._uses_pcp, self.is_answered, self.has_rested, self._backoff = is_pcp, True, False, SHORTEST_REST
         if self._clock.is_reset(response.epoch, now):
             for each in self._mappings.values():
                 each.due, each.tries = now + self._random.uniform(0, RESPREAD), 0
         if mapping is not None:
-            self._take(mapping, response, now)
+            self._apply(mapping, response, now)
         elif response.host is not None:
             self._host = response.host
             for each in self._mappings.values():
                 each.host = response.host
 
     def handle_timer(self, now: float) -> None:
-        """Forget mappings that have ended, and ask for those that are due."""
+        """Drop expired mappings, and queue the requests that are due."""
         for mapping in list(self._mappings.values()):
             if now >= mapping.until:
                 mapping.number, mapping.until = 0, math.inf
             if now >= mapping.due and mapping.wanted + UNWANTED < now:
                 del self._mappings[mapping.port]
-        if now < self._rests_until:
+        if now < self._backoff_until:
             return
         for place, mapping in enumerate(self._asked):
             if now < mapping.due:
@@ -153,40 +152,40 @@ class Client:
                 self._give_up(now)
                 return
             mapping.due, mapping.tries = now + FIRST_WAIT * 2**mapping.tries, mapping.tries + 1
-            self._ask(mapping, LIFETIME)
+            self._queue_request(mapping, LIFETIME)
 
     def next_timer(self) -> float:
         """Return when `handle_timer` should be called next (monotonic seconds)."""
         due = min((mapping.due for mapping in self._asked), default=math.inf)
         ends = min((mapping.until for mapping in self._mappings.values()), default=math.inf)
-        return min(max(due, self._rests_until), ends)
+        return min(max(due, self._backoff_until), ends)
 
     def datagrams_to_send(self) -> Iterator[bytes]:
-        """Yield the datagrams that are waiting, once."""
+        """Yield and remove the queued datagrams."""
         while self._unsent:
             yield self._unsent.pop(0)
 
     def rest(self, now: float) -> None:
-        """Leave the router alone for a while: nobody listens at its port, or it does not respond."""
-        self._speak(is_pcp=True)
+        """Back off, because the router's port is closed or the router does not respond."""
+        self._use_protocol(is_pcp=True)
         self.is_answered, self.has_rested = False, True
-        self._rests_until, self._rest = now + self._rest, min(2 * self._rest, LONGEST_REST)
+        self._backoff_until, self._backoff = now + self._backoff, min(2 * self._backoff, LONGEST_REST)
 
     def release(self) -> None:
-        """Ask the router to delete all mappings, once each: what gets lost ends by itself."""
+        """Queue one delete request for each mapping. If a request is lost, the mapping expires by itself."""
         self._unsent.clear()
         for mapping in self._mappings.values():
             if mapping.number:
-                self._ask(mapping, 0)
+                self._queue_request(mapping, 0)
 
     @property
     def _asked(self) -> Sequence[_Mapping]:
-        """The mappings that may be asked for: one tells whether the router responds at all."""
+        """The mappings to request now: only the first one until the router has responded."""
         mappings = list(self._mappings.values())
         return mappings if self.is_answered else mappings[:1]
 
-    def _take(self, mapping: _Mapping, response: Response, now: float) -> None:
-        """Take what the router says of a mapping."""
+    def _apply(self, mapping: _Mapping, response: Response, now: float) -> None:
+        """Apply the router's response to a mapping."""
         if response.refusal:
             mapping.number = 0
             self._postpone(mapping, response.refusal, response.lifetime, now)
@@ -197,30 +196,30 @@ class Client:
         mapping.due = now + max(response.lifetime * self._random.uniform(0.5, 0.625), SHORTEST_REST)
 
     def _postpone(self, mapping: _Mapping, refusal: str, lifetime: int, now: float) -> None:
-        """Leave a mapping alone that the router refuses, or ignores though it responds to others."""
+        """Back off for one mapping that the router refuses, or ignores while it answers other requests."""
         rest = max(lifetime, SHORTEST_REST * 2 ** min(mapping.refusals, 16))
         mapping.tries, mapping.refusal, mapping.refusals = 0, refusal, mapping.refusals + 1
         mapping.due = now + min(rest, LONGEST_REST)
 
     def _give_up(self, now: float) -> None:
-        """Try the older protocol with a router that has never responded, and leave any other alone for a while."""
-        if self._speaks_pcp and not self.is_answered:
-            self._speak(is_pcp=False)
+        """Fall back to NAT-PMP if the router has never answered PCP; otherwise back off."""
+        if self._uses_pcp and not self.is_answered:
+            self._use_protocol(is_pcp=False)
         else:
             self.rest(now)
 
-    def _speak(self, *, is_pcp: bool) -> None:
-        self._speaks_pcp = is_pcp
+    def _use_protocol(self, *, is_pcp: bool) -> None:
+        self._uses_pcp = is_pcp
         for mapping in self._mappings.values():
             mapping.due, mapping.tries = 0.0, 0
 
-    def _ask(self, mapping: _Mapping, lifetime: int) -> None:
+    def _queue_request(self, mapping: _Mapping, lifetime: int) -> None:
         """Queue a request for a mapping; a lifetime of 0 deletes it."""
         port = mapping.port
-        twin = self._mappings.get(InternalPort(Protocol.UDP, port.number), mapping)  # one address is told for both
-        suggested = (mapping.number or twin.number or port.number) if lifetime else 0
+        udp = self._mappings.get(InternalPort(Protocol.UDP, port.number), mapping)  # peers get one address for both
+        suggested = (mapping.number or udp.number or port.number) if lifetime else 0
         request = Request(port, suggested, lifetime, self._nonce(port))
-        if self._speaks_pcp:
+        if self._uses_pcp:
             self._unsent.append(pcp.encode_request(request, self._own))
             return
         if lifetime and mapping is next(iter(self._mappings.values())):

@@ -1,4 +1,4 @@
-"""The discovery `portmap` that the agent runs. It finds nobody: it lets others find this machine."""
+"""The `portmap` discovery. It does not find peers; it makes this machine reachable for them."""
 
 from __future__ import annotations
 
@@ -19,26 +19,26 @@ if TYPE_CHECKING:
 log = logging.getLogger("kairos.discovery.portmap")
 
 LOOK = 30.0
-"""Seconds between looks for a router while there is none to ask."""
+"""Seconds between checks for a usable default gateway while there is none."""
 
 
 class PortmapDiscovery(Discovery):
-    """Has the router forward ports to this machine: the gossip's by UDP and TCP, and those that networks ask about."""
+    """Requests port mappings from the router: for the gossip port (UDP and TCP), and for ports that networks use."""
 
     def __init__(self) -> None:
         self._objection = ""
         self._session: Session | None = None
 
     async def run(self, beacon: DiscoveryHost) -> None:
-        """Keep the mappings at the router until cancelled; then delete them, unless Kubernetes goes on.
+        """Maintain the port mappings until cancelled, then delete them unless Kubernetes keeps running.
 
-        Where it may ask no router it does nothing. Raises NetworkError when the beacon lends no secret.
+        Does nothing if port mapping is disabled. Raises NetworkError if the host provides no secret.
         """
         if not is_allowed(os.environ):
-            self._objection = f"{VARIABLE} keeps this machine from it"
-            log.info("no router is asked to forward ports: %s", self._objection)
+            self._objection = f"disabled by {VARIABLE}"
+            log.info("not requesting port forwarding: %s", self._objection)
             await asyncio.Event().wait()
-        from kairos_discovery_portmap.session import Session  # noqa: PLC0415 - only where there is a router to ask
+        from kairos_discovery_portmap.session import Session  # noqa: PLC0415 - not loaded if port mapping is disabled
 
         while True:
             gateway = find_gateway()
@@ -63,26 +63,26 @@ class PortmapDiscovery(Discovery):
 
     def examine(self) -> Sequence[Finding]:
         if self._objection:
-            return [Finding("router", Severity.OK, f"is not asked to forward ports: {self._objection}")]
+            return [Finding("router", Severity.OK, f"port forwarding is not requested: {self._objection}")]
         return [_finding(self._session)] if self._session is not None else []
 
 
 def _finding(session: Session) -> Finding:
-    """Say whether the router forwards ports, and the external addresses."""
+    """Return a finding on whether the router forwards ports, with the external addresses."""
     router, client = session.gateway.address, session.client
     ports: dict[Address, list[str]] = {}
     for port, external in client.granted:
         ports.setdefault(external, []).append(port.protocol.name)
     if ports:
-        told = " and ".join(f"{external} ({', '.join(protocols)})" for external, protocols in ports.items())
-        message = f"{router} forwards {told} to this machine, by {client.protocol}"
+        listed = " and ".join(f"{external} ({', '.join(protocols)})" for external, protocols in ports.items())
+        message = f"{router} forwards {listed} to this machine, by {client.protocol}"
         if any(is_private(external.host) for external in ports):
-            remedy = "switch off NAT in one of the two, or forward the ports in the outer one too"
+            remedy = "disable NAT on one of the two routers, or also forward the ports on the outer router"
             return Finding("router", Severity.NOTE, f"{message}; but it is behind another NAT itself", remedy)
         return Finding("router", Severity.OK, message)
     if client.refusal:
-        remedy = "allow it there, or forward the ports by hand"
+        remedy = "allow port mapping on the router, or forward the ports manually"
         return Finding("router", Severity.NOTE, f"{router} refuses to forward ports: {client.refusal}", remedy)
     if client.has_rested:
-        return Finding("router", Severity.OK, f"{router} forwards no ports: it speaks neither PCP nor NAT-PMP")
-    return Finding("router", Severity.OK, f"{router} is being asked to forward ports")
+        return Finding("router", Severity.OK, f"{router} forwards no ports: it supports neither PCP nor NAT-PMP")
+    return Finding("router", Severity.OK, f"waiting for {router} to answer the port mapping request")

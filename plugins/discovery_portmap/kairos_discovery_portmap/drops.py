@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class PortmapDrop(StrEnum):
-    """The reason why this node has dropped a datagram from its router."""
+    """The reason why a datagram from the router was dropped."""
 
-    MALFORMED = "portmap_malformed"  # a response of neither PCP nor NAT-PMP
+    MALFORMED = "portmap_malformed"  # not a valid PCP or NAT-PMP response
     UNASKED = "portmap_unasked"  # a response that matches no request of this node

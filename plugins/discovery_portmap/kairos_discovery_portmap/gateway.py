@@ -1,4 +1,4 @@
-"""The default gateway, from the kernel's routes, and whether it may be asked for ports."""
+"""Finds the default gateway, and decides whether to request port mappings from it."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from ipaddress import IPv4Address, IPv4Network
 from kairos_core import interface_addresses, netlink
 
 PORT = 5351
-"""The router's UDP port, of PCP and NAT-PMP alike."""
+"""The router's UDP port for both PCP and NAT-PMP."""
 
 PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
-"""Networks behind a NAT. Sources: RFC 1918 and, for the NAT of a provider, RFC 6598."""
+"""Address ranges used behind a NAT. Sources: RFC 1918 and, for carrier-grade NAT, RFC 6598."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gateway:
-    """The default gateway, and this machine's address towards it."""
+    """The default gateway, and the source address that this machine uses to reach it."""
 
     address: str = ""
     own: str = ""
     objection: str = ""
-    """Why it must not be asked; "" where it may be."""
+    """Why port mappings must not be requested from this gateway; "" if they may be."""
 
 
 def find_gateway() -> Gateway:
@@ -36,14 +36,14 @@ def find_gateway() -> Gateway:
         if reason:
             return Gateway(address, objection=reason)
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
-            udp.connect((address, PORT))  # for UDP, only a choice of the source address
+            udp.connect((address, PORT))  # only selects the source address
             return Gateway(address, udp.getsockname()[0])
     except OSError as error:
-        return Gateway(objection=f"the kernel's routes cannot be read: {error.strerror}")
+        return Gateway(objection=f"cannot read the routing table: {error.strerror}")
 
 
 def is_private(host: str) -> bool:
-    """Say whether an IP address is behind a NAT."""
+    """Return True if an IPv4 address is in a range that is used behind a NAT."""
     try:
         address = IPv4Address(host)
     except ValueError:
@@ -52,10 +52,10 @@ def is_private(host: str) -> bool:
 
 
 def objection(gateway: str, own: Iterable[IPv4Address]) -> str:
-    """Return why a gateway must not be asked for ports; "" where it may be."""
+    """Return why port mappings must not be requested from a gateway, or "" if they may be."""
     if not gateway:
         return "there is no default gateway"
     if not is_private(gateway):
-        return f"the default gateway {gateway} is in no private network"
+        return f"the default gateway {gateway} is not a private address"
     public = next((address for address in own if address.is_global), None)
     return f"this machine has the public address {public} itself" if public is not None else ""

@@ -1,4 +1,4 @@
-"""A machine's requests to its router and the router's responses, as PCP and NAT-PMP share them. Pure."""
+"""The requests and responses that PCP and NAT-PMP have in common. Pure."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ class InternalPort:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """Asks the router to forward an external port to an internal one for `lifetime` seconds; 0 deletes the mapping."""
+    """A request to map an external port to an internal one for `lifetime` seconds; 0 deletes the mapping."""
 
     port: InternalPort
     suggested: int
-    """The external port that this machine would like."""
+    """The preferred external port."""
     lifetime: int
     nonce: bytes = bytes(12)
     """A host that knows this nonce may renew and delete the mapping (PCP only)."""
@@ -35,14 +35,14 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """The router's response. `port` is None where it is about no mapping, `host` where it tells no external address."""
+    """The router's response. `port` is None if it is not about a mapping, and `host` if it has no external address."""
 
     epoch: int
-    """Seconds since the router has lost its mappings, or has started."""
+    """Seconds since the router started or last lost its mappings."""
     refusal: str = ""
-    """Why the router did not do it; "" if it did."""
+    """Why the router refused the request; "" on success."""
     lifetime: int = 0
-    """For how many seconds the mapping, or the refusal, holds."""
+    """Seconds for which the mapping, or the refusal, is valid."""
     port: InternalPort | None = None
     external: int = 0
     host: str | None = None

@@ -1,4 +1,4 @@
-"""The NAT Port Mapping Protocol, which older routers speak. Pure. Source: RFC 6886, section 3.
+"""The NAT Port Mapping Protocol, used by older routers. Pure. Source: RFC 6886, section 3.
 
 request:    version 1 | opcode 1                     for the external address
             version 1 | opcode 1 | reserved 2 | internal port 2 | external port 2 | lifetime 4
@@ -25,7 +25,7 @@ RESULTS = ("", "unsupported version", "not authorized", "network failure", "out 
 """The meaning of each result code (RFC 6886, section 3.5)."""
 
 ADDRESS_REQUEST = bytes([VERSION, _ADDRESS])
-"""Asks for the external address."""
+"""The request for the router's external address."""
 
 
 def encode_request(request: Request) -> bytes:

@@ -44,7 +44,7 @@ def decode_response(data: bytes) -> Response:
         raise ProtocolError(PortmapDrop.MALFORMED, "too short")
     version, opcode, result, lifetime, epoch = _RESPONSE_HEADER.unpack_from(data)
     refusal = RESULTS[result] if result < len(RESULTS) else f"result {result}"
-    if refusal == UNSUPPORTED_VERSION:  # the version is then the newest one that the router speaks
+    if refusal == UNSUPPORTED_VERSION:  # the version field then holds the newest version that the router supports
         return Response(epoch, refusal, lifetime)
     if (version, opcode) != (VERSION, _RESPONSE | _MAP) or len(data) < _RESPONSE_HEADER.size + _MAPPING.size:
         raise ProtocolError(PortmapDrop.MALFORMED, "no response to MAP")

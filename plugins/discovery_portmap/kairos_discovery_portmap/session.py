@@ -1,4 +1,4 @@
-"""The driver of the client: runs it on a UDP socket that is connected to the router."""
+"""Runs the port mapping client on a UDP socket that is connected to the router."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from kairos_discovery_portmap.gateway import PORT, Gateway, find_gateway
 from kairos_discovery_portmap.messages import InternalPort, Protocol
 
 LOOK = 30.0
-"""Seconds between looks at the kernel's routes. Lowering it notices sooner that the machine is in another network."""
+"""Seconds between checks of the default gateway. A lower value detects a move to another network sooner."""
 
 
 class Session(asyncio.DatagramProtocol):
-    """This machine's conversation with one router, until it has another one."""
+    """The port mapping session with one router. It ends when the default gateway changes."""
 
     def __init__(self, gateway: Gateway, beacon: DiscoveryHost) -> None:
         self.gateway, self._beacon = gateway, beacon
@@ -32,7 +32,7 @@ class Session(asyncio.DatagramProtocol):
         self._transport: asyncio.DatagramTransport | None = None
 
     async def run(self) -> None:
-        """Keep the mappings until the default gateway is another one. Raises OSError."""
+        """Maintain the mappings until the default gateway changes. Raises OSError."""
         for protocol in Protocol:
             self.client.want(InternalPort(protocol, self._beacon.port), math.inf)
         to = (self.gateway.address, PORT)
@@ -48,7 +48,7 @@ class Session(asyncio.DatagramProtocol):
                         await self._event.wait()
                 except TimeoutError:
                     continue
-        except asyncio.CancelledError:  # not in another network: there, somebody else may have the router's address
+        except asyncio.CancelledError:  # not after a gateway change: another host may have the old address
             if not self._beacon.is_needed:
                 self.client.release()
                 self._flush()
@@ -57,12 +57,12 @@ class Session(asyncio.DatagramProtocol):
             self._transport.close()
 
     def want(self, port: InternalPort) -> None:
-        """Have a port forwarded for as long as this is called again and again."""
+        """Request a mapping for a port. It is renewed as long as this method is called regularly."""
         if self.client.want(port, time.monotonic()):
             self._event.set()
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        """Take a datagram; the kernel passes on only those of the router."""
+        """Process a datagram. The socket is connected, so it comes from the router's address."""
         try:
             self.client.receive(data, time.monotonic())
         except ProtocolError as error:
@@ -70,7 +70,7 @@ class Session(asyncio.DatagramProtocol):
         self._event.set()
 
     def error_received(self, exc: Exception) -> None:
-        """Rest when the router says that nobody listens at its port, by ICMP."""
+        """Back off when ICMP reports that the router's port is closed."""
         self.client.rest(time.monotonic())
         self._event.set()
 

@@ -1,4 +1,4 @@
-"""The client and a router, as values: time is a number."""
+"""The port mapping client against a simulated router, on virtual time."""
 
 import math
 from random import Random
@@ -20,7 +20,7 @@ def nonce(port: InternalPort) -> bytes:
 
 
 class Home:
-    """A machine and its router, on virtual time. Without a router nobody responds."""
+    """A machine and its router, on virtual time. Without a router, requests get no response."""
 
     def __init__(self, router: PortControl | None, host: str = "192.168.1.2") -> None:
         self.router, self.host, self.now = router, host, 0.0
@@ -30,7 +30,7 @@ class Home:
             self.client.want(port, math.inf)
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance the virtual time."""
         end = self.now + seconds
         while True:
             self.client.handle_timer(self.now)
@@ -43,7 +43,7 @@ class Home:
         self.now = end
 
     def exchange(self) -> None:
-        """Deliver what waits, and the responses."""
+        """Deliver the queued requests and their responses."""
         for datagram in self.client.datagrams_to_send():
             self.sent.append((self.now, datagram))
             response = self.router.respond(datagram, self.host, self.now) if self.router is not None else b""
@@ -69,7 +69,7 @@ def test_a_router_forwards_the_ports_for_as_long_as_the_agent_runs(only_nat_pmp,
     assert len(home.sent) < 48 * 2 * 4, "in a day: each port at half its lifetime, and the address"
 
 
-def test_a_silent_router_is_asked_by_both_protocols_and_then_seldom():
+def test_a_silent_router_is_tried_with_both_protocols_and_then_with_backoff():
     home = Home(None)
     home.run(10)
     assert [data[0] for _, data in home.sent if len(data) > 2] == [2, 2, 2, 0, 0, 0]
@@ -89,7 +89,7 @@ def test_a_router_that_starts_later_than_the_machine_is_found():
     assert home.client.external(GOSSIP) == Address(OUTSIDE, 7373)
 
 
-def test_a_router_that_was_started_anew_forwards_all_again_within_seconds_of_the_first_renewal():
+def test_all_mappings_are_restored_soon_after_a_renewal_detects_a_router_restart():
     home = Home(PortControl(OUTSIDE, 0.0))
     home.client.want(VPN, math.inf)
     home.run(100)
@@ -100,7 +100,7 @@ def test_a_router_that_was_started_anew_forwards_all_again_within_seconds_of_the
     assert max(renewed) - min(renewed) < 6
 
 
-def test_a_port_that_another_machine_has_is_replaced_and_tcp_takes_the_same():
+def test_an_external_port_in_use_is_replaced_by_the_same_one_for_udp_and_tcp():
     router = PortControl(OUTSIDE, 0.0)
     one, other = Home(router), Home(router, "192.168.1.3")
     one.run(1)
@@ -108,7 +108,7 @@ def test_a_port_that_another_machine_has_is_replaced_and_tcp_takes_the_same():
     assert other.client.external(GOSSIP) == other.client.external(STREAMS) == Address(OUTSIDE, 7374)
 
 
-def test_a_machine_that_has_crashed_renews_its_mappings():
+def test_a_machine_renews_its_mappings_after_a_crash():
     router = PortControl(OUTSIDE, 0.0)
     Home(router).run(1)
     again = Home(router)
@@ -117,17 +117,19 @@ def test_a_machine_that_has_crashed_renews_its_mappings():
     assert not again.client.refusal
 
 
-def test_a_refusal_is_told_and_repeated_requests_grow_rare():
+def test_a_refusal_is_reported_and_retried_with_backoff():
     router = PortControl(OUTSIDE, 0.0)
     home = Home(router, "192.168.1.2")
-    home.host = "192.168.1.9"  # another NAT in between: the router sees another address than the request names
+    home.host = (
+        "192.168.1.9"  # a second NAT in between: the router sees a source address other than the one in the request
+    )
     home.run(86400)
     assert home.client.external(GOSSIP) is None
     assert home.client.refusal == "ADDRESS_MISMATCH"
     assert len(home.sent) < 40
 
 
-def test_a_router_that_ignores_requests_for_tcp_is_asked_for_udp_as_ever():
+def test_udp_mappings_are_renewed_even_if_the_router_ignores_tcp_requests():
     class Deaf(PortControl):
         def respond(self, data, client, now):
             return b"" if data[36] == Protocol.TCP else super().respond(data, client, now)
@@ -139,7 +141,7 @@ def test_a_router_that_ignores_requests_for_tcp_is_asked_for_udp_as_ever():
     assert len(home.sent) < 150
 
 
-def test_a_mapping_that_is_not_renewed_is_no_longer_told():
+def test_an_expired_mapping_is_no_longer_reported():
     home = Home(PortControl(OUTSIDE, 0.0))
     home.run(1)
     home.router = None
@@ -149,7 +151,7 @@ def test_a_mapping_that_is_not_renewed_is_no_longer_told():
     assert home.client.external(GOSSIP) is None
 
 
-def test_a_port_that_nobody_asks_about_any_more_is_not_renewed():
+def test_a_mapping_that_is_no_longer_wanted_is_not_renewed():
     home = Home(PortControl(OUTSIDE, 0.0))
     home.client.want(VPN, home.now)
     home.run(1)
@@ -159,7 +161,7 @@ def test_a_port_that_nobody_asks_about_any_more_is_not_renewed():
     assert home.externals == {7373}
 
 
-def test_at_the_end_all_mappings_are_deleted():
+def test_release_deletes_all_mappings():
     home = Home(PortControl(OUTSIDE, 0.0))
     home.run(1)
     home.client.release()
@@ -168,7 +170,7 @@ def test_at_the_end_all_mappings_are_deleted():
     assert not home.router.mappings
 
 
-def test_only_some_ports_are_asked_for():
+def test_the_number_of_mapped_ports_is_limited():
     home = Home(PortControl(OUTSIDE, 0.0))
     for number in range(1, 100):
         home.client.want(InternalPort(Protocol.UDP, number), math.inf)
@@ -176,7 +178,7 @@ def test_only_some_ports_are_asked_for():
     assert len(home.router.mappings) == MAX_PORTS
 
 
-def test_a_response_to_nobody_or_with_another_nonce_is_dropped():
+def test_an_unsolicited_response_or_one_with_a_wrong_nonce_is_dropped():
     home = Home(None)
     home.client.handle_timer(0.0)
     [request] = home.client.datagrams_to_send()

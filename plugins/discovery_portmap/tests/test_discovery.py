@@ -16,8 +16,8 @@ from kairos_testing.lab.port_control import PortControl
 HERE = Gateway("127.0.0.1", "127.0.0.1")
 
 
-async def test_where_it_may_not_it_does_not_even_look_for_a_router(monkeypatch):
-    monkeypatch.setattr(discovery_module, "find_gateway", lambda: pytest.fail("it looks for a router"))
+async def test_no_gateway_is_looked_up_if_port_mapping_is_disabled(monkeypatch):
+    monkeypatch.setattr(discovery_module, "find_gateway", lambda: pytest.fail("the gateway was looked up"))
     discovery = PortmapDiscovery()
     task = asyncio.create_task(discovery.run(FakeBeacon("ours", 7373)))
     await asyncio.sleep(0.05)
@@ -44,7 +44,7 @@ class Router(asyncio.DatagramProtocol):
 
 @pytest.fixture
 async def router(monkeypatch):
-    """Serve on a free port of loopback, and have the session take it for the default gateway."""
+    """Serve on a free loopback port, and make the session use it as the default gateway."""
     loop = asyncio.get_running_loop()
     transport, router = await loop.create_datagram_endpoint(Router, local_addr=(HERE.address, 0))
     monkeypatch.setattr(session_module, "PORT", transport.get_extra_info("sockname")[1])
@@ -53,13 +53,13 @@ async def router(monkeypatch):
     transport.close()
 
 
-async def test_a_session_gets_the_ports_and_gives_them_back(router):
+async def test_a_session_creates_its_mappings_and_deletes_them_on_exit(router):
     session = Session(HERE, FakeBeacon("ours", 7373))
     discovery = PortmapDiscovery()
     discovery._session = session
     task = asyncio.create_task(session.run())
     async with asyncio.timeout(30):
-        while discovery.mapped(7373) is None or discovery.mapped(51820) is None:  # noqa: ASYNC110 - nothing wakes us
+        while discovery.mapped(7373) is None or discovery.mapped(51820) is None:  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.01)
     assert discovery.mapped(51820) == Address("203.0.113.5", 51820)
     [finding] = discovery.examine()
@@ -67,11 +67,11 @@ async def test_a_session_gets_the_ports_and_gives_them_back(router):
     task.cancel()
     await asyncio.wait([task])
     async with asyncio.timeout(30):
-        while router.control.mappings:  # noqa: ASYNC110 - nothing wakes us
+        while router.control.mappings:  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.01)
 
 
-async def test_a_router_without_a_server_is_left_alone_at_once(monkeypatch):
+async def test_the_client_backs_off_immediately_if_the_router_port_is_closed(monkeypatch):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
         free.bind((HERE.address, 0))
         monkeypatch.setattr(session_module, "PORT", free.getsockname()[1])
@@ -79,7 +79,7 @@ async def test_a_router_without_a_server_is_left_alone_at_once(monkeypatch):
     session = Session(HERE, FakeBeacon("ours", 7373))
     task = asyncio.create_task(session.run())
     async with asyncio.timeout(30):
-        while not session.client.has_rested:  # noqa: ASYNC110 - nothing wakes us
+        while not session.client.has_rested:  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.01)
     assert session.client.next_timer() > time.monotonic() + 30
     task.cancel()

@@ -6,7 +6,7 @@ from kairos_discovery_portmap.epoch import EpochClock
     ("first", "then", "is_reset"),
     [
         ((100, 0.0), (1000, 900.0), False),
-        ((100, 0.0), (99, 0.0), False),  # rounding, or two responses that have changed places
+        ((100, 0.0), (99, 0.0), False),  # rounding, or reordered responses
         ((100, 0.0), (98, 0.0), True),
         ((100, 0.0), (950, 900.0), False),  # a clock that is slow by a sixteenth at most
         ((100, 0.0), (900, 900.0), True),
@@ -14,7 +14,7 @@ from kairos_discovery_portmap.epoch import EpochClock
         ((5, 0.0), (0, 0.5), True),
     ],
 )
-def test_a_clock_that_does_not_go_on_as_ours_shows_that_the_router_has_lost_its_mappings(first, then, is_reset):
+def test_an_epoch_time_that_diverges_from_our_clock_means_the_router_restarted(first, then, is_reset):
     clock = EpochClock()
     assert not clock.is_reset(*first)
     assert clock.is_reset(*then) is is_reset

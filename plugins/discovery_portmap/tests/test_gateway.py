@@ -38,15 +38,15 @@ def test_the_gateway_comes_from_the_default_route_with_the_lowest_metric(routes,
         ("192.168.1.1", ["127.0.0.1", "192.168.1.2"], ""),
         ("100.64.0.1", ["100.64.3.2"], ""),
         ("", ["192.168.1.2"], "no default gateway"),
-        ("8.8.4.4", ["192.168.1.2"], "in no private network"),
+        ("8.8.4.4", ["192.168.1.2"], "not a private address"),
         ("10.0.0.1", ["10.0.0.2", "8.8.8.8"], "public address 8.8.8.8"),
     ],
 )
-def test_only_a_router_between_this_machine_and_the_internet_is_asked(gateway, own, reason):
-    said = objection(gateway, map(IPv4Address, own))
-    assert reason in said
-    assert bool(reason) is bool(said)
+def test_mappings_are_requested_only_from_a_private_gateway_by_a_machine_without_a_public_address(gateway, own, reason):
+    found = objection(gateway, map(IPv4Address, own))
+    assert reason in found
+    assert bool(reason) is bool(found)
 
 
-def test_a_public_address_and_no_address_are_not_private():
+def test_public_ipv6_and_empty_addresses_are_not_private():
     assert [host for host in ("172.31.0.1", "172.32.0.1", "fd00::1", "") if is_private(host)] == ["172.31.0.1"]

@@ -33,7 +33,7 @@ def test_a_nat_pmp_request_has_the_layout_of_rfc_6886():
 
 
 @given(REQUESTS)
-def test_a_router_grants_by_pcp_what_was_asked(request):
+def test_a_pcp_response_grants_the_requested_mapping(request):
     router = PortControl("203.0.113.5", 0.0)
     response = pcp.decode_response(router.respond(pcp.encode_request(request, "192.168.1.2"), "192.168.1.2", 7.0))
     assert (response.refusal, response.epoch, response.lifetime) == ("", 7, request.lifetime)
@@ -42,7 +42,7 @@ def test_a_router_grants_by_pcp_what_was_asked(request):
 
 
 @given(REQUESTS)
-def test_a_router_grants_by_nat_pmp_what_was_asked(request):
+def test_a_nat_pmp_response_grants_the_requested_mapping(request):
     router = PortControl("203.0.113.5", 0.0)
     response = nat_pmp.decode_response(router.respond(nat_pmp.encode_request(request), "192.168.1.2", 7.0))
     assert (response.refusal, response.epoch, response.lifetime) == ("", 7, request.lifetime)
@@ -51,7 +51,7 @@ def test_a_router_grants_by_nat_pmp_what_was_asked(request):
     assert (response.host, response.port) == ("203.0.113.5", None)
 
 
-def test_a_refusal_has_the_name_that_the_rfc_gives_it():
+def test_a_refusal_is_named_as_in_the_rfc():
     router = PortControl("203.0.113.5", 0.0)
     request = pcp.encode_request(Request(InternalPort(Protocol.UDP, 7373), 7373, 1800), "192.168.1.2")
     assert pcp.decode_response(router.respond(request, "192.168.1.3", 0.0)).refusal == "ADDRESS_MISMATCH"
@@ -67,7 +67,7 @@ NOISE = st.one_of(
 
 @pytest.mark.parametrize("decode", [pcp.decode_response, nat_pmp.decode_response])
 @given(data=NOISE)
-def test_any_bytes_are_a_response_or_malformed(decode, data):
+def test_arbitrary_bytes_decode_to_a_response_or_are_dropped_as_malformed(decode, data):
     try:
         decode(data)
     except ProtocolError as error:

@@ -9,5 +9,5 @@ __all__ = ["KubeVip", "KubeVipSettings", "register_network"]
 
 @hookimpl
 def register_network(register: Register[Network]) -> None:
-    """Offer the network `kubevip`."""
+    """Register the `kubevip` network."""
     register("kubevip", KubeVip, settings=KubeVipSettings, section="kubevip", feature="elastic-ip")

@@ -10,13 +10,13 @@ from ipaddress import IPv4Address
 from kairos_core import NetworkError
 
 PROBES = 3
-"""Packets sent (RFC 5227: PROBE_NUM). Each may be lost; more cost `INTERVAL` each."""
+"""Number of probes (RFC 5227: PROBE_NUM). More probes tolerate more packet loss, and each costs `INTERVAL`."""
 
 INTERVAL = 0.3
-"""Seconds to listen after each probe.
+"""Seconds to wait for a reply after each probe.
 
-RFC 5227 waits 1 to 2 s each and 2 s more, since it guards every address of a LAN that boots at once. Hosts
-answer within milliseconds, and kube-vip takes the address much later; a longer time delays the cluster.
+RFC 5227 waits 1 to 2 s per probe and 2 s more, to handle a whole LAN booting at the same time. Hosts reply within
+milliseconds, and kube-vip assigns the address much later, so a longer wait would only delay the cluster.
 """
 
 _ETH_P_ARP = 0x0806
@@ -48,8 +48,8 @@ async def owner_of(address: IPv4Address, interface: str) -> str | None:
                     continue
     except OSError as error:
         raise NetworkError(
-            f"cannot ask on {interface!r} whether kubevip.eip {address} is free: {error}. "
-            "Is the interface up, and does this run as root (CAP_NET_RAW)?"
+            f"cannot check on {interface!r} whether kubevip.eip {address} is free: {error}. "
+            "Check that the interface is up and that Kairos runs as root (CAP_NET_RAW)"
         ) from error
     return None
 

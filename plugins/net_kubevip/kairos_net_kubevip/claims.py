@@ -1,8 +1,7 @@
-"""The claims on the elastic IP that nodes publish, and the differences between them. Pure.
+"""Builds the elastic IP claim that each node publishes, and reports conflicting claims. Pure.
 
-One DaemonSet serves all masters, and k3s deploys that of the master which started last. It names one interface or none:
-without a name, each kube-vip takes the interface of its machine's default route. Source: kube-vip v0.4 to v1.2,
-cmd/kube-vip.go.
+One DaemonSet serves all masters, and k3s deploys the one from the master that started last. It names one interface or
+none; with none, each kube-vip uses its default route's interface. Source: kube-vip v0.4 to v1.2, cmd/kube-vip.go.
 """
 
 from __future__ import annotations
@@ -17,21 +16,20 @@ TOPIC = "kubevip"
 """The topic under which nodes publish their claims: `{"eip": "192.168.1.110", "interface": ""}`."""
 
 _LONGEST = 99
-"""Characters shown of a value in another node's claim."""
+"""Maximum number of characters shown from a value in another node's claim."""
 
 
 def named_interface(settings: KubeVipSettings, carrier: str | None, default: str | None) -> str | None:
-    """Return the interface to name in kube-vip's manifest; None if kube-vip finds it on each master by itself.
+    """Return the interface to name in kube-vip's manifest, or None if kube-vip can detect it on each master.
 
-    `carrier` is the interface that carries the elastic IP on this machine, `default` that of its default route. The
-    manifest of a static Pod is for this machine alone, so it names the interface. An interface that the operator
-    configured is always named.
+    `carrier` is the interface that carries the elastic IP on this machine, and `default` is that of the default route.
+    The interface is always named for a static Pod, whose manifest is per machine, and if `kubevip.interface` is set.
     """
     return carrier if settings.static_pod or settings.interface or carrier != default else None
 
 
 def claim_of(settings: KubeVipSettings, named: str | None) -> dict[str, str]:
-    """Return the claim that a node publishes; it has the interface only if one DaemonSet names it for all masters."""
+    """Return the claim that a node publishes. It includes the interface only if a shared DaemonSet announces by ARP."""
     claim = {"eip": ",".join(str(ip) for ip in settings.addresses)}
     return claim if settings.static_pod or settings.is_routed else claim | {"interface": named or ""}
 
@@ -46,6 +44,6 @@ def disagreements(claims: Mapping[PeerId, Mapping[str, Any]], own: PeerId) -> It
             yield Finding("elastic IP", Severity.WRONG, message, "make kubevip.eip equal on all nodes")
         elif peer != own and {"interface"} <= theirs.keys() & mine.keys() and theirs["interface"] != mine["interface"]:
             there, here = (repr(each["interface"] or "the default route's") for each in (theirs, mine))
-            message = f"kube-vip needs the interface {there} at node {peer.short}, and {here} here: a DaemonSet has one"
+            message = f"kube-vip needs interface {there} on node {peer.short} but {here} here; a DaemonSet allows one"
             remedy = "if both can be masters, set kubevip.static_pod: true on all nodes"
             yield Finding("elastic IP", Severity.NOTE, message, remedy)

@@ -1,4 +1,4 @@
-"""Downloads the manifest of `kubevip.manifest_url`, and keeps a copy for a start while the server is away."""
+"""Downloads the manifest from `kubevip.manifest_url`, and keeps a copy to use when the server is unreachable."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from kairos_core import NetworkError, load_yaml_documents
 log = logging.getLogger("kairos.network.kubevip")
 
 MAX_SIZE = 1 << 20
-"""Bytes of a manifest; kube-vip's has 4 KB. Stops a wrong URL from filling the memory."""
+"""Maximum manifest size in bytes, so that a wrong URL cannot exhaust memory. kube-vip's manifest has 4 KB."""
 
 TIMEOUT = 20.0
-"""Seconds for the whole download. Raising it delays the start of a master whose server hangs."""
+"""Timeout in seconds for the whole download. A server that hangs delays a master's start by this long."""
 
 _ADVICE = "Check kubevip.manifest_url, or leave it empty for the built-in manifest"
 
 
 async def fetch_manifest(url: str, directory: Path) -> str:
-    """Return the manifest at an https, http or file URL; the copy of an earlier start if the download fails.
+    """Return the manifest at an https, http or file URL, or the saved copy if the download fails.
 
     The copy is kept in `directory`. Raises NetworkError if the download fails and there is no copy.
     """
@@ -37,7 +37,7 @@ async def fetch_manifest(url: str, directory: Path) -> str:
     except NetworkError as error:
         if not kept.exists():
             raise
-        log.warning("%s. Using the copy of an earlier start: %s", error, kept)
+        log.warning("%s. Using the saved copy: %s", error, kept)
         return kept.read_text()
     fresh = kept.with_suffix(".new")
     fresh.write_text(text)
@@ -49,7 +49,7 @@ def _read(url: str) -> bytes:
     deadline = time.monotonic() + TIMEOUT
     data = b""
     try:
-        # The settings admit https, http and file only.
+        # The settings allow only https, http and file URLs.
         with urllib.request.urlopen(url, timeout=TIMEOUT / 2) as response:  # noqa: S310
             while chunk := response.read(1 << 16):
                 data += chunk
@@ -71,7 +71,7 @@ def _checked(url: str, data: bytes) -> str:
         text = data.decode()
         documents = [one for one in load_yaml_documents(text) if one is not None]
     except (UnicodeDecodeError, yaml.YAMLError, ValueError, RecursionError):
-        raise NetworkError(f"what is at {url} is not YAML. {_ADVICE}") from None
+        raise NetworkError(f"the file at {url} is not YAML. {_ADVICE}") from None
     if not documents or not all(isinstance(one, dict) and "kind" in one for one in documents):
-        raise NetworkError(f"what is at {url} is not a Kubernetes manifest: it has no kind. {_ADVICE}")
+        raise NetworkError(f"the file at {url} is not a Kubernetes manifest: it has no kind. {_ADVICE}")
     return text

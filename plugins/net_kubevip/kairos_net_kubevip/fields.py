@@ -15,7 +15,7 @@ from typing import Any
 from kairos_core import ConfigError
 
 KUBECONFIG = "k8sConfigFile"
-"""The host's kubeconfig for a static Pod, which has no service account: mounted, not passed on."""
+"""The field for the kubeconfig that a static Pod mounts, since it has no service account. It sets no variable."""
 
 VARIABLES: Mapping[str, str] = {
     "logging": "vip_loglevel",
@@ -116,7 +116,7 @@ FLAGS: Mapping[str, str] = {"debounce_time": "debounceTime"}
 
 _LEASE = ("vip_leaseduration", "vip_renewdeadline", "vip_retryperiod")
 _LEASE_DEFAULTS = ((15, 10, 2), (5, 3, 1))
-"""Seconds: kube-vip's defaults, and shorter ones that complete an operator's short lease."""
+"""Lease timings in seconds: kube-vip's defaults, and shorter ones that fit a short configured lease."""
 
 _MODES = ("vip_arp", "bgp_enable", "vip_routingtable")
 _LEADER_ELECTION = "kubernetesLeaderElection."
@@ -127,9 +127,9 @@ _ROUTED_BY = ("bgp_enable", "vip_routingtable")
 
 
 def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
-    """Return the variables that set these fields (the section `kubevip.config`).
+    """Return the environment variables for the fields in `kubevip.config`.
 
-    Raises ConfigError for a field that kube-vip does not have, naming the nearest; for one that Kairos sets; and for
+    Raises ConfigError for an unknown field (suggesting the closest one), for a field that Kairos sets itself, and for
     combinations with which kube-vip does not start.
     """
     variables: dict[str, str] = {}
@@ -142,7 +142,7 @@ def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
         if variables.get(name, "true") != "true":
             raise ConfigError(
                 f"kubevip.config.{paths[name]} is {variables[name]}, but the elastic IP of the control plane needs it. "
-                "Leave it out, or set kubevip.enable: false"
+                "Remove it, or set kubevip.enable: false"
             )
     _check_mode(variables, paths)
     lease_of(variables)
@@ -150,7 +150,7 @@ def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
 
 
 def lease_of(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the three timings of the leader election: the operator's, completed with defaults that fit them.
+    """Return the three leader election timings: the configured ones, completed with matching defaults.
 
     Raises ConfigError for timings that client-go rejects (tools/leaderelection, NewLeaderElector).
     """
@@ -179,17 +179,17 @@ def _check_mode(variables: Mapping[str, str], paths: Mapping[str, str]) -> None:
 
 
 def is_routed(variables: Mapping[str, str]) -> bool:
-    """Say whether kube-vip announces the elastic IP to routers, by BGP or the routing table, and not by ARP."""
+    """Return True if kube-vip announces the elastic IP by BGP or the routing table instead of ARP."""
     return any(variables.get(name) == "true" for name in _ROUTED_BY)
 
 
 def names_of_fields() -> frozenset[str]:
-    """Return the names of all fields of kube-vip, in lower case; of a name with dots only the first part."""
+    """Return the lower-case names of all kube-vip fields. For a dotted name, only the first part is returned."""
     return frozenset(name.partition(".")[0] for name in (*_known(), *_ELSEWHERE))
 
 
 def kubeconfig_of(config: Mapping[str, Any]) -> str | None:
-    """Return the host's kubeconfig that a static Pod shall use, where the operator names one."""
+    """Return the path of the kubeconfig configured for a static Pod, or None."""
     return next((str(value) for path, value in _leaves(config) if path.lower() == KUBECONFIG.lower()), None)
 
 
@@ -211,13 +211,13 @@ def _variable(path: str) -> str:
         return known[wanted]
     nearest = difflib.get_close_matches(wanted, known, n=1)
     advice = f"did you mean {_written(nearest[0])}?" if nearest else "see the environment variables of kube-vip"
-    raise ConfigError(f"kubevip.config.{path} is no field that kube-vip takes: {advice}")
+    raise ConfigError(f"kubevip.config.{path} is not a kube-vip field: {advice}")
 
 
 def _known() -> dict[str, str]:
     known = {variable.lower(): variable for variable in VARIABLES.values()}
     known |= {field.lower(): variable for field, variable in VARIABLES.items()}
-    # The reference's files name the fields of the leader election with and without their section.
+    # Upstream Kairos accepts the leader election fields with and without their section.
     known |= {
         field.removeprefix(_LEADER_ELECTION).lower(): variable
         for field, variable in VARIABLES.items()
@@ -240,4 +240,4 @@ def _format(path: str, value: Any) -> str:
         return json.dumps(dict(value), sort_keys=True)
     if isinstance(value, str | int | float):
         return str(value)
-    raise ConfigError(f"kubevip.config.{path} is a {type(value).__name__}; write a text, a number or true or false")
+    raise ConfigError(f"kubevip.config.{path} is a {type(value).__name__}; expected a string, a number, true or false")

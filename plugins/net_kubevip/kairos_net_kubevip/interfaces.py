@@ -11,11 +11,11 @@ Interface = IPv4Interface | IPv6Interface
 
 
 def carrier_of(eip: Ip, configured: str = "") -> tuple[str, Interface] | tuple[None, None]:
-    """Return the interface that carries the elastic IP and our own address there, (None, None) for unknown.
+    """Return the interface that carries the elastic IP and this machine's address on it, or (None, None) if unknown.
 
-    It is the configured interface, else the LAN interface on whose subnet the elastic IP lies, else that of the default
-    route; never a bridge or tunnel of containers or of our own. Raises NetworkError if the configured interface does
-    not exist or has no address.
+    The order of preference is: the configured interface, the LAN interface whose subnet contains the elastic IP, and
+    the LAN interface of the default route. Raises NetworkError if the configured interface is missing or has no
+    address.
     """
     own = {each.name: _own_address(each, eip) for each in netlink.interfaces()}
     if configured:
@@ -28,7 +28,7 @@ def carrier_of(eip: Ip, configured: str = "") -> tuple[str, Interface] | tuple[N
 
 
 def default_interface() -> str | None:
-    """Return the interface that kube-vip takes where none is named: that of the default route, of IPv4 if there is one.
+    """Return the interface that kube-vip uses if none is named: that of the IPv4 default route, or else the IPv6 one.
 
     Source: kube-vip v1.2, pkg/vip/util.go, GetDefaultGatewayInterface.
     """
@@ -39,7 +39,7 @@ def _configured_address(name: str, own: dict[str, Interface | None], eip: Ip) ->
     if name not in own:
         raise NetworkError(
             f"kubevip.interface is {name!r}, but this machine has only {', '.join(sorted(own))}. "
-            "Name one of these, or leave it empty"
+            "Set it to one of these, or leave it empty"
         )
     address = own[name]
     if address is None:

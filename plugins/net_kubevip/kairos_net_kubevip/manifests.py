@@ -1,7 +1,7 @@
-"""The manifests of kube-vip for the control plane: RBAC and DaemonSet, or a static Pod. Pure.
+"""Builds kube-vip's manifests for the control plane: RBAC and a DaemonSet, or a static Pod. Pure.
 
-Source: what `kube-vip manifest daemonset|pod` writes (kube-vip v1.2, pkg/kubevip/config_generator.go), with
-the values that the reference forces; the rules are kube-vip's own, of which the reference leaves four out.
+Source: the output of `kube-vip manifest daemonset|pod` (kube-vip v1.2, pkg/kubevip/config_generator.go), with the
+values that upstream Kairos forces. The RBAC rules are kube-vip's own; upstream Kairos omits four of them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kairos_net_kubevip.fields import FLAGS, environment_of, kubeconfig_of, leas
 from kairos_net_kubevip.settings import KubeVipSettings
 
 RBAC_FILE, WORKLOAD_FILE = "kubevipmanifest.yaml", "kubevip.yaml"
-"""File names of the reference, so that an upgrade replaces its manifests."""
+"""The same file names as upstream Kairos, so that an upgrade replaces its manifests."""
 
 _NAMESPACE = "kube-system"
 _USUAL_PORT = str(API_PORT)
@@ -34,10 +34,10 @@ _WORKLOADS = {"DaemonSet", "Deployment", "Pod", "StatefulSet"}
 def manifests_of(
     settings: KubeVipSettings, interface: str | None, downloaded: str | None = None
 ) -> tuple[Manifest, ...]:
-    """Return kube-vip's manifests for these settings; without `interface` kube-vip finds the interface by itself.
+    """Return kube-vip's manifests for these settings. Without `interface`, kube-vip detects the interface.
 
-    `downloaded` (of `manifest_url`) replaces the built-in RBAC, as in the reference; should it run kube-vip
-    itself, it replaces the built-in DaemonSet or Pod too.
+    `downloaded` (from `manifest_url`) replaces the built-in RBAC, as in upstream Kairos. If it contains a workload, it
+    replaces the built-in DaemonSet or Pod too.
     """
     if downloaded is not None and _runs_a_workload(downloaded):
         return (Manifest(RBAC_FILE, downloaded),)
@@ -45,7 +45,7 @@ def manifests_of(
     if not settings.static_pod:
         return rbac, _workload(settings, interface)
     pod = _workload(settings, interface)
-    # A static Pod speaks with the administrator's kubeconfig and needs no account.
+    # A static Pod uses the admin kubeconfig and needs no service account.
     return (pod,) if downloaded is None else (rbac, pod)
 
 
@@ -84,7 +84,7 @@ def rbac_documents() -> list[dict[str, Any]]:
 
 
 def environment(settings: KubeVipSettings, interface: str | None, port: str = _USUAL_PORT) -> dict[str, str]:
-    """Return kube-vip's environment variables: those that Kairos needs; the operator's replace them."""
+    """Return kube-vip's environment variables: Kairos' defaults, overridden by `kubevip.config`."""
     given = environment_of(settings.config)
     kairos = {
         "vip_arp": "true",
@@ -139,7 +139,7 @@ def daemonset(settings: KubeVipSettings, interface: str | None, port: str = _USU
 
 
 def static_pod(settings: KubeVipSettings, interface: str | None, port: str = _USUAL_PORT) -> dict[str, Any]:
-    """Return the Pod that the kubelet of each master runs by itself, before there is any cluster network."""
+    """Return the static Pod, which each master's kubelet runs before the cluster network exists."""
     spec = _pod_spec(settings, interface, port)
     # kube-vip looks for its kubeconfig at this path, and for the API server under the name `kubernetes`.
     spec["containers"][0]["volumeMounts"] = [
@@ -162,7 +162,7 @@ def _pod_spec(settings: KubeVipSettings, interface: str | None, port: str) -> di
     listed: list[dict[str, Any]] = [{"name": name, "value": value} for name, value in variables.items()]
     own = {"vip_nodename": "spec.nodeName"} if "vip_nodename" not in variables else {}
     if variables.get("bgp_enable") == "true" and not {"bgp_routerid", "bgp_routerinterface"} & variables.keys():
-        own["bgp_routerid"] = "status.hostIP"  # each master's own: routers take two of one ID for one (RFC 4271)
+        own["bgp_routerid"] = "status.hostIP"  # BGP router IDs must be unique (RFC 4271)
     listed += [{"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in own.items()]
     # Masquerading loads kernel modules and writes sysctls.
     is_privileged = variables.get("lb_fwdmethod") == "masquerade"
@@ -179,7 +179,7 @@ def _pod_spec(settings: KubeVipSettings, interface: str | None, port: str) -> di
 
 
 def image_of(image: str, version: str) -> str:
-    """Return the image with its tag; one that names a tag or digest itself is kept."""
+    """Return the image with the version as its tag, unless it already has a tag or digest."""
     last = image.rpartition("/")[2]
     return image if ":" in last or "@" in last else f"{image}:{version}"
 

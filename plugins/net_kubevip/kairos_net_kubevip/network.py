@@ -1,4 +1,4 @@
-"""The elastic IP as a network: no device of its own, but an endpoint, a node address and manifests."""
+"""The `kubevip` network. It creates no interface, and provides an API endpoint, a node IP and manifests."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ log = logging.getLogger("kairos.network.kubevip")
 
 
 class KubeVip(Network):
-    """Keeps the API server reachable under one address of the LAN that moves between masters, by kube-vip."""
+    """Uses kube-vip to keep the API server reachable at one LAN address that moves between masters."""
 
     def __init__(self, settings: KubeVipSettings | None = None) -> None:
         self._settings = settings or KubeVipSettings()
         self._host: NetworkHost | None = None
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
-        """Check the elastic IP, and give the engine its address, node IP and manifests; nothing without an elastic IP.
+        """Check the elastic IP, and provide the endpoint, node IP and manifests. Empty if no elastic IP is configured.
 
         Raises NetworkError on entry: another host uses the address, the configured interface is missing or
         has no address, or the manifest cannot be fetched.
@@ -40,14 +40,15 @@ class KubeVip(Network):
         try:
             interface, own = carrier_of(settings.addresses[0], settings.interface)
             node_ip = str(own.ip) if own else None
-        except NetworkError:  # the interface is configured, and not here: the plan may be of another machine
+        except NetworkError:  # the configured interface is missing here, but the plan may be for another machine
             interface, node_ip = settings.interface, f"<the address of {settings.interface}>"
         downloaded = f"# from {settings.manifest_url}\n" if settings.manifest_url else None
         manifests = manifests_of(settings, named_interface(settings, interface, default_interface()), downloaded)
         return Attachment(interface, node_ip, str(settings.addresses[0]), manifests)
 
     def examine(self) -> Sequence[Finding]:
-        """Return a finding for each node that has another elastic IP, or needs another interface, while attached."""
+        """While attached, return a finding for each node that has a different elastic IP or needs a different
+        interface."""
         return tuple(disagreements(self._host.published(TOPIC), self._host.identity.peer_id)) if self._host else ()
 
     @asynccontextmanager
@@ -61,7 +62,7 @@ class KubeVip(Network):
         named = named_interface(self._settings, interface, default_interface())
         await self._claim(host, interface, own, claim_of(self._settings, named))
         manifests = await self._manifests(host, named)
-        # Kubernetes would else take the elastic IP for the node's own address (kube-vip issue 741).
+        # Otherwise Kubernetes would use the elastic IP as the node IP (kube-vip issue 741).
         node_ip = str(own.ip) if own else None
         self._host = host
         try:
@@ -73,7 +74,7 @@ class KubeVip(Network):
 
     def _retire(self, host: NetworkHost) -> None:
         if self._settings.enable and not self._settings.eip:
-            log.warning("kubevip.enable is true, but kubevip.eip is empty: there is no elastic IP to keep")
+            log.warning("kubevip.enable is true, but kubevip.eip is empty: no elastic IP is configured")
         if host.identity.peer_id in host.published(TOPIC):
             host.publish(TOPIC, None)
 
@@ -86,9 +87,8 @@ class KubeVip(Network):
                 f"kubevip.eip {eip} is the address of this machine's own {interface!r}. "
                 "Choose a free address of the LAN, outside the range of its DHCP server"
             )
-        # Once a node of this network has claimed the address, the host that answers there is one of our masters: so at
-        # each restart, and when a further master comes.
-        # No host of the LAN answers ARP for a routed address, so there is none to ask.
+        # Once any node has claimed the address, the host that replies is one of our masters (after a restart, or when a
+        # master joins). A routed address is never announced by ARP. Neither case needs a probe.
         is_ours = claim["eip"] in (value.get("eip") for value in host.published(TOPIC).values())
         if not is_ours and interface is not None and not self._settings.is_routed:
             for ip in self._settings.addresses:
@@ -99,14 +99,14 @@ class KubeVip(Network):
         url = self._settings.manifest_url
         if not url:
             return manifests_of(self._settings, interface)
-        from kairos_net_kubevip.download import fetch_manifest  # noqa: PLC0415 - an HTTP client, rarely asked for
+        from kairos_net_kubevip.download import fetch_manifest  # noqa: PLC0415 - rarely needed, and slow to import
 
         return manifests_of(self._settings, interface, await fetch_manifest(url, host.state_directory))
 
 
 async def _require_free(ip: Ip, interface: str) -> None:
     if not isinstance(ip, IPv4Address):
-        return  # IPv6 hosts refuse a duplicate by themselves when kube-vip adds it (RFC 4862, section 5.4)
+        return  # IPv6 duplicate address detection runs when kube-vip adds the address (RFC 4862, section 5.4)
     owner = await owner_of(ip, interface)
     if owner is not None:
         raise NetworkError(

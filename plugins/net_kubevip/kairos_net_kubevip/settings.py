@@ -1,4 +1,4 @@
-"""The section `kubevip` of the configuration, with the keys of the reference. Pure."""
+"""The `kubevip` section of the configuration, with the same keys as upstream Kairos. Pure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _are_addresses(value: str) -> str:
 
 def _is_fetchable(value: str) -> str:
     if value and not value.startswith(("https://", "http://", "file://")):
-        raise ValueError(f"{value!r} is no https, http or file URL")
+        raise ValueError(f"{value!r} is not an https, http or file URL")
     return value
 
 
@@ -46,15 +46,17 @@ class KubeVipSettings(Settings):
 
     eip: Annotated[_Text, After(_are_addresses)] = setting(
         default="",
-        description="A free address of your LAN outside its DHCP range; one IPv4 and one IPv6 with a comma. "
+        description="A free LAN address outside the DHCP range, or an IPv4 and an IPv6 address separated by a comma. "
         "Enables the elastic IP.",
     )
-    enable: bool | None = setting(default=None, description="false turns the elastic IP off although eip is set.")
-    interface: _Text = setting(default="", description="Interface that carries the eip. Empty: found by itself.")
+    enable: bool | None = setting(
+        default=None, description="Set to false to disable the elastic IP even if eip is set."
+    )
+    interface: _Text = setting(default="", description="The interface that carries the eip. Detected if empty.")
     manifest_url: Annotated[_Text, After(_is_fetchable)] = setting(
         default="", description="https, http or file URL of a manifest to use instead of the built-in RBAC."
     )
-    static_pod: bool = setting(default=False, description="A static Pod on each master instead of a DaemonSet.")
+    static_pod: bool = setting(default=False, description="Run a static Pod on each master instead of a DaemonSet.")
     version: Annotated[_Text, After(lambda value: value or VERSION)] = setting(
         default=VERSION, description="Version (image tag) of kube-vip."
     )
@@ -62,7 +64,7 @@ class KubeVipSettings(Settings):
         default=IMAGE, description="Image of kube-vip."
     )
     config: Annotated[dict[str, Any], After(_are_fields)] = setting(
-        default_factory=dict, repr=False, description="Any further field of kube-vip's own configuration."
+        default_factory=dict, repr=False, description="Additional fields of kube-vip's own configuration."
     )
 
     @property
@@ -84,7 +86,7 @@ def _parse_ip(text: str) -> Ip:
     try:
         ip = ip_address(text.strip())
     except ValueError:
-        raise ValueError(f"{text.strip()!r} is no IP address; write one like 192.168.1.110") from None
+        raise ValueError(f"{text.strip()!r} is not a valid IP address (example: 192.168.1.110)") from None
     if ip.is_loopback or ip.is_multicast or ip.is_unspecified:
         raise ValueError(f"{ip} cannot be an elastic IP; choose a free address of your LAN")
     return ip

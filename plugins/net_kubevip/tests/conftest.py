@@ -1,4 +1,4 @@
-"""A host that keeps in memory what a network publishes."""
+"""A fake network host that keeps published values in memory."""
 
 from collections.abc import AsyncIterator, Mapping
 from ipaddress import IPv4Address, IPv4Network

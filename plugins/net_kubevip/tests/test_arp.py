@@ -11,30 +11,30 @@ REPLY = MINE + THEIRS + bytes.fromhex("0806 0001 0800 06 04 0002") + THEIRS + EI
 
 def test_a_probe_is_the_frame_of_rfc_5227() -> None:
     assert probe(MINE, EIP) == bytes.fromhex(
-        "ffffffffffff 020000000001 0806"  # to all, from us, ARP
+        "ffffffffffff 020000000001 0806"  # broadcast, our MAC, ARP
         "0001 0800 06 04 0001"  # Ethernet, IPv4, request
-        "020000000001 00000000"  # from no address: nobody learns it
+        "020000000001 00000000"  # sender IP 0.0.0.0, so no ARP cache is updated
         "000000000000 c0a8016e"
     )
 
 
-def test_who_answers_with_the_address_uses_it() -> None:
+def test_an_arp_reply_from_the_address_identifies_its_user() -> None:
     assert user_of(REPLY, EIP) == THEIRS
 
 
-def test_an_answer_padded_to_an_ethernet_frame_counts_too() -> None:
+def test_a_padded_arp_reply_is_recognized() -> None:
     assert user_of(REPLY + bytes(18), EIP) == THEIRS
 
 
-def test_the_probe_of_another_node_does_not_use_the_address() -> None:
+def test_a_probe_from_another_node_does_not_count_as_using_the_address() -> None:
     assert user_of(probe(THEIRS, EIP), EIP) is None
 
 
-def test_traffic_of_other_addresses_is_not_an_answer() -> None:
+def test_arp_packets_from_other_addresses_are_ignored() -> None:
     assert user_of(REPLY, IPv4Address("192.168.1.111")) is None
 
 
 @settings(deadline=None)
 @given(st.one_of(st.binary(max_size=80), st.binary(max_size=40).map(lambda tail: REPLY[:24] + tail)))
-def test_any_frame_is_read_without_an_error(frame: bytes) -> None:
+def test_parsing_an_arp_frame_never_raises(frame: bytes) -> None:
     assert user_of(frame, EIP) in (None, frame[22:28])

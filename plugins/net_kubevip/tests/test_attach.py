@@ -31,20 +31,20 @@ async def test_without_an_elastic_ip_the_attachment_is_empty(host) -> None:
     assert host.published("kubevip") == {}
 
 
-async def test_turning_it_off_withdraws_what_was_published(host) -> None:
+async def test_disabling_the_elastic_ip_withdraws_the_published_claim(host) -> None:
     host.publish("kubevip", {"eip": EIP})
     await attach(host)
     assert host.published("kubevip") == {}
 
 
-async def test_enabled_without_an_address_is_said(host, caplog) -> None:
+async def test_enabling_kubevip_without_an_address_logs_a_warning(host, caplog) -> None:
     caplog.set_level(logging.WARNING)
     assert await attach(host, enable=True) == Attachment()
     assert "kubevip.eip is empty" in caplog.text
 
 
 class Machine:
-    """A network namespace that stands for a machine."""
+    """A network namespace that acts as a machine."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -54,7 +54,7 @@ class Machine:
         return run("ip", "-n", self.name, *arguments)
 
     def do(self, main: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-        """Run a coroutine in a thread of its own that is in this namespace."""
+        """Run a coroutine in a new thread inside this namespace."""
         result: Future[Any] = Future()
 
         def enter() -> None:
@@ -95,7 +95,7 @@ def lan() -> Iterator[tuple[Machine, Machine]]:
 
 @pytest.mark.system
 class TestOnALan:
-    def test_a_free_address_gives_the_endpoint_and_pins_the_address_of_the_node(self, lan, host) -> None:
+    def test_a_free_elastic_ip_becomes_the_endpoint_and_the_node_ip_is_pinned(self, lan, host) -> None:
         attachment = lan[0].do(lambda: attach(host, eip=EIP))
         assert (attachment.interface, attachment.node_ip, attachment.endpoint) == ("eth0", "10.66.0.1", EIP)
         assert [manifest.name for manifest in attachment.manifests] == [
@@ -105,7 +105,9 @@ class TestOnALan:
         assert "value: eth0" in attachment.manifests[1].content
         assert host.published("kubevip") == {host.identity.peer_id: {"eip": EIP, "interface": "eth0"}}
 
-    def test_masters_with_different_cards_have_equal_manifests_unless_each_runs_its_own(self, lan, host, other) -> None:
+    def test_masters_with_different_interface_names_get_equal_manifests_except_for_static_pods(
+        self, lan, host, other
+    ) -> None:
         lan[1].ip("link", "set", "eth0", "down")
         lan[1].ip("link", "set", "eth0", "name", "ens18", "up")
         for number, machine in enumerate(lan, 1):
@@ -129,14 +131,14 @@ class TestOnALan:
         lan[0].do(lambda: attach(host, eip=EIP))
         lan[1].ip("addr", "add", f"{EIP}/32", "dev", "eth0")  # kube-vip holds it, on the other master
         assert lan[0].do(lambda: attach(host, eip=EIP)).endpoint == EIP  # after a restart
-        assert lan[0].do(lambda: attach(other, eip=EIP)).endpoint == EIP  # a further master
+        assert lan[0].do(lambda: attach(other, eip=EIP)).endpoint == EIP  # a master that joins
 
     def test_a_change_to_an_address_in_use_is_refused_on_a_running_cluster(self, lan, host) -> None:
         lan[0].do(lambda: attach(host, eip=EIP))
         with pytest.raises(NetworkError, match=r"10\.66\.0\.2 is in use"):
             lan[0].do(lambda: attach(host, eip="10.66.0.2"))
 
-    def test_nodes_that_start_at_once_do_not_take_each_others_question_for_a_conflict(self, lan, host, other) -> None:
+    def test_concurrent_arp_probes_of_two_nodes_are_not_a_conflict(self, lan, host, other) -> None:
         other.ledger = {}  # the two have not met yet
         results: list[Any] = []
         threads = [
@@ -149,28 +151,28 @@ class TestOnALan:
             thread.join()
         assert [result.endpoint for result in results] == [EIP, EIP]
 
-    def test_the_question_takes_about_a_second(self, lan, host) -> None:
+    def test_the_arp_probe_takes_about_a_second(self, lan, host) -> None:
         started = time.monotonic()
         lan[0].do(lambda: attach(host, eip=EIP))
         assert time.monotonic() - started < 2
 
-    def test_our_own_address_is_refused(self, lan, host) -> None:
+    def test_the_machines_own_address_is_rejected_as_elastic_ip(self, lan, host) -> None:
         with pytest.raises(NetworkError, match=r"10\.66\.0\.1 is the address of this machine's own 'eth0'"):
             lan[0].do(lambda: attach(host, eip="10.66.0.1"))
 
-    def test_the_elastic_ip_that_this_master_holds_is_not_taken_for_the_nodes_address(self, lan, host) -> None:
+    def test_an_elastic_ip_held_by_this_master_is_not_used_as_the_node_ip(self, lan, host) -> None:
         host.publish("kubevip", {"eip": EIP})
         lan[0].ip("addr", "add", f"{EIP}/32", "dev", "eth0")
         assert lan[0].do(lambda: attach(host, eip=EIP)).node_ip == "10.66.0.1"
 
-    def test_nor_is_it_where_the_kernel_lists_it_first(self, lan, host) -> None:
+    def test_an_elastic_ip_listed_first_by_the_kernel_is_not_used_as_the_node_ip(self, lan, host) -> None:
         lan[0].ip("addr", "flush", "dev", "eth0")
         for address in (f"{EIP}/32", "10.66.0.1/24"):
             lan[0].ip("addr", "add", address, "dev", "eth0")
         attachment = lan[0].do(lambda: attach(host, eip=EIP))
         assert (attachment.interface, attachment.node_ip) == ("eth0", "10.66.0.1")
 
-    def test_the_interface_of_the_subnet_is_taken_before_that_of_the_default_route(self, lan, host) -> None:
+    def test_the_interface_in_the_subnet_of_the_elastic_ip_is_preferred_to_the_default_route(self, lan, host) -> None:
         for name, address in (("docker0", "10.66.0.50/24"), ("eth1", "172.20.0.1/24")):
             lan[0].ip("link", "add", name, "type", "bridge")
             lan[0].ip("addr", "add", address, "dev", name)
@@ -180,7 +182,7 @@ class TestOnALan:
         elsewhere = lan[0].do(lambda: attach(host, eip="192.168.77.7"))
         assert (elsewhere.interface, elsewhere.node_ip) == ("eth1", "172.20.0.1")
 
-    def test_without_any_hint_the_interface_is_left_to_kube_vip(self, lan, host) -> None:
+    def test_without_a_matching_subnet_or_default_route_kube_vip_chooses_the_interface(self, lan, host) -> None:
         attachment = lan[0].do(lambda: attach(host, eip="192.168.77.7"))
         assert (attachment.interface, attachment.node_ip) == (None, None)
         assert "vip_interface" not in attachment.manifests[1].content
@@ -194,16 +196,16 @@ class TestOnALan:
 
     def test_an_interface_that_is_down_is_an_error_with_advice(self, lan, host) -> None:
         lan[0].ip("link", "set", "eth0", "down")
-        with pytest.raises(NetworkError, match="Is the interface up"):
+        with pytest.raises(NetworkError, match="Check that the interface is up"):
             lan[0].do(lambda: attach(host, eip=EIP, interface="eth0"))
 
-    def test_an_ipv6_address_is_pinned_to_the_global_address_of_the_node(self, lan, host) -> None:
+    def test_an_ipv6_elastic_ip_pins_the_node_ip_to_a_global_ipv6_address(self, lan, host) -> None:
         lan[0].ip("addr", "add", "fd66::1/64", "dev", "eth0", "nodad")
         attachment = lan[0].do(lambda: attach(host, eip="fd66::110"))
         assert (attachment.interface, attachment.node_ip) == ("eth0", "fd66::1")
         assert "value: '128'" in attachment.manifests[1].content
 
-    def test_nodes_with_different_addresses_are_warned(self, lan, host, other, caplog) -> None:
+    def test_nodes_with_different_elastic_ips_log_a_warning(self, lan, host, other, caplog) -> None:
         caplog.set_level(logging.WARNING)
         lan[0].do(lambda: attach(other, eip="10.66.0.111"))
         lan[0].do(lambda: attach(host, eip=EIP))

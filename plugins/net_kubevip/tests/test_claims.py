@@ -1,4 +1,4 @@
-"""Which interface kube-vip is told, and what nodes say of each other's elastic IP."""
+"""The interface named in kube-vip's manifest, and the findings for conflicting claims."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ def test_a_daemonset_names_an_interface_only_where_kube_vip_would_not_find_it(
     assert named_interface(KubeVipSettings(eip=EIP, **settings), carrier, default) == named
 
 
-def test_nodes_whose_cards_differ_agree_where_each_has_the_default_route() -> None:
+def test_different_interface_names_are_no_conflict_if_each_has_the_default_route() -> None:
     claims = {HERE: claim_of(KubeVipSettings(eip=EIP), None), THERE: claim_of(KubeVipSettings(eip=EIP), None)}
     assert list(disagreements(claims, HERE)) == []
 
 
-def test_a_daemonset_that_must_name_two_interfaces_is_told_with_the_way_out() -> None:
+def test_masters_that_need_different_interfaces_get_a_finding_with_a_fix() -> None:
     settings, pod = KubeVipSettings(eip=EIP), KubeVipSettings(eip=EIP, static_pod=True)
     [found] = disagreements({HERE: claim_of(settings, None), THERE: claim_of(settings, "eth7")}, HERE)
     assert found.verdict is Severity.NOTE
-    assert f"'eth7' at node {THERE.short}" in found.message
+    assert f"'eth7' on node {THERE.short}" in found.message
     assert "static_pod: true" in found.remedy
     assert list(disagreements({HERE: claim_of(pod, "eth0"), THERE: claim_of(pod, "eth7")}, HERE)) == []
     assert list(disagreements({HERE: claim_of(settings, None), THERE: {"eip": EIP}}, HERE)) == []
 
 
-def test_nodes_with_different_addresses_are_told() -> None:
+def test_nodes_with_different_elastic_ips_get_a_finding() -> None:
     [found] = disagreements({HERE: {"eip": EIP}, THERE: {"eip": "x" * 999}}, HERE)
     assert (found.verdict, len(found.message) < 200) == (Severity.WRONG, True)

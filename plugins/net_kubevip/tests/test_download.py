@@ -35,20 +35,20 @@ async def test_a_manifest_is_read_from_a_file(tmp_path: Path) -> None:
     assert await fetch_manifest(source.as_uri(), tmp_path) == MANIFEST
 
 
-async def test_a_server_that_is_gone_at_the_next_start_does_not_matter(tmp_path: Path) -> None:
+async def test_the_saved_manifest_is_used_if_the_server_is_unreachable(tmp_path: Path) -> None:
     async with server(MANIFEST.encode()) as url:
         await fetch_manifest(url, tmp_path)
     assert await fetch_manifest(url, tmp_path) == MANIFEST
 
 
-async def test_a_server_that_is_gone_at_the_first_start_is_an_error_with_advice(tmp_path: Path) -> None:
+async def test_an_unreachable_server_without_a_saved_manifest_gives_an_error_with_a_fix(tmp_path: Path) -> None:
     async with server(b"") as url:
         pass
     with pytest.raises(NetworkError, match=rf"cannot fetch the manifest {url}: .*refused.*kubevip\.manifest_url"):
         await fetch_manifest(url, tmp_path)
 
 
-async def test_a_missing_page_is_an_error(tmp_path: Path) -> None:
+async def test_a_manifest_url_that_is_not_found_is_an_error(tmp_path: Path) -> None:
     async with server(b"", "404 Not Found") as url:
         with pytest.raises(NetworkError, match="404"):
             await fetch_manifest(url, tmp_path)
@@ -57,13 +57,13 @@ async def test_a_missing_page_is_an_error(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "body", [b"<html><a:b></html>", b"\xff\xfe", b"", b"just words", b"- a list", b"a: [", b"x: 1"]
 )
-async def test_what_is_no_manifest_is_refused(body: bytes, tmp_path: Path) -> None:
+async def test_a_download_that_is_not_a_manifest_is_rejected(body: bytes, tmp_path: Path) -> None:
     async with server(body) as url:
         with pytest.raises(NetworkError, match=r"is not (YAML|a Kubernetes manifest)"):
             await fetch_manifest(url, tmp_path)
 
 
-async def test_a_manifest_without_end_is_refused(tmp_path: Path) -> None:
+async def test_an_oversized_manifest_is_rejected(tmp_path: Path) -> None:
     async with server(b"#" * (download.MAX_SIZE + 1)) as url:
         with pytest.raises(NetworkError, match="more than 1 MB"):
             await fetch_manifest(url, tmp_path)

@@ -28,7 +28,7 @@ def test_fields_become_the_variables_of_kube_vip() -> None:
     }
 
 
-def test_case_the_short_form_and_the_variables_own_name_are_accepted() -> None:
+def test_a_field_is_accepted_in_any_case_in_short_form_or_by_its_variable_name() -> None:
     assert environment_of({"LEASEDURATION": 15}) == {"vip_leaseduration": "15"}
     assert environment_of({"vip_leaseduration": 15}) == {"vip_leaseduration": "15"}
     assert environment_of({"vip_arprate": 5}) == {"vip_arpRate": "5"}
@@ -51,7 +51,7 @@ def test_an_unknown_field_is_an_error_that_names_the_nearest(config: dict[str, o
         environment_of(config)
 
 
-def test_what_kairos_sets_is_refused_with_the_key_to_use() -> None:
+def test_a_field_that_kairos_sets_is_rejected_with_the_key_to_use() -> None:
     with pytest.raises(ConfigError, match=r"write kubevip\.eip instead"):
         environment_of({"address": "192.168.1.9"})
     with pytest.raises(ConfigError, match=r"write kubevip\.interface instead"):
@@ -60,12 +60,12 @@ def test_what_kairos_sets_is_refused_with_the_key_to_use() -> None:
         environment_of({"enableARP": False})
 
 
-def test_a_value_that_no_variable_can_hold_is_refused() -> None:
+def test_a_value_of_an_unsupported_type_is_rejected() -> None:
     with pytest.raises(ConfigError, match=r"kubevip\.config\.leaseName is a date"):
         environment_of({"leaseName": date(2026, 1, 1)})
 
 
-def test_the_kubeconfig_of_a_static_pod_is_mounted_and_not_passed_on() -> None:
+def test_the_kubeconfig_field_sets_no_environment_variable() -> None:
     assert environment_of({"k8sConfigFile": "/etc/k.yaml"}) == {}
     assert kubeconfig_of({"k8sConfigFile": "/etc/k.yaml"}) == "/etc/k.yaml"
 
@@ -92,7 +92,7 @@ def test_any_configuration_gives_variables_or_a_clear_error(config: dict[str, ob
     assert set(variables) <= set(VARIABLES.values())
 
 
-def test_bgp_in_kube_vips_own_words_switches_arp_off() -> None:
+def test_enabling_bgp_disables_arp() -> None:
     routed = {"enableARP": False, "enableBGP": True, "enableLeaderElection": False}
     assert environment_of(routed) == {"vip_arp": "false", "bgp_enable": "true", "vip_leaderelection": "false"}
     with pytest.raises(ConfigError, match="enableControlPlane is false"):

@@ -26,23 +26,25 @@ WHOLE = ONLY_RBAC + "---\nkind: DaemonSet\nmetadata: {name: theirs}\n"
         (CONFIGURED, None, {RBAC_FILE: "rbac.yaml", WORKLOAD_FILE: "configured.yaml"}),
     ],
 )
-def test_the_manifests_are_as_agreed(settings: KubeVipSettings, interface: str | None, files: dict[str, str]) -> None:
+def test_the_manifests_match_the_golden_files(
+    settings: KubeVipSettings, interface: str | None, files: dict[str, str]
+) -> None:
     made = {manifest.name: manifest.content for manifest in manifests_of(settings, interface)}
     assert made == {name: (GOLDEN / golden).read_text() for name, golden in files.items()}
 
 
 @pytest.mark.parametrize("settings", [PLAIN, STATIC, CONFIGURED])
-def test_kube_vip_gets_the_port_of_the_api_server_as_a_text(settings: KubeVipSettings) -> None:
+def test_kube_vip_gets_the_api_server_port_as_a_string(settings: KubeVipSettings) -> None:
     manifest = manifests_of(settings, "eth0")[-1]
     assert manifest.content_for(6443) == manifest.content, "else an upgrade would restart kube-vip"
     assert manifest.content_for(7443) == manifest.content.replace("'6443'", "'7443'") != manifest.content
 
 
-def test_a_text_that_kubernetes_would_read_as_a_number_is_quoted() -> None:
+def test_a_string_that_kubernetes_would_read_as_a_number_is_quoted() -> None:
     assert "value: '12e34'\n" in manifests_of(PLAIN, "12e34")[-1].content
 
 
-def test_the_operators_port_wins() -> None:
+def test_a_configured_port_overrides_the_api_server_port() -> None:
     manifest = manifests_of(KubeVipSettings(eip="192.168.1.110", config={"port": 8443}), "eth0")[-1]
     assert "'8443'" in manifest.content
     assert manifest.content_for(7443) == manifest.content
@@ -51,7 +53,7 @@ def test_the_operators_port_wins() -> None:
 BGP = {"enableBGP": True, "bgpConfig": {"as": 65001}, "bgpPeerConfig": {"address": "192.168.1.1", "as": 65000}}
 
 
-def test_by_bgp_each_master_announces_the_address_and_nobody_is_elected() -> None:
+def test_with_bgp_each_master_announces_the_address_without_leader_election() -> None:
     found = environment(KubeVipSettings(eip="10.9.9.9", config=BGP), "eth0")
     expected = {
         "vip_arp": "false",
@@ -71,14 +73,14 @@ def variables(**config: Any) -> dict[str, Any]:
     return {each["name"]: each.get("value", each.get("valueFrom")) for each in spec["containers"][0]["env"]}
 
 
-def test_by_bgp_each_master_has_a_router_id_of_its_own() -> None:
+def test_with_bgp_each_master_has_its_own_router_id() -> None:
     assert variables(**BGP)["bgp_routerid"] == {"fieldRef": {"fieldPath": "status.hostIP"}}
     assert variables(**{**BGP, "bgpConfig": {"routerID": "192.168.1.7"}})["bgp_routerid"] == "192.168.1.7"
     assert "bgp_routerid" not in variables(**BGP, bgpRouterInterface="eth0")
     assert "bgp_routerid" not in variables(enableRoutingTable=True)
 
 
-def test_by_bgp_what_the_operator_says_wins() -> None:
+def test_with_bgp_configured_values_override_the_defaults() -> None:
     found = environment(
         KubeVipSettings(eip="10.9.9.9", interface="dummy0", config={**BGP, "enableLeaderElection": True}), "eth0"
     )
@@ -108,7 +110,7 @@ def test_the_debounce_time_is_passed_as_a_flag() -> None:
     assert "debounce_time" not in variables(debounceTime="300ms")
 
 
-def test_only_a_static_pod_is_left_to_the_kubelet() -> None:
+def test_a_manifest_is_marked_static_only_for_a_static_pod() -> None:
     assert [manifest.static_pod for manifest in manifests_of(PLAIN, "eth0")] == [False, False]
     assert [manifest.static_pod for manifest in manifests_of(STATIC, "eth0")] == [True]
 
@@ -124,12 +126,12 @@ def test_a_downloaded_manifest_that_runs_kube_vip_replaces_all_of_ours() -> None
     assert only.content == WHOLE
 
 
-def test_a_static_pod_keeps_a_downloaded_rbac_apart() -> None:
+def test_a_downloaded_rbac_is_a_separate_manifest_from_the_static_pod() -> None:
     rbac, pod = manifests_of(STATIC, "eth0", ONLY_RBAC)
     assert (rbac.content, rbac.static_pod, pod.static_pod) == (ONLY_RBAC, False, True)
 
 
-def test_each_address_family_has_its_prefix() -> None:
+def test_the_vip_subnet_has_the_prefix_length_of_each_address_family() -> None:
     assert environment(PLAIN, None)["vip_subnet"] == "32"
     assert environment(KubeVipSettings(eip="fd00::110"), None)["vip_subnet"] == "128"
     assert environment(CONFIGURED, None)["vip_subnet"] == "32,128"
@@ -150,7 +152,7 @@ def test_an_image_with_a_tag_or_digest_of_its_own_is_kept() -> None:
     assert image_of("kube-vip@sha256:00", "v1") == "kube-vip@sha256:00"
 
 
-def test_a_password_in_a_manifest_is_in_no_repr() -> None:
+def test_a_password_in_a_manifest_is_not_shown_in_its_repr() -> None:
     settings = KubeVipSettings(eip="192.168.1.110", config={"bgpPeerConfig": {"password": "hunter2"}})
     made = manifests_of(settings, "eth0")
     assert any("hunter2" in manifest.content for manifest in made)

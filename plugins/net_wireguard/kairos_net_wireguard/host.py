@@ -1,4 +1,4 @@
-"""Reads this machine's LAN addresses, networks and MTU, and sets what the kernel needs to carry others' packets."""
+"""Reads this machine's LAN addresses, networks and MTU, and sets the sysctls needed to forward packets."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Lan:
 
 
 def read_lan(tunnel: str) -> Lan:
-    """Return what this machine has beside the tunnel. Costs some tenths of a millisecond."""
+    """Return this machine's LAN addresses, MTU and networks, excluding those of the tunnel."""
     others = [each for each in netlink.interfaces() if each.name not in ("lo", tunnel)]
     found = [(address, each.mtu) for each in others for address in each.addresses if not address.own.is_link_local]
     found.sort(key=lambda pair: pair[0].own.version)
@@ -44,7 +44,7 @@ def read_lan(tunnel: str) -> Lan:
 
 
 def has_ipv6(root: Path = Path("/")) -> bool:
-    """Say whether a new interface can have an IPv6 address."""
+    """Return True if a new interface can have an IPv6 address."""
     try:
         return (root / "proc/sys/net/ipv6/conf/default/disable_ipv6").read_text().strip() == "0"
     except OSError:
@@ -60,9 +60,9 @@ def boot_id() -> str:
 
 
 def ensure_forwarding(routes: Iterable[Prefix], *, enable: bool, settings: Path = Path("/proc/sys")) -> None:
-    """Check that the kernel forwards packets for these networks; with `enable`, make it so. Log what is missing.
+    """Log a warning if the kernel does not forward packets for these networks. With `enable`, turn forwarding on.
 
-    Forwarding is never disabled again: by then other programs may need it.
+    Forwarding is never turned off again, because other software may depend on it by then.
     """
     for version in sorted({route.version for route in routes}):
         switch, name = settings / _FORWARDING[version], _FORWARDING[version].replace("/", ".")
@@ -82,7 +82,7 @@ def loosen_reverse_path(tunnel: str, settings: Path = Path("/proc/sys/net/ipv4/c
 
     While one of two nodes sends pods' packets through WireGuard and the other through flannel's tunnel, each receives
     them on another interface than its route back uses, and a strict filter drops them. Returns the interface where that
-    failed, or the empty text. Source: Documentation/networking/ip-sysctl.rst: the larger of `all` and the interface's.
+    failed, or "". The larger value of `all` and the interface applies (Documentation/networking/ip-sysctl.rst).
     """
     for _, name in socket.if_nameindex():
         if name != tunnel and not name.startswith(FLANNEL):

@@ -27,11 +27,11 @@ _MAX_ALIAS = 255  # IFALIASZ - 1, linux/if.h
 
 @dataclass(frozen=True, slots=True)
 class InterfaceSettings:
-    """The wanted interface. `ports` are tried in their order; 0 takes any free one."""
+    """The desired WireGuard interface. `ports` are tried in order; 0 picks any free port."""
 
     name: str
     owner: str
-    """Marks the interface as this agent's (its alias, see ip-link(8)), so that the next agent takes it over."""
+    """The interface alias (ip-link(8)). It marks the interface as this agent's, so that a restarted agent reuses it."""
     private_key: bytes = field(repr=False)
     ports: tuple[int, ...]
     mtu: int
@@ -50,7 +50,7 @@ class Interface:
         self._settings = settings
 
     def ensure(self) -> KernelState:
-        """Make the interface what the settings say: create it, or take over that of the agent before."""
+        """Create the interface, or reuse that of the previous agent, and apply the settings."""
         settings = self._settings
         remove_interfaces(settings.owner, keep=settings.name)
         is_new = _create_if_missing(settings)
@@ -67,12 +67,12 @@ class Interface:
         return self.read()
 
     def ensure_up(self) -> KernelState:
-        """Return the interface as the kernel has it; mend it when somebody has deleted it or taken it down."""
+        """Return the interface's state, after recreating it or bringing it up if necessary."""
         link = netlink.find_interface(self._settings.name)
         return self.read() if link is not None and link.is_up else self.ensure()
 
     def read(self) -> KernelState:
-        """Return the interface as the kernel has it."""
+        """Return the interface's port and peers, as the kernel reports them."""
         try:
             with WireGuard() as device:
                 return read_state(device.info(self._settings.name))
@@ -80,24 +80,24 @@ class Interface:
             raise NetworkError(f"cannot read {self._settings.name}: {os.strerror(error.code)}") from error
 
     def apply(self, changes: Iterable[PeerChange]) -> None:
-        """Tell the kernel of changed peers."""
+        """Apply peer changes to the kernel's interface."""
         with WireGuard() as device:
             for change in changes:
                 try:
                     device.set(self._settings.name, peer=peer_attributes(change))
                 except NetlinkError as error:
                     key = base64.b64encode(change.key).decode()
-                    raise NetworkError(f"the kernel refuses the peer {key}: {os.strerror(error.code)}") from error
+                    raise NetworkError(f"the kernel rejected peer {key}: {os.strerror(error.code)}") from error
 
     def gateways(self) -> dict[Prefix, IPv4Address]:
-        """Return the node to which other programs route each network through the interface."""
+        """Return the gateway of each IPv4 route through this interface. Other software, such as flannel, adds these."""
         routes = (r for r in netlink.routes() if r.interface == self._settings.name and r.destination.prefixlen)
         return {r.destination: r.gateway for r in routes if isinstance(r.gateway, IPv4Address)}
 
     def set_routes(self, wanted: Mapping[Prefix, Ip | None]) -> dict[Prefix, str]:
-        """Make Kairos' routes through the interface the wanted ones; return why a route cannot be made.
+        """Make Kairos' routes through the interface match `wanted`. Return the reason for each route that failed.
 
-        Routes of other programs are never changed.
+        Routes of other software are never changed.
         """
         name = self._settings.name
         return netlink.sync_routes(name, wanted) if netlink.find_interface(name) else {}
@@ -114,7 +114,7 @@ class Interface:
             device.set(name, private_key=key)
             port = read_state(device.info(name)).port
             if not is_new and port and (port in ports or 0 in ports):
-                ports = (port,)  # peers know it
+                ports = (port,)  # keep the port that peers already use
             for number in ports:
                 try:
                     device.set(name, listen_port=number)
@@ -124,13 +124,13 @@ class Interface:
                     if _errno(error) != errno.EADDRINUSE:
                         raise
         raise NetworkError(
-            f"cannot listen on UDP port {ports[0]}: another program has it. "
-            "Free the port, or choose another with p2p.vpn.port (0 takes a free one)."
+            f"cannot listen on UDP port {ports[0]}: it is already in use. "
+            "Free the port, or choose another with p2p.vpn.port (0 picks a free port)."
         )
 
 
 def clamped(key: bytes) -> bytes:
-    """Return a private key as the kernel keeps it (RFC 7748, section 5): given another one, it drops all sessions."""
+    """Clamp a private key as the kernel does (RFC 7748, section 5). An unclamped key would reset all sessions."""
     return bytes((key[0] & 248, *key[1:31], key[31] & 127 | 64))
 
 
@@ -149,7 +149,7 @@ def _create_if_missing(settings: InterfaceSettings) -> bool:
     link = netlink.find_interface(settings.name)
     if link is not None and link.alias != settings.owner:
         raise NetworkError(
-            f"cannot create the tunnel {settings.name!r}: another program has an interface of this name. "
+            f"cannot create the tunnel {settings.name!r}: an interface with this name already exists. "
             f"Remove it with: ip link delete {settings.name}; or choose another name with p2p.vpn.interface."
         )
     if link is None:
@@ -183,5 +183,5 @@ def _creation_error(name: str, error: NetlinkError | OSError) -> NetworkError:
         reason = "this process may not configure networks"
         advice = "Run as root or grant CAP_NET_ADMIN, or set p2p.vpn.create: false."
     else:
-        reason, advice = os.strerror(code), "Set p2p.vpn.create: false to do without."
+        reason, advice = os.strerror(code), "Set p2p.vpn.create: false to run without a VPN."
     return NetworkError(f"cannot create the tunnel {name!r}: {reason}. {advice}")

@@ -1,7 +1,7 @@
-"""Compares the kernel's WireGuard peers with the wanted ones, and chooses the endpoint of each. Pure.
+"""Compares the kernel's WireGuard peers with the desired ones, and chooses an endpoint for each. Pure.
 
-The kernel keeps one endpoint for each peer, and follows the peer when that roams. So this module only chooses one where
-nothing is heard.
+The kernel keeps one endpoint per peer and updates it when the peer roams. So an endpoint is chosen here only for peers
+from which nothing is received.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from kairos_core import Address, Prefix
 from kairos_net_wireguard.roster import WantedPeer
 
 REJECT_AFTER = 180.0
-"""Seconds after which a session carries no datagram any more (WireGuard's paper, section 6.1)."""
+"""Seconds after which a WireGuard session expires (WireGuard paper, section 6.1)."""
 SILENT_AFTER = 210.0
-"""Seconds without a handshake or data after which another endpoint is tried: a session that is kept alive is renewed
-within REJECT_AFTER and one keepalive. Lowering it below that leaves endpoints that work."""
+"""Seconds without a handshake or data after which another endpoint is tried. A live session is renewed within
+REJECT_AFTER plus one keepalive, so a lower value would abandon working endpoints."""
 ATTEMPT = 11.0
-"""Seconds for which an endpoint is tried. The kernel sends a handshake every 5 s, so it gets two at least. Lowering it
-to less than 5 s skips endpoints; raising it finds a peer with several addresses later."""
+"""Seconds for which each endpoint is tried: at least two handshakes, which the kernel sends every 5 s. Below 5 s,
+endpoints are skipped; a higher value is slower to reach a peer with several addresses."""
 
 
 @dataclass(frozen=True, slots=True)
 class KernelPeer:
-    """A peer as the kernel has it. `handshake` is the wall time of the last one, 0 before the first."""
+    """A peer's state in the kernel. `handshake` is the Unix time of the last handshake, or 0 before the first."""
 
     key: bytes
     psk: bytes = field(default=b"", repr=False)
@@ -38,7 +38,7 @@ class KernelPeer:
 
 @dataclass(frozen=True, slots=True)
 class KernelState:
-    """The WireGuard interface as the kernel has it."""
+    """The WireGuard interface's state in the kernel."""
 
     index: int
     port: int
@@ -60,9 +60,9 @@ class PeerChange:
 def changes(
     wanted: Mapping[bytes, WantedPeer], endpoints: Mapping[bytes, Address], state: KernelState
 ) -> Iterator[PeerChange]:
-    """Yield what makes the kernel's peers the wanted ones; nothing when they are.
+    """Yield the changes that make the kernel's peers match the desired ones.
 
-    Removals come first: an allowed IP belongs to one peer, and the kernel moves it to whoever was given it last.
+    Removals come first: an allowed IP belongs to one peer, and the kernel moves it to the peer that was given it last.
     """
     for key in state.peers.keys() - wanted.keys():
         yield PeerChange(key, is_removed=True)
@@ -82,36 +82,36 @@ def changes(
 
 @dataclass(slots=True)
 class _Peer:
-    signs: tuple[float, int] = (0.0, 0)  # the last handshake, and the bytes received
-    heard_at: float | None = None
+    activity: tuple[float, int] = (0.0, 0)  # the last handshake, and the bytes received
+    received_at: float | None = None
     tried: Address | None = None
     tried_at: float = 0.0
 
 
 class EndpointSelection:
-    """Chooses the next endpoint of each peer that is not heard. Times are monotonic seconds."""
+    """Rotates through the endpoints of each unresponsive peer. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._peers: dict[bytes, _Peer] = {}
 
     def choose(self, wanted: Mapping[bytes, WantedPeer], state: KernelState, now: float) -> dict[bytes, Address]:
-        """Return the endpoints to set; a peer that is heard, or has none to try, keeps the kernel's."""
+        """Return the endpoints to set. A peer that responds, or has no endpoint to try, keeps the kernel's endpoint."""
         self._peers = {key: self._peers.get(key, _Peer()) for key in wanted}
         chosen = {}
         for key, peer in wanted.items():
             memory, known = self._peers[key], state.peers.get(key, KernelPeer(key))
             self._note(memory, known, now)
-            is_heard = memory.heard_at is not None and now < memory.heard_at + SILENT_AFTER
-            if peer.endpoints and not is_heard:
+            is_responsive = memory.received_at is not None and now < memory.received_at + SILENT_AFTER
+            if peer.endpoints and not is_responsive:
                 chosen[key] = self._next(memory, peer.endpoints, now)
         return chosen
 
     @staticmethod
     def _note(memory: _Peer, known: KernelPeer, now: float) -> None:
-        signs = known.handshake, known.received
-        if known.handshake and signs != memory.signs:
-            memory.heard_at = now
-        memory.signs = signs
+        activity = known.handshake, known.received
+        if known.handshake and activity != memory.activity:
+            memory.received_at = now
+        memory.activity = activity
 
     @staticmethod
     def _next(memory: _Peer, endpoints: tuple[Address, ...], now: float) -> Address:

@@ -18,7 +18,7 @@ from kairos_net_wireguard.kernel_state import KernelPeer, KernelState, PeerChang
 def read_state(messages: Iterable[Any]) -> KernelState:
     """Return the interface from the kernel's answer to WG_CMD_GET_DEVICE.
 
-    A peer with many allowed IPs goes on in the next message, where only its key is repeated (linux/wireguard.h).
+    A peer with many allowed IPs continues in the next message, where only its key is repeated (linux/wireguard.h).
     """
     index = port = 0
     peers: dict[bytes, KernelPeer] = {}

@@ -1,4 +1,4 @@
-"""The kernel's settings for packets of others, in a directory that stands for /proc/sys."""
+"""The sysctls for forwarding packets, in a fake /proc/sys."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ def test_a_strict_reverse_path_filter_becomes_loose(tmp_path: Path, everywhere: 
     assert file.read_text() == after
 
 
-def test_a_filter_that_cannot_be_changed_is_named(tmp_path: Path) -> None:
+def test_an_interface_whose_reverse_path_filter_cannot_be_changed_is_reported(tmp_path: Path) -> None:
     write(tmp_path / "all/rp_filter", "1")
     assert loosen_reverse_path("lo", tmp_path) == "lo"
 
 
-def test_forwarding_is_enabled_only_if_the_operator_says_so(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_ip_forwarding_is_enabled_only_if_configured(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     switch = write(tmp_path / "net/ipv4/ip_forward", "0\n")
     ensure_forwarding((), enable=False, settings=tmp_path)
     assert not caplog.records
@@ -44,7 +44,7 @@ def test_forwarding_is_enabled_only_if_the_operator_says_so(tmp_path: Path, capl
     assert len(caplog.records) == 1
 
 
-def test_ipv6_is_there_unless_the_kernel_lacks_it_or_has_it_disabled(tmp_path: Path) -> None:
+def test_ipv6_is_available_unless_the_kernel_lacks_or_disables_it(tmp_path: Path) -> None:
     assert not has_ipv6(tmp_path)
     switch = write(tmp_path / "proc/sys/net/ipv6/conf/default/disable_ipv6", "0\n")
     assert has_ipv6(tmp_path)

@@ -1,4 +1,4 @@
-"""What is told to the kernel, and which endpoint of a peer it gets."""
+"""The peer changes sent to the kernel, and the choice of each peer's endpoint."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ _known = _allowed.flatmap(
 
 
 @given(_wanted, _known)
-def test_after_the_changes_the_kernel_has_what_is_wanted_and_nothing_is_left_to_change(
+def test_applying_the_changes_gives_the_desired_peers_and_no_further_changes(
     apply_changes: Callable[..., dict[bytes, KernelPeer]],
     wanted: dict[bytes, WantedPeer],
     known: dict[bytes, KernelPeer],
@@ -64,7 +64,7 @@ def test_after_the_changes_the_kernel_has_what_is_wanted_and_nothing_is_left_to_
     assert not list(changes(wanted, endpoints, replace(state, peers=after)))
 
 
-def test_a_peer_without_a_change_is_not_told() -> None:
+def test_an_unchanged_peer_causes_no_kernel_update() -> None:
     wanted = {KEY: WantedPeer(KEY, PSK, frozenset(_prefixes), (ONE,), 25)}
     known = KernelPeer(KEY, PSK, TWO, frozenset(_prefixes), 25)
     assert not list(changes(wanted, {}, KernelState(7, 4000, {KEY: known}))), "the peer has roamed"
@@ -72,13 +72,13 @@ def test_a_peer_without_a_change_is_not_told() -> None:
     assert (change.endpoint, change.psk, change.allowed, change.keepalive) == (ONE, None, None, None)
 
 
-def test_no_secret_is_shown() -> None:
+def test_the_preshared_key_is_not_in_any_repr() -> None:
     (change,) = changes({KEY: WantedPeer(KEY, PSK, frozenset(), (), 0)}, {}, KernelState(7, 4000))
     assert change.psk == PSK
     assert repr(PSK) not in repr(change) + repr(KernelPeer(KEY, PSK))
 
 
-def test_each_endpoint_is_tried_in_turn_until_a_handshake_comes_through() -> None:
+def test_each_endpoint_is_tried_in_turn_until_a_handshake_succeeds() -> None:
     selection = EndpointSelection()
     wanted = {KEY: WantedPeer(KEY, PSK, frozenset(), (ONE, TWO), 25)}
 
@@ -93,15 +93,15 @@ def test_each_endpoint_is_tried_in_turn_until_a_handshake_comes_through() -> Non
     assert choose(2 * ATTEMPT + 1, handshake=1000.0) is None, "the kernel's endpoint works"
     assert choose(SILENT_AFTER, handshake=1000.0, received=9) is None
     assert choose(2 * SILENT_AFTER - 1, handshake=1000.0, received=9) is None
-    assert choose(2 * SILENT_AFTER, handshake=1000.0, received=9) == TWO, "nothing is heard any more"
+    assert choose(2 * SILENT_AFTER, handshake=1000.0, received=9) == TWO, "the peer has stopped responding"
 
 
-def test_a_new_address_of_a_silent_peer_is_tried_at_once() -> None:
+def test_a_new_address_of_an_unresponsive_peer_is_tried_immediately() -> None:
     selection, state = EndpointSelection(), KernelState(7, 4000)
     assert selection.choose({KEY: WantedPeer(KEY, PSK, frozenset(), (ONE,), 25)}, state, 0) == {KEY: ONE}
     assert selection.choose({KEY: WantedPeer(KEY, PSK, frozenset(), (TWO,), 25)}, state, 1) == {KEY: TWO}
 
 
-def test_a_dead_peer_and_one_without_address_are_left_alone() -> None:
+def test_no_endpoint_is_set_for_a_dead_peer_or_one_without_an_address() -> None:
     for peer in (WantedPeer(KEY, PSK), WantedPeer(KEY, PSK, keepalive=25)):
         assert EndpointSelection().choose({KEY: peer}, KernelState(7, 4000), 0) == {}

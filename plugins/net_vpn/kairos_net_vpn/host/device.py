@@ -25,8 +25,8 @@ _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 _IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER, _PMTUDISC_DONT = 10, 23, 0
 
 SOCKET_BUFFER = 8 << 20
-"""Bytes in each buffer of the UDP socket: 60 ms of a saturated gigabit link, while the kernel does not schedule the
-data plane. Raising it loses fewer datagrams in a burst and delays them more."""
+"""Size in bytes of each UDP socket buffer: 60 ms of a saturated gigabit link, for when the data plane is not scheduled.
+A larger buffer loses fewer datagrams in a burst, but delays them more."""
 
 _log = logging.getLogger(__name__)
 
@@ -34,8 +34,8 @@ _log = logging.getLogger(__name__)
 class TunDevice:
     """A TUN device with an IPv4 and an IPv6 address. The kernel deletes it when the last process closes it.
 
-    With the device the kernel also deletes flannel's interface and the routes to pods, and nobody makes those anew. So
-    the device can be made persistent: it then exists without a process, and has no carrier meanwhile.
+    That also deletes flannel's interface and the routes to pods, which nothing recreates. To prevent this, the device
+    can be made persistent: it then stays, without a carrier, while no process has it open.
     """
 
     def __init__(
@@ -45,10 +45,10 @@ class TunDevice:
         self.address = address
         self._is_persistent = False
         self.may_exist = False
-        """Whether the previous agent may have left the device persistent: `ensure` then opens one of this name that no
-        process holds."""
+        """Whether the previous agent may have left a persistent device. If so, `ensure` reuses it unless it is in use.
+        """
         self.ipv6 = ipv6
-        """The IPv6 address; None without IPv6, also when the kernel refused the address."""
+        """The IPv6 address; None if IPv6 is off or the kernel rejected the address."""
         self._vnet = vnet
         self._mtu = mtu
         self._descriptor = -1
@@ -56,11 +56,11 @@ class TunDevice:
 
     @property
     def made(self) -> str:
-        """The boot and the interface's index: they tell this device from an earlier one of the same name."""
+        """The boot ID and interface index, which distinguish this device from an earlier one with the same name."""
         return f"{_boot_id()}.{self._index}"
 
     def ensure(self) -> int:
-        """Return the device's descriptor; create the device when there is none, or somebody deleted it.
+        """Return the device's descriptor, creating the device if it does not exist or was deleted.
 
         Raises NetworkError.
         """
@@ -86,17 +86,17 @@ class TunDevice:
         """Take over the descriptor of the previous agent's device, which has its addresses and routes."""
         self.close()
         self._descriptor = descriptor
-        with suppress(OSError):  # deleted meanwhile: `ensure` will see it
+        with suppress(OSError):  # already deleted: `ensure` will recreate it
             fcntl.ioctl(descriptor, _TUNSETPERSIST, int(self._is_persistent))
             self._index = socket.if_nametoindex(self.name)
         self._configure_ipv6()
 
     def set_persistent(self, persistent: bool) -> None:
-        """Say whether the kernel keeps the device when no process holds it (TUNSETPERSIST)."""
+        """Set whether the kernel keeps the device when no process has it open (TUNSETPERSIST)."""
         if persistent != self._is_persistent:
             self._is_persistent = persistent
             if self._descriptor >= 0:
-                with suppress(OSError):  # somebody deleted the device
+                with suppress(OSError):  # the device was deleted
                     fcntl.ioctl(self._descriptor, _TUNSETPERSIST, int(persistent))
 
     def _configure_ipv6(self) -> None:
@@ -110,7 +110,7 @@ class TunDevice:
         try:
             netlink.add_address(self.name, self.ipv6)  # without duplicate address detection: TUN has no NDP
         except OSError as error:
-            _log.warning("the tunnel %s goes without IPv6: %s", self.name, error.strerror)
+            _log.warning("cannot enable IPv6 on the tunnel %s: %s", self.name, error.strerror)
             self.ipv6 = None
 
     def remove(self) -> None:
@@ -159,10 +159,10 @@ def open_tun(name: str, *, vnet: bool = True, may_exist: bool = False) -> int:
 
 
 def remove_leftover(name: str) -> None:
-    """Delete the persistent TUN device of an earlier agent that no process holds; do nothing when there is none."""
+    """Delete an earlier agent's persistent TUN device, if it exists and no process has it open."""
     if name not in (each for _, each in socket.if_nameindex()):
         return
-    with suppress(NetworkError, OSError):  # a process holds the interface, or it is no TUN device
+    with suppress(NetworkError, OSError):  # the interface is in use, or is not a TUN device
         descriptor = open_tun(name, may_exist=True)
         try:
             fcntl.ioctl(descriptor, _TUNSETPERSIST, 0)
@@ -184,13 +184,13 @@ def _creation_error(name: str, error: OSError) -> NetworkError:
         advice = "Load it with: modprobe tun (a container needs it passed in), or set p2p.vpn.create: false."
     else:
         reason = f"{error.strerror}. "
-        advice = "Set p2p.vpn.create: false to do without."
+        advice = "Set p2p.vpn.create: false to run without a VPN."
     return NetworkError(f"cannot create the tunnel {name!r}: {reason}{advice}")
 
 
 def _configure(name: str, address: IPv4Interface, mtu: int) -> None:
     """Set MTU, address and prefix, and bring the interface up; the kernel adds the route. Raises OSError."""
-    # Else the kernel gives the interface a link-local address too, and asks through the tunnel for IPv6 routers.
+    # Otherwise the kernel adds a link-local address and sends IPv6 router solicitations through the tunnel.
     with suppress(OSError), open(f"/proc/sys/net/ipv6/conf/{name}/addr_gen_mode", "w") as mode:
         mode.write(_NO_GENERATED_ADDRESS)
     netlink.configure_interface(name, mtu=mtu)
@@ -215,7 +215,7 @@ def open_udp(port: int, last_port: int = 0) -> socket.socket:
                 last = error
     raise NetworkError(
         f"cannot listen on UDP port {port}: {last.strerror if last else 'no address family'}. "
-        "Free the port, or choose another with p2p.vpn.port (0 takes a free one)."
+        "Free the port, or choose another with p2p.vpn.port (0 picks a free port)."
     ) from last
 
 

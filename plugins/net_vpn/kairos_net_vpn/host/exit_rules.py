@@ -1,4 +1,4 @@
-"""Leads this machine's new connections into the tunnel, by policy routing. The main table is never changed.
+"""Sends this machine's new connections through the tunnel, using policy routing. The main table is never changed.
 
     32750  the agent's sockets            main table: the tunnel must not carry itself
     32751  all                            main table without its default route: LAN, VPN, pods
@@ -7,7 +7,7 @@
     32753  IPv4 with no source yet        our table, which gives it the VPN address as its source
     32754  IPv4 from the VPN address      our table
 
-So a connection that has a LAN address keeps its way: the operator's SSH session survives the command.
+Connections that already use a LAN address keep their route, so the administrator's SSH session survives.
 Sources: ip-rule(8), linux/fib_rules.h.
 """
 
@@ -22,7 +22,7 @@ from kairos_core import netlink
 from kairos_net_vpn.host.socket_marks import MARK
 
 TABLE = 7373
-_PRIORITIES = range(32750, 32755)  # just before the main table: the operator's own rules go first
+_PRIORITIES = range(32750, 32755)  # just before the main table, after the administrator's own rules
 _LINK_ONLY = ip_network("169.254.0.0/16"), ip_network("224.0.0.0/3")  # often use the default route; never tunneled
 _ANY = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
 

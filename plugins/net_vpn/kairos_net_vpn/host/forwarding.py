@@ -1,6 +1,6 @@
-"""IP forwarding: whether the kernel passes packets between this machine's interfaces, which `p2p.vpn.routes` needs.
+"""Checks and enables IP forwarding, which `p2p.vpn.routes` needs.
 
-Forwarding is off on a fresh machine. To enable it makes the machine a router, so the operator must say so.
+Forwarding is off by default. It makes the machine a router, so the administrator must opt in.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ _log = logging.getLogger(__name__)
 
 
 def ensure_forwarding(routes: Iterable[Prefix], *, enable: bool) -> None:
-    """Check that the kernel forwards packets for these networks; with `enable`, make it so. Log what is missing.
+    """Log a warning if the kernel does not forward packets for these networks. With `enable`, turn forwarding on.
 
-    Forwarding is never disabled again: by then other programs may need it.
+    Forwarding is never turned off again, because other software may depend on it by then.
     """
     for version in sorted({route.version for route in routes}):
         if _is_enabled(version):
@@ -31,11 +31,11 @@ def ensure_forwarding(routes: Iterable[Prefix], *, enable: bool) -> None:
                 *(name, name),
             )
         elif not _enable(version):
-            _log.warning("%s cannot be set here. Set it from outside: sysctl -w %s=1", name, name)
+            _log.warning("cannot set %s. Set it on the host: sysctl -w %s=1", name, name)
 
 
 def _is_enabled(version: int) -> bool:
-    """Say whether the kernel forwards packets of this IP version; False where the kernel lacks the version."""
+    """Return True if the kernel forwards packets of this IP version."""
     try:
         with open(f"/proc/sys/{_SYSCTLS[version]}") as switch:
             return switch.read().strip() != "0"
@@ -49,5 +49,5 @@ def _enable(version: int) -> bool:
             switch.write("1")
     except OSError:  # a container sees /proc/sys read-only
         return False
-    _log.info("%s is 1 now, as p2p.vpn.forward says", _SYSCTLS[version].replace("/", "."))
+    _log.info("set %s to 1 because p2p.vpn.forward is true", _SYSCTLS[version].replace("/", "."))
     return True

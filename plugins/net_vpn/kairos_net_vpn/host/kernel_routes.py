@@ -14,29 +14,28 @@ Source: TypeAlias = IPv4Address | IPv6Address | None
 """The preferred source address of a route; None lets the kernel choose."""
 
 PREVIOUS_ROUTES_KEPT = 30.0
-"""Seconds for which the previous agent's routes stay although no node offers them: an agent that has just started does
-not know all peers yet. Raising it sends packets for longer to networks that no peer carries any more."""
+"""Seconds for which the previous agent's routes are kept even if no node advertises them, because a new agent does not
+know all peers yet. A higher value keeps stale routes for longer."""
 
 
 class KernelRoutes:
-    """Kairos' routes through one interface. The kernel deletes them with it; routes of others are never changed."""
+    """Kairos' routes through one interface. Routes of other software are never changed."""
 
     def __init__(self, interface: str) -> None:
         self._interface = interface
         self._index = 0
-        self._previous: set[Prefix] = set()  # made by the previous agent; kept for PREVIOUS_ROUTES_KEPT
+        self._previous: set[Prefix] = set()  # added by the previous agent; kept for PREVIOUS_ROUTES_KEPT
         self._keep_until = 0.0
 
     def update(self, wanted: Mapping[Prefix, Source], pods: Collection[Prefix] = ()) -> dict[Prefix, str]:
-        """Add the wanted routes that the kernel lacks, and remove all others of ours; return why a route failed.
+        """Add the missing routes and remove our unwanted ones. Return the reason for each route that failed.
 
-        That also repairs the table after the interface was created anew or somebody removed a route. Of the previous
-        agent's routes, those within the ranges of `pods` go at once: flannel has other routes there. Costs 20 us for
-        each route; does not wait.
+        This also restores routes that were deleted, or lost with the interface. The previous agent's routes within
+        `pods` are removed immediately, because flannel has its own routes there.
         """
         try:
             index = socket.if_nametoindex(self._interface)
-        except OSError:  # the interface is gone, and its routes; it is created again with the data plane
+        except OSError:  # the interface and its routes are gone; it is recreated with the data plane
             return {}
         if index != self._index:
             self._index, self._previous = index, set(netlink.owned_routes(self._interface))

@@ -1,4 +1,4 @@
-"""Reads this machine's LAN addresses, which peers try, the MTU of the LAN interfaces, and the networks around it."""
+"""Reads this machine's LAN addresses (the endpoints that peers try), the LAN MTU, and the connected networks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kairos_core import ConnectedNetwork, interface_addresses, is_lan_interface,
 
 @dataclass(frozen=True, slots=True)
 class Lan:
-    """This machine's LAN addresses (`hosts`, best first), and the networks that all its interfaces are in."""
+    """This machine's LAN addresses (`hosts`, best first), and the connected networks of all its interfaces."""
 
     hosts: tuple[str, ...]
     mtu: int

@@ -1,4 +1,4 @@
-"""Hides the VPN's addresses behind an exit node's own, by a table of nftables that holds nothing else."""
+"""Masquerades (SNAT) VPN traffic behind an exit node's own address, using a dedicated nftables table."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import suppress
 from kairos_core import KairosError, NetworkError, VpnSettings, run_program
 
 NFT_TIMEOUT = 20.0
-"""Seconds for one call of nft. Raising it lets a hanging one hold up the VPN's start and end for longer."""
+"""Timeout in seconds for one nft call. If nft hangs, it delays the VPN's start and stop by this long."""
 
 _PREFIX = "ip kairos_exit_"
 
@@ -34,7 +34,7 @@ async def enable(settings: VpnSettings) -> None:
 
 
 async def disable(settings: VpnSettings) -> None:
-    """Delete the table, if it is there."""
+    """Delete the masquerading table, if it exists."""
     with suppress(KairosError):
         await run_program("nft", f"delete table {_table(settings.interface)}", timeout=NFT_TIMEOUT)
 

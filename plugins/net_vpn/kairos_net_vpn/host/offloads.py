@@ -1,4 +1,4 @@
-"""Offloads: which work of the packet path the kernel (TSO, USO, GSO, GRO) and the processor (AES) take over."""
+"""The packet processing that is offloaded to the kernel (TSO, USO, GSO, GRO) and to CPU instructions (AES)."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Offloads:
-    """The offloads in use; in the message Configure, those allowed. The data plane tries each when it starts.
+    """The offloads in use or, in a Configure message, the allowed ones. The data plane tries each at startup.
 
-    A missing offload costs speed only: the data plane then segments, merges or sends packets one by one itself. Only
-    tests have a reason to forbid one.
+    A missing offload only costs speed: the data plane then segments, merges or sends packets itself. Only tests need to
+    disable one.
     """
 
     vnet: bool = True
@@ -19,13 +19,13 @@ class Offloads:
     tso: bool = True
     """The TUN device passes TCP super-packets, and packets without checksum (TUN_F_TSO4, TUN_F_TSO6)."""
     uso: bool = True
-    """The TUN device passes and takes UDP super-packets (TUN_F_USO4, TUN_F_USO6: Linux 6.2)."""
+    """The TUN device passes UDP super-packets in both directions (TUN_F_USO4, TUN_F_USO6: Linux 6.2)."""
     gso: bool = True
     """One send to the UDP socket carries many datagrams (UDP_SEGMENT: Linux 4.18)."""
     gro: bool = True
     """One receive from the UDP socket returns many datagrams (UDP_GRO: Linux 5.0)."""
     aes: bool = True
-    """This node seals records with AES-256-GCM, else with ChaCha20-Poly1305. It opens both."""
+    """This node encrypts with AES-256-GCM if true, otherwise with ChaCha20-Poly1305. It can decrypt both."""
 
     @property
     def cipher(self) -> str:
@@ -33,7 +33,7 @@ class Offloads:
 
 
 def has_aes(cpuinfo: Path = Path("/proc/cpuinfo")) -> bool:
-    """Say whether the processor has instructions for AES: `flags` on x86, `Features` on ARM."""
+    """Return True if the CPU has AES instructions (`flags` on x86, `Features` on ARM)."""
     try:
         lines = cpuinfo.read_text().splitlines()
     except OSError:

@@ -12,20 +12,20 @@ import socket
 _SETTING = "/proc/sys/net/ipv4/conf/{}/rp_filter"
 _STRICT, _LOOSE = 1, "2"
 FLANNEL = "flannel"
-"""The start of the names of flannel's interfaces."""
+"""The name prefix of flannel's interfaces."""
 
 
 def loosen(tunnel: str) -> str:
-    """Set the filter to loose on the VPN's interface and on flannel's, where it is strict.
+    """Change a strict reverse path filter to loose on the VPN's and flannel's interfaces.
 
-    Returns the interface where that failed; the empty text when all is well.
+    Returns the interface where that failed, or "" on success.
     """
     names = [name for _, name in socket.if_nameindex() if name == tunnel or name.startswith(FLANNEL)]
     return next((name for name in names if _is_strict(name) and not _set_loose(name)), "")
 
 
 def _is_strict(interface: str) -> bool:
-    """Say whether the kernel drops an interface's packets whose route back uses another interface."""
+    """Return True if the kernel drops packets from this interface whose return route uses another interface."""
     return max(_value("all"), _value(interface)) == _STRICT
 
 

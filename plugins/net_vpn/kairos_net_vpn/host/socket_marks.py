@@ -1,7 +1,7 @@
-"""Marks the agent's sockets (SO_MARK), so that routing keeps them outside of the tunnel.
+"""Marks the agent's sockets (SO_MARK), so that policy routing keeps their traffic out of the tunnel.
 
-Gossip, relays and the DHT are what the tunnel is built on. Their sockets belong to plugins, also of third parties, and
-are opened deep in libraries; an audit hook (PEP 578) sees them all. The data plane's socket is open in the agent too.
+The tunnel depends on gossip, relays and the DHT. Plugins, including third-party ones, open those sockets deep inside
+libraries, so an audit hook (PEP 578) is used to catch them all. The data plane's socket is also open in the agent.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from functools import cache
 from typing import Any
 
 MARK = 75
-"""Uses the lowest byte alone: kube-proxy and the networks of pods give meaning to higher bits."""
+"""The socket mark. It uses only the lowest byte, because kube-proxy and CNI plugins use the higher bits."""
 
 _EVENTS = frozenset(("socket.bind", "socket.connect"))
 
 
 @cache
 def mark_sockets() -> None:
-    """Mark the sockets that this process has, and all that it binds or connects until it ends."""
+    """Mark this process's open sockets, and every socket that it binds or connects later."""
     sys.addaudithook(_audit)
     for descriptor in os.listdir("/proc/self/fd"):
-        with suppress(OSError):  # no socket, or closed meanwhile
+        with suppress(OSError):  # not a socket, or already closed
             borrowed = socket.socket(fileno=int(descriptor))
             _mark(borrowed)
             borrowed.detach()

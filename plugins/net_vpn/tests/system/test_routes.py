@@ -137,7 +137,7 @@ def test_a_node_without_ipv6_is_reachable_by_ipv4_and_logs_when_the_kernel_lacks
     assert "inet6" not in alice.run("ip", "addr", "show", "dev", "kairos0")
     assert alice.entry["ipv6"] is False
     assert not probes(bob, ipv6_of(bob).replace(":a01:2", ":a01:1"))
-    assert ("goes without IPv6" in alice.log.read_text()) == (how == "by the kernel")
+    assert ("cannot enable IPv6" in alice.log.read_text()) == (how == "by the kernel")
 
 
 # -- subnet routes

@@ -36,8 +36,8 @@ def in_namespace(script: str) -> str:
     return done.stdout
 
 
-def test_addresses_and_routes_become_those_that_are_wanted_and_stay_so() -> None:
-    said = in_namespace("""
+def test_addresses_and_routes_converge_to_the_desired_ones() -> None:
+    output = in_namespace("""
 for number in (2, 2, 3):
     interface._set_addresses(replace(settings, addresses=(ip_interface(f"10.1.0.{number}/24"), addresses[1])))
 print([str(each.own.ip) for each in netlink.find_interface("kairos0").addresses])
@@ -49,11 +49,11 @@ print(device.set_routes(dict.fromkeys(map(ip_network, ("10.42.1.0/25",)))))
 print([str(prefix.network_address) for prefix in netlink.owned_routes("kairos0")])
 """)
     taken = "{IPv4Network('10.1.0.0/24'): 'this machine has another route there'}"
-    assert said.splitlines() == ["['10.1.0.3', 'fd00::1']", taken, taken, "{}", "['10.42.1.0']"]
+    assert output.splitlines() == ["['10.1.0.3', 'fd00::1']", taken, taken, "{}", "['10.42.1.0']"]
 
 
 def test_routes_get_their_source_address_and_the_gateways_of_other_routes_are_read() -> None:
-    said = in_namespace("""
+    output = in_namespace("""
 interface._set_addresses(replace(settings, addresses=(addresses[0], ip_interface("10.42.0.0/32"))))
 netlink.configure_interface("kairos0", up=True)
 netlink.add_route(netlink.Route("kairos0", ip_network("10.42.1.0/24"), gateway=ip_address("10.1.0.3"), protocol=3))
@@ -62,11 +62,11 @@ for source in (None, ip_address("10.42.0.0"), ip_address("10.42.9.0")):  # the l
 print(device.gateways())
 """)
     gateways = "{IPv4Network('10.42.1.0/24'): IPv4Address('10.1.0.3')}"
-    assert said.splitlines() == ["{} None", "{} 10.42.0.0", "{} None", gateways]
+    assert output.splitlines() == ["{} None", "{} 10.42.0.0", "{} None", gateways]
 
 
-def test_only_the_agent_that_made_an_interface_takes_it_over_or_deletes_it() -> None:
-    said = in_namespace("""
+def test_only_the_agent_that_created_an_interface_reuses_or_deletes_it() -> None:
+    output = in_namespace("""
 print(not interface._create_if_missing(settings))
 try:
     interface._create_if_missing(replace(settings, owner="kairos /other"))
@@ -77,5 +77,5 @@ for owner in ("kairos /other", "kairos /state"):
     print(netlink.find_interface("kairos0") is None)
 """)
     advice = "Remove it with: ip link delete kairos0; or choose another name with p2p.vpn.interface."
-    foreign = f"cannot create the tunnel 'kairos0': another program has an interface of this name. {advice}"
-    assert said.splitlines() == ["True", foreign, "False", "True"]
+    foreign = f"cannot create the tunnel 'kairos0': an interface with this name already exists. {advice}"
+    assert output.splitlines() == ["True", foreign, "False", "True"]
