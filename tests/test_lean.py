@@ -60,7 +60,7 @@ def test_an_agent_that_has_read_its_configuration_and_made_its_parts_holds_no_py
 def test_a_command_that_asks_the_agent_does_not_look_for_plugins() -> None:
     modules = loaded("from kairos_core.cli import kairos; kairos(['status', '--help'], standalone_mode=False)")
     assert "kairos_core.api.client" in modules
-    assert not modules & {"kairos_core.cli.plugin_commands", "asyncio", "cryptography"}
+    assert not modules & {"kairos_core.cli.plugin_commands", "asyncio", "cryptography", "pyroute2"}
 
 
 @pytest.mark.parametrize("module", ["kairos_core.model", "kairos_core.settings", "kairos_core.crypto.token"])

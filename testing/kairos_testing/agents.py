@@ -106,6 +106,7 @@ def preload() -> None:
     for module in ("api.server", "runtime.node_control", "runtime.checkup", "runtime.fork_call"):
         import_module(f"kairos_core.{module}")
     import_module("kairos_testing.k3s.kubectl")
+    import_module("pyroute2")
     parse_config([("preload", Network.new(1).cloud_config())], load_plugins().sections())
 
 
