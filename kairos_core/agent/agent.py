@@ -41,7 +41,7 @@ from kairos_core.interfaces import Discovery, Stream
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address, PeerId, PodNetworks
 from kairos_core.node.reconciler import Sources
-from kairos_core.node.state_machine import FAREWELL, LOOK_AT_ADDRESSES, PureNode
+from kairos_core.node.state_machine import DEPARTURE_TIME, LOOK_AT_ADDRESSES, PureNode
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.api_failover import Failover, Forward
 from kairos_core.runtime.clock import SystemClock
@@ -148,10 +148,10 @@ class Node:
         return GossipDriver(gossip, self.parts.transport, self.parts.store, SystemClock(), carries=self.kind == "node")
 
     def _load_charter(self, orders: OrderFile, terms: Terms, identities: Sequence[Identity]) -> TrustState:
-        from kairos_core.runtime.enrollment_driver import load_charter  # noqa: PLC0415
+        from kairos_core.runtime.enrollment_driver import load_trust_state  # noqa: PLC0415
         from kairos_core.trust.secret_rotation import SecretRotation  # noqa: PLC0415 - only networks with a key pay for it
 
-        return load_charter(SecretRotation(self._keyring, orders.book, terms, *identities), self._state.path)
+        return load_trust_state(SecretRotation(self._keyring, orders.book, terms, *identities), self._state.path)
 
     def _govern(
         self, orders: OrderFile | None, *, guards_routes: bool
@@ -229,7 +229,7 @@ class Node:
                 if self.has_left:
                     await asyncio.wait(background)
                     self.driver.retire()
-                    await asyncio.sleep(FAREWELL)
+                    await asyncio.sleep(DEPARTURE_TIME)
                 server.cancel()
         finally:
             if self.kind == "operator":

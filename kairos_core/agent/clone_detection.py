@@ -32,10 +32,9 @@ SEARCH_TIME = 15.0
 clones on slow networks, but delays the first start after a hardware change."""
 
 ANSWER_DELAY, ANSWER_INTERVAL = 0.5, 10.0
-"""Seconds until the first answer to a clone, and between further answers. The interval limits the traffic of two clones
-that keep running."""
+"""Seconds until the first answer to a clone, and between later ones, which limits the traffic of running clones."""
 
-TWIN_LIFETIME = 40.0
+CLONE_LIFETIME = 40.0
 """Seconds for which a clone is reported after its last entry. A running clone writes every ten to twenty seconds."""
 
 _LONGEST = 64
@@ -109,7 +108,7 @@ class CloneDetection:
         """Wait for an entry of a clone. When the clone goes silent, republish our entries that it has overwritten."""
         while not self._is_noticed.is_set():
             try:
-                async with asyncio.timeout(None if self._entry is None else TWIN_LIFETIME):
+                async with asyncio.timeout(None if self._entry is None else CLONE_LIFETIME):
                     await self._is_noticed.wait()
             except TimeoutError:
                 self._entry = None

@@ -12,7 +12,7 @@ from kairos_core.health.connectivity import members_of
 from kairos_core.interfaces import Stream, Transport, TransportHost
 from kairos_core.model import Address, PeerId
 
-LANES = ("datagrams", "streams")
+TRAFFIC_CLASSES = ("datagrams", "streams")
 
 RECENT = 10.0
 """Rates are averaged over this many seconds, and up to twice as many. A longer window smooths out bursts."""
@@ -74,7 +74,7 @@ class Meter:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._total, self._by_class = Account(), {lane: Account() for lane in LANES}
+        self._total, self._by_class = Account(), {lane: Account() for lane in TRAFFIC_CLASSES}
         self._others: dict[Hashable, Account] = {}  # by the address of datagrams, by the peer of streams
 
     def count(self, lane: str, other: Address | PeerId, *, received: int = 0, sent: int = 0) -> None:
@@ -90,7 +90,6 @@ class Meter:
         return self._others.get(other)
 
     def whole(self) -> Traffic:
-        """Return the total traffic."""
         return self._total.traffic(self._clock())
 
     def by_lane(self) -> Mapping[str, Traffic]:
@@ -99,7 +98,6 @@ class Meter:
         return {lane: account.traffic(now) for lane, account in self._by_class.items()}
 
     def by_peer(self, members: Iterable[MemberState]) -> Mapping[PeerId, Traffic]:
-        """Return the traffic of each of these peers."""
         return {member.peer: self._of(member) for member in members}
 
     def _of(self, member: MemberState) -> Traffic:

@@ -10,7 +10,7 @@ from kairos_core.api.client import ApiClient
 from kairos_core.cli.signing import Signer
 from kairos_core.config import parse_config
 from kairos_core.crypto.keyring import Keyring
-from kairos_core.crypto.token import WITH_ERAS, Terms, format_token, parse_token
+from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, format_token, parse_token
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
 from kairos_core.registry.registry import load_plugins
@@ -36,5 +36,5 @@ def _renewed_token(old: str, file: Path, signer: Signer) -> str:
     current = signer.current_eras().secrets()
     if not current:
         raise ConfigError(f"this agent has seen no secret rotation, so {file} is still valid for new machines")
-    terms = replace(terms, version=WITH_ERAS, operator=signer.book.operator, secrets=current)
+    terms = replace(terms, version=VERSION_WITH_SECRETS, operator=signer.book.operator, secrets=current)
     return format_token(replace(token, kairos=terms))

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from kairos_core.cli.output import print_json
-from kairos_core.crypto.token import WITH_ERAS, Terms, Token, format_token, new_token
+from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, Token, format_token, new_token
 from kairos_core.model import PeerId
 
 _interval = click.argument("interval", type=click.IntRange(1, 2**63 - 1), default=3600)
@@ -67,7 +67,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
         raise click.UsageError("--approve needs an operator key to admit machines. Omit --no-operator-key.")
     token = _token(interval, nodes, None if no_operator_key else ensure_key().peer_id)
     if approve:
-        token = replace(token, kairos=replace(token.kairos or Terms(), version=WITH_ERAS, approve=True))
+        token = replace(token, kairos=replace(token.kairos or Terms(), version=VERSION_WITH_SECRETS, approve=True))
     click.echo("\n".join(_config_lines(token, nodes or 1)))
 
 

@@ -16,14 +16,14 @@ from kairos_core.settings import SecretStr
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """This node's configured role and rules. `wish` is the role requested by `p2p.role`."""
+    """This node's configured role and rules."""
 
     name: str
     rules: Rules
     kind: str = "node"
-    wish: Role | None = None
+    wish: Role | None = None  # the role requested by p2p.role
     has_engine: bool = True  # without one the node only coordinates
-    automatic: bool = True  # the network decides roles; otherwise only `wish` counts
+    automatic: bool = True  # the network decides roles; otherwise only p2p.role counts
     datastore: SecretStr | None = None
     cluster_token: Callable[[str], SecretStr] = field(default=lambda _: SecretStr(""), repr=False)
     """Returns the join token derived from the network token, for clusters created without random tokens."""

@@ -20,12 +20,12 @@ from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.node_name import kubernetes_name, own_name
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.role_authorization import (
-    erasing,
+    authorized_view,
+    following_confirmed_cluster,
     generation_to_support,
     is_served,
-    obeying,
+    leaving_if_revoked,
     operators,
-    settled,
 )
 from kairos_core.cluster.secret_distribution import KUBECONFIG, tokens_to_share
 from kairos_core.cluster.view import GENERATION_BYTES, View
@@ -43,11 +43,11 @@ with a lower one, two may join concurrently when images load slowly, so etcd rej
 
 def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Actions:
     """Return the actions that this node should take in a state, at a moment."""
-    local = erasing(local, view)
+    local = leaving_if_revoked(local, view)
     if not spec.automatic:
         return _manual(view, spec, local) if not local.durable.leaving else _leave(Actions(local), view, spec, moment)
     before = local.durable
-    local = obeying(_enter_generation(local, view), view)
+    local = following_confirmed_cluster(_enter_generation(local, view), view)
     rules = spec.rules
     if rules.incarnation != local.durable.incarnation:
         rules = replace(rules, incarnation=local.durable.incarnation)
@@ -63,7 +63,7 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
     generation, wake_at = _generation(view, spec, local, decision, moment)
     publish = (*(Publication(*entry) for entry in election.publish), *generation)
     base = Actions(local, publish, decision=decision, wake_at=min(election.wake_at, wake_at))
-    view = settled(view, decision)
+    view = authorized_view(view, decision)
     if spec.kind != "node":
         return replace(base, phase="ready", message="connected as an operator: no role, no vote")
     if view.wish_of(view.me) is Role.NONE or local.durable.leaving:
@@ -92,7 +92,7 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
         why = "its role is set to none" if spec.has_engine else "no Kubernetes engine is installed"
         return replace(base, phase="ready", message=f"takes no role: {why}")
     if is_dismissed or not node_removal.is_out(view, base.decision, durable):
-        return replace(base, phase="leaving", message=node_removal.what_holds(view, base.decision, durable))
+        return replace(base, phase="leaving", message=node_removal.leave_status_message(view, base.decision, durable))
     return replace(base, dismiss=True, phase="leaving", message="leaving: Kubernetes is being removed")
 
 
@@ -327,7 +327,7 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     if roles.assigner(view, decision, lost) == view.me:
         before, last = last, master_replacement.renewed(view, decision)
         if last == before and base.local.engine.state is EngineState.READY:
-            removal = master_replacement.expulsion(view, decision, lost, has_etcd=spec.datastore is None)
+            removal = master_replacement.master_to_remove(view, decision, lost, has_etcd=spec.datastore is None)
             base = replace(base, expel=(removal,) if removal else ())
     if last.epoch == 0:
         return base
@@ -367,7 +367,7 @@ def _remove_leaving_nodes(base: Actions, view: View, decision: Decision) -> Acti
     """On a ready master, add the removal of the nodes that have asked to leave."""
     deletions = tuple(Publication(*entry) for entry in node_removal.forgotten(view, decision))
     is_ready = base.local.engine.state is EngineState.READY
-    leaving = node_removal.expulsions(view, decision) if is_ready else ()
+    leaving = node_removal.nodes_to_remove(view, decision) if is_ready else ()
     return replace(base, publish=(*base.publish, *deletions), expel=(*leaving, *base.expel))
 
 

@@ -22,7 +22,7 @@ from kairos_core.cluster.view import View
 from kairos_core.ledger import buckets
 from kairos_core.model import EngineState, PeerId
 
-MAX_EXPELLED = 16
+MAX_REMOVED = 16
 """Maximum removed masters that an assignment lists, besides the first master. A master that returns is recognised only
 while it is listed; each costs 32 bytes in every master's entry."""
 
@@ -33,7 +33,7 @@ def renewed(view: View, decision: Decision) -> roles.Assignment:
     ha = roles.assignment(view, decision, out, _awaited(view, decision, out))
     others = [peer for peer in (*last.expelled, *sorted(out)) if peer != decision.init and peer not in ha]
     first = [decision.init] if decision.init in {*last.expelled, *out} else []
-    expelled = (*first, *dict.fromkeys(others[-MAX_EXPELLED:]))
+    expelled = (*first, *dict.fromkeys(others[-MAX_REMOVED:]))
     return last if (ha, expelled) == (last.ha, last.expelled) else roles.Assignment(ha, last.epoch + 1, expelled)
 
 
@@ -72,7 +72,7 @@ def missing(view: View, decision: Decision) -> set[PeerId]:
     return (members - view.alive) | partly_removed
 
 
-def expulsion(view: View, decision: Decision, lost: Collection[PeerId], *, has_etcd: bool) -> NodeRemoval | None:
+def master_to_remove(view: View, decision: Decision, lost: Collection[PeerId], *, has_etcd: bool) -> NodeRemoval | None:
     """Return the lost master to remove now, if that is possible and a replacement is available.
 
     `lost` are the masters that have been unreachable for a long time; a first master that lost its disk also counts.

@@ -93,7 +93,7 @@ def is_over(view: View, decision: Decision | None, durable: DurableState) -> boo
     return any(status.is_done and status.stopped for status in _removal_statuses(view, decision))
 
 
-def what_holds(view: View, decision: Decision | None, durable: DurableState) -> str:
+def leave_status_message(view: View, decision: Decision | None, durable: DurableState) -> str:
     """Return a message that explains why a leaving node has not been removed yet."""
     if decision is None or decision.cluster_id != durable.runs:
         return (
@@ -129,7 +129,7 @@ def _removers(view: View, decision: Decision) -> list[PeerId]:
     )
 
 
-def expulsions(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
+def nodes_to_remove(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
     """Return the nodes that this master must remove now; none if another master is responsible."""
     if _removers(view, decision)[:1] != [view.me]:
         return ()

@@ -28,7 +28,7 @@ from kairos_core.cluster.view import View
 from kairos_core.model import EngineState, PeerId, Role
 
 
-def settled(view: View, decision: Decision | None) -> View:
+def authorized_view(view: View, decision: Decision | None) -> View:
     """Return the view without unauthorized role requests; the same object if there are none."""
     if decision is None:
         return view
@@ -47,7 +47,7 @@ def settled(view: View, decision: Decision | None) -> View:
     return view
 
 
-def obeying(local: LocalState, view: View) -> LocalState:
+def following_confirmed_cluster(local: LocalState, view: View) -> LocalState:
     """Return the state that follows the cluster confirmed by a signed order, unless this node runs another cluster."""
     durable, confirmed = local.durable, view.confirmed
     decided = durable.ballots.decided
@@ -58,7 +58,7 @@ def obeying(local: LocalState, view: View) -> LocalState:
     return replace(local, durable=replace(durable, ballots=replace(durable.ballots, decided=confirmed)))
 
 
-def erasing(local: LocalState, view: View) -> LocalState:
+def leaving_if_revoked(local: LocalState, view: View) -> LocalState:
     """Return the state with an immediate leave if this node is revoked, so that it removes Kubernetes and its keys."""
     return replace(local, durable=replace(local.durable, leaving=Leaving.AT_ONCE)) if view.me in view.revoked else local
 

@@ -148,9 +148,8 @@ class View:
     departures: Mapping[tuple[str, PeerId], Departure] = field(
         default_factory=dict
     )  # requests to leave, by cluster and node
-    farewells: Mapping[tuple[str, PeerId, PeerId], RemovalStatus] = field(
-        default_factory=dict
-    )  # removal statuses, by cluster, leaving node and master
+    # The removal statuses, by cluster, leaving node and master.
+    farewells: Mapping[tuple[str, PeerId, PeerId], RemovalStatus] = field(default_factory=dict)
     hidden_voters: frozenset[PeerId] = frozenset()  # see `peer_filter`
     hidden_votes: Mapping[PeerId, VoterRegister] = field(default_factory=dict)  # they help to prove a decision
     mandate: OrderedState | None = None  # the state set by signed orders; None without an operator key

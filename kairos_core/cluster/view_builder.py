@@ -51,7 +51,7 @@ EVER = float("inf")
 class Electorate:
     """The members that can start a new generation: a quorum, or one of the masters.
 
-    With `mandate` (the state set by signed orders), only signed orders start generations and set roles.
+    With an `OrderedState` (the network has an operator key), only signed orders start generations and set roles.
     """
 
     quorum: int = 1

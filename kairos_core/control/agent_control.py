@@ -37,7 +37,7 @@ from kairos_core.kubernetes.kubeconfig import rewrite_kubeconfig, server_address
 from kairos_core.ledger.buckets import CARRIED, ROLES, Policy, policy_of
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import API_PORT, Finding, PeerId, Role, Severity
-from kairos_core.runtime.admin_requests import NEEDS_ORDER, order_adoption, order_generation, order_leave
+from kairos_core.runtime.admin_requests import NEEDS_ORDER, request_adoption, request_generation, request_leave
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.remote_leave import LEAVE_REQUEST, check_leave_request
 
@@ -319,13 +319,13 @@ class AgentControl(Control):
         self._node.trust.give(raws)
 
     async def new_generation(self, *, force: bool = False) -> int:
-        return await order_generation(self._driver, self._reconciler, force=force)
+        return await request_generation(self._driver, self._reconciler, force=force)
 
     async def adopt(self, cluster_id: str) -> None:
-        await order_adoption(self._reconciler, cluster_id)
+        await request_adoption(self._reconciler, cluster_id)
 
     async def leave(self, *, at_once: bool = False) -> None:
-        await order_leave(self._reconciler, at_once=at_once)
+        await request_leave(self._reconciler, at_once=at_once)
 
     async def ask_to_leave(self, peer: PeerId) -> None:
         if peer == self._driver.me:

@@ -83,7 +83,7 @@ def nonce_of(datagram: bytes) -> bytes:
 def seal_to(recipients: Mapping[str, bytes], plaintext: bytes, context: bytes, random: bytes) -> dict[str, object]:
     """Seal a secret to peers: `recipients` maps a name to its X25519 public key (32 bytes).
 
-    `context` binds the secret to its place in the ledger, so nobody can move it elsewhere. `random` is 64 fresh
+    `context` binds the secret to its ledger key, so it cannot be copied to another. `random` is 64 fresh
     random bytes. Returns `{"to": {name: wrapped key}, "by": ephemeral public key, "text": ciphertext}`.
     """
     ephemeral, content_key = X25519PrivateKey.from_private_bytes(random[:32]), random[32:64]

@@ -46,7 +46,7 @@ _AROUND = "<>,;'\"`“”„«»‘’"
 _YAML_OF_TOKEN = re.compile(r"^otp:\s*$", re.MULTILINE)
 _INVISIBLE = dict.fromkeys(map(ord, "\u00ad\u200b\u200c\u200d\u200e\u200f\u2060\ufeff"))
 
-WITH_ERAS = 2
+VERSION_WITH_SECRETS = 2
 """The version of a token with `secrets` or `approve`. Older releases reject it instead of forming a second cluster."""
 
 _SECRETS = re.compile(r"[0-9a-f]{64}( [0-9a-f]{64})*")
@@ -205,8 +205,10 @@ def _otp(part: _Part) -> Otp:
 
 
 def _terms(part: _Part) -> Terms:
-    version = part.number("version", WITH_ERAS) if part.has("version") else 1
-    has_operator = version == WITH_ERAS or any(map(part.has, ("operator", "operator_check", "secrets", "approve")))
+    version = part.number("version", VERSION_WITH_SECRETS) if part.has("version") else 1
+    has_operator = version == VERSION_WITH_SECRETS or any(
+        map(part.has, ("operator", "operator_check", "secrets", "approve"))
+    )
     return Terms(
         version=version,
         quorum=part.number("quorum", 1000) if part.has("quorum") else None,
@@ -228,7 +230,7 @@ def _checksum(token: Token) -> str:
     parts = [token.kairos.quorum if token.kairos else None, token.room, token.rendezvous, token.mdns]
     for otp in (token.otp.dht, token.otp.crypto):
         parts += [otp.interval, otp.key, otp.length]
-    if token.kairos and token.kairos.version == WITH_ERAS:
+    if token.kairos and token.kairos.version == VERSION_WITH_SECRETS:
         parts += [token.kairos.approve, *(secret.hex() for secret in token.kairos.secrets)]
     return _digest("\n".join(map(str, [*parts, token.max_message_size])))
 
@@ -281,7 +283,7 @@ def _cause(token: str, invalid: re.Match[str]) -> str:
 
 
 def _placeholder(token: str) -> str:
-    return "; is it still the placeholder of an example?" if len(token) < _SHORTEST else ""
+    return " (is it still the placeholder of an example?)" if len(token) < _SHORTEST else ""
 
 
 def token_in(text: str) -> str | None:

@@ -19,8 +19,7 @@ BLOCK_DURATION = 60.0
 """Seconds that a sender stays blocked. A longer time saves CPU, but also affects peers that are blocked by mistake."""
 
 MAX_BLOCKED = 1024
-"""Maximum blocked senders, which bounds memory if an attacker changes addresses. Each takes FORGERIES forged entries.
-"""
+"""Maximum blocked senders. Bounds memory if an attacker changes addresses, each costing it FORGERIES forgeries."""
 
 
 class Blocklist:

@@ -25,8 +25,7 @@ from kairos_core.model import Address, PeerId
 from kairos_core.rate_limit import RateLimiter
 
 PUSH_FANOUT = 3
-"""Peers to which a new entry is pushed immediately: our successor in the ring and random others. A higher value needs
-fewer hops but sends more duplicates."""
+"""Peers that get a new entry immediately: our ring successor and random ones. More: fewer hops, more duplicates."""
 
 ANNOUNCE_FANOUT = 2
 """Additional peers that get only the ID of a new entry: our predecessor in the ring and random others. A higher value

@@ -29,8 +29,7 @@ from kairos_core.model import Address, PeerId
 from kairos_core.rate_limit import RateLimiter
 
 PROBE_INTERVAL = 1.0
-"""Seconds between probes, and until a probe has failed. Lowering it finds dead members sooner; a probe costs 2 x 86
-bytes."""
+"""Seconds between probes (2 x 86 bytes each), and until one has failed. A lower value detects failures sooner."""
 
 DIRECT_TIMEOUT = 0.4
 """Seconds without an ACK until a member is pinged again, also indirectly. A higher value suits slow links."""

@@ -11,17 +11,16 @@ from collections.abc import Iterator
 from kairos_core.gossip.membership import MemberState
 from kairos_core.model import Address, PeerId
 
-WELCOME_TIME = 1.0
-"""Seconds for which a newcomer gets announcements. Raising it covers slower joins, at 10 datagrams a second while
-entries arrive."""
+CATCHUP_TIME = 1.0
+"""Seconds for which a new peer gets announcements, at up to 10 datagrams a second. Longer covers slower joins."""
 
-TELL_DELAY = 0.1
+BATCH_DELAY = 0.1
 """Seconds for which IDs are batched before they are sent. A longer delay needs fewer datagrams."""
 
-MAX_WELCOMED = 256
+MAX_NEW_PEERS = 256
 """Maximum new peers that get announcements concurrently; the rest compare digests. Bounds the cost of fake peers."""
 
-MAX_TOLD = 1024
+MAX_ANNOUNCED = 1024
 """Maximum IDs in one batch for a new peer. It finds further entries by comparing digests."""
 
 
@@ -34,18 +33,18 @@ class JoinCatchup:
         self.due = float("inf")
 
     def add(self, member: MemberState, now: float) -> None:
-        """Announce new entries to this peer for the next WELCOME_TIME seconds."""
+        """Announce new entries to this peer for the next CATCHUP_TIME seconds."""
         self._newcomers = {peer: newcomer for peer, newcomer in self._newcomers.items() if newcomer[1] > now}
-        if len(self._newcomers) < MAX_WELCOMED:
-            self._newcomers[member.peer] = (member, now + WELCOME_TIME)
+        if len(self._newcomers) < MAX_NEW_PEERS:
+            self._newcomers[member.peer] = (member, now + CATCHUP_TIME)
 
     def note(self, short_id: bytes, without: set[PeerId | None], now: float) -> None:
         """Queue the id of a new entry for all newcomers but those in `without`."""
         for peer, (_, until) in self._newcomers.items():
             ids = self._ids.setdefault(peer, [])
-            if until > now and peer not in without and len(ids) < MAX_TOLD:
+            if until > now and peer not in without and len(ids) < MAX_ANNOUNCED:
                 ids.append(short_id)
-                self.due = min(self.due, now + TELL_DELAY)
+                self.due = min(self.due, now + BATCH_DELAY)
 
     def to_send(self, now: float) -> Iterator[tuple[Address, list[bytes]]]:
         """Yield the address and the ids for each newcomer, if announcements are due."""

@@ -36,8 +36,7 @@ MIN_SUSPICION = 1.5
 """The minimum suspicion timeout in seconds: enough for another probe with helpers, which takes one second."""
 
 PROOF = 3.0
-"""Seconds after a direct answer during which a relayed address cannot replace the direct one. A higher value keeps
-using a broken direct path for longer."""
+"""Seconds after a direct answer during which a relay cannot take over, even if the direct path has just broken."""
 
 MAX_ROUND_TRIP_GROWTH = 1.25
 """The maximum factor by which one probe raises a member's round-trip time. Dampens single slow answers."""
@@ -87,7 +86,7 @@ class MemberState:
     def end_probe(self) -> None:
         """End the current probe, and remember it in case its answer still comes."""
         if self.probe is not None:
-            self.probe, self.overdue = None, (*self.overdue[-3:], (self.probe[0], self.probed_at))
+            self.overdue, self.probe = (*self.overdue[-3:], (self.probe[0], self.probed_at)), None
 
     @property
     def alive(self) -> bool:

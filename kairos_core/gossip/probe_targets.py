@@ -30,8 +30,7 @@ def _round(number: int, peers: int) -> tuple[int, ...]:
 
 
 HELPERS = 3
-"""Peers asked for an indirect probe (SWIM's k), at 4 datagrams each. More can tell a lossy link from a dead peer
-better."""
+"""Peers asked for an indirect probe (SWIM's k), at 4 datagrams each. More tolerate higher packet loss."""
 
 MAX_RELAYS = 256
 """Maximum indirect probes in progress for other members. Bounds the memory that a member can make us use."""

@@ -21,10 +21,10 @@ from kairos_core.gossip.wire import tag_of
 from kairos_core.ledger.buckets import CARRIED
 from kairos_core.ledger.entry import Entry
 from kairos_core.ledger.ledger import Ledger
-from kairos_core.ledger.republished import MAX_LOAD, batches, halves, is_halved, unload, weight
+from kairos_core.ledger.republished import MAX_BATCH_BYTES, batches, halves, is_halved, originals_in, weight
 from kairos_core.model import PeerId
 
-FIRST_CARRIERS = 3
+FIRST_CANDIDATES = 3
 """Members on the ring that may republish an original at first; the first to check does so, and the others see that. The
 number is multiplied by four after each round without a republisher."""
 
@@ -32,13 +32,13 @@ HELD_FOR = 0.75
 """The fraction of its lease during which an entry needs no republisher; its author renews it every quarter. A higher
 value leaves less time to take over; a lower one republishes entries that a busy author is about to renew."""
 
-MAX_LOADS = 32
+MAX_BATCHES = 32
 """Maximum batches of up to 16 KiB published per round; the rest waits. Together with one round's renewals they stay
 within the ledger's burst limit per author."""
 
 _SPACE = 1 << 64
 
-Seal = int
+OriginalHash = int
 """The hash of all bytes of an original. An entry ID omits the signature, so it would also match a forgery."""
 
 
@@ -48,8 +48,8 @@ class Republisher:
     def __init__(self, ledger: Ledger, me: PeerId) -> None:
         self._ledger, self._me = ledger, me
         self._tag = int.from_bytes(tag_of(me, ledger.network))
-        self._batches: dict[str, tuple[Entry, tuple[Seal, ...]]] = {}  # by key: each batch with its originals
-        self._rounds: dict[Seal, int] = {}  # rounds in which no member has republished an original
+        self._batches: dict[str, tuple[Entry, tuple[OriginalHash, ...]]] = {}  # by key: each batch with its originals
+        self._rounds: dict[OriginalHash, int] = {}  # rounds in which no member has republished an original
         ledger.follow(self._note)
 
     def _note(self, entry: Entry, *, stands: bool) -> None:
@@ -60,8 +60,8 @@ class Republisher:
         else:
             self._batches.pop(entry.key, None)
 
-    def _hashes(self, entry: Entry) -> tuple[Seal, ...]:
-        return tuple(hash(raw) for raw in unload(entry, self._ledger.held))
+    def _hashes(self, entry: Entry) -> tuple[OriginalHash, ...]:
+        return tuple(hash(raw) for raw in originals_in(entry, self._ledger.held))
 
     def plan(self, living: Iterable[bytes], unix_now: float) -> dict[str, Any]:
         """Return the values that this node must publish in `carried`, by key; None deletes an entry.
@@ -78,12 +78,12 @@ class Republisher:
 
     # -- choosing the originals -----------------------------------------------------------------------------------
 
-    def _wanted(self, ring: list[int], unix_now: float) -> dict[Seal, Entry]:
+    def _wanted(self, ring: list[int], unix_now: float) -> dict[OriginalHash, Entry]:
         """Return the originals that this node must republish now."""
         republishers, before = self._republishers(unix_now), self._rounds
         self._rounds = {}
         wanted = {}
-        room = MAX_LOADS * MAX_LOAD // 2  # the other half is for batches that must be repacked
+        room = MAX_BATCHES * MAX_BATCH_BYTES // 2  # the other half is for batches that must be repacked
         for entry in self._ledger.archive:
             if self._author_may_renew(entry, unix_now):
                 continue
@@ -103,9 +103,9 @@ class Republisher:
         held = self._ledger.held(entry.bucket, entry.key)
         return held is not None and held.id == entry.id and _is_young(entry, unix_now)
 
-    def _republishers(self, unix_now: float) -> dict[Seal, list[int]]:
+    def _republishers(self, unix_now: float) -> dict[OriginalHash, list[int]]:
         """Return the tags of the republishers of each original. This node's batches always count: it renews them."""
-        republishers: dict[Seal, list[int]] = {}
+        republishers: dict[OriginalHash, list[int]] = {}
         tags: dict[PeerId, int] = {}
         for entry, hashes in self._batches.values():
             if entry.author == self._me or _is_young(entry, unix_now):
@@ -121,7 +121,7 @@ class Republisher:
             author = self._tag_of(entry.author)
             if ring[bisect_left(ring, author) % len(ring)] == author:
                 return 0  # its author is back, and will sign it again
-        return FIRST_CARRIERS << 2 * min(rounds, 16)
+        return FIRST_CANDIDATES << 2 * min(rounds, 16)
 
     def _position(self, entry: Entry) -> int:
         """Return the ring position at which the candidates for republishing an original start."""
@@ -154,18 +154,18 @@ def _is_young(entry: Entry, unix_now: float) -> bool:
 # -- packing them into batches --------------------------------------------------------------------------------
 
 
-def _repack(mine: Mapping[str, tuple[Seal, ...]], wanted: Mapping[Seal, Entry]) -> dict[str, Any]:
+def _repack(mine: Mapping[str, tuple[OriginalHash, ...]], wanted: Mapping[OriginalHash, Entry]) -> dict[str, Any]:
     """Return the batches that must change, by name, so that each wanted original is in one batch of this node.
 
     A batch is repacked if half of its originals are no longer wanted, or if it is half empty and more are waiting.
     """
     there = {digest for hashes in mine.values() for digest in hashes}
     new = [entry for digest, entry in wanted.items() if digest not in there]
-    loose = [entry for entry in new if weight(entry) <= MAX_LOAD]
+    loose = [entry for entry in new if weight(entry) <= MAX_BATCH_BYTES]
     changes: dict[str, Any] = {}
     for name, hashes in mine.items():
         left = [wanted[digest] for digest in hashes if digest in wanted]
-        has_room = bool(loose) and sum(map(weight, left)) < MAX_LOAD // 2
+        has_room = bool(loose) and sum(map(weight, left)) < MAX_BATCH_BYTES // 2
         if 2 * len(left) <= len(hashes) or has_room:
             changes[name] = None
             loose += left
@@ -173,6 +173,6 @@ def _repack(mine: Mapping[str, tuple[Seal, ...]], wanted: Mapping[Seal, Entry]) 
     for name, batch in zip(names, batches(loose), strict=False):
         changes[name] = [entry.raw for entry in batch]
     for entry in new:
-        if weight(entry) > MAX_LOAD:
+        if weight(entry) > MAX_BATCH_BYTES:
             changes.update(halves(entry))
     return changes

@@ -55,7 +55,7 @@ FEW = 4
 """If a stream delivers at most this many new entries, they are pushed like those from datagrams. A new node brings a
 few entries that all nodes need immediately. A higher limit pushes more unrequested entries."""
 
-HARM = frozenset(
+CORRUPTION_DROPS = frozenset(
     (Drop.TRUNCATED, Drop.OVERSIZED, Drop.MALFORMED, Drop.NOT_CANONICAL, Drop.BAD_SIGNATURE, Drop.FORGED_AUTHOR)
 )
 """The drop reasons that indicate disk corruption in a saved entry, which was valid when it was saved."""
@@ -258,7 +258,7 @@ class Gossip:
             try:
                 change = self.ledger.take(raw, unix_now, is_ours=True)
             except ProtocolError as error:
-                if error.drop in HARM:
+                if error.drop in CORRUPTION_DROPS:
                     corrupted += 1
                 else:
                     self.drops[error.drop] += 1

@@ -95,8 +95,7 @@ class Discovery(RelayedAddressSource, ExternalAddressSource, ABC):
         """
 
     def examine(self) -> Sequence[Finding]:
-        """Return health findings for `kairos doctor`; without a running agent, preflight checks. Must be cheap and send
-        nothing."""
+        """Return findings for `kairos doctor`, even if no agent is running. Must be cheap and send nothing."""
         return ()
 
 
@@ -174,8 +173,7 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
         """Derive 32 bytes from the token for a purpose; the same on every node, independent of the epoch."""
 
     def current_secret(self, purpose: str) -> bytes:
-        """Like `secret`, but changes at each secret rotation, so revoked machines cannot derive it. `changes` yields
-        then."""
+        """Like `secret`, but unknown to revoked machines: it changes at each rotation, when `changes` yields."""
         return self.secret(purpose)
 
     @abstractmethod

@@ -43,7 +43,6 @@ class Archive:
         return iter(self._entries.values())
 
     def get(self, bucket: str, key: str) -> Entry | None:
-        """Return the original under a bucket and a key."""
         return self._entries.get((bucket, key))
 
     def keeps(self, entry: Entry) -> bool:

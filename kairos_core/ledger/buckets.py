@@ -92,8 +92,7 @@ def rank(entry: Entry) -> tuple[Any, ...]:
     """Return the sort key that decides between two entries for one key; equal only for equal entries."""
     match policy_of(entry.bucket):
         case Policy.CLAIM:
-            # A holder's renewal or release (a tombstone, which reserves the key until it expires) replaces only that
-            # holder's older entry.
+            # A renewal or a release (a tombstone: it reserves the key until it expires) beats only its own claim.
             return (-entry.epoch, entry.author.public_key, entry.hlc, entry.id)
         case Policy.MONO:
             return (b"" if entry.is_deleted else entry.content[0], entry.hlc, entry.id)

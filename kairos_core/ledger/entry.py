@@ -25,7 +25,7 @@ FORMAT = 1
 MAX_BUCKET = 32
 MAX_KEY = 128
 MAX_VALUE = 16 * 1024
-"""Bytes in a value. Raising it lets one entry cost every node more memory and bandwidth."""
+"""Maximum bytes in a value. Bounds the memory and bandwidth that one entry costs every node."""
 
 MAX_ENTRY = MAX_VALUE + MAX_BUCKET + MAX_KEY + 160
 MAX_DEPTH = 32
@@ -228,5 +228,4 @@ class Verifier:
         return decode_entry(raw, network)
 
     def is_authentic(self, entry: Entry, network: bytes) -> bool:
-        """Return True if the entry is signed by its author."""
         return is_authentic(entry, network)

@@ -41,7 +41,7 @@ from kairos_core.ledger.entry import (
 from kairos_core.ledger.hybrid_clock import MAX_AHEAD, HybridClock, unix_time
 from kairos_core.ledger.over_quota import OverQuota
 from kairos_core.ledger.quota import MAKES_ROOM, Demand, Quota
-from kairos_core.ledger.republished import unload
+from kairos_core.ledger.republished import originals_in
 from kairos_core.ledger.sketch import Sketch
 from kairos_core.model import PeerId
 from kairos_core.rate_limit import RateLimiter
@@ -180,7 +180,7 @@ class Ledger:
 
     def _archive_republished(self, republished: Entry, unix_now: float) -> None:
         """Archive the entries that a member republishes. Stop at the first forged one, to bound signature checks."""
-        for raw in unload(republished, self.held):
+        for raw in originals_in(republished, self.held):
             try:
                 original = self._verifier.decode(raw, self.network)
                 if not self.archive.keeps(original):
@@ -223,11 +223,7 @@ class Ledger:
         is_again = original is not None and not original.is_deleted and original.value == entry.value
         if not is_again and (use := self.quota.refusal(demand, replaced)):
             return str(use)
-        return (
-            self.quota.obstacle(demand, replaced)
-            if self.archive.has_room(entry)
-            else "values of machines that are away"
-        )
+        return self.quota.obstacle(demand, replaced) if self.archive.has_room(entry) else "values of offline machines"
 
     def held(self, bucket: str, key: str) -> Entry | None:
         """Return the ledger's own entry for a key, ignoring the archive and visibility."""

@@ -64,7 +64,6 @@ class OverQuota:
         self._toggle(entry.short_id, 1)
 
     def remove(self, bucket: str, key: str) -> None:
-        """Forget the declined entry for a key, if there is one."""
         stub = self._stubs.pop((bucket, key), None)
         if stub is not None:
             self._ids.discard(stub.short_id)

@@ -27,9 +27,8 @@ machines can join a full ledger. The reserve can use this much memory on every n
 MAX_PER_AUTHOR = 4096
 """Maximum values per author, and separately its maximum other entries. Stops one member from filling the ledger."""
 
-MAX_TRACES = 16_384
-"""Maximum values per author including tombstones, which use 250 bytes for a day. Limits a client that keeps creating
-and deleting keys."""
+MAX_WITH_TOMBSTONES = 16_384
+"""Maximum values per author including tombstones (250 bytes for a day). Limits creating and deleting keys in a loop."""
 
 AUTHOR_BYTES = 10 << 20
 """Maximum bytes of one author's values, and separately of its other entries. Applies once the ledger is half full. It
@@ -41,8 +40,7 @@ LEFT_ENTRIES, LEFT_BYTES, LEFT_PER_AUTHOR = 4096, 12 << 20, 1024
 republishing the whole archive, and the rest for the nodes' own entries."""
 
 ENTRY_OVERHEAD = 130
-"""Bytes per entry in addition to its bucket, key and value, rounded up. It is constant, so renewing an entry never
-makes it exceed a limit."""
+"""Bytes per entry besides its bucket, key and value, rounded up. Constant, so a renewal never exceeds a limit."""
 
 MAKES_ROOM = "Delete values that nobody needs: kairos ledger get values, kairos ledger delete values KEY"
 """The advice for a full ledger."""
@@ -154,7 +152,7 @@ class Quota:
         if not demand.is_value:
             return share.others >= MAX_PER_AUTHOR
         is_over = share.values >= MAX_PER_AUTHOR and not demand.is_trace
-        return is_over or share.values + share.deleted >= MAX_TRACES
+        return is_over or share.values + share.deleted >= MAX_WITH_TOMBSTONES
 
     def _exceeds_bytes(self, demand: Demand, current: Demand | None) -> bool:
         """Return True if the author would exceed its limit on the bytes of such entries."""
@@ -181,6 +179,6 @@ class Quota:
             Use("the whole ledger", size, (MAX_BYTES - LEFT_BYTES) / _MIB, " MiB"),
             Use("entries in the whole ledger", self.entries, MAX_ENTRIES - LEFT_ENTRIES),
             Use("values that this machine has set", share.values, MAX_PER_AUTHOR - LEFT_PER_AUTHOR),
-            Use("values that this machine has set or deleted today", share.values + share.deleted, MAX_TRACES),
+            Use("values that this machine has set or deleted today", share.values + share.deleted, MAX_WITH_TOMBSTONES),
             Use("values that this machine has set", own, quota, " MiB"),
         )

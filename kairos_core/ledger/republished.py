@@ -19,7 +19,7 @@ from kairos_core.ledger.entry import MAX_ENTRY, MAX_VALUE, Entry, unpack
 FRAME = 3
 """Bytes that msgpack puts before a list, and before each original in it, at most."""
 
-MAX_LOAD = MAX_VALUE - FRAME
+MAX_BATCH_BYTES = MAX_VALUE - FRAME
 """Bytes of originals in one entry, each with its FRAME."""
 
 HALF = MAX_ENTRY // 2
@@ -29,7 +29,7 @@ Held = Callable[[str, str], Entry | None]
 
 
 def weight(original: Entry) -> int:
-    """Return the bytes that a republished entry counts towards MAX_LOAD."""
+    """Return the bytes that a republished entry counts towards MAX_BATCH_BYTES."""
     return len(original.raw) + FRAME
 
 
@@ -47,18 +47,18 @@ def halves(original: Entry) -> dict[str, Any]:
 def batches(originals: Iterable[Entry]) -> Iterator[list[Entry]]:
     """Group entries into batches that each fit into one ledger value."""
     batch: list[Entry] = []
-    room = MAX_LOAD
+    room = MAX_BATCH_BYTES
     for original in originals:
         if weight(original) > room:
             yield batch
-            batch, room = [], MAX_LOAD
+            batch, room = [], MAX_BATCH_BYTES
         batch.append(original)
         room -= weight(original)
     if batch:
         yield batch
 
 
-def unload(entry: Entry, held: Held) -> Iterator[bytes]:
+def originals_in(entry: Entry, held: Held) -> Iterator[bytes]:
     """Yield the originals in a `carried` entry; a split one only if both halves are `held`. Never raises."""
     payload = _payload(entry)
     if isinstance(payload, list):

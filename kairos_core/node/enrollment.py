@@ -21,7 +21,7 @@ from kairos_core.trust.secret_rotation import PROOF, SecretRotation, decode_bund
 NOTIFIED = 8
 """Live peers that a node notifies after it switches secrets. The rest learn it from their next probe of this node."""
 
-KNOCK_INTERVAL = 1.0
+REQUEST_INTERVAL = 1.0
 """Seconds between the enrollment requests of a pending machine. A longer interval delays its join after approval."""
 
 
@@ -119,7 +119,7 @@ class Enrollment:
         if self.holder.is_waiting:
             self.door.knock(self._replica.me, self._name, now)
             self._send()
-            self._request_at = now + KNOCK_INTERVAL
+            self._request_at = now + REQUEST_INTERVAL
         else:
             self._request_at, self._join_by = inf, now + INTRODUCTION
 

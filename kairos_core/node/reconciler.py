@@ -185,7 +185,7 @@ class Reconciler:
         self._replica.publish(GENERATIONS, f"{self.spec.rules.network_id}/{self._replica.me}", value)
 
     def bid_farewell(self, who: NodeRemoval, farewell: RemovalStatus) -> None:
-        """Publish the removal status (`farewell`) of the leaving node `who`."""
+        """Publish the removal status of a leaving node."""
         key = f"{who.cluster_id}/{who.peer}/{self._replica.me}"
         farewell = with_secrets_of(farewell, self.look().farewells.get((who.cluster_id, who.peer, self._replica.me)))
         self._write_entry(FAREWELLS, key, farewell.content)

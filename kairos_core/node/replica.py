@@ -67,7 +67,6 @@ class Replica:
         return ready
 
     def log(self, level: Level, line: str) -> None:
-        """Add a log line to the next `Ready`."""
         self.output.log.append((level, line))
 
     def _handle(self, event: Event) -> None:
@@ -142,7 +141,6 @@ class Replica:
     # -- bytes from and to peers --------------------------------------------------------------------------------
 
     def receive_datagram(self, data: bytes, source: Address) -> None:
-        """Handle a datagram from the transport."""
         self.gossip.receive_datagram(data, source, self.now, self.unix_now)
 
     def take_entries(self, raws: Iterable[bytes], sender: PeerId) -> None:
@@ -215,7 +213,6 @@ class Replica:
         return self.gossip.next_timer()
 
     def handle_timer(self) -> None:
-        """Run the due timers of the gossip."""
         self.gossip.handle_timer(self.now, self.unix_now)
 
     def keep_house(self) -> None:

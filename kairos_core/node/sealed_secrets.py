@@ -16,7 +16,7 @@ from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import PeerId
 
 
-class Shelf(Protocol):
+class SecretLedger(Protocol):
     """The part of the replica that `SealedSecrets` uses."""
 
     gossip: Gossip
@@ -33,7 +33,7 @@ class Shelf(Protocol):
 class SealedSecrets:
     """This node's view of the sealed secrets, under the keys `<cluster id>/<name>/<author>`."""
 
-    def __init__(self, shelf: Shelf, random: Callable[[int], bytes]) -> None:
+    def __init__(self, shelf: SecretLedger, random: Callable[[int], bytes]) -> None:
         """`random` gives cryptographically random bytes."""
         self._replica, self._random = shelf, random
         self._key = shelf.gossip.identity.exchange_key("seal")

@@ -41,7 +41,7 @@ class SyncSession:
         self._replica.greeted(self._peer, message.unix_ms, locate(message.port))
 
     def choose(self, errand: SyncRequest | None) -> SyncRequest | None:
-        """Return the sync request to run, given that of the dial (`errand`); None if the hello is enough."""
+        """Return the sync request to run, given the one with which the peer was dialed; None if the hello is enough."""
         if errand is None and (len(self._replica.ledger) <= OFFERED_UNASKED or not self._replica.is_introduced):
             return WHOLE
         return errand
@@ -58,8 +58,7 @@ class SyncSession:
             yield from stream_sync.settle(self._replica.ledger, errand.give, errand.want)
 
     def receive(self, message: Message) -> Iterator[Message | None]:
-        """Yield the responses to a message, and None where the caller should yield to other tasks. Raises
-        ProtocolError."""
+        """Yield the responses to a message, and None where other tasks should run. Raises ProtocolError."""
         replica = self._replica
         replica.gossip.heard(self._peer, replica.now)
         if isinstance(message, Entries):

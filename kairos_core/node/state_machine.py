@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kairos_core.node.enrollment import Enrollment, TrustState
     from kairos_core.node.signed_orders import SignedOrders
 
-FAREWELL = 1.0
+DEPARTURE_TIME = 1.0
 """Seconds that a leaving machine keeps gossiping its departure: several rounds, to make up for lost datagrams."""
 
 LOOK_AT_ADDRESSES = 10.0
@@ -37,7 +37,7 @@ class PureNode:
     def __init__(
         self, replica: Replica, spec: Spec, durable: DurableState, sources: Sources, charter: TrustState | None = None
     ) -> None:
-        """Create the parts from the saved state. `charter` is the trust state, in a network with an operator key."""
+        """Create the parts from the saved state. Only a network with an operator key has a `TrustState`."""
         self.replica = replica
         self.governance: SignedOrders | None = None
         self.gate: Enrollment | None = None

@@ -15,11 +15,8 @@ from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 NEEDS_ORDER = "needs a signed order in this network. Run this where the operator's key is:"
 
 
-async def order_generation(driver: GossipDriver, reconciler: ReconcilerDriver, *, force: bool) -> int:
-    """Ask all nodes to abandon the cluster and elect a new one; return the generation.
-
-    Raises ControlError, StoreError.
-    """
+async def request_generation(driver: GossipDriver, reconciler: ReconcilerDriver, *, force: bool) -> int:
+    """Ask all nodes to elect a new cluster; return its generation. Raises ControlError, StoreError."""
     view, decision = reconciler.look(), reconciler.actions.decision
     if view.mandate is not None:
         raise ControlError(f"a new generation {NEEDS_ORDER} kairos cluster new-generation")
@@ -67,7 +64,7 @@ def ready_masters(view: View, decision: Decision) -> list[PeerId]:
     return sorted(peer for peer in masters if peer in view.reports and view.reports[peer].engine == "ready")
 
 
-async def order_leave(reconciler: ReconcilerDriver, *, at_once: bool) -> None:
+async def request_leave(reconciler: ReconcilerDriver, *, at_once: bool) -> None:
     """Make this machine leave the cluster and the network permanently. Raises ControlError."""
     if reconciler.spec.kind != "node":
         raise ControlError("a bridge leaves when you stop it. Run the command on the node that should leave")
@@ -89,7 +86,7 @@ def _check_can_leave(reconciler: ReconcilerDriver) -> None:
     )
 
 
-async def order_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> None:
+async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> None:
     """Make this node abandon its current cluster and join `cluster_id`. Raises ControlError."""
     view, ours = reconciler.look(), reconciler.actions.decision
     known = {each.cluster_id: each for each in (*view.claims.values(), ours, view.confirmed) if each}

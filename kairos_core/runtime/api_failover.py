@@ -124,7 +124,6 @@ class Failover:
         return self._port.address if self._port.cluster_id == decision.cluster_id and not self._port.error else None
 
     async def run(self) -> None:
-        """Run until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._close_lost())
             try:

@@ -16,7 +16,7 @@ from kairos_core.runtime.gossip_driver import GossipDriver
 
 logger = logging.getLogger(__name__)
 
-LOOK_AT_TUNNELS = 15.0
+TUNNEL_CHECK_INTERVAL = 15.0
 """Seconds between checks of the tunnels. A problem is published when two checks in a row show it, so a lower value
 would report handshakes that are merely slow."""
 
@@ -25,7 +25,7 @@ async def publish_reach(driver: GossipDriver, networks: Sequence[Network], look:
     """Keep this node's entry in the bucket `reach` up to date, until cancelled."""
     before = Connectivity()
     while True:
-        await asyncio.sleep(LOOK_AT_TUNNELS)
+        await asyncio.sleep(TUNNEL_CHECK_INTERVAL)
         try:
             members = (member for network in networks for member in members_of(network.state()))
             now = Connectivity.of_members(members).among(_live_nodes(look()))

@@ -79,7 +79,7 @@ class EnrollmentDriver:
             self._driver.flush()
 
 
-def load_charter(holder: SecretRotation, state: Path) -> TrustState:
+def load_trust_state(holder: SecretRotation, state: Path) -> TrustState:
     """Return the trust state: `holder` with the known members from the state directory."""
     file = _members_file(holder, state)
     try:

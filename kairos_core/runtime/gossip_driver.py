@@ -117,7 +117,6 @@ class GossipDriver:
     # -- bytes from and to peers --------------------------------------------------------------------------------
 
     def receive(self, data: bytes, source: Address) -> None:
-        """Handle a datagram from the transport."""
         self.tick()
         self.replica.receive_datagram(data, source)
         self.flush()

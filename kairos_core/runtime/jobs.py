@@ -32,8 +32,7 @@ RUN_AGAIN = 5.0
 """Seconds until a failed job is restarted, and that it must then run before its error is cleared."""
 
 SHORTEST_REST, LONGEST_REST = 0.1, 2.0
-"""The bounds, in seconds, of the pause after a job has handled a change. Longer pauses save CPU while the ledger
-changes often, but jobs react later."""
+"""Bounds in seconds of a job's pause after it has handled a change. Longer pauses save CPU, but jobs react later."""
 
 _ROLES = {role.value: role for role in Role}
 

@@ -160,7 +160,6 @@ class Leases:
         self._driver.publish(LEASES, mine.holding.key, value, epoch=min(epoch, leases.MAX_EPOCH))
 
     def is_bridge_peer(self, peer: PeerId) -> bool:
-        """Return whether a peer is a bridge."""
         return self.is_bridge if peer == self._driver.me else self._described(peer, "kind") == "operator"
 
     async def run(self) -> None:
@@ -214,8 +213,7 @@ class Leases:
         return next((each for each in self._remembered if each in holdings), None)
 
     def _defend(self, disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Outbid each rival for an address that is ours, but only once, so that two nodes never outbid each other
-        endlessly."""
+        """Outbid each rival for an address of ours, but only once, so that two nodes never do so endlessly."""
         ours = {address: rivals for address, rivals in disputes.items() if self._driver.me in (c.peer for c in rivals)}
         standings = self._standings(ours)
         self._outweighed &= standings.keys()
@@ -272,8 +270,7 @@ class Leases:
         return leases.free_address(self.pool, self._driver.me, self.holders() | self.reserved(self.pool)) is None
 
     def _release_check(self, claims: Sequence[Claim]) -> Callable[[Holding], bool]:
-        """Return a predicate for an unclaimed holding: true if its machine released it, has another, left or is
-        revoked."""
+        """Return a predicate: has an unclaimed holding's machine released it, moved, left or been revoked?"""
         gone = {claim.peer for claim in claims if not claim.guest}.union(self._revoked())
         return lambda each: (
             each.peer in gone or self._is_deleted(LEASES, each.key) or self._is_deleted(PEERS, str(each.peer))

@@ -16,11 +16,11 @@ from kairos_core.settings import SecretStr
 
 logger = logging.getLogger(__name__)
 
-EXPEL_AGAIN = 10.0
+RETRY_INTERVAL = 10.0
 """Seconds until a failed node removal is retried."""
 
 
-LOOK_FOR_REVOKED = 60.0
+REVOKED_CHECK_INTERVAL = 60.0
 """Seconds, per revoked machine, between checks for nodes that have registered again. Each check runs kubectl."""
 
 
@@ -47,10 +47,11 @@ class NodeRemovalDriver:
             self._changed.set()
 
     async def run(self) -> None:
-        """Run until cancelled."""
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_FOR_REVOKED * sum(each.is_revoked for each in self._wanted) or None):
+                async with asyncio.timeout(
+                    REVOKED_CHECK_INTERVAL * sum(each.is_revoked for each in self._wanted) or None
+                ):
                     await self._changed.wait()
             self._changed.clear()
             async with asyncio.TaskGroup() as tasks:
@@ -63,7 +64,7 @@ class NodeRemovalDriver:
             failed |= not status.is_done
             self._report(each, status)
         if failed:
-            await asyncio.sleep(EXPEL_AGAIN)
+            await asyncio.sleep(RETRY_INTERVAL)
             self._changed.set()
 
     def _report(self, each: NodeRemoval, status: RemovalStatus) -> None:
@@ -76,8 +77,7 @@ class NodeRemovalDriver:
         self._publish(each, status)
 
     async def _remove_revoked(self, each: NodeRemoval) -> RemovalStatus:
-        """Force-delete a revoked node's pods, remove the node, and check that no pod remains to give it access to
-        Secrets."""
+        """Remove a revoked node and force-delete its pods, so that no pod remains to give it access to Secrets."""
         from kairos_core.kubernetes.node_pods import NodePods  # noqa: PLC0415 - few networks ever need it
 
         if self.kubeconfig is None:

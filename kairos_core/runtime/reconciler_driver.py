@@ -76,7 +76,6 @@ class ReconcilerDriver:
         return self.steering.refusal
 
     async def run(self) -> None:
-        """Run until cancelled."""
         took = 0.0
         async for _ in self._driver.changes(urgent=True):
             await asyncio.sleep(pause_after(took))

@@ -14,7 +14,7 @@ from kairos_core.errors import ControlError, KairosError
 from kairos_core.health.summary import Situation
 from kairos_core.ledger.buckets import ROLES
 from kairos_core.model import PeerId, Role
-from kairos_core.runtime.admin_requests import order_leave, ready_masters
+from kairos_core.runtime.admin_requests import ready_masters, request_leave
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
@@ -49,7 +49,7 @@ async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver
             tried = entry
             logger.warning("%s asks this machine to leave", entry.author)
             try:
-                await order_leave(reconciler, at_once=False)
+                await request_leave(reconciler, at_once=False)
                 return
             except KairosError as error:
                 logger.error("this machine stays: %s", error)

@@ -121,6 +121,6 @@ class SignedOrdersDriver:
         async for _ in self._driver.changes():
             if self.book.revoked:
                 break
-        from kairos_core.runtime.unknown_nodes import sweep_strangers  # noqa: PLC0415 - few networks ever need it
+        from kairos_core.runtime.unknown_nodes import sweep_unknown_nodes  # noqa: PLC0415 - few networks ever need it
 
-        await sweep_strangers(reconciler, self.book, self._driver.clock)
+        await sweep_unknown_nodes(reconciler, self.book, self._driver.clock)

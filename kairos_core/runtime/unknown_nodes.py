@@ -34,7 +34,7 @@ def sweep_start(book: OrderBook, known_for: float, unix_now: float, offset: floa
     return max(min(stated, unix_now - known_for), unix_now - MAX_AGE)
 
 
-async def sweep_strangers(reconciler: ReconcilerDriver, book: OrderBook, clock: NetworkTime | None = None) -> None:
+async def sweep_unknown_nodes(reconciler: ReconcilerDriver, book: OrderBook, clock: NetworkTime | None = None) -> None:
     """Delete unknown nodes periodically until cancelled. Start this once the book holds a revocation."""
     unknown_nodes, started = UnknownNodes(), time.monotonic()
     while True:

@@ -51,7 +51,7 @@ MAX_TRANSFERS = 8
 MAX_REMEMBERED = 256
 """Maximum fetched digests, and maximum pending machines, kept in memory. Bounds the effect of forged ones."""
 
-MAX_KNOCKED = 16
+MAX_SERVERS = 16
 """Maximum members to which a pending machine sends enrollment requests, at one datagram per second each."""
 
 SOURCE_RATE, SOURCE_BURST = 50.0, 1000.0
@@ -62,7 +62,7 @@ machines rejoin concurrently. Short responses have no global limit, because any 
 BUNDLE_RATE, BUNDLE_BURST = 2.0, 16.0
 """Rate per second and burst of bundles accepted from one host; each may require signature checks."""
 
-VISIT = 15.0
+PENDING_TIMEOUT = 15.0
 """Seconds that a machine stays pending after its last request, and that it keeps retrying a silent member."""
 
 MAX_NAME = 63
@@ -99,7 +99,7 @@ class _Transfer:
         return self.cookie, self.digest, len(self.received) // PART_SIZE
 
 
-def door_key(keyring: Keyring) -> NetworkKey:
+def enrollment_key(keyring: Keyring) -> NetworkKey:
     """Return the enrollment key, which depends neither on time nor on secret rotation."""
     return NetworkKey("door", keyring.secret("door"), b"")
 
@@ -126,7 +126,7 @@ class EnrollmentProtocol:
         self._use_key()
 
     def _use_key(self) -> None:
-        self._key, self._seal = door_key(self._keyring), DatagramSeal()
+        self._key, self._seal = enrollment_key(self._keyring), DatagramSeal()
         self._seal.use((self._key,))
 
     def offer(self, bundle: bytes) -> None:
@@ -160,11 +160,11 @@ class EnrollmentProtocol:
 
     def doors(self, now: float) -> list[Address]:
         """Return the addresses of the members that recently responded to the enrollment protocol."""
-        return [address for address, (_, heard) in self._servers.items() if now < heard + VISIT]
+        return [address for address, (_, heard) in self._servers.items() if now < heard + PENDING_TIMEOUT]
 
     def visitors(self, now: float) -> list[PendingMachine]:
         """Return the machines that recently requested enrollment from this node."""
-        return [machine for machine in self._pending.values() if now < machine.knocked + VISIT]
+        return [machine for machine in self._pending.values() if now < machine.knocked + PENDING_TIMEOUT]
 
     def datagrams_to_send(self) -> Iterator[tuple[bytes, Address]]:
         """Remove and yield each queued encrypted datagram, with its destination."""
@@ -201,7 +201,7 @@ class EnrollmentProtocol:
         self._send(head + self._bundle[number * PART_SIZE : (number + 1) * PART_SIZE], client, now)
 
     def _receive_notice(self, cookie: bytes, digest: bytes, source: Address, now: float) -> None:
-        _remember(self._servers, source, (cookie, now), MAX_KNOCKED)
+        _remember(self._servers, source, (cookie, now), MAX_SERVERS)
         if self._is_wanted(digest):
             transfer = self._transfers.get(source)
             if transfer is None or (transfer.cookie, transfer.digest) != (cookie, digest):

@@ -15,7 +15,12 @@ from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.ledger.entry import Entry, pack, unpack
 from kairos_core.model import PeerId
-from kairos_core.trust.secret_versions import SecretHistory, era_id, has_inherited_secret, read_lineage
+from kairos_core.trust.secret_versions import (
+    SecretHistory,
+    has_inherited_secret,
+    read_secret_history,
+    secret_version_id,
+)
 from kairos_core.trust.signed_orders import ERA, REVOKE, OrderBook
 
 PROOF = "proof"
@@ -34,7 +39,7 @@ class SecretRotation:
         """True if the current secret was created with a former operator key."""
         self.needs_approval = terms.approve
         self.keyring, self._identities = keyring, identities
-        self._of_token = {era_id(secret): secret for secret in terms.secrets}
+        self._of_token = {secret_version_id(secret): secret for secret in terms.secrets}
 
     def update(self) -> bool:
         """Read the orders again; return whether the keyring has switched to another secret."""
@@ -49,7 +54,7 @@ class SecretRotation:
         return self.keyring.switches != before
 
     def _secrets(self) -> dict[str, bytes | None]:
-        lineage = read_lineage(self.book)
+        lineage = read_secret_history(self.book)
         if not self._of_token.keys() <= lineage.ids:  # the token is newer than these orders
             return dict(self._of_token)
         self.lineage = lineage

@@ -24,9 +24,18 @@ from kairos_core.crypto.identity import Identity, recipient_key_of
 from kairos_core.crypto.seal import is_exchange_key, open_sealed, seal_to
 from kairos_core.errors import ProtocolError
 from kairos_core.model import PeerId
-from kairos_core.trust.signed_orders import ADMIT, ERA, OF_ERAS, SEAL, Order, OrderBook, era_of, sign_order
+from kairos_core.trust.signed_orders import (
+    ADMIT,
+    ERA,
+    SEAL,
+    SECRET_VERSION_KINDS,
+    Order,
+    OrderBook,
+    secret_version_of,
+    sign_order,
+)
 
-ERA_ID = 8
+VERSION_ID_BYTES = 8
 """Bytes of the secret's hash that form a version's ID. An order has room for the IDs of 1,900 earlier versions."""
 
 RECIPIENTS_PER_PART = 100
@@ -40,9 +49,9 @@ def hash_of(secret: bytes) -> bytes:
     return hashlib.sha256(b"kairos era 1" + secret).digest()
 
 
-def era_id(secret: bytes) -> str:
+def secret_version_id(secret: bytes) -> str:
     """Return the ID of the secret version with this secret."""
-    return hash_of(secret)[:ERA_ID].hex()
+    return hash_of(secret)[:VERSION_ID_BYTES].hex()
 
 
 def can_seal_to(peer: PeerId) -> bool:
@@ -103,7 +112,7 @@ class SecretHistory:
         return frozenset.intersection(*(version.recipients for version in self.heads)) if self.heads else frozenset()
 
 
-def read_lineage(book: OrderBook) -> SecretHistory:
+def read_secret_history(book: OrderBook) -> SecretHistory:
     """Return the history of the secret versions whose orders are complete."""
     versions = [version for _, order in sorted(book.of(ERA).items()) if (version := _read_version(order, book))]
     past = frozenset(name for version in versions for name in version.follows)
@@ -113,20 +122,24 @@ def read_lineage(book: OrderBook) -> SecretHistory:
 def has_inherited_secret(book: OrderBook) -> bool:
     """Return True if a former operator's key made the current secret, so that the present key cannot derive it."""
     return bool(book.former) and any(
-        book.is_inherited(book.of(ERA)[version.id]) for version in read_lineage(book).heads
+        book.is_inherited(book.of(ERA)[version.id]) for version in read_secret_history(book).heads
     )
 
 
 def orders_to_adopt(book: OrderBook) -> list[Order]:
     """Return the inherited orders that the present key can sign again. A secret is replaced by a rotation instead."""
-    return [order for order in book if book.is_inherited(order) and order.kind not in OF_ERAS]
+    return [order for order in book if book.is_inherited(order) and order.kind not in SECRET_VERSION_KINDS]
 
 
 def _read_version(order: Order, book: OrderBook) -> SecretVersion | None:
     match order.body:
         case {"hash": bytes(digest), "nonce": bytes(nonce), "follows": bytes(names), "parts": int(count)}:
-            parts, admitted = ([o for o in book.of(kind).values() if era_of(o) == order.subject] for kind in _SEALS)
-            follows = frozenset(names[at : at + ERA_ID].hex() for at in range(0, len(names), ERA_ID))
+            parts, admitted = (
+                [o for o in book.of(kind).values() if secret_version_of(o) == order.subject] for kind in _SEALS
+            )
+            follows = frozenset(
+                names[at : at + VERSION_ID_BYTES].hex() for at in range(0, len(names), VERSION_ID_BYTES)
+            )
             if len(parts) >= count:
                 return SecretVersion(order.subject, digest, nonce, follows, book.network, (*parts, *admitted))
     return None
@@ -140,7 +153,7 @@ class SecretVersionSigner:
 
     def __init__(self, key: Identity, book: OrderBook, random: Callable[[int], bytes]) -> None:
         self._key, self._network, self._random = key, book.network, random
-        self.lineage = read_lineage(book)
+        self.lineage = read_secret_history(book)
 
     def rotate(
         self, machines: Collection[PeerId], bridges: Collection[PeerId] = (), after: Iterable[str] = ()
@@ -178,7 +191,7 @@ class SecretVersionSigner:
 
     def _new_version(self, nonce: bytes) -> SecretVersion:
         secret = _secret(self._key, self._network, nonce)
-        return SecretVersion(era_id(secret), hash_of(secret), nonce, self.lineage.ids, self._network)
+        return SecretVersion(secret_version_id(secret), hash_of(secret), nonce, self.lineage.ids, self._network)
 
     def _begin(self, version: SecretVersion, parts: int) -> Order:
         follows = bytes.fromhex("".join(sorted(version.follows)))

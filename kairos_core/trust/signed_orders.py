@@ -34,13 +34,13 @@ GENERATION = "generation"  # <network id>/<generation> {a decision}: this is the
 OPERATOR = "operator"  # <peer id> {until}: this bridge gets the kubeconfig
 GUEST = "guest"  # <public key> {name, routes, allow}: this stock WireGuard peer may use the VPN
 ROUTES = "routes"  # <peer id> {routes}: this node may advertise these subnets
-VALUE = "value"  # <key> {value}: the operator's own entry of `values`; an empty body withdraws it
+VALUE = "value"  # <key> {value}: a signed value, which no member can change; an empty body withdraws it
 
 FORMAT = 1
 MAX_ORDER = 16_000
 """Bytes of a signed order: it must fit the value of one ledger entry."""
 
-OF_ERAS = (ERA, SEAL, ADMIT)
+SECRET_VERSION_KINDS = (ERA, SEAL, ADMIT)
 """The order kinds that describe a secret version. The secret is derived from the key that signed them."""
 
 _CONTEXT = b"kairos order 1"
@@ -81,7 +81,7 @@ def decode_order(raw: bytes) -> Order:
     raise ProtocolError(Drop.MALFORMED, "order")
 
 
-def era_of(order: Order) -> str:
+def secret_version_of(order: Order) -> str:
     """Return the ID of the secret version that an ERA, SEAL or ADMIT order belongs to."""
     return order.subject.partition(".")[0]
 
@@ -176,4 +176,4 @@ class OrderBook:
         self.version += 1
 
     def _is_obsolete(self, order: Order) -> bool:
-        return order.kind in OF_ERAS and era_of(order) in self._past_versions
+        return order.kind in SECRET_VERSION_KINDS and secret_version_of(order) in self._past_versions

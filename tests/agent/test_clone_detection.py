@@ -79,7 +79,7 @@ async def test_a_clone_with_kubernetes_keeps_its_identity_and_both_machines_repo
 async def test_entries_that_a_clone_overwrote_are_restored_after_it_goes_silent(
     start: Any, world: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(clone_detection, "TWIN_LIFETIME", 0.2)
+    monkeypatch.setattr(clone_detection, "CLONE_LIFETIME", 0.2)
     one, original = await start(ORIGINAL)
     one.write("vpn", {"port": 1})
     witness, other = await world.peer("witness"), await world.peer("one")

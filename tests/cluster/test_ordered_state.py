@@ -68,7 +68,7 @@ def test_a_new_generation_starts_on_a_spare_and_ignores_requested_master_roles()
 
 
 def test_a_revoked_node_is_removed_unless_it_claimed_the_name_of_another_node():
-    expelled = node_removal.expulsions(view_of(revoked={C: "c", D: "A"}), DECISION)
+    expelled = node_removal.nodes_to_remove(view_of(revoked={C: "c", D: "A"}), DECISION)
     assert [(each.node_name, each.is_revoked) for each in expelled] == [("c", True)]
 
 

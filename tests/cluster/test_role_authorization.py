@@ -8,7 +8,7 @@ import pytest
 
 from kairos_core.cluster.election import SETTLE
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.role_authorization import generation_to_support, is_served, may_set, settled
+from kairos_core.cluster.role_authorization import authorized_view, generation_to_support, is_served, may_set
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.model import PeerId, Role
 
@@ -36,20 +36,20 @@ def test_an_unauthorized_role_change_leaves_the_configured_role_in_effect() -> N
     nodes = {**NODES, OTHER: NodeEntry(OTHER, wish=Role.WORKER)}
     view = replace(VIEW, nodes=nodes, overrides={OTHER: Role.HA}, setters={OTHER: WORKER})
     assert view.wish_of(OTHER) is Role.HA
-    assert settled(view, None) is view, "before the decision every requested role counts"
-    assert settled(view, DECISION).wish_of(OTHER) is Role.WORKER
+    assert authorized_view(view, None) is view, "before the decision every requested role counts"
+    assert authorized_view(view, DECISION).wish_of(OTHER) is Role.WORKER
 
 
 def test_a_configured_master_role_counts_only_for_an_elected_master() -> None:
     nodes = {**NODES, SECOND: NodeEntry(SECOND, wish=Role.HA), WORKER: NodeEntry(WORKER, wish=Role.HA)}
-    view = settled(replace(VIEW, nodes=nodes), DECISION)
+    view = authorized_view(replace(VIEW, nodes=nodes), DECISION)
     assert (view.wish_of(SECOND), view.wish_of(WORKER)) == (Role.HA, None)
     alone = replace(DECISION, ha=(), masters=None)
-    assert settled(replace(VIEW, nodes=nodes), alone).wish_of(WORKER) is Role.HA, "it waits, and says why"
+    assert authorized_view(replace(VIEW, nodes=nodes), alone).wish_of(WORKER) is Role.HA, "it waits, and says why"
 
 
 def test_a_view_without_unauthorized_requests_is_returned_unchanged() -> None:
-    assert settled(VIEW, DECISION) is VIEW
+    assert authorized_view(VIEW, DECISION) is VIEW
 
 
 def test_a_cluster_is_served_while_one_of_its_masters_is_alive_and_ready() -> None:

@@ -6,7 +6,7 @@ from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.seal import DatagramSeal
 from kairos_core.crypto.token import new_token
-from kairos_core.gossip.join_catchup import MAX_TOLD, MAX_WELCOMED, TELL_DELAY, WELCOME_TIME, JoinCatchup
+from kairos_core.gossip.join_catchup import BATCH_DELAY, CATCHUP_TIME, MAX_ANNOUNCED, MAX_NEW_PEERS, JoinCatchup
 from kairos_core.gossip.membership import MemberState
 from kairos_core.gossip.state_machine import Gossip
 from kairos_core.gossip.wire import Have, Ping, Push, Who, decode_datagram, encode_datagram, tag_of
@@ -163,16 +163,16 @@ def test_new_entries_are_announced_to_a_new_peer_only_in_its_first_second() -> N
     assert list(catchup.to_send(10.05)) == [], "announcements are batched"
     assert list(catchup.to_send(catchup.due)) == [(newcomer.address, [b"before it", b"later"])]
     assert catchup.due == float("inf")
-    catchup.note(b"too late", {author.peer}, 10.0 + WELCOME_TIME)
+    catchup.note(b"too late", {author.peer}, 10.0 + CATCHUP_TIME)
     assert catchup.due == float("inf")
 
 
 def test_announcements_to_new_peers_are_bounded() -> None:
     catchup = JoinCatchup()
-    for number in range(2 * MAX_WELCOMED):
+    for number in range(2 * MAX_NEW_PEERS):
         catchup.add(member(number), 1.0)
-    for number in range(2 * MAX_TOLD):
+    for number in range(2 * MAX_ANNOUNCED):
         catchup.note(number.to_bytes(8), set(), 1.0)
-    told = list(catchup.to_send(1.0 + TELL_DELAY))
-    assert len(told) == MAX_WELCOMED
-    assert {len(ids) for _, ids in told} == {MAX_TOLD}
+    told = list(catchup.to_send(1.0 + BATCH_DELAY))
+    assert len(told) == MAX_NEW_PEERS
+    assert {len(ids) for _, ids in told} == {MAX_ANNOUNCED}

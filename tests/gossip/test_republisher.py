@@ -131,7 +131,7 @@ def test_a_round_publishes_a_bounded_number_of_entries(members: list[Member]) ->
     one, *_ = members
     write([one], {f"k{n}": "x" * 9000 for n in range(100)})
     changed = [one.republish([], LATE + 60 * n) for n in range(8)]
-    assert max(changed) <= republisher.MAX_LOADS
+    assert max(changed) <= republisher.MAX_BATCHES
     assert len(one.batches(LATE + 500)) == 100
     assert changed[-1] == 0
 
@@ -147,7 +147,7 @@ def test_a_forged_copy_does_not_count_as_republished(members: list[Member]) -> N
     assert one.republish([liar], LATE) == 1
 
 
-@pytest.mark.parametrize("cargo", [None, 5, "text", {"a": 1}, [1, None], b"half", [b""]])
+@pytest.mark.parametrize("payload", [None, 5, "text", {"a": 1}, [1, None], b"half", [b""]])
 @pytest.mark.parametrize("name", ["0", "x.1", "00.2", ""])
 def test_malformed_republished_batches_raise_no_error(payload: object, name: str, members: list[Member]) -> None:
     one, liar, *_ = members

@@ -129,7 +129,7 @@ def test_deleting_a_value_frees_room_for_a_new_key_immediately(monkeypatch: pyte
 
 
 def test_creating_and_deleting_too_many_keys_in_a_day_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quota, "MAX_TRACES", 40)
+    monkeypatch.setattr(quota, "MAX_WITH_TOMBSTONES", 40)
     ledger = Ledger(NETWORK)
     for number in range(40):
         write(ledger, "values", f"key {number}", 1)

@@ -40,7 +40,7 @@ class RemovingEngine(FakeEngine):
 
 @pytest.fixture
 def engine(monkeypatch: pytest.MonkeyPatch) -> RemovingEngine:
-    monkeypatch.setattr(node_removal, "EXPEL_AGAIN", 0.002)
+    monkeypatch.setattr(node_removal, "RETRY_INTERVAL", 0.002)
     return RemovingEngine()
 
 
@@ -90,7 +90,7 @@ async def test_a_revoked_node_is_removed_repeatedly(
     reported: asyncio.Queue[tuple[NodeRemoval, RemovalStatus]],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(node_removal, "LOOK_FOR_REVOKED", 0.002)
+    monkeypatch.setattr(node_removal, "REVOKED_CHECK_INTERVAL", 0.002)
     revoked = replace(FIRST, is_revoked=True)
     remover.want((revoked,))
     assert [await reported.get() for _ in range(3)] == [(revoked, RemovalStatus(is_done=True))] * 3
@@ -118,7 +118,7 @@ async def test_a_revocation_does_not_wait_for_a_blocked_drain(
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     monkeypatch.setattr(node_pods, "SETTLE", 0.002)
-    monkeypatch.setattr(node_removal, "LOOK_FOR_REVOKED", 0.002)
+    monkeypatch.setattr(node_removal, "REVOKED_CHECK_INTERVAL", 0.002)
     with api_server(tmp_path) as kubeconfig:
         yield kubeconfig
 
@@ -146,7 +146,7 @@ async def test_pods_are_deleted_before_a_revoked_node_and_again_after_it(
         await bind("late")
 
     monkeypatch.setattr(engine, "expel", expel)
-    monkeypatch.setattr(node_removal, "LOOK_FOR_REVOKED", 3600)
+    monkeypatch.setattr(node_removal, "REVOKED_CHECK_INTERVAL", 3600)
     await bind("early")
     remover.kubeconfig = SecretStr(cluster)
     remover.want((replace(FIRST, is_revoked=True),))

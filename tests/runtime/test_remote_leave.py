@@ -43,7 +43,7 @@ async def test_a_machine_leaves_only_on_the_request_of_a_master_or_a_bridge(monk
     async def changes():
         yield
 
-    monkeypatch.setattr(remote_leave, "order_leave", leave := AsyncMock())
+    monkeypatch.setattr(remote_leave, "request_leave", leave := AsyncMock())
     driver = SimpleNamespace(me=WORKER, changes=changes, get=lambda *place: draft(asker, *place, value))
     reconciler = SimpleNamespace(look=lambda: view_of(WORKER), actions=SimpleNamespace(decision=DECISION))
     await obey_leave_requests(driver, reconciler)

@@ -223,7 +223,7 @@ def everybody_is_taken_out(patch: Patch) -> None:
     def all_of_them(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
         return tuple(NodeRemoval(decision.cluster_id, peer, "") for peer in view.nodes if peer != view.me)
 
-    patch.setattr(node_removal, "expulsions", all_of_them)
+    patch.setattr(node_removal, "nodes_to_remove", all_of_them)
 
 
 def only_the_first_one_assigns(patch: Patch) -> None:
@@ -231,7 +231,7 @@ def only_the_first_one_assigns(patch: Patch) -> None:
 
 
 def every_wish_counts_for_ever(patch: Patch) -> None:
-    patch.setattr(controller, "settled", lambda view, _decision: view)
+    patch.setattr(controller, "authorized_view", lambda view, _decision: view)
 
 
 def anybody_begins_a_generation(patch: Patch) -> None:

@@ -19,10 +19,10 @@ Patch = pytest.MonkeyPatch
 
 def the_newest_era_wins(patch: Patch) -> None:
     def newest(book: signed_orders.OrderBook) -> secret_versions.SecretHistory:
-        lineage = secret_versions.read_lineage(book)
+        lineage = secret_versions.read_secret_history(book)
         return replace(lineage, heads=tuple(sorted(lineage.heads, key=lambda era: len(era.follows))[-1:]))
 
-    patch.setattr(secret_rotation, "read_lineage", newest)
+    patch.setattr(secret_rotation, "read_secret_history", newest)
 
 
 def no_door(patch: Patch) -> None:
@@ -31,7 +31,7 @@ def no_door(patch: Patch) -> None:
 
 def the_key_of_the_door_rotates_too(patch: Patch) -> None:
     offer = EnrollmentProtocol.offer
-    patch.setattr(enrollment, "door_key", lambda keyring: keyring.key(0))
+    patch.setattr(enrollment, "enrollment_key", lambda keyring: keyring.key(0))
     patch.setattr(EnrollmentProtocol, "offer", lambda self, bundle: (offer(self, bundle), self._use_key()))
 
 

@@ -13,7 +13,7 @@ from kairos_core.gossip.wire import Ping, encode_datagram, tag_of
 from kairos_core.interfaces.transport import MAX_DATAGRAM
 from kairos_core.model import Address, PeerId
 from kairos_core.trust import enrollment
-from kairos_core.trust.enrollment import NOTICE_SIZE, EnrollmentProtocol, door_key
+from kairos_core.trust.enrollment import NOTICE_SIZE, EnrollmentProtocol, enrollment_key
 
 BUNDLE = Random(0).randbytes(20_000)
 PEER = PeerId(bytes(32))
@@ -88,12 +88,14 @@ def test_a_pending_machine_is_listed_temporarily_with_a_sanitized_name() -> None
     [(knock, _)] = client.protocol.datagrams_to_send()
     talk(client, member, knock)
     assert [(each.peer, each.name) for each in member.protocol.visitors(1.0)] == [(PEER, "shop??2J")]
-    assert member.protocol.visitors(enrollment.VISIT) == client.protocol.doors(enrollment.VISIT) == []
+    assert (
+        member.protocol.visitors(enrollment.PENDING_TIMEOUT) == client.protocol.doors(enrollment.PENDING_TIMEOUT) == []
+    )
 
 
 def test_random_messages_raise_no_error_and_are_not_amplified() -> None:
     random, attacker, member, seal = Random(1), Side(1), Side(2, BUNDLE), DatagramSeal()
-    seal.use([door_key(attacker.keyring)])
+    seal.use([enrollment_key(attacker.keyring)])
     for _ in range(1000):
         message = bytes([random.randrange(6)]) + random.randbytes(random.choice((0, 17, 18, 22, 23, 50, 1000)))
         for data in (message, seal.seal(message, random.randbytes(12))):

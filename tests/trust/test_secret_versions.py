@@ -11,7 +11,7 @@ from kairos_core.cluster.non_members import NonMembers
 from kairos_core.cluster.peer_filter import PeerFilter
 from kairos_core.crypto.identity import Identity, recipient_key_of
 from kairos_core.crypto.keyring import Keyring
-from kairos_core.crypto.token import WITH_ERAS, Terms, format_token, new_token, parse_token
+from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, format_token, new_token, parse_token
 from kairos_core.errors import ConfigError, ProtocolError
 from kairos_core.health.rotation_checks import examine_eras, waiting_finding
 from kairos_core.ledger.buckets import AWAY, PEERS
@@ -107,7 +107,7 @@ def test_concurrent_rotations_exclude_both_attackers_and_the_next_rotation_super
     crossed = a.rotate(b, x) + b.rotate(a, y)
     assert a.hear(crossed) == b.hear(crossed) not in (x.hear(crossed), y.hear(crossed))
     [finding] = examine_eras(a.rotation, ())
-    assert ("2 rotations crossed" in finding.message, finding.remedy) == (True, "kairos rotate")
+    assert ("2 rotations happened" in finding.message, finding.remedy) == (True, "kairos rotate")
     assert a.members == {a.peer, b.peer}
     last = a.rotate(b)
     a.book.expire(NOON)
@@ -144,7 +144,7 @@ def test_concurrent_first_approvals_create_the_same_secret_version() -> None:
     [({"secrets": (b"\xab" * 32, bytes(32))}, (b"abab", b"abac")), ({"approve": True}, (b"approve", b"apprive"))],
 )
 def test_a_token_of_version_2_is_read_back_and_damage_is_noticed(terms: Any, damage: tuple[bytes, bytes]) -> None:
-    token = replace(TOKEN, kairos=replace(TOKEN.kairos, version=WITH_ERAS, **terms))
+    token = replace(TOKEN, kairos=replace(TOKEN.kairos, version=VERSION_WITH_SECRETS, **terms))
     assert parse_token(format_token(token)) == token
     assert "secrets" not in repr(token)
     with pytest.raises(ConfigError, match="incomplete"):

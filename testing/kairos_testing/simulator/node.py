@@ -26,7 +26,7 @@ from kairos_core.node.network_time import NetworkTime
 from kairos_core.node.ready import Level, Ready
 from kairos_core.node.reconciler import SAVE_AGAIN, Observation, Sources, pause_after
 from kairos_core.node.replica import HOUSEKEEPING, Replica
-from kairos_core.node.state_machine import FAREWELL, LOOK_AT_ADDRESSES, PureNode
+from kairos_core.node.state_machine import DEPARTURE_TIME, LOOK_AT_ADDRESSES, PureNode
 from kairos_core.settings import SecretStr
 from kairos_testing.simulator.alarm import NEVER, Alarm
 from kairos_testing.simulator.cpu import BATCH, INPUT_COST, SOCKET_BUFFER, Cpu
@@ -393,4 +393,4 @@ class SimulatedNode:
         self.replica.retire()
         self.flush()
         self.world.note(self, "has left")
-        self.later(FAREWELL, lambda: self.wipe(keep_identity=False))
+        self.later(DEPARTURE_TIME, lambda: self.wipe(keep_identity=False))
