@@ -160,7 +160,7 @@ async def test_a_slow_api_server_is_asked_less_often(watched: Watched, monkeypat
         watched.now, watched.asked = watched.now + 4.0, watched.asked + 1
         raise TimeoutError
 
-    monkeypatch.setattr(node, "ask_server", time_out)
+    monkeypatch.setattr(node_status, "ask_server", time_out)
     await watched.after(0.0)
     await watched.after(11.0)
     assert watched.asked == 1
