@@ -21,7 +21,8 @@ from kairos_core.host.commands import Command
 from kairos_core.host.netlink import interface_addresses
 from kairos_core.host.nftables import find_nft
 from kairos_core.model import Finding, Severity
-from kairos_core.vpn_settings import NEVER_ROUTED, Prefix, VpnSettings
+from kairos_core.prefixes import NEVER_ROUTED, Prefix
+from kairos_core.vpn_settings import VpnSettings
 
 logger = logging.getLogger(__name__)
 

@@ -45,7 +45,7 @@ def test_a_named_file_that_is_missing_is_an_error(tmp_path: Path) -> None:
 
 def test_the_error_for_a_binary_file_gives_the_byte_offset(tmp_path: Path) -> None:
     (tmp_path / "x").write_bytes(b"ab\xff")
-    with pytest.raises(ConfigError, match="is not UTF-8 text: byte 3 does not fit"):
+    with pytest.raises(ConfigError, match="is not UTF-8 text: byte 3 is invalid"):
         read_documents([tmp_path / "x"])
 
 
