@@ -188,7 +188,7 @@ def fenced_still_offers(patch: Patch) -> None:
     def fence(base: Actions, view: View, rival: Decision) -> Actions:
         return replace(right_fence(base, view, rival), publish=base.publish, share=base.share)
 
-    patch.setattr(controller, "_fence", fencing)
+    patch.setattr(controller, "_fence", fence)
 
 
 def every_round_is_heard(patch: Patch) -> None:
