@@ -103,7 +103,7 @@ def preload() -> None:
 
     for command in COMMANDS.values():
         import_module(command.target.partition(":")[0])
-    for module in ("api.server", "runtime.node_control", "runtime.checkup", "runtime.fork_call"):
+    for module in ("api.server", "control.agent_control", "doctor.host_checks", "host.fork_call"):
         import_module(f"kairos_core.{module}")
     import_module("kairos_testing.k3s.kubectl")
     import_module("pyroute2")

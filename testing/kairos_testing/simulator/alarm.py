@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
-
-if TYPE_CHECKING:
-    from kairos_testing.simulator.node import SimulatedNode
+from collections.abc import Callable
+from typing import Protocol
 
 NEVER = float("inf")
 
@@ -18,10 +16,21 @@ class Timed(Protocol):
     def handle_timer(self) -> None: ...
 
 
+class Runner(Protocol):
+    """The simulated node that runs the timer."""
+
+    @property
+    def now(self) -> float: ...
+
+    def at(self, when: float, act: Callable[[], None]) -> None: ...
+
+    def flush(self) -> object: ...
+
+
 class Alarm:
     """Calls a part's `handle_timer` when it is due, during one life of its machine."""
 
-    def __init__(self, node: SimulatedNode, part: Timed) -> None:
+    def __init__(self, node: Runner, part: Timed) -> None:
         self._node, self._part, self._due = node, part, NEVER
 
     def set(self) -> None:
@@ -32,7 +41,7 @@ class Alarm:
             self._node.at(due, self._ring)
 
     def _ring(self) -> None:
-        now = self._node.world.now
+        now = self._node.now
         if now < self._due:
             return
         self._due = NEVER

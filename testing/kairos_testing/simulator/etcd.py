@@ -7,23 +7,31 @@ added only while all others answer, and no write succeeds without more than half
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
+from typing import Protocol
 
-from kairos_core.model import PeerId
+from kairos_core.model import Address, PeerId
+from kairos_testing.simulator.network import SimulatedNetwork
 
-if TYPE_CHECKING:
-    from kairos_testing.simulator.node import SimulatedNode
-    from kairos_testing.simulator.world import World
+
+class Host(Protocol):
+    """A simulated machine that may run an etcd member."""
+
+    address: Address
+    is_up: bool
+
+    @property
+    def peer(self) -> PeerId: ...
 
 
 class Etcd:
     """The members of each cluster's datastore."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, network: SimulatedNetwork, nodes: Sequence[Host]) -> None:
+        self._network, self._nodes = network, nodes
         self._members: defaultdict[str, set[PeerId]] = defaultdict(set)
 
-    def join(self, node: SimulatedNode, cluster_id: str) -> bool:
+    def join(self, node: Host, cluster_id: str) -> bool:
         """Add a node to the members; return whether it is one now."""
         members = self._members[cluster_id]
         if node.peer not in members and len(self._answering(node, members)) == len(members):
@@ -34,7 +42,7 @@ class Etcd:
         """Remove a member."""
         self._members[cluster_id].discard(peer)
 
-    def has_quorum(self, node: SimulatedNode, cluster_id: str) -> bool:
+    def has_quorum(self, node: Host, cluster_id: str) -> bool:
         """Say whether a node is a member and sees more than half of all."""
         members = self._members[cluster_id]
         return node.peer in members and 2 * len(self._answering(node, members)) > len(members)
@@ -43,7 +51,7 @@ class Etcd:
         """Return the members, off or on."""
         return frozenset(self._members[cluster_id])
 
-    def _answering(self, node: SimulatedNode, members: set[PeerId]) -> list[SimulatedNode]:
-        connects, here = self._world.network.connects, node.address
-        others = (other for other in self._world.nodes if other.peer in members and other.is_up)
+    def _answering(self, node: Host, members: set[PeerId]) -> list[Host]:
+        connects, here = self._network.connects, node.address
+        others = (other for other in self._nodes if other.peer in members and other.is_up)
         return [other for other in others if other is node or connects(here, other.address)]

@@ -9,7 +9,6 @@ all agree.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from kairos_core.cluster import roles
 from kairos_core.cluster.actions import Actions
@@ -18,10 +17,7 @@ from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Ballot, Decision
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import PeerId, Role
-
-if TYPE_CHECKING:
-    from kairos_testing.simulator.node import SimulatedNode
-    from kairos_testing.simulator.world import World
+from kairos_testing.simulator.node import Environment, SimulatedNode
 
 Generation = tuple[str, int]
 """A network id and a generation, for which there is at most one cluster."""
@@ -34,7 +30,7 @@ class Violation(AssertionError):
 class Watch:
     """Checks all decisions of all nodes from outside, and remembers them for good."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Environment) -> None:
         self._world = world
         self.decided: dict[Generation, Decision] = {}
         self.initialisations: dict[Generation, tuple[PeerId, str, str]] = {}
@@ -162,7 +158,7 @@ def _generation(node: SimulatedNode, decision: Decision) -> Generation:
     return node.rules.network_id, decision.generation
 
 
-def unsettled(world: World) -> Iterator[str]:
+def unsettled(world: Environment) -> Iterator[str]:
     """Yield the reasons why a healed world has not settled; none when all agree and each node has its role."""
     living = [node for node in world.nodes if node.is_up]
     if len({node.ledger.digest for node in living}) > 1:

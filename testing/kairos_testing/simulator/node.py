@@ -6,21 +6,24 @@ A crash ends the process; the disk stays, as far as it was written.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.durable_state import DurableState, Leaving
 from kairos_core.cluster.election import Rules
+from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import RemovalStatus, View
 from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
 from kairos_core.gossip.state_machine import Gossip
 from kairos_core.ledger.entry import Entry
-from kairos_core.model import Address, Attachment, PeerId, Role
+from kairos_core.model import Address, Attachment, EngineState, EngineStatus, PeerId, Role
+from kairos_core.node.dialer import Dial
 from kairos_core.node.enrollment import TrustState
 from kairos_core.node.network_time import NetworkTime
 from kairos_core.node.ready import Level, Ready
@@ -31,11 +34,9 @@ from kairos_core.settings import SecretStr
 from kairos_testing.simulator.alarm import NEVER, Alarm
 from kairos_testing.simulator.cpu import BATCH, INPUT_COST, SOCKET_BUFFER, Cpu
 from kairos_testing.simulator.disk import SimulatedDisk
-from kairos_testing.simulator.kubernetes import SimulatedKubernetes
-from kairos_testing.simulator.verifier import VouchingLedger
-
-if TYPE_CHECKING:
-    from kairos_testing.simulator.world import World
+from kairos_testing.simulator.etcd import Etcd
+from kairos_testing.simulator.network import SimulatedNetwork
+from kairos_testing.simulator.verifier import SharedVerifier, VouchingLedger
 
 UNIX_START = 1_800_000_000.0
 LOOK_COST = 10e-6
@@ -45,12 +46,63 @@ small board. The pause of the reconciler is a multiple of it."""
 SLOW_SAVE = 0.3
 """Seconds that the disk of a fragile machine takes for a slow save, at most."""
 
+START, END, EXPULSION = 1.0, 0.5, 0.8
+"""Virtual seconds until Kubernetes is ready, until it is removed, and until a node is expelled."""
+
+RETURNS = 0.3
+"""The share of expelled nodes that join again by themselves, while their Kubernetes runs."""
+
+KUBECONFIG = SecretStr("an administrator")
+READY_WORKER = EngineStatus(EngineState.READY)
+
+REJOINS = 5.0
+"""Virtual seconds from the start of a machine until its server, removed from etcd before, has joined it anew."""
+
+JOIN_RETRY = 1.0
+"""Virtual seconds until a master tries again that etcd did not add, or that has lost its majority."""
+
+
+class Observer(Protocol):
+    """Receives the events of all nodes. `invariants` implements and documents it."""
+
+    def saving(self, node: SimulatedNode, durable: DurableState, published: Sequence[Entry]) -> None: ...
+    def looked(self, node: SimulatedNode, before: Actions, after: Actions) -> None: ...
+    def started(self, node: SimulatedNode, actions: Actions) -> None: ...
+    def expelled(self, master: SimulatedNode, who: NodeRemoval) -> None: ...
+    def joined(self, node: SimulatedNode) -> None: ...
+    def left(self, node: SimulatedNode, decision: Decision | None) -> None: ...
+    def ended(self, node: SimulatedNode) -> None: ...
+
+
+class Environment(Protocol):
+    """The part of `World` that nodes, sessions and invariant checks use."""
+
+    now: float
+    slept: float
+    outage: float
+    random: Random
+    keyring: Keyring
+    verifier: SharedVerifier
+    network: SimulatedNetwork
+    etcd: Etcd
+    nodes: list[SimulatedNode]
+    initialised: list[tuple[float, PeerId, str | None]]
+    written: list[tuple[str, str, object]]
+    after_crash: Callable[[SimulatedNode], None]
+
+    @property
+    def watch(self) -> Observer: ...
+    def at(self, when: float, action: Callable[[], None]) -> None: ...
+    def note(self, node: SimulatedNode | None, what: str) -> None: ...
+    def carry(self, sender: SimulatedNode, datagram: bytes, destination: Address) -> None: ...
+    def open_session(self, caller: SimulatedNode, dial: Dial) -> None: ...
+
 
 class SimulatedNode:
     """One node on virtual time."""
 
     def __init__(  # noqa: PLR0913, PLR0917 - a machine is all of these
-        self, world: World, identity: Identity, rules: Rules, wish: Role | None, kind: str, skew: float
+        self, world: Environment, identity: Identity, rules: Rules, wish: Role | None, kind: str, skew: float
     ) -> None:
         self.world, self.wish, self.kind, self.keyring = world, wish, kind, world.keyring
         self.name = f"node-{len(world.nodes)}"
@@ -129,6 +181,10 @@ class SimulatedNode:
     @property
     def peer(self) -> PeerId:
         return self.identity.peer_id
+
+    @property
+    def now(self) -> float:
+        return self.world.now
 
     @property
     def spec(self) -> Spec:
@@ -394,3 +450,99 @@ class SimulatedNode:
         self.flush()
         self.world.note(self, "has left")
         self.later(DEPARTURE_TIME, lambda: self.wipe(keep_identity=False))
+
+
+class SimulatedKubernetes:
+    """The Kubernetes of one node, for one life of the node's process."""
+
+    def __init__(self, node: SimulatedNode) -> None:
+        self.is_dismissed = self.is_stopped = False
+        self._node = node
+        self._runs: tuple[str | None, bool] | None = None
+        self._served = EngineStatus(EngineState.READY)  # as a master
+        self._ready_at: float | None = None
+        self._is_ending = False
+        self._expelling: set[NodeRemoval] = set()
+
+    def status(self, before: EngineStatus) -> EngineStatus:
+        """Return the status of Kubernetes; `before` while it is not ready."""
+        if self._ready_at is None or self._node.world.now < self._ready_at or self._runs is None:
+            return before
+        cluster_id, serves = self._runs
+        if not serves or cluster_id is None:
+            return READY_WORKER
+        etcd = self._node.world.etcd
+        if etcd.join(self._node, cluster_id) and etcd.has_quorum(self._node, cluster_id):
+            return self._served
+        self._node.later(JOIN_RETRY, self._node.look_soon)
+        return EngineStatus(EngineState.STARTING)
+
+    def carry_out(self, actions: Actions) -> None:
+        """Carry out the controller's actions for Kubernetes."""
+        durable = actions.local.durable
+        if actions.plan is not None and self._runs != (durable.runs, durable.serves):
+            self._start(actions)
+        if actions.stop and not self.is_stopped:
+            self._runs, self._ready_at, self.is_stopped = None, None, True
+            self._node.look_soon()
+        if actions.dismiss and not self._is_ending:
+            self._is_ending = True
+            self._node.later(END, self._end)
+        for who in actions.expel:
+            if who not in self._expelling:
+                self._expelling.add(who)
+                self._node.later(EXPULSION, partial(self._expel, who))
+
+    def _start(self, actions: Actions) -> None:
+        node, durable = self._node, actions.local.durable
+        self._runs, self._is_ending = (durable.runs, durable.serves), False
+        self.is_dismissed = self.is_stopped = False
+        node.disk.has_kubernetes = True
+        plan = actions.plan
+        assert plan is not None
+        token = plan.join.token if plan.join else plan.cluster_token
+        self._served = replace(self._served, join_token=token, worker_token=plan.worker_token, kubeconfig=KUBECONFIG)
+        self._ready_at = node.world.now + START
+        node.later(START, node.look_soon)
+        node.world.watch.started(node, actions)
+
+    def _end(self) -> None:
+        self._node.world.watch.ended(self._node)
+        self._runs, self._ready_at, self.is_dismissed = None, None, True
+        self._node.disk.has_kubernetes = False
+        self._node.look_soon()
+
+    def _expel(self, who: NodeRemoval) -> None:
+        node = self._node
+        self._expelling.discard(who)
+        if not node.world.etcd.has_quorum(node, who.cluster_id):
+            node.later(JOIN_RETRY, node.look_soon)
+            return
+        if who.is_revoked:  # the controller goes on asking for it
+            self._expelling.add(who)
+        node.world.watch.expelled(node, who)
+        node.world.etcd.remove(who.peer, who.cluster_id)
+        node.steering.bid_farewell(who, RemovalStatus(is_done=True, stopped=who.stopped))
+        node.flush()
+
+    def was_expelled(self) -> None:
+        """Join anew now and then, as if an init system restarted Kubernetes before the node heard of its expulsion."""
+        random = self._node.world.random
+        if self._runs is not None and random.random() < RETURNS:
+            self._node.later(random.uniform(0.0, 2 * END), self._return)
+
+    def started_with_machine(self) -> None:
+        """Start with the machine, as an init system does, whatever the cluster has decided meanwhile."""
+        served = self._node.durable.served if self._node.disk.has_kubernetes else None
+        if served and self._node.peer not in self._node.world.etcd.voters(served):
+            self._node.later(self._node.world.random.uniform(0.0, REJOINS), partial(self._rejoin, served))
+
+    def _rejoin(self, cluster_id: str) -> None:
+        if self._node.disk.has_kubernetes and not self.is_stopped and self._node.durable.served == cluster_id:
+            self._node.world.etcd.join(self._node, cluster_id)
+
+    def _return(self) -> None:
+        if self._runs is not None:
+            self._node.world.watch.joined(self._node)
+            if self._runs[1] and self._runs[0] is not None:
+                self._node.world.etcd.join(self._node, self._runs[0])

@@ -7,22 +7,18 @@ session ends where it is, as a broken connection does.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip.wire import Message
 from kairos_core.node.dialer import Dial
 from kairos_core.node.session import SyncSession
-
-if TYPE_CHECKING:
-    from kairos_testing.simulator.node import SimulatedNode
-    from kairos_testing.simulator.world import World
+from kairos_testing.simulator.node import Environment, SimulatedNode
 
 
 class Session:
     """One session, from the dial to its end."""
 
-    def __init__(self, world: World, caller: SimulatedNode, listener: SimulatedNode, dial: Dial) -> None:
+    def __init__(self, world: Environment, caller: SimulatedNode, listener: SimulatedNode, dial: Dial) -> None:
         self._world, self._caller, self._listener, self._dial = world, caller, listener, dial
         self._ends: dict[SimulatedNode, SyncSession] = {}  # once the stream is open
         self._has_hung_up = False

@@ -75,7 +75,7 @@ class World:
         self.keyring, self.verifier = KEYRING, SharedVerifier()
         self.network = SimulatedNetwork(self.random, conditions or Conditions(latency, loss=loss))
         self.watch = Watch(self)
-        self.etcd = Etcd(self)
+        self.etcd = Etcd(self.network, self.nodes)
         self.after_crash: Callable[[SimulatedNode], None] = lambda _: None
         self.trace: deque[str] = deque(maxlen=TRACE)
         self._digest = blake2b(digest_size=8)
