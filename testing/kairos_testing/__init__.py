@@ -1,1 +1,1 @@
-"""For plugin authors and our own tests: conformance checks, fakes, a lab of namespaces, a stand-in k3s."""
+"""The Kairos test kit: conformance checks and fakes for plugins, a simulator, and labs of namespaces and VMs."""

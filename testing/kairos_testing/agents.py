@@ -30,16 +30,15 @@ Status = Mapping[str, Any]
 CONFIG = "/etc/kairos/kairos.yaml"
 SOCKET = "/run/kairos/api.sock"
 POLL = 0.1
-"""Seconds between two requests to an agent. Lowering it measures finer, and takes more processor time from the
-agents."""
+"""Seconds between status requests to an agent. A lower value measures more precisely, but costs the agents more CPU."""
 
 BACKOFF, LONGEST_POLL = 0.2, 0.5
-"""The pause grows to this share of the time waited, up to these seconds: five agents that are asked every POLL take a
-quarter of a processor. Raising them notices the end of a long wait later."""
+"""The polling interval grows to this fraction of the time waited, up to this many seconds: polling five agents every
+POLL uses a quarter of a CPU. Higher values detect the end of a long wait later."""
 
 REST = 3.0
-"""The pause after a round of requests to all agents, as a multiple of its duration. Lowering it notices a change sooner
-on a busy machine, and makes the machine busier: agents under constant requests do no other work."""
+"""The pause after polling all agents, as a multiple of the time that took. A lower value detects changes sooner on a
+busy machine, but agents that are polled constantly do no other work."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,17 +52,17 @@ class Network:
 
     @classmethod
     def new(cls, minimum_nodes: int, ha_masters: int = 0, *, operator: bool = False) -> Network:
-        """Make a network with a new token whose quorum is a majority of the nodes, and an `operator` key."""
+        """Create a network with a new token whose quorum is a majority of the nodes, and optionally an operator key."""
         seed = secrets.token_bytes(SEED_BYTES) if operator else None
         peer_id = Identity(seed).peer_id if seed else None
         token = new_token(secrets.choice, quorum=minimum_nodes // 2 + 1, operator=peer_id)
         return cls(minimum_nodes, ha_masters, format_token(token), operator_key=format_phrase(seed) if seed else "")
 
     def cloud_config(self, *, sections: Mapping[str, Any] | None = None, **p2p: Any) -> str:
-        """Return the configuration file of a node; `p2p` adds to or replaces keys of that block.
+        """Return a node's cloud-config. `p2p` adds or replaces keys of that section.
 
-        `sections` are further top-level sections, such as `kubeadm`.
-        Without a DHT of its own (`bootstrap`) the node uses none: never the public one.
+        `sections` are more top-level sections, such as `kubeadm`. The DHT is disabled unless `bootstrap` is set, so the
+        node never uses the public DHT.
         """
         block: dict[str, Any] = {"network_token": self.token}
         if not p2p.get("bootstrap"):
@@ -85,9 +84,9 @@ class Observed(Protocol):
 
 
 def fork_server() -> ForkServer:
-    """Return a server that forks `kairos` processes on machines, and saves each the second that its imports take.
+    """Return a server that forks `kairos` processes on machines, which saves each one a second of imports.
 
-    Where `install_engine` installs the stand-in, the server forks its commands too.
+    If `install_engine` would install the fake k3s, the server forks its commands too.
     """
     programs = {"kairos": "kairos_core.cli:main"}
     if not shutil.which("k3s"):
@@ -111,9 +110,9 @@ def preload() -> None:
 
 
 def install_engine(lab: Lab, *, flannel: bool = False) -> str:
-    """Give the machines a `k3s`: the real one when it is on the PATH, else the stand-in. Returns which.
+    """Provide a `k3s` on the machines: the real one if it is on the PATH, else the fake. Return which one.
 
-    With `flannel` the stand-in makes the network of pods, as the real one does.
+    With `flannel`, the fake creates the pod network like the real k3s.
     """
     if shutil.which("k3s"):
         return "k3s"
@@ -122,7 +121,7 @@ def install_engine(lab: Lab, *, flannel: bool = False) -> str:
 
 
 class Agent:
-    """The agent of one machine; `program` is the `kairos` to run, for one of another environment."""
+    """The agent of one machine. Set `program` to run the `kairos` executable of another environment."""
 
     def __init__(self, machine: Machine, program: str = "kairos") -> None:
         self.machine, self._program = machine, program
@@ -140,18 +139,18 @@ class Agent:
             file.write(cloud_config)
 
     async def start(self) -> None:
-        """Start `kairos start`. Returns at once; `status` says when it answers."""
+        """Start `kairos start` without waiting for it. `status` returns None until it responds."""
         self.process = await self.machine.start(self._program, "start", "--config", CONFIG)
 
     async def stop(self, number: signal.Signals = signal.SIGKILL) -> int:
-        """Send the agent a signal and wait for its end; processes that it leaves behind go on."""
+        """Send the agent a signal and wait until it exits. Its child processes keep running."""
         assert self.process is not None, "the agent was never started"
         return await self.process.kill(number)
 
     async def status(self) -> Status | None:
-        """Return the status of the agent, None while it does not answer. Raises LabError when it has ended."""
+        """Return the agent's status, or None if it does not respond. Raises LabError if it has exited."""
         if self.process is not None and not self.process.is_running:
-            raise LabError(f"the agent of {self.machine.name} has ended:\n{self.process.last_lines()}")
+            raise LabError(f"the agent of {self.machine.name} has exited:\n{self.process.last_lines()}")
         # In a thread: an agent that hangs must not block the test.
         return await asyncio.to_thread(_ask, self.machine.path(SOCKET))
 
@@ -175,10 +174,9 @@ async def statuses(agents: Sequence[Observed]) -> list[Status | None]:
 async def until(
     agents: Sequence[Observed], holds: Callable[[list[Status]], bool], timeout: float, what: str
 ) -> list[Status]:
-    """Wait until all agents answer and a condition over their statuses holds; return the statuses.
+    """Wait until all agents respond and `holds` is true for their statuses. Return the statuses.
 
-    The last requests go out when the time is up: older answers say nothing of that moment. Raises LabError with the
-    awaited condition and the state of each node.
+    The agents are polled once more after the timeout. Raises LabError with `what` and the state of each node.
     """
     began = time.monotonic()
     deadline = began + timeout
@@ -196,7 +194,7 @@ async def until(
 
 
 def agree(seen: Sequence[Status]) -> bool:
-    """Say whether all statuses show the same living machines with roles, one cluster, and one ledger."""
+    """Return True if all statuses show the same cluster, ledger and machines, all alive and with roles."""
     pictures = {
         (
             status["cluster_id"],
@@ -223,7 +221,7 @@ def _describe(agent: Observed, status: Status | None) -> str:
         f"  {agent.name}: {status['phase']}, sees {known}, role {me['role'] or '-'}, "
         f"address {me['address'] or '-'}, engine {me['engine'] or '-'}: {me['message']}"
     )
-    judged = status.get("verdict") or {"verdict": ""}  # agents of older releases give none
+    judged = status.get("verdict") or {"verdict": ""}  # older agents report no summary
     verdict = [judged["message"]] if judged["verdict"] == "wrong" else []
     return "\n    warning: ".join([line, *verdict, *status["warnings"]])
 

@@ -1,4 +1,4 @@
-"""For authors of a discovery: a beacon without a node, and the check that every discovery must pass.
+"""For authors of discovery plugins: a fake discovery host, and the conformance check.
 
 async def test_my_discovery_keeps_the_contract() -> None:
     await check_discovery(lambda: MyDiscovery(directory))
@@ -20,17 +20,17 @@ from kairos_core.interfaces.discovery_host import Receive, Send
 from kairos_core.model import Address, PeerId
 
 HOST = "192.0.2.1"
-"""Where the nodes of a test are, each at its own port. Nobody has this address (RFC 5737)."""
+"""The address of all nodes in a test, each with its own port. It is reserved for documentation (RFC 5737)."""
 
 
 def rendezvous_name(network: str, epoch: int) -> str:
-    """Return a name of the shape that a token gives: 26 lower-case base32 characters."""
+    """Return a rendezvous name in the real format: 26 lower-case base32 characters."""
     digest = hashlib.sha256(f"{network}/{epoch}".encode()).digest()
     return base64.b32encode(digest[:16]).decode().rstrip("=").lower()
 
 
 class Wire:
-    """Carries datagrams between the beacons of one process: what nodes lend to discoveries beyond the LAN."""
+    """Delivers datagrams between fake discovery hosts in one process, in place of the nodes' shared UDP sockets."""
 
     def __init__(self) -> None:
         self.sent = 0
@@ -52,14 +52,14 @@ class Wire:
     def _deliver(self, source: Address, datagram: bytes, destination: Address) -> None:
         receive = self._lanes.get(destination)
         if receive is not None:
-            with suppress(ProtocolError):  # a node counts it
+            with suppress(ProtocolError):  # a real node counts the drop
                 receive(datagram, source)
 
 
 class FakeBeacon(DiscoveryHost):
-    """A node's side of a discovery: of a network, at an epoch, on a port. Keeps all that was found and dropped.
+    """A fake node for a discovery plugin, with a network, an epoch and a port. Records found addresses and drops.
 
-    The port tells the nodes of a test apart. Make it in the event loop that uses it.
+    The port identifies the node in a test. Create it in the event loop that uses it.
     """
 
     def __init__(
@@ -70,9 +70,9 @@ class FakeBeacon(DiscoveryHost):
         accept: Iterable[int] | None = None,
         wire: Wire | None = None,
     ) -> None:
-        """Announce the name of `epoch`; accept those of `accept` (default: the epoch and its neighbours).
+        """Announce the name of `epoch`, and accept those of `accept` (default: the epoch and its neighbours).
 
-        With a wire, the beacon lends the lane of a node at `HOST` and its port.
+        With a `wire`, the host provides a shared socket at `HOST` and its port.
         """
         self.port, self._wire = port, wire
         self.network = network
@@ -84,7 +84,7 @@ class FakeBeacon(DiscoveryHost):
         self.turn(epoch, accept)
 
     def turn(self, epoch: int, accept: Iterable[int] | None = None) -> None:
-        """Go to an epoch, as the clock makes a real node do."""
+        """Switch to an epoch, as a real node does when its clock advances."""
         accepted = (epoch - 1, epoch, epoch + 1) if accept is None else tuple(accept)
         self._names = RendezvousNames(
             announce=(rendezvous_name(self.network, epoch),),
@@ -126,23 +126,22 @@ class FakeBeacon(DiscoveryHost):
         return {address.port for address in self.addresses}
 
     async def until_found(self, *others: FakeBeacon, within: float = 10.0) -> None:
-        """Wait until the nodes of these beacons were found. Raises AssertionError after `within` seconds."""
+        """Wait until the given nodes are found. Raises AssertionError after `within` seconds."""
         wanted = {other.port for other in others}
         with suppress(TimeoutError):
             async with asyncio.timeout(within):
                 while not wanted <= self.ports:
                     self._found.clear()
                     await self._found.wait()
-        assert wanted <= self.ports, f"{self.port} found {self.ports or 'nobody'} in {within} s, not {wanted}"
+        assert wanted <= self.ports, f"{self.port} found {self.ports or 'no node'} in {within} s, not {wanted}"
 
 
 async def check_discovery(make: Callable[[], Discovery], *, within: float = 10.0, wire: Wire | None = None) -> None:
-    """Check that what `make` returns keeps the contract of `Discovery`.
+    """Check that the discovery that `make` returns fulfils the `Discovery` contract. Raises AssertionError.
 
-    `make` is called for each of seven nodes, all in this process, that can reach each other: nodes of one
-    network find each other, strangers do not; a change of names is announced; cancellation withdraws the
-    announcement and leaves no task behind. `within` is the time in seconds for each step, and `wire` is for a
-    discovery that uses the node's socket. Raises AssertionError.
+    `make` is called for each of seven nodes in this process. Nodes must find those of their own network and no others,
+    and announce new names. Cancellation must withdraw the announcement and leave no task running. `within` is the
+    timeout of each step in seconds. Pass `wire` if the discovery uses the node's socket.
     """
     before = asyncio.all_tasks()
     beacon = partial(FakeBeacon, wire=wire)
@@ -173,7 +172,7 @@ async def _check_turn(
 
 
 async def _check_withdrawn(make: Callable[[], Discovery], gone: FakeBeacon, stays: FakeBeacon, within: float) -> None:
-    # Two latecomers: that they find each other and `stays` shows that they would have found `gone` by now.
+    # If two new nodes find each other and `stays`, they have had enough time to find `gone` too.
     late = tuple(FakeBeacon("ours", port, epoch=2, wire=stays._wire) for port in (7006, 7007))
     async with _running(make(), late[0], within), _running(make(), late[1], within):
         await _meet((stays, *late), within)
@@ -204,10 +203,10 @@ async def _running(
             return
         if task.done():
             task.result()
-            raise AssertionError("run returned; it should go on until it is cancelled")
+            raise AssertionError("run() returned, but must continue until it is cancelled")
         task.cancel()
         await asyncio.wait([task], timeout=within)
-        assert task.cancelled(), f"run did not end by cancellation within {within} s"
+        assert task.cancelled(), f"run() did not stop within {within} s of its cancellation"
 
     try:
         yield stop

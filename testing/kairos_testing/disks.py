@@ -1,4 +1,4 @@
-"""For authors of ledger stores on a disk: checks with other users, a second agent and a full disk.
+"""For authors of on-disk ledger stores: checks of file permissions, locking and full disks.
 
 def test_my_store_on_a_full_disk(tmp_path):  # as root: it mounts a small disk
     with small_disk(tmp_path) as disk:
@@ -21,7 +21,7 @@ from kairos_core.errors import StoreError
 from kairos_core.interfaces import LedgerStore, StoreBatch
 
 Make = Callable[[Path], LedgerStore]
-"""Makes a store over a directory."""
+"""Creates a store in a directory."""
 
 _ONE = StoreBatch(put=(("role", "a", b"signed"),))
 _BIG = StoreBatch(put=(("b", "big", b"x" * 60_000),))
@@ -41,7 +41,7 @@ def small_disk(directory: Path) -> Iterator[Path]:
 
 @contextmanager
 def full(disk: Path) -> Iterator[None]:
-    """Fill a disk to its last byte for a while."""
+    """Fill a disk completely for the duration of the context."""
     ballast = disk / "ballast"
     with suppress(OSError):
         ballast.write_bytes(bytes(1 << 20))
@@ -52,7 +52,7 @@ def full(disk: Path) -> Iterator[None]:
 
 
 def check_files_are_private(make: Make, directory: Path) -> None:
-    """Check that making a store touches no file, and that its files are the owner's alone, whatever the umask is."""
+    """Check that creating a store touches no file, and that its files have mode 0600 with any umask."""
     store = make(directory)
     assert not list(directory.iterdir()), "a store must touch no file before its first call"
     before = os.umask(0)
@@ -67,22 +67,22 @@ def check_files_are_private(make: Make, directory: Path) -> None:
 
 
 def check_second_agent_is_refused(make: Make, directory: Path) -> None:
-    """Check that two agents never use one directory, and that the second may once the first has closed."""
+    """Check that a second store cannot use a directory until the first is closed."""
     first, second = make(directory), make(directory)
     first.save(_ONE)
     for call in (second.load, lambda: second.save(_ONE)):
-        said = _error(call)
-        assert "another process holds" in said, said
-        assert "Stop the second agent" in said, said
+        message = _error(call)
+        assert "another process holds" in message, message
+        assert "Stop the second agent" in message, message
     first.close()
-    assert list(second.load()) == [b"signed"], "it must be free once the first has closed"
+    assert list(second.load()) == [b"signed"], "the second store must work after the first is closed"
     second.close()
 
 
 def check_full_disk(make: Make, disk: Path, least: int = 5) -> None:
-    """Check on a small, empty disk that a full disk loses no acknowledged batch, and that saving goes on afterwards.
+    """On a small, empty disk, check that filling it loses no acknowledged batch, and that saving recovers.
 
-    `least` is the number of batches of 500 bytes that the disk must hold. Raises AssertionError with the fault.
+    The disk must hold more than `least` batches of 500 bytes. Raises AssertionError.
     """
     for check in (_check_first_start, partial(_check_until_full, least), _check_room_again):
         directory = disk / "ledger"
@@ -95,10 +95,10 @@ def _check_first_start(make: Make, directory: Path, disk: Path) -> None:
     store = make(directory)
     with full(disk):
         _error(store.load)
-        # A lock file, or an unfinished file under another name, is no ledger yet.
+        # A lock file or a temporary file does not count as a partial ledger.
         left = [path.name for path in directory.iterdir() if path.suffix not in (".lock", ".new")]
-        assert not left, f"a first start on a full disk must leave no half ledger: {left}"
-    assert list(store.load()) == [], "it must begin once there is room"
+        assert not left, f"a first start on a full disk must leave no partial ledger: {left}"
+    assert list(store.load()) == [], "the store must start once there is free space"
     store.close()
 
 
@@ -111,15 +111,15 @@ def _check_until_full(least: int, make: Make, directory: Path, _disk: Path) -> N
             store.save(StoreBatch(put=(("b", str(number), signed),)))
             acknowledged.append(signed)
 
-    said = _error(save_on)
-    assert "the disk of" in said, said
-    assert "is full (" in said, said
-    assert "bytes free). Free some space" in said, said
-    assert len(acknowledged) > least, f"it holds only {len(acknowledged)} batches of 500 bytes"
-    assert sorted(store.load()) == sorted(acknowledged), "the running agent must still read it"
+    message = _error(save_on)
+    assert "the disk of" in message, message
+    assert "is full (" in message, message
+    assert "bytes free). Free some space" in message, message
+    assert len(acknowledged) > least, f"the store holds only {len(acknowledged)} batches of 500 bytes"
+    assert sorted(store.load()) == sorted(acknowledged), "the running agent must still read the store"
     store.close()
     again = make(directory)
-    assert sorted(again.load()) == sorted(acknowledged), "and so must the next one"
+    assert sorted(again.load()) == sorted(acknowledged), "a restarted agent must read the store"
     again.close()
 
 
@@ -127,11 +127,11 @@ def _check_room_again(make: Make, directory: Path, disk: Path) -> None:
     store = make(directory)
     store.save(_ONE)
     with full(disk):
-        said = _error(lambda: store.save(_BIG))
-        assert "full" in said, said
+        message = _error(lambda: store.save(_BIG))
+        assert "full" in message, message
     store.save(_BIG)
     for each in (store, make(directory)):
-        assert len(list(each.load())) == 2, "saving must go on once there is room"
+        assert len(list(each.load())) == 2, "saving must work again once there is free space"
         each.close()
 
 
@@ -140,4 +140,4 @@ def _error(call: Callable[[], object]) -> str:
         call()
     except StoreError as error:
         return str(error)
-    raise AssertionError("this must be a StoreError")
+    raise AssertionError("expected a StoreError, but the call succeeded")

@@ -1,9 +1,9 @@
-"""The checks that every engine must pass, run on a machine of a lab so that the developer's own is never changed.
+"""The conformance checks for engines. They run on a lab machine, so they never change the developer's machine.
 
     async with Lab(1, containers=True) as lab:
         await check_engine_on_machine(lab.machines[0], "mine", data_directory="/var/lib/mine")
 
-They are those of `engines.check_engine`, and the rules below, each of which some engine once broke.
+They include `engines.check_engine`, plus regression checks for bugs that engines have had.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ async def check_engine_on_machine(
     sections: Mapping[str, Any] | None = None,
     patience: float = 60.0,
 ) -> None:
-    """Check the installed engine of this name on a machine that has its programs. Raises AssertionError.
+    """Check the named engine on a machine that has its binaries. Raises AssertionError.
 
-    `data_directory` holds a master's datastore: the check empties it. `sections` are the engine's blocks of the
-    configuration. `patience` is the number of seconds that one start may take.
+    `data_directory` holds a master's datastore, and is emptied by the check. `sections` are the engine's config
+    sections. `patience` is the timeout of one start in seconds.
     """
     Agent(machine).configure(Network.new(1).cloud_config(sections=sections, plugins={"engine": name}))
     command = (sys.executable, "-m", __name__, data_directory, str(patience))
@@ -56,7 +56,7 @@ async def check_engine_on_machine(
 
 @dataclass(frozen=True, slots=True)
 class Conformance:
-    """The checks of a first master whose Kubernetes runs; `make` returns an engine as a restarted agent has it."""
+    """Checks of a running first master. `make` returns a new engine object, as in a restarted agent."""
 
     make: Callable[[], Engine]
     plan: NodePlan
@@ -82,8 +82,8 @@ class Conformance:
         assert inbound.networks, "firewall advice must have the networks of pods and services"
 
     async def _check_loopback_certificate(self, kubeconfig: str) -> None:
-        trouble = (await server_health(with_server(kubeconfig, "127.0.0.1"))).trouble
-        assert not trouble, f"clients reach the API server through 127.0.0.1, so it must be valid for that: {trouble}"
+        error = (await server_health(with_server(kubeconfig, "127.0.0.1"))).trouble
+        assert not error, f"clients reach the API server through 127.0.0.1, so it must be valid for that: {error}"
 
     async def _check_pod_networks(self, engine: Engine) -> None:
         pods = (await self._until(engine, lambda status: bool(status.pods and status.pods.own))).pods
@@ -111,7 +111,7 @@ class Conformance:
         assert status.state is not EngineState.READY, "the engine must not be ready unless its node is"
 
     async def _check_lost_data(self, engine: Engine) -> None:
-        """Check that a first master without its data creates no second cluster, alone or with a silent master."""
+        """Check that a first master that lost its data creates no second cluster, even if other masters are down."""
         service = await engine.service()
         assert service is not None, "the engine must have a service, for `kairos engine stop`"
         await service.stop()

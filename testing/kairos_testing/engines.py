@@ -1,7 +1,7 @@
-"""For authors of engines: a check of the interface, and a fake engine that passes it.
+"""For authors of engines: a check of the `Engine` interface, and a fake engine that passes it.
 
-`check_engine` runs an engine in this process, so give it a root directory of its own. `engine_conformance` runs this
-check and more on a machine of a lab.
+`check_engine` runs an engine in this process, so give the engine its own root directory. `engine_conformance` runs this
+check and more on a lab machine.
 
     async def test_my_engine_keeps_the_contract(tmp_path):
         await check_engine(lambda: MyEngine(root=tmp_path))
@@ -27,7 +27,7 @@ PLAN = NodePlan(
     attachment=Attachment(node_ip="127.0.0.1"),
     cluster_token=SecretStr(CLUSTER_TOKEN),
 )
-"""A plan for a single master on the loopback address, which suits fakes. kubeadm, for one, refuses that address."""
+"""A plan for a single master on the loopback address. It suits fakes; kubeadm rejects that address."""
 
 
 async def check_engine(
@@ -37,16 +37,16 @@ async def check_engine(
     *,
     then: Callable[[], Awaitable[None]] | None = None,
 ) -> None:
-    """Check an engine against its contract. Raises AssertionError where it breaks it.
+    """Check an engine against the `Engine` contract. Raises AssertionError.
 
-    `make` returns an engine on a machine where none has run, each time for the same machine. The check runs
-    Kubernetes for real, for up to `patience` seconds a start, and removes it again. The default plan is a single master
-    on this machine's LAN address. `then` runs further checks before the removal.
+    Each call of `make` returns a new engine object for the same machine, which must be clean at first. The check really
+    starts Kubernetes, waits up to `patience` seconds per start, and removes it again. The default plan is a single
+    master on this machine's LAN address. `then` runs more checks before the removal.
     """
     plan = plan or replace(PLAN, attachment=lan_attachment().merged(PLAN.attachment))
     engine = make()
     version = await engine.installed()
-    assert version is None or version, "installed() must return None or a version, not an empty text"
+    assert version is None or version, "installed() must return None or a version, not an empty string"
     assert (await engine.status()).state is EngineState.ABSENT, "before apply() the state must be absent"
     await _check_impossible_plans(engine, plan)
     try:
@@ -93,41 +93,44 @@ async def _check_restarted_agent(engine: Engine, plan: NodePlan, first: EngineSt
     """Check that a new engine object, as in a restarted agent, takes over the running Kubernetes."""
     await engine.apply(plan)
     status = await engine.status()
-    assert status.state is EngineState.READY, f"a restarted agent must find what runs: {status.message}"
+    assert status.state is EngineState.READY, f"a restarted agent must find the running Kubernetes: {status.message}"
     assert status.join_token == first.join_token, "a restarted agent must not start another cluster"
 
 
 async def _check_service(engine: Engine, plan: NodePlan, first: EngineStatus) -> None:
-    """Check the service of an engine object that has applied nothing, as in a command beside the agent."""
+    """Check the service of an engine object that has applied no plan, as in a CLI command."""
     service = await engine.service()
     if service is None:
         return
     assert service.name, "a service must have a name"
     assert await service.is_running(), "the service of a ready engine must run"
     status = await engine.status()
-    assert status.state is EngineState.READY, f"who has applied nothing must find what runs: {status.message}"
+    assert status.state is EngineState.READY, f"a new engine object must report ready: {status.message}"
     async with asyncio.timeout(30):
         lines = [line async for line in service.log(50)]
     for secret in (plan.cluster_token, first.join_token):
         shown = secret is not None and any(secret.get_secret_value() in line for line in lines)
         assert not shown, "a log must not show a secret"
     await service.stop()
-    assert not await service.is_running(), "after stop() it must not run"
+    assert not await service.is_running(), "after stop() the service must not run"
     status = await engine.status()
-    is_told = status.state in (EngineState.STOPPED, EngineState.FAILED)  # the latter by engines that cannot tell
-    assert is_told, f"what was stopped is no more {status.state}: {status.message}"
+    is_reported = status.state in (
+        EngineState.STOPPED,
+        EngineState.FAILED,
+    )  # FAILED if the engine cannot tell a stop from a crash
+    assert is_reported, f"a stopped engine must not be {status.state}: {status.message}"
     await service.start()
     await service.start()  # starting a running service is allowed
     await _runs(service)
 
 
 async def _runs(service: EngineService) -> None:
-    """Wait until the service runs: an init system may take its time."""
+    """Wait until the service runs, since an init system may start it with a delay."""
     for _ in range(100):
         if await service.is_running():
             return
         await asyncio.sleep(0.1)
-    raise AssertionError("after start() it must run")
+    raise AssertionError("after start() the service must run")
 
 
 async def _ready(engine: Engine, patience: float) -> EngineStatus:
@@ -159,11 +162,11 @@ class FakeCluster:
 
     token: str = ""
     nodes: dict[str, Role] = field(default_factory=dict)
-    expelled: set[str] = field(default_factory=set)  # nodes that still run, and return only after a new start
+    expelled: set[str] = field(default_factory=set)  # removed nodes that still run; they rejoin after a restart
 
 
 class FakeService(EngineService):
-    """The service of a fake engine: a flag, and a log that one can write into."""
+    """The service of a fake engine: a running flag and a list of log lines."""
 
     def __init__(self, lines: Iterable[str] = ()) -> None:
         self.name, self.runs, self.lines = "fake", True, list(lines)
@@ -183,10 +186,10 @@ class FakeService(EngineService):
 
 
 class FakeEngine(Engine):
-    """An engine without programs: ready at the `delay`-th status, failed with a wrong join token.
+    """An engine without processes. It is ready at the `delay`-th status call, and fails with a wrong join token.
 
-    Give the engines of one cluster the same `FakeCluster`. `plans` are the applied plans that differ from
-    the one before; `removals` counts the removals.
+    Give the engines of one cluster the same `FakeCluster`. `plans` records each changed plan, and `removals` counts the
+    calls of `remove`.
     """
 
     def __init__(self, cluster: FakeCluster | None = None, delay: int = 1) -> None:
@@ -223,7 +226,7 @@ class FakeEngine(Engine):
             return EngineStatus(EngineState.FAILED, "401 Unauthorized: the join token is wrong")
         self._asked += 1
         if self._asked < self._delay:
-            return EngineStatus(EngineState.STARTING, "the fake takes its time")
+            return EngineStatus(EngineState.STARTING, "the fake is still starting")
         if plan.node_name not in self.cluster.expelled:
             self.cluster.nodes[plan.node_name] = plan.role
         if not plan.role.is_master:
@@ -244,7 +247,7 @@ class FakeEngine(Engine):
 
     async def expel(self, node_name: str) -> None:
         if self._plan is None or not self._plan.role.is_master:
-            raise EngineError("only a master takes a node out of the cluster")
+            raise EngineError("only a master can remove a node from the cluster")
         if self.cluster.nodes.pop(node_name, None) is not None:
             self.cluster.expelled.add(node_name)
 

@@ -1,7 +1,4 @@
-"""For authors of engines whose tests run processes: checks of how a master expels a node from the cluster.
-
-The machines are those of `machines`.
-"""
+"""For authors of engines: checks that a master drains and removes nodes. They use the machines of `machines`."""
 
 from __future__ import annotations
 
@@ -16,29 +13,29 @@ from kairos_core.model import EngineState, Role
 from kairos_testing.machines import EngineMachine, M, begun, joined, knows, reached
 
 HELD = r'second cannot be drained: evicting pods/"web".*disruption budget.*--force'
-"""The required message for a drain that a budget holds up: the pod, the reason, and the remedy."""
+"""The required error when a disruption budget blocks a drain: the pod, the reason and the fix."""
 
 SILENCE_TIMEOUT = 30.0
-"""Seconds until a cluster must know that a node is dead; more costs time only where a test fails."""
+"""Seconds until a cluster must detect a dead node. A higher value slows down only failing tests."""
 SILENCE = SILENCE_TIMEOUT  # tests of outside plugins import this name
 
 
 async def check_expulsion(make: Callable[[str], EngineMachine]) -> None:
-    """Check that one of three masters can expel another, and that the expelled one returns as a clean node.
+    """Check that one of three masters can remove another, and that the removed one can rejoin as a clean node.
 
-    The three need different addresses if the engine knows members by address.
+    The machines need different addresses if the engine identifies members by address.
     """
     first, second, third = make("first"), make("second"), make("third")
     one, join = await begun(first)
     two, three = [await joined(machine, Role.HA, join) for machine in (second, third)]
     for engine in (one, two, three):
         await knows(engine, "first", "second", "third")
-    # Meanwhile check that the master is still out: its server would join anew if something started it again.
+    # Check membership during the removal: the server would rejoin if something restarted it.
     await asyncio.gather(two.expel("third"), *(knows(engine, "first", "second") for engine in (one, two)))
-    # An agent that was started again while it left has applied nothing.
+    # An agent that restarted while leaving has applied no plan.
     await third.engine().remove()
     assert await third.engine().service() is None, "after remove() there must be no service"
-    await two.expel("third")  # its server may have joined anew; expelling twice is allowed
+    await two.expel("third")  # its server may have rejoined; removing twice is allowed
     for engine in (one, two):
         await knows(engine, "first", "second")
     again = await joined(third, Role.HA, join)
@@ -47,12 +44,12 @@ async def check_expulsion(make: Callable[[str], EngineMachine]) -> None:
 
 
 async def check_expulsion_of_strangers(machine: EngineMachine) -> None:
-    """Check that expelling an unknown node changes nothing in the cluster, whatever its name looks like."""
+    """Check that removing an unknown node leaves the cluster unchanged, even if its name looks like an option."""
     engine = machine.engine()
-    assert await _refusal(engine, "stranger"), "expel() must be refused where no master runs"
+    assert await _refusal(engine, "unknown"), "expel() must be refused where no master runs"
     await engine.apply(machine.plan(Role.CLUSTER_INIT))
     await reached(engine, EngineState.READY)
-    for name in ("stranger", "", "--all", "-l=a", "nodes/first", f"{machine.name},x", f"{machine.name} x", "x" * 300):
+    for name in ("unknown", "", "--all", "-l=a", "nodes/first", f"{machine.name},x", f"{machine.name} x", "x" * 300):
         await engine.expel(name)
     await knows(engine, machine.name)
 
@@ -60,40 +57,40 @@ async def check_expulsion_of_strangers(machine: EngineMachine) -> None:
 async def check_expulsion_of_the_dead(
     make: Callable[[str], M], kubectl: Callable[[M], Kubectl], *arguments: str
 ) -> None:
-    """Check that a dead worker is expelled as soon as the cluster knows that it is dead.
+    """Check that a dead worker can be removed as soon as the cluster detects its failure.
 
-    `kubectl` returns the kubectl of a master. The master's engine gets `arguments`, which may shorten the detection.
+    `kubectl` returns a master's kubectl. The master's engine gets `arguments`, which may speed up the detection.
     """
     first, worker = make("first"), make("worker")
     engine, join = await begun(first, *arguments)
     working = await joined(worker, Role.WORKER, join)
     service = await working.service()
-    assert service is not None, "what was started must be a service"
+    assert service is not None, "a started engine must have a service"
     await service.stop()
     asked = kubectl(first)
     async with asyncio.timeout(SILENCE_TIMEOUT):
         while not ((node := await asked.node("worker")) and node.is_silent):  # noqa: ASYNC110 - another process
             await asyncio.sleep(0.1)
     await engine.expel("worker")
-    assert (await engine.status()).nodes == ("first",), "who is dead must be taken out"
+    assert (await engine.status()).nodes == ("first",), "a dead node must be removed"
 
 
 async def check_budget(make: Callable[[str], M], role: Role, argument: str) -> M:
-    """Check that an engine deletes no node whose pods a disruption budget holds; return the master that tried.
+    """Check that a node is not deleted while a disruption budget blocks its drain. Return the master's machine.
 
-    The other node has the given role, and is called second. `argument` makes its engine run such a pod.
+    The drained node is named second and has the given role. `argument` makes its engine run a protected pod.
     """
     first, second = make("first"), make("second")
     engine, join = await begun(first)
     await joined(second, role, join, argument)
     refusal = await _refusal(engine, "second")
-    assert re.search(HELD, refusal), f"a drain that is held up must say so, and by what: {refusal or 'nothing'}"
-    assert (await engine.status()).nodes == ("first", "second"), "who cannot be drained must stay in the cluster"
+    assert re.search(HELD, refusal), f"the error of a blocked drain must name the cause: {refusal or 'no error'}"
+    assert (await engine.status()).nodes == ("first", "second"), "a node that cannot be drained must not be removed"
     return first
 
 
 async def _refusal(engine: Engine, name: str) -> str:
-    """Expel a node; return the reason of a refusal, "" where there was none."""
+    """Remove a node. Return the error message, or "" on success."""
     try:
         await engine.expel(name)
     except EngineError as error:

@@ -9,11 +9,11 @@ address:
 The answer is `{"ready": PEER ID, "seconds": s}`, where s is the time to restore the entries of the file. Then
 
     {"join": ["127.0.0.1:20001"]}        dial these addresses until one of them answers
-    {"write": KEY, "value": TEXT}        let an entry of ours stand in the bucket `values`
+    {"write": KEY, "value": TEXT}        publish an entry in the bucket `values`
     {"ask": NUMBER}                      answered by {"answer": NUMBER, "alive": …, "dead": […], "digest": …, …}
 
 Each entry of that bucket whose key begins with `update` is printed when it arrives: `{"update": TEXT}`. The process
-ends with its input.
+exits at the end of its input.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from kairos_core.runtime.plugin_hosts import NodeTransportHost
 from kairos_core.runtime.sessions import Sessions
 
 DIAL_AGAIN = 5.0
-"""Seconds between looks at the seeds, as in a node."""
+"""Seconds between dials of the seed addresses, as in an agent."""
 
 UPDATE = "update"
 """The prefix of keys whose entries are printed."""
@@ -69,9 +69,9 @@ class FileStore(LedgerStore):
 
 
 def make_transport(module: str, host: str, port: int) -> Transport:
-    """Make the transport that a plugin's module offers, without a look at other plugins.
+    """Create the transport of a plugin module, without loading other plugins.
 
-    Reading the metadata of all that is installed would cost each process 2 MB.
+    Reading the metadata of all installed packages would cost each process 2 MB.
     """
     made: list[Transport] = []
 
@@ -98,19 +98,19 @@ class Gossiper:
         self._host = NodeTransportHost(self.driver, keyring, self.driver.receive, self._sessions.accept)
 
     async def run(self, lines: asyncio.StreamReader) -> None:
-        """Listen, and carry out the lines until the input ends."""
+        """Start listening, and execute commands until the input ends."""
         began = time.monotonic()
         await self.driver.restore()
         took = time.monotonic() - began
         await self._sessions.start(self._host)
         self.driver.publish(PEERS, str(self.driver.me), {"name": str(self._own), "addresses": [str(self._own)]})
-        tasks = [asyncio.create_task(self.driver.run(self._sessions)), asyncio.create_task(self._tell())]
+        tasks = [asyncio.create_task(self.driver.run(self._sessions)), asyncio.create_task(self._print_updates())]
         gc.collect()
         gc.freeze()  # imported modules stay; the collector need not scan them again
         say({"ready": str(self.driver.me), "seconds": took})
         try:
             while line := await lines.readline():
-                self._obey(json.loads(line), tasks)
+                self._execute(json.loads(line), tasks)
         finally:
             for task in tasks:
                 task.cancel()
@@ -118,7 +118,7 @@ class Gossiper:
             await self._sessions.close()
             await self._transport.close()
 
-    def _obey(self, order: dict[str, Any], tasks: list[asyncio.Task[None]]) -> None:
+    def _execute(self, order: dict[str, Any], tasks: list[asyncio.Task[None]]) -> None:
         match order:
             case {"join": seeds}:
                 tasks.append(asyncio.create_task(self._dial([Address.parse(seed) for seed in seeds])))
@@ -143,14 +143,14 @@ class Gossiper:
                 self._sessions.found(seed)
             await asyncio.sleep(DIAL_AGAIN)
 
-    async def _tell(self) -> None:
+    async def _print_updates(self) -> None:
         async for entry in self.driver.watch():
             if entry.bucket == VALUES and entry.key.startswith(UPDATE) and entry.author != self.driver.me:
                 say({"update": entry.content})
 
 
 def say(words: dict[str, Any]) -> None:
-    """Write one line."""
+    """Print one line of JSON."""
     sys.stdout.write(json.dumps(words) + "\n")
     sys.stdout.flush()
 

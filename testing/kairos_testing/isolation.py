@@ -1,9 +1,9 @@
-"""The environment of every agent that tests, benchmarks and demos start: it asks nobody outside of this machine.
+"""Environment variables that keep the agents of tests, benchmarks and demos from contacting other hosts.
 
-An agent with nothing but a token enters the public DHT of BitTorrent, and asks DNS for its hosts before. That is for
-machines that somebody wants to connect, and never for a test. Neither is asking this machine's router for ports.
+By default an agent resolves the bootstrap hosts of the public BitTorrent DHT, joins it, and requests port mappings from
+the router. A test must do none of that.
 """
 
 ISOLATED = {"KAIROS_PUBLIC_DHT": "off", "KAIROS_PORTMAP": "off"}
-"""Read by the discoveries `dht` and `portmap`; users may set them too. The lab gives them to its machines,
-`conftest.py` to all that pytest starts, and `./run` to all that it runs."""
+"""Read by the discoveries `dht` and `portmap`; users may set them too. The lab, `conftest.py` and `./run` set them for
+every process that they start."""

@@ -1,4 +1,4 @@
-"""A host for jobs that needs no node, and the check that every job must pass."""
+"""For authors of jobs: a fake job host, and the conformance check."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from kairos_core.model import Finding, PeerId
 from kairos_core.settings import SecretStr
 
 END_TIMEOUT = 30.0
-"""Seconds that a cancelled job may take to end: as long as a service manager waits for the agent."""
+"""Seconds that a cancelled job may take to stop: as long as a service manager waits for the agent."""
 
 
 class FakeJobHost(JobHost):
-    """A node whose state a test sets through attributes; `wake` then tells the job."""
+    """A fake node for a job. Set its attributes, then call `wake` to notify the job."""
 
     me: Member = Member(PeerId(bytes(32)), "node-1", "kairos")
     kubeconfig: SecretStr | None = None
@@ -32,7 +32,7 @@ class FakeJobHost(JobHost):
         self._changed = asyncio.Event()
 
     def wake(self) -> None:
-        """Let `changes` yield."""
+        """Make `changes` yield."""
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -61,20 +61,20 @@ class FakeJobHost(JobHost):
 
 @asynccontextmanager
 async def running(job: Job, host: JobHost) -> AsyncIterator[None]:
-    """Run a job while the context lasts. Raises on exit what the job has raised."""
+    """Run a job for the duration of the context. Re-raises the job's exception on exit."""
     task = asyncio.create_task(job.run(host))
     try:
         yield
     finally:
         task.cancel()
         done, _ = await asyncio.wait({task}, timeout=END_TIMEOUT)
-        assert done, "the job goes on though it was cancelled"
+        assert done, "the job keeps running after it was cancelled"
         with suppress(asyncio.CancelledError):
             task.result()
 
 
 async def check_job(make: Callable[[], Job]) -> None:
-    """Check that a job bears a member's odd name, ends with all its tasks, runs again, and is removed only once."""
+    """Check that a job tolerates odd member names, leaves no tasks, can run again, and has an idempotent `remove`."""
     job, before = make(), asyncio.all_tasks()
     with tempfile.TemporaryDirectory() as directory:
         host = FakeJobHost(Path(directory))

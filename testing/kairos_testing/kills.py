@@ -3,7 +3,7 @@
 def test_no_acknowledged_batch_is_lost(tmp_path):
     check_survives_kills("my_package:MyStore", tmp_path)
 
-A process of its own saves batches without a pause, and writes the number of each into a pipe when `save` has
+A separate process saves batches continuously, and writes each batch number to a pipe after `save` has
 returned. The changes of batch N follow from N alone, so the last number determines the content.
 """
 
@@ -26,31 +26,30 @@ from typing import NoReturn, TypeAlias
 from kairos_core.interfaces import LedgerStore, StoreBatch
 
 KEYS = 120
-"""Keys that are written again and again. More of them make the store larger, and its snapshots rarer."""
+"""The number of keys that are rewritten. More keys make the store larger and its snapshots rarer."""
 
 BATCHES = 40
-"""Batches that a writer saves at most before the kill is due; a fifth of the writers die while they start."""
+"""The maximum number of batches before a writer is killed. A fifth of the writers are killed during startup."""
 
 AGONY = 0.01
-"""Seconds at most from then to the kill. Keep it short against the time of a few batches, or all writers die in the
-same one."""
+"""The maximum extra delay in seconds before the kill. Keep it short compared with a few batches, or all writers are
+killed in the same batch."""
 
 Content: TypeAlias = dict[tuple[str, str], bytes]
 
 
 def check_survives_kills(factory: str, directory: Path, kills: int = 200, seed: int | None = None) -> int:
-    """Kill a writer this many times at random moments, and load after each. Returns the batches acknowledged.
+    """Kill a writer `kills` times at random, and load the store each time. Return the number of batches saved.
 
-    `factory` names the store as an entry point does (`package.module:Class`); it is called with `directory`, at
-    first empty. After each kill the store must hold exactly the content of the acknowledged batches, or that and the
-    whole batch that was under way. Raises AssertionError with the lost entries and the seed of the
-    moments; StoreError when the store cannot be loaded.
+    `factory` names the store like an entry point (`package.module:Class`). It is called with `directory`, which starts
+    empty. After each kill, the store must hold exactly the acknowledged batches, optionally plus the whole batch in
+    progress. Raises AssertionError with the lost entries and the seed, or StoreError if the store cannot be loaded.
     """
     seed = random.SystemRandom().getrandbits(32) if seed is None else seed
     moments = random.Random(seed)
     expected: Content = {}
     following = 0
-    with _nursery(factory, directory) as last_acknowledged:
+    with _writer_process(factory, directory) as last_acknowledged:
         for kill in range(1, kills + 1):
             batches = moments.randrange(-BATCHES // 4, BATCHES)
             last = last_acknowledged(following, batches, moments.uniform(0, AGONY))
@@ -81,7 +80,7 @@ def _apply(batch: StoreBatch, content: Content) -> None:
 
 
 def _settle(found: list[bytes], expected: Content, following: int, where: str) -> int:
-    """Compare the content; return 1 if the batch that was under way was saved as a whole, else 0."""
+    """Check the content. Return 1 if the batch in progress was saved completely, else 0."""
     if sorted(found) == sorted(expected.values()):
         return 0
     acknowledged = set(expected.values())
@@ -89,7 +88,7 @@ def _settle(found: list[bytes], expected: Content, following: int, where: str) -
     lost = sorted(signed[:40] for signed in (acknowledged & set(expected.values())) - set(found))
     assert not lost, f"{where}, {len(lost)} acknowledged entries are lost, such as {lost[0]!r}"
     assert sorted(found) == sorted(expected.values()), (
-        f"{where}, batch {following} is there in part, or old entries are"
+        f"{where}, batch {following} is partly saved, or old entries remain"
     )
     return 1
 
@@ -112,17 +111,17 @@ def _factory(name: str) -> Callable[..., LedgerStore]:
 
 
 @contextmanager
-def _nursery(factory: str, directory: Path) -> Iterator[Callable[[int, int, float], int]]:
-    """Start a process that forks the writers: so each costs milliseconds, and not a start of Python.
+def _writer_process(factory: str, directory: Path) -> Iterator[Callable[[int, int, float], int]]:
+    """Start a process that forks the writers, which is much faster than starting Python for each.
 
-    Yields a function (first batch, batches, seconds) that starts a writer, kills it some seconds after it has saved
-    that many batches, and returns the last acknowledged one (the one before the first, if there was none).
+    Yields a function (first batch, batches, seconds) that starts a writer and kills it `seconds` after it has saved
+    that many batches. It returns the last acknowledged batch, or `first - 1` if there was none.
     """
     argv = [sys.executable, "-m", __name__, factory, str(directory)]
-    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as nursery:
-        assert nursery.stdin is not None
-        assert nursery.stdout is not None
-        orders, answers = nursery.stdin, nursery.stdout
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as parent:
+        assert parent.stdin is not None
+        assert parent.stdout is not None
+        orders, answers = parent.stdin, parent.stdout
 
         def last_acknowledged(first: int, batches: int, seconds: float) -> int:
             print(first, file=orders, flush=True)
@@ -137,13 +136,13 @@ def _nursery(factory: str, directory: Path) -> Iterator[Callable[[int, int, floa
                 # The last line may be incomplete: the kill came while it was written.
                 last += line.strip() == str(last + 1)
             killed = f"ended {-signal.SIGKILL}\n"
-            assert line == killed, f"the writer ended by itself after batch {last}: {line!r}; its stderr says why"
+            assert line == killed, f"the writer exited on its own after batch {last}: {line!r}; see its stderr"
             return last
 
         yield last_acknowledged
 
 
-def _raise_writers(factory: Callable[..., LedgerStore], directory: Path) -> None:
+def _fork_writers(factory: Callable[..., LedgerStore], directory: Path) -> None:
     """Fork a writer for each number that is read, and kill it at the next line, or at the end of the input."""
     for first in sys.stdin:
         pid = os.fork()
@@ -167,4 +166,4 @@ def _write(factory: Callable[..., LedgerStore], directory: Path, first: int) -> 
 
 
 if __name__ == "__main__":
-    _raise_writers(_factory(sys.argv[1]), Path(sys.argv[2]))
+    _fork_writers(_factory(sys.argv[1]), Path(sys.argv[2]))

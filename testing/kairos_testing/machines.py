@@ -1,12 +1,12 @@
-"""For authors of engines whose tests run processes: machines that are a directory each, with ports of their own.
+"""For engine tests that run processes: machines that each have their own root directory and ports.
 
     @pytest.fixture
     async def machine(tmp_path):
         async with machines(in_directories(tmp_path, Machine, install_stand_in)) as make:
             yield make
 
-`Machine` derives from `EngineMachine` and makes an engine with `Child` as its supervisor. `expulsions` has checks of
-how a master expels nodes, `records` those of an engine that has only its files on the disk.
+`Machine` derives from `EngineMachine` and creates an engine supervised by `ChildProcess`. `expulsions` checks node
+removal, and `records` checks an engine that has only its files on disk.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from kairos_core.model import Attachment, EngineState, EngineStatus, Join, NodeP
 from kairos_testing.ports import free_port
 
 STATE_TIMEOUT = 30.0
-"""Seconds until an engine must have reached a state; more costs time only where a test fails."""
+"""Seconds until an engine must reach a state. A higher value slows down only failing tests."""
 PATIENCE = STATE_TIMEOUT  # tests of outside plugins import this name
 
 WRITTEN = 5.0
@@ -40,10 +40,10 @@ WRITTEN = 5.0
 
 @dataclass
 class EngineMachine(ABC):
-    """A machine: its root directory, and the ports of its API server and of its kubelet's health."""
+    """A test machine: its root directory, its API server port and its kubelet health port."""
 
     SERVICE: ClassVar[str]
-    """The service of a master."""
+    """The name of a master's service."""
 
     name: str
     root: Path
@@ -53,14 +53,14 @@ class EngineMachine(ABC):
 
     @abstractmethod
     def engine(self, *arguments: str) -> Engine:
-        """Return a new engine on this machine, as in a restarted agent, with further arguments."""
+        """Return a new engine object for this machine, as in a restarted agent, with extra arguments."""
 
     @abstractmethod
     def plan(self, role: Role, join: Join | None = None) -> NodePlan:
         """Return the plan for this machine in a role; with `join` it joins, without it initialises a cluster."""
 
     def join(self, status: EngineStatus) -> Join:
-        """Return the data with which others join this ready master."""
+        """Return the URL and token for joining this ready master."""
         assert status.join_token
         return Join(f"https://127.0.0.1:{self.port}", status.join_token)
 
@@ -95,7 +95,7 @@ async def reached(engine: Engine, state: EngineState) -> EngineStatus:
 async def knows(engine: Engine, *names: str) -> None:
     """Wait until a master is ready, and its cluster has these nodes and no others. Raises AssertionError."""
     status, is_so = await _watched(engine, lambda status: status.state is EngineState.READY and status.nodes == names)
-    assert is_so, f"a {status.state} master knows {status.nodes}, not {names}: {status.message}"
+    assert is_so, f"a {status.state} master reports the nodes {status.nodes}, not {names}: {status.message}"
 
 
 async def _watched(engine: Engine, holds: Callable[[EngineStatus], bool]) -> tuple[EngineStatus, bool]:
@@ -107,7 +107,7 @@ async def _watched(engine: Engine, holds: Callable[[EngineStatus], bool]) -> tup
         now = time.monotonic()
         if holds(status) or now > end:
             return status, holds(status)
-        # A request may start a program: no more than a third of the time goes into requests.
+        # A status request may start a process, so spend at most a third of the time on requests.
         await asyncio.sleep(max(0.05, 2 * (now - asked)))
 
 
@@ -115,9 +115,9 @@ M = TypeVar("M", bound=EngineMachine)
 
 
 def in_directories(directory: Path, kind: type[M], install: Callable[[Path, Path], object]) -> Callable[[str], M]:
-    """Return a function that makes machines: each with a directory of its name, and an address of its own.
+    """Return a function that creates machines by name, each with its own directory and loopback address.
 
-    `install(directory, root)` puts the program of the engine into a directory, for use under a root.
+    `install(directory, root)` puts the engine's executable into a directory, for use under a root.
     """
     numbers = count(1)
 
@@ -131,7 +131,7 @@ def in_directories(directory: Path, kind: type[M], install: Callable[[Path, Path
 
 @contextlib.asynccontextmanager
 async def machines(make: Callable[[str], M]) -> AsyncIterator[Callable[[str], M]]:
-    """Yield a function that makes machines by name; their engines are removed at the end."""
+    """Yield a function that creates machines by name. Their engines are removed on exit."""
     async with contextlib.AsyncExitStack() as stack:
 
         def add(name: str) -> M:
@@ -143,14 +143,14 @@ async def machines(make: Callable[[str], M]) -> AsyncIterator[Callable[[str], M]
 
 
 async def begun(machine: EngineMachine, *arguments: str, role: Role = Role.CLUSTER_INIT) -> tuple[Engine, Join]:
-    """Begin a cluster on a machine; return its engine, with further arguments, and the data to join it."""
+    """Start a cluster on a machine, with extra engine arguments. Return the engine and the join data."""
     engine = machine.engine(*arguments)
     await engine.apply(machine.plan(role))
     return engine, machine.join(await reached(engine, EngineState.READY))
 
 
 async def joined(machine: EngineMachine, role: Role, join: Join, *arguments: str) -> Engine:
-    """Let a machine join a cluster in a role; return its engine, with further arguments, when it is ready."""
+    """Join a machine to a cluster, with extra engine arguments. Return the engine when it is ready."""
     engine = machine.engine(*arguments)
     await engine.apply(machine.plan(role, join))
     await reached(engine, EngineState.READY)
@@ -158,9 +158,9 @@ async def joined(machine: EngineMachine, role: Role, join: Join, *arguments: str
 
 
 async def formed(make: Callable[[str], M]) -> tuple[tuple[M, M, M], tuple[Engine, Engine, Engine], Join]:
-    """Let a master begin a cluster, and a further one and a worker join it at the same time.
+    """Start a cluster, and join a second master and a worker to it concurrently.
 
-    Returns the three machines, called first, second and worker, their engines, and the data with which two joined.
+    Returns the machines (named first, second and worker), their engines, and the join data.
     """
     first, second, worker = make("first"), make("second"), make("worker")
     engine, join = await begun(first)
@@ -203,8 +203,8 @@ async def check_adoption(machine: EngineMachine) -> None:
     after = machine.engine()
     await after.apply(machine.plan(Role.MASTER))
     status = await after.status()
-    assert machine.pid() == pid, "a restarted agent must not restart what runs"
-    assert status.state is EngineState.READY, f"a restarted agent must find what runs: {status.message}"
+    assert machine.pid() == pid, "a restarted agent must not restart a running Kubernetes"
+    assert status.state is EngineState.READY, f"a restarted agent must find the running Kubernetes: {status.message}"
     assert status.join_token == join.token, "a restarted agent must not start another cluster"
 
 
@@ -215,15 +215,12 @@ async def check_revival(machine: EngineMachine) -> None:
     os.kill(pid, signal.SIGKILL)
     await reached(engine, EngineState.FAILED)
     again = await reached(engine, EngineState.READY)
-    assert machine.pid() != pid, "what was killed must be another process when it is back"
-    assert again.join_token == join.token, "what was killed must come back as the same cluster"
+    assert machine.pid() != pid, "a killed Kubernetes must return as a new process"
+    assert again.join_token == join.token, "a killed Kubernetes must return as the same cluster"
 
 
 async def check_kubeconfig(machine: EngineMachine) -> None:
-    """Check that a master's kubeconfig is complete, and names the endpoint if there is one, else the master.
-
-    The endpoint is `localhost`.
-    """
+    """Check that a master's kubeconfig is self-contained and names the endpoint, or the master if there is none."""
     engine, plan = machine.engine(), machine.plan(Role.MASTER)
     for endpoint in (None, "localhost"):
         await engine.apply(replace(plan, attachment=Attachment(node_ip=machine.address, endpoint=endpoint)))
@@ -236,11 +233,11 @@ async def check_kubeconfig(machine: EngineMachine) -> None:
 
 
 async def check_unknown_flag(machine: EngineMachine, words: str) -> None:
-    """Check that an unknown flag, `--no-such-flag`, is reported in the words of Kubernetes."""
+    """Check that the status message for the unknown flag `--no-such-flag` contains `words`."""
     engine = machine.engine("--no-such-flag=1")
     await engine.apply(machine.plan(Role.MASTER))
     status = await reached(engine, EngineState.FAILED)
-    assert words in status.message, f"the failure must be told in the words of the program: {status.message}"
+    assert words in status.message, f"the status must quote the error of Kubernetes: {status.message}"
 
 
 async def check_removal(
@@ -250,11 +247,11 @@ async def check_removal(
     meanwhile: Mapping[str, str],
     left: Collection[str],
 ) -> None:
-    """Check that `remove` ends Kubernetes, and leaves all foreign files, and only those.
+    """Check that `remove` stops Kubernetes and deletes exactly the files that the engine created.
 
-    `before` are foreign files from before the start, by their paths below the root, one in the place of an engine's
-    file; `meanwhile` are files that an operator writes while the engine runs. `left` are further files that may stay,
-    such as the program.
+    `before` are files that exist before the start, by path below the root; one of them has the path of an engine file.
+    `meanwhile` are files that an administrator writes while the engine runs. `left` are other files that stay, such as
+    the executable.
     """
     machine.write(before)
     engine, _ = await begun(machine, role=Role.MASTER)
@@ -267,6 +264,6 @@ async def check_removal(
 def _check_left(machine: EngineMachine, pid: int, theirs: Mapping[str, str], left: Collection[str]) -> None:
     assert not Path(f"/proc/{pid}").exists(), "after remove() nothing must run"
     found = {str(file.relative_to(machine.root)) for file in machine.root.rglob("*") if file.is_file()}
-    assert found == {*theirs, *left}, "remove() must leave what it did not make, and nothing else"
+    assert found == {*theirs, *left}, "remove() must delete exactly the files that the engine created"
     for name, text in theirs.items():
-        assert (machine.root / name).read_text() == text, f"{name} must be as it was"
+        assert (machine.root / name).read_text() == text, f"{name} must be unchanged"

@@ -18,15 +18,15 @@ from kairos_core.interfaces import MAX_DATAGRAM, MAX_MESSAGE, Stream, Transport,
 from kairos_core.model import Address, PeerId
 
 WINDOW = 4
-"""Messages on their way to a reader before the sender waits."""
+"""The number of messages in flight before the sender blocks."""
 
 
 class MemoryNetwork:
-    """The simulated network between the nodes: their addresses, and the loss and delay of bytes.
+    """The simulated network between the nodes: their addresses, packet loss and delay.
 
-    All attributes may change at any time: `loss` is the share of lost datagrams, `delay` and `jitter` are seconds one
-    way (at least `delay`, at most both together), and `is_cut` says whether the path between two addresses is broken,
-    which loses datagrams and breaks streams.
+    All attributes may change at any time. `loss` is the fraction of lost datagrams. The one-way latency is between
+    `delay` and `delay + jitter` seconds. `is_cut` returns True if the path between two addresses is broken, which drops
+    datagrams and breaks streams.
     """
 
     def __init__(self, rng: random.Random, *, loss: float = 0.0, delay: float = 0.0, jitter: float = 0.0) -> None:
@@ -48,15 +48,15 @@ class MemoryNetwork:
         del self._nodes[address]
 
     def find(self, source: Address, destination: Address) -> MemoryTransport | None:
-        """Return the node at an address, if a path leads there."""
+        """Return the node at an address, or None if it is unreachable."""
         return None if self.is_cut(source, destination) else self._nodes.get(destination)
 
     def is_lucky(self) -> bool:
-        """Say whether the next datagram survives."""
+        """Return True if the next datagram is not lost."""
         return self._rng.random() >= self.loss
 
     def latency(self) -> float:
-        """Return the seconds that the next bytes take."""
+        """Return a random one-way latency in seconds."""
         return self.delay + self.jitter * self._rng.random()
 
 
@@ -94,7 +94,7 @@ class MemoryTransport(Transport):
         await asyncio.sleep(2 * self.network.latency())
         node = self.network.find(self.address, address)
         if node is None or node.host is None or self.host is None:
-            raise TransportError(f"cannot reach {address}: nobody listens there")
+            raise TransportError(f"cannot reach {address}: no node is listening")
         reason = _refusal(self.host, node.host)
         if reason is not None:
             node.host.dropped(reason)
@@ -128,7 +128,7 @@ def _proof(key: NetworkKey) -> bytes:
 
 
 class MemoryStream(Stream):
-    """One end of a stream, with the messages on their way to its reader."""
+    """One end of a stream, with its queue of incoming messages."""
 
     other: MemoryStream
 
@@ -175,7 +175,7 @@ class MemoryStream(Stream):
 
     def _expect(self, message: bytes | None) -> None:
         loop = asyncio.get_running_loop()
-        # A later message never overtakes: the network delays a stream and does not reorder it.
+        # A stream delays messages, but never reorders them.
         self._last_arrival = max(self._last_arrival, loop.time() + self._mine.network.latency())
         self._coming.append(message)
         loop.call_at(self._last_arrival, self._arrive)
@@ -192,7 +192,7 @@ class MemoryStream(Stream):
         self._has_ended = True
         self._mine.streams.discard(self)
         self._changed.set()
-        self.other._changed.set()  # a sender waits there for room
+        self.other._changed.set()  # wake a sender that waits for buffer space
 
     async def _change(self) -> None:
         self._changed.clear()

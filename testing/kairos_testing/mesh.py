@@ -13,14 +13,14 @@ from statistics import median
 from kairos_testing.lab import LabError, Machine
 
 CONCURRENCY = 8
-"""Pings at the same time. Raising it ends sooner, and makes the measured machines wait for the processor."""
+"""The number of concurrent pings. More finish sooner, but compete for CPU with the measured machines."""
 
 RETRY_PAUSE = 0.1
-"""Seconds until a failed pair is tried again: the error of the times in `Mesh.reached`."""
+"""Seconds between retries of a failed pair. This limits the precision of `Mesh.reached`."""
 AGAIN = RETRY_PAUSE  # tests of outside plugins import this name
 
 LOST_AFTER = 5.0
-"""Seconds after which the only ping of a pair counts as lost. Lowering it takes a busy machine for a broken VPN."""
+"""Seconds until a pair's single ping counts as lost. A lower value mistakes a busy machine for a broken VPN."""
 
 Pair = tuple[Machine, Machine]
 
@@ -35,11 +35,11 @@ class Mesh:
         self._turns = asyncio.Semaphore(CONCURRENCY)
 
     def use(self, addresses: Mapping[Machine, str]) -> None:
-        """Take the present addresses of the machines."""
+        """Set the current addresses of the machines."""
         self._addresses = addresses
 
     async def run(self, pairs: Set[Pair] | None = None) -> None:
-        """Ping the pairs that have not yet succeeded, until all of these have, or until cancelled."""
+        """Retry failed pairs until all `pairs` have succeeded, or until cancelled."""
         while pairs is None or not pairs <= self.reached.keys():
             waiting = [pair for pair in permutations(self._addresses, 2) if pair not in self.reached]
             await asyncio.gather(*[self._try(*pair) for pair in waiting])

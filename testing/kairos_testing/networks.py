@@ -1,4 +1,4 @@
-"""For authors of networks: fake hosts that share a ledger in memory, and the check for every network."""
+"""For authors of network plugins: fake hosts that share an in-memory ledger, and the conformance check."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from kairos_core.model import Address, Attachment, PeerId
 
 
 class SharedLedger:
-    """The shared state of the hosts of one network: topics, leases, addresses. Changes show at once."""
+    """The state that the hosts of one network share: topics, leases and addresses. Changes are visible immediately."""
 
     def __init__(self, token: str = "a token for tests") -> None:
         self.topics: dict[str, dict[PeerId, Mapping[str, Any]]] = {}
@@ -36,7 +36,7 @@ class SharedLedger:
         return FakeNetworkHost(self, identity, directory or Path(tempfile.gettempdir()))
 
     def link(self, link: PeerLink) -> None:
-        """Set how the others see a node."""
+        """Set a node's link state, as the other nodes see it."""
         self.links[link.peer] = link
         self.notify()
 
@@ -58,7 +58,7 @@ class SharedLedger:
         return hashlib.sha256(f"{self._token}\0{purpose}".encode()).digest()
 
     def notify(self) -> None:
-        """Tell every host that something may have changed."""
+        """Notify every host of a possible change."""
         for event in self._waiting:
             event.set()
 
@@ -132,13 +132,13 @@ class FakeNetworkHost(NetworkHost):
 
 
 async def check_network(make: Callable[[], Network]) -> None:
-    """Check the contract of a network: attach, give a sound Attachment, leave nothing behind, attach again.
+    """Check that a network attaches, returns a valid Attachment, cleans up, and can attach again.
 
-    Brings up real interfaces, so it needs the rights that the network needs. Raises AssertionError.
+    Creates real interfaces, so it needs the same privileges as the network. Raises AssertionError.
     """
-    with tempfile.TemporaryDirectory() as directory:  # in a shared one, two checks would meet at their sockets
+    with tempfile.TemporaryDirectory() as directory:  # in a shared directory, the sockets of two checks would collide
         host = SharedLedger().host(1, directory=Path(directory))
-        for _ in range(2):  # a node leaves and enters again, for example when it lost its address
+        for _ in range(2):  # a node detaches and attaches again, for example after losing its address
             await _check_one_attachment(make(), host)
         network = make()
         for _ in range(2):  # also the same object
@@ -162,16 +162,16 @@ def _check_attachment(attachment: Attachment) -> None:
     if attachment.node_ip is not None:
         ip_address(attachment.node_ip)
     names = [manifest.name for manifest in attachment.manifests]
-    assert len(names) == len(set(names)), f"two manifests have one name: {names}"
+    assert len(names) == len(set(names)), f"two manifests have the same name: {names}"
 
 
 def _check_secrets(host: FakeNetworkHost) -> None:
     """Check that no published entry holds a key derived from our private key: every member can read them."""
-    said = repr(host.ledger.topics)
+    published = repr(host.ledger.topics)
     for purpose in ("vpn", "sealing"):
         private = host.identity.exchange_key(purpose).private_bytes_raw()
-        assert repr(private) not in said, "a private key was published"
-        assert private.hex() not in said, "a private key was published"
+        assert repr(private) not in published, "a private key was published"
+        assert private.hex() not in published, "a private key was published"
 
 
 def _interfaces() -> set[str]:

@@ -1,7 +1,7 @@
-"""For authors of engines: the plans that an engine may be given, each role in each kind of network.
+"""For authors of engines: test plans for each role in each kind of network.
 
-The tests of an engine write down its launch for each plan, by its function `launch_of` of a plan and of settings, and
-compare that with a golden copy.
+An engine's tests pass each plan and its settings to their `launch_of` function, and compare the result with a golden
+file.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ CLUSTER_TOKEN = "cluster-token"
 """The cluster token in the plan of an initialising master."""
 
 WORKER_TOKEN = "workers-only"
-"""The token of workers in the plan of each master."""
+"""The worker join token in each master's plan."""
 
 _VPN = Attachment("kairos0", "10.1.0.7")
 _ELASTIC = Attachment(None, "192.168.1.7", "192.168.1.110", (Manifest("kubevip.yaml", "kind: DaemonSet\n"),))
@@ -34,7 +34,7 @@ NETWORKS: Mapping[str, Attachment] = {
 
 
 def plan_of(role: Role, place: Attachment, join: Join | None = None, datastore: SecretStr | None = None) -> NodePlan:
-    """Return a plan of the node edge-7: with `join` it joins, without it has the cluster's token."""
+    """Return a plan for the node edge-7. It joins with `join`, and otherwise has the cluster token."""
     return NodePlan(
         role,
         "edge-7",
@@ -73,7 +73,7 @@ def plans_of_worker(block: str, join: Join) -> Iterator[tuple[str, NodePlan]]:
 
 
 class Launch(Protocol):
-    """The launch of an engine: the fields that the launches of all engines have."""
+    """How an engine starts Kubernetes: the fields that all engines have in common."""
 
     @property
     def service(self) -> str: ...
@@ -92,7 +92,7 @@ L = TypeVar("L", bound=Launch)
 
 
 def described(launch: Launch, *others: str) -> str:
-    """Return a launch as text, with further lines of the engine. It shows the secrets, which are fake."""
+    """Format a launch as text, with extra engine-specific lines. It includes the secrets, which are fake."""
     lines = [f"{launch.service}: {' '.join(launch.arguments)}"]
     lines += [f"{name}={secret.get_secret_value()}" for name, secret in launch.environment.items()]
     lines += others
@@ -101,7 +101,7 @@ def described(launch: Launch, *others: str) -> str:
 
 
 def table(cases: Mapping[str, Iterable[Any]], launch_of: Callable[..., L], describe: Callable[[L], str]) -> str:
-    """Return the launch in each case as text, or the refusal; a case is the arguments of `launch_of`."""
+    """Format the launch or the error of each case as text. A case is the arguments for `launch_of`."""
     parts = []
     for name, given in cases.items():
         try:

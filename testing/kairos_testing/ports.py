@@ -1,4 +1,4 @@
-"""Ports for processes that tests start: tests that run at the same time get different ones."""
+"""Allocates ports for test processes, without collisions between concurrent tests."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ _FIRST, _END = 20_000, 30_000
 
 
 def free_port(kind: socket.SocketKind = socket.SOCK_STREAM) -> int:
-    """Return a free port on 127.0.0.1 that no other caller on this machine gets for a long time.
+    """Return a free port on 127.0.0.1. Raises OSError if there is none.
 
-    So the port is still free when the process that is to listen there has started. Raises OSError when there is none.
+    Ports are handed out in rotation across all of this user's processes, so the port is still free when the test binds
+    it.
     """
     name = Path(tempfile.gettempdir()) / f"kairos-test-ports-{os.getuid()}"
     descriptor = os.open(name, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)

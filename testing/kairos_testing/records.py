@@ -1,4 +1,4 @@
-"""For authors of engines: checks of an engine that has applied no plan, as in a command beside the agent.
+"""For authors of engines: checks of an engine that has applied no plan, as in a CLI command.
 
 Such an engine has only the files of its service that another process has left on the disk.
 
@@ -23,7 +23,7 @@ from kairos_core.service.installed_files import Disk
 
 @dataclass(frozen=True, slots=True)
 class Left:
-    """A machine without processes; `make` returns an engine for its root and its supervisor."""
+    """A machine with only leftover service files. `make` returns an engine for a root and a supervisor."""
 
     make: Callable[..., Engine]
     home: Home
@@ -45,49 +45,49 @@ class Left:
         self.pid_file(service).touch()
 
     def pid_file(self, service: Service) -> Path:
-        """Return the pid file, which a crash leaves behind and a stop on purpose does not."""
+        """Return the pid file, which remains after a crash but not after a clean stop."""
         return self.root / f"run/kairos/{service.name}.pid"
 
 
 async def check_no_service(left: Left) -> None:
     """Check that an engine has no service where no plan was applied."""
-    assert await left.engine().service() is None, "where nothing was applied there must be no service"
+    assert await left.engine().service() is None, "before apply() there must be no service"
 
 
 async def check_log(left: Left, service: Service, lines: Mapping[str, str]) -> None:
     """Check that the log of a service is shown without secrets; `lines` maps each line to its redacted form."""
     left.leave(service, "".join(f"{line}\n" for line in lines))
     found = await left.engine().service()
-    assert found is not None, "what the record names must be a service"
+    assert found is not None, "the service named in the state file must be found"
     assert found.name == service.name, f"the service is {service.name}, not {found.name}"
     shown = [line async for line in found.log(len(lines))]
-    assert shown == list(lines.values()), "a log must be shown without secrets, and whole but for them"
+    assert shown == list(lines.values()), "a log must be complete, with secrets redacted"
 
 
 async def check_end_is_told(left: Left, service: Service, log: str, message: str, **record: Any) -> None:
-    """Check that a service that has ended is a failure, with its last error and without secrets."""
+    """Check that an exited service is reported as failed, with its last error and without secrets."""
     engine = left.engine()
     state = (await engine.status()).state
-    assert state is EngineState.ABSENT, f"where nothing was applied the state must be absent, not {state}"
+    assert state is EngineState.ABSENT, f"before apply() the state must be absent, not {state}"
     left.leave(service, log, **record)
     status = await engine.status()
-    assert status.state is EngineState.FAILED, f"what has ended is no more {status.state}: {status.message}"
-    assert status.message == message, "its end must be told in its last words, without secrets"
+    assert status.state is EngineState.FAILED, f"an exited service must not be {status.state}: {status.message}"
+    assert status.message == message, "the status must show the last error, without secrets"
 
 
 async def check_stop_is_told(left: Left, service: Service, **record: Any) -> None:
-    """Check that a service that was stopped on purpose is no failure."""
+    """Check that a cleanly stopped service is reported as stopped, not failed."""
     left.leave(service, "", **record)
     left.pid_file(service).unlink()
     status = await left.engine().status()
-    assert status.state is EngineState.STOPPED, f"what somebody has stopped is not {status.state}: {status.message}"
+    assert status.state is EngineState.STOPPED, f"a stopped service must not be {status.state}: {status.message}"
 
 
 async def check_damaged_record(left: Left) -> None:
-    """Check that a damaged record is a failure."""
+    """Check that a corrupt state file is reported as a failure."""
     record = Disk(left.home, left.root).path(f"{left.home.state}/state.json")
     record.parent.mkdir(parents=True)
     record.write_text("{")
     status = await left.engine().status()
     assert status.state is EngineState.FAILED, f"a damaged record must be a failure, not {status.state}"
-    assert "cannot be read" in status.message, f"a damaged record must be told: {status.message}"
+    assert "cannot be read" in status.message, f"a damaged record must be reported: {status.message}"

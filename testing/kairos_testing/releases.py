@@ -18,15 +18,15 @@ Headers = dict[str, str | None]
 
 @dataclass
 class Releases:
-    """The files and the faults of the server, and the requests that it got."""
+    """The server's files and faults, and the requests that it received."""
 
     files: dict[str, bytes] = field(default_factory=dict)
     redirects: dict[str, str] = field(default_factory=dict)
-    statuses: dict[str, list[int]] = field(default_factory=dict)  # one for each request; further ones get 200
-    breaks: list[int] = field(default_factory=list)  # bytes of a body until the connection ends, for each request
+    statuses: dict[str, list[int]] = field(default_factory=dict)  # one per request; later requests are served normally
+    breaks: list[int] = field(default_factory=list)  # per request: body bytes sent before the connection is cut
     tag: str | None = '"one"'
     ranges: bool = True  # False: Range is ignored
-    shift: int = 0  # added to the start of a partial answer
+    shift: int = 0  # added to the start offset of a partial response
     wait: float = 0.0  # seconds between pieces of a body
     length: bool = True  # False: the body ends with the connection
     asked: list[tuple[str, Headers]] = field(default_factory=list)
@@ -50,45 +50,45 @@ class _ReleaseHandler(BaseHTTPRequestHandler):
     releases: Releases
 
     def do_GET(self) -> None:
-        told = self.releases
-        told.asked.append((self.path, {name: self.headers[name] for name in ("Range", "If-Range")}))
-        told.reached.set()
-        statuses = told.statuses.get(self.path, [])
+        releases = self.releases
+        releases.asked.append((self.path, {name: self.headers[name] for name in ("Range", "If-Range")}))
+        releases.reached.set()
+        statuses = releases.statuses.get(self.path, [])
         if statuses:
             self._answer(statuses.pop(0), b"no\n")
-        elif self.path in told.redirects:
-            self._answer(302, b"elsewhere\n", Location=told.redirects[self.path])
-        elif self.path not in told.files:
+        elif self.path in releases.redirects:
+            self._answer(302, b"elsewhere\n", Location=releases.redirects[self.path])
+        elif self.path not in releases.files:
             self._answer(404, b"not here\n")
         else:
-            self._send(told.files[self.path])
+            self._send(releases.files[self.path])
 
     def _send(self, content: bytes) -> None:
-        told, asked = self.releases, self.headers["Range"]
-        tag = {"ETag": told.tag} if told.tag else {}
-        is_same = self.headers["If-Range"] in (None, told.tag)
-        if not asked or not told.ranges or not is_same:
+        releases, asked = self.releases, self.headers["Range"]
+        tag = {"ETag": releases.tag} if releases.tag else {}
+        is_same = self.headers["If-Range"] in (None, releases.tag)
+        if not asked or not releases.ranges or not is_same:
             return self._answer(200, content, **tag)
         start = int(asked.removeprefix("bytes=").rstrip("-"))
         if start >= len(content):
             return self._answer(416, b"", **{"Content-Range": f"bytes */{len(content)}"})
-        place = f"bytes {start + told.shift}-{len(content) - 1}/{len(content)}"
-        return self._answer(206, content[start + told.shift :], **tag, **{"Content-Range": place})
+        place = f"bytes {start + releases.shift}-{len(content) - 1}/{len(content)}"
+        return self._answer(206, content[start + releases.shift :], **tag, **{"Content-Range": place})
 
     def _answer(self, status: int, body: bytes, **headers: str) -> None:
-        told = self.releases
+        releases = self.releases
         self.send_response(status)
         for name, value in headers.items():
             self.send_header(name, value)
-        self.send_header(*(("Content-Length", str(len(body))) if told.length else ("Connection", "close")))
+        self.send_header(*(("Content-Length", str(len(body))) if releases.length else ("Connection", "close")))
         self.end_headers()
         whole = len(body)
-        if status in (200, 206) and told.breaks and len(body) > 200:
-            body = body[: told.breaks.pop(0)]
+        if status in (200, 206) and releases.breaks and len(body) > 200:
+            body = body[: releases.breaks.pop(0)]
         with suppress(OSError):  # the client has gone
-            for start in range(0, len(body), 1000 if told.wait else max(len(body), 1)):
-                self.wfile.write(body[start : start + 1000] if told.wait else body)
-                time.sleep(told.wait)
+            for start in range(0, len(body), 1000 if releases.wait else max(len(body), 1)):
+                self.wfile.write(body[start : start + 1000] if releases.wait else body)
+                time.sleep(releases.wait)
         self.close_connection = self.close_connection or len(body) < whole
 
     def log_message(self, format: str, *args: Any) -> None:
@@ -97,7 +97,7 @@ class _ReleaseHandler(BaseHTTPRequestHandler):
 
 @contextmanager
 def served(certificate: Path | None = None) -> Iterator[Releases]:
-    """Serve releases in a thread, at `url`; over TLS with a file of a certificate and its key."""
+    """Serve releases at `url` in a thread. With `certificate`, a file that also holds the key, use TLS."""
     releases = Releases()
     handler = type("Handler", (_ReleaseHandler,), {"releases": releases})
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)

@@ -9,7 +9,7 @@ VARIABLE = "KAIROS_TESTS"
 
 
 def is_thorough() -> bool:
-    """Say whether this run is a thorough one."""
+    """Return True in a thorough run (`./run test all`)."""
     return os.environ.get(VARIABLE) == "all"
 
 

@@ -1,4 +1,4 @@
-"""For authors of ledger stores: the check that every store passes, and one that keeps its entries in memory.
+"""For authors of ledger stores: the conformance check, and an in-memory store.
 
 def test_my_store_keeps_its_promises(tmp_path):
     check_ledger_store(lambda: MyStore(directory=tmp_path))
@@ -37,10 +37,10 @@ class MemoryStore(LedgerStore):
 
 
 def check_ledger_store(make: Callable[[], LedgerStore]) -> None:
-    """Check the promises of LedgerStore. Raises AssertionError with the broken promise.
+    """Check a store against the `LedgerStore` contract. Raises AssertionError.
 
-    `make` returns a store over the same place at each call, at first empty: each store loads the entries of the one
-    before. Not checked here: kill -9, a full disk, a damaged file.
+    Each call of `make` returns a new store on the same storage, which starts empty. For kill -9 and full disks, see
+    `kills` and `disks`. Corrupt files are not checked.
     """
     for check in (_check_empty, _check_restart, _check_replace, _check_delete, _check_odd, _check_atomic):
         check(make)
@@ -85,7 +85,7 @@ def _forget_all(make: Callable[[], LedgerStore]) -> None:
 
 def _check_empty(make: Callable[[], LedgerStore]) -> None:
     store = make()
-    assert list(store.load()) == [], "a store over an empty place must load nothing"
+    assert list(store.load()) == [], "an empty store must load nothing"
     store.save(StoreBatch())
     store.save(StoreBatch(delete=(("role", "a"),)))
     assert list(store.load()) == [], "an empty batch and deleting an absent key must change nothing"
@@ -95,18 +95,18 @@ def _check_empty(make: Callable[[], LedgerStore]) -> None:
 
 def _check_restart(make: Callable[[], LedgerStore]) -> None:
     batch = StoreBatch(put=(("role", "a", b"1"), ("role", "b", b"2"), ("roles", "a", b"3")))
-    assert _saved(make, batch) == [b"1", b"2", b"3"], "what was saved must be loaded after a restart"
+    assert _saved(make, batch) == [b"1", b"2", b"3"], "saved entries must be loaded after a restart"
     store = make()
     store.save(StoreBatch(put=(("role", "a", b"4"),)))
     for _ in range(2):
         loaded = sorted(store.load())
-        assert loaded == [b"2", b"3", b"4"], "what was saved must be loaded by the same store too, each time"
+        assert loaded == [b"2", b"3", b"4"], "every load() must return the entries that the same store saved"
     store.close()
 
 
 def _check_replace(make: Callable[[], LedgerStore]) -> None:
     first, second = StoreBatch(put=(("role", "a", b"old"),)), StoreBatch(put=(("role", "a", b"new"),))
-    assert _saved(make, first, second) == [b"new"], "a later entry of the same bucket and key must replace"
+    assert _saved(make, first, second) == [b"new"], "a later entry must replace one with the same key"
     twice = StoreBatch(put=(("role", "a", b"x"), ("role", "a", b"y")))
     assert _saved(make, twice) == [b"y"], "of two entries for one key in a batch the later must stay"
 
@@ -125,7 +125,7 @@ def _check_odd(make: Callable[[], LedgerStore]) -> None:
         ("long", "k" * 4096, b"v" * 65536),
     )
     assert _saved(make, StoreBatch(put=odd)) == sorted(signed for *_, signed in odd), (
-        "any text must do as bucket and key, any bytes as entry"
+        "any string must work as bucket and key, and any bytes as entry"
     )
 
 

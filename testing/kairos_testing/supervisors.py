@@ -1,4 +1,4 @@
-"""For authors of engines: a fake init system that only records its orders."""
+"""For authors of engines: a fake init system that only records the calls it gets."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from kairos_core.service.supervisor import Supervisor
 
 
 class FakeSupervisor(Supervisor):
-    """Records its orders. A test sets in `runs` whether a service runs, and in `words` the text of its log.
+    """Records start, restart and stop calls. Set `runs` for the service's state, and `words` for its log.
 
     A service has one file, `/etc/units/NAME`, with its command.
     """
@@ -17,7 +17,7 @@ class FakeSupervisor(Supervisor):
         self._orders: list[str] = []
 
     def orders(self) -> list[str]:
-        """Return the orders since the last call, like `restart NAME`."""
+        """Return and clear the recorded calls, like `restart NAME`."""
         orders, self._orders = self._orders, []
         return orders
 

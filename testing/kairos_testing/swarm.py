@@ -1,4 +1,4 @@
-"""Many gossip state machines on virtual time, without controllers: a thousand of them fit into one test.
+"""Simulates only the gossip of many nodes in virtual time, so that one test can run a thousand of them.
 
     swarm = Swarm(seed=7, nodes=200, loss=0.01)
     swarm.acquaint()
@@ -117,7 +117,7 @@ class Swarm:
         self._by_address = {node.address: node for node in self.nodes}
 
     def acquaint(self) -> None:
-        """Make all nodes known to each other, as after a while of running together."""
+        """Make all nodes know each other, as in a network that has converged."""
         entries = [entry.raw for node in self.nodes for entry in node.ledger.read(node.unix_now())]
         for node in self.nodes:
             node.gossip.restore(entries, self.now, node.unix_now())
@@ -151,11 +151,11 @@ class Swarm:
         return [node for node in self.nodes if node.is_up]
 
     def agree(self) -> bool:
-        """Say whether all nodes that are up hold the same entries."""
+        """Return True if all running nodes hold the same entries."""
         return len({node.ledger.digest for node in self.up()}) == 1
 
     def know_each_other(self) -> bool:
-        """Say whether each running node counts exactly the other running nodes as alive."""
+        """Return True if each running node sees exactly the other running nodes as alive."""
         up = {node.peer for node in self.up()}
         return all(node.alive == up - {node.peer} for node in self.up())
 
@@ -186,18 +186,18 @@ class Swarm:
         for one, other in ((caller, listener), (listener, caller)):
             one.gossip.met(other.peer, other.address, self.now)
         if wanted.give or wanted.want:
-            said = list(stream_sync.settle(caller.ledger, wanted.give, wanted.want))
+            messages = list(stream_sync.settle(caller.ledger, wanted.give, wanted.want))
         else:
-            said = [stream_sync.offer(caller.ledger)]
-        speaker, hearer = caller, listener
-        while said:
-            said = list(self._heard(hearer, speaker, said))
-            speaker, hearer = hearer, speaker
+            messages = [stream_sync.offer(caller.ledger)]
+        sender, receiver = caller, listener
+        while messages:
+            messages = list(self._replies(receiver, sender, messages))
+            sender, receiver = receiver, sender
         for one, other in ((caller, listener), (listener, caller)):
             one.gossip.synced(other.peer, self.now)
             one.flush()
 
-    def _heard(self, node: SwarmNode, sender: SwarmNode, messages: Iterable[Message]) -> Iterator[Message]:
+    def _replies(self, node: SwarmNode, sender: SwarmNode, messages: Iterable[Message]) -> Iterator[Message]:
         for message in messages:
             self.stream_bytes += len(encode_message(message))
             if isinstance(message, Entries):

@@ -1,11 +1,11 @@
-"""Conformance checks for a Transport, from outside.
+"""Black-box conformance checks for a `Transport`.
 
     @pytest.mark.parametrize("check", TRANSPORT_CHECKS)
     async def test_it_conforms(check):
         await check(MyTransport)
 
-or all at once with `await check_transport(MyTransport)`. A check takes a function that makes a transport
-which is not started yet; several live at once, each reachable at 127.0.0.1 and the port it returns.
+`await check_transport(MyTransport)` runs them all. Each check takes a function that returns an unstarted transport.
+Several transports run concurrently, each reachable at 127.0.0.1 on the port that its `start` returns.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ NOON = 1_800_000_000.0
 
 
 def token_for_test(name: str = "ours") -> Token:
-    """Make a token that depends on the name alone, so that a test repeats."""
+    """Return a token derived only from the name, so that tests are reproducible."""
     return new_token(random.Random(name).choice)
 
 
@@ -46,7 +46,7 @@ class RecordingHost(TransportHost):
     """A fake node for a transport, which records all calls."""
 
     def __init__(self, name: str, token: Token | None = None, unix_now: float = NOON) -> None:
-        """Take a name, from which the identity follows, the token, and a clock, which may be set later."""
+        """Derive the identity from `name`. The clock `unix_now` may be changed later."""
         self.identity = Identity(random.Random(name).randbytes(32))
         self.unix_now = unix_now
         self.datagrams: asyncio.Queue[tuple[bytes, Address]] = asyncio.Queue()
@@ -69,7 +69,7 @@ class RecordingHost(TransportHost):
         self._drop_came.set()
 
     async def saw_drop(self, *any_of: str) -> str:
-        """Wait for a drop of one of these names (of any, without names) and return it."""
+        """Wait for a drop with one of these reasons, or any reason if none is given, and return the reason."""
         async with asyncio.timeout(CHECK_TIMEOUT):
             while True:
                 for name in any_of or tuple(self.drops):
@@ -120,11 +120,11 @@ async def refused(awaitable: Awaitable[object]) -> TransportError:
         outcome = await within(awaitable)
     except TransportError as error:
         return error
-    raise AssertionError(f"a TransportError was due; the outcome was {outcome!r}")
+    raise AssertionError(f"expected a TransportError, but got {outcome!r}")
 
 
 async def check_messages_arrive_whole_and_in_order(make: MakeTransport) -> None:
-    """Messages of all sizes, the empty one too, cross in both directions at once."""
+    """Messages of all sizes, including empty ones, pass in both directions concurrently."""
     sizes = [0, 1, 5, 1000, 1 << 16, 70_001, *range(1, 200, 7)]
     messages = [random.Random(size).randbytes(size) for size in sizes]
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
@@ -145,7 +145,7 @@ async def check_messages_arrive_whole_and_in_order(make: MakeTransport) -> None:
 
 
 async def check_the_largest_message_arrives_and_a_larger_is_refused(make: MakeTransport) -> None:
-    """`MAX_MESSAGE` bytes pass; one more is a ValueError of the sender's, and the stream goes on."""
+    """`MAX_MESSAGE` bytes pass. One more raises ValueError in the sender, and the stream stays usable."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         near, far = await left.open_stream(right)
         try:
@@ -153,14 +153,14 @@ async def check_the_largest_message_arrives_and_a_larger_is_refused(make: MakeTr
         except ValueError:
             pass
         else:
-            raise AssertionError("send took a message over MAX_MESSAGE")
+            raise AssertionError("send() accepted a message over MAX_MESSAGE")
         largest = random.Random(1).randbytes(MAX_MESSAGE)
         received, _ = await within(asyncio.gather(far.receive(), near.send(largest)))
         assert received == largest
 
 
 async def check_many_tasks_may_send(make: MakeTransport) -> None:
-    """Messages of several sending tasks do not mix."""
+    """Messages from concurrent sending tasks are not interleaved."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         near, far = await left.open_stream(right)
         sends = [near.send(bytes([n]) * 100_000) for n in range(20)]
@@ -187,7 +187,7 @@ async def check_a_cancelled_receive_loses_nothing(make: MakeTransport) -> None:
 
 
 async def check_a_sender_waits_for_its_reader(make: MakeTransport) -> None:
-    """A peer that does not read stops the sender before it has put 64 MiB into queues."""
+    """A peer that does not read blocks the sender before 64 MiB are queued."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         near, far = await left.open_stream(right)
         sent = 0
@@ -197,12 +197,12 @@ async def check_a_sender_waits_for_its_reader(make: MakeTransport) -> None:
                 sent += 1
         except TimeoutError:
             pass
-        assert sent < 64, "64 messages of 1 MiB were taken, and none was read"
+        assert sent < 64, "64 messages of 1 MiB were accepted although none was read"
         assert await within(_receive_many(far, sent)) == [bytes(MAX_MESSAGE)] * sent
 
 
 async def check_each_side_knows_the_other(make: MakeTransport) -> None:
-    """The peer ids are those of the identities, and the addresses are real."""
+    """Each end of a stream reports the other's peer id and address."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         near, far = await left.open_stream(right)
         assert near.peer == right.host.identity.peer_id
@@ -213,18 +213,18 @@ async def check_each_side_knows_the_other(make: MakeTransport) -> None:
 
 async def check_a_stranger_is_refused(make: MakeTransport) -> None:
     """A node with another token gets no stream, in either direction, and the called node counts the drop."""
-    member, stranger = RecordingHost("member"), RecordingHost("stranger", token_for_test("theirs"))
-    async with running(make, member, stranger) as (inside, outside):
+    member, non_member = RecordingHost("member"), RecordingHost("non-member", token_for_test("theirs"))
+    async with running(make, member, non_member) as (inside, outside):
         await refused(outside.transport.connect(inside.address))
         await refused(inside.transport.connect(outside.address))
         await member.saw_drop()
-        await stranger.saw_drop()
+        await non_member.saw_drop()
         assert member.streams.empty()
-        assert stranger.streams.empty()
+        assert non_member.streams.empty()
 
 
 async def check_clocks_may_differ(make: MakeTransport) -> None:
-    """Clocks an epoch apart meet, and clocks far apart meet through the join key."""
+    """Nodes connect if their clocks differ by an epoch, and with the join key if they differ by more."""
     for wrong in (3600.0, -3600.0, 36_000.0, -NOON):
         right_host = RecordingHost("right", unix_now=NOON + wrong)
         async with running(make, RecordingHost("left"), right_host) as (left, right):
@@ -266,9 +266,9 @@ async def _deliver(
 
 
 async def check_send_never_raises(make: MakeTransport) -> None:
-    """A datagram that cannot be sent is lost: too large, to nowhere, before the start, after the end."""
+    """`send` never raises: not for an oversized datagram, a bad address, or a transport that is not running."""
     destinations = [
-        Address("255.255.255.255", 9),  # the kernel refuses a broadcast that was not asked for
+        Address("255.255.255.255", 9),  # the kernel refuses broadcasts without SO_BROADCAST
         Address("fe80::1%nosuch0", 9),
         Address("a.name.invalid", 9),
         Address("127.0.0.1", 0),
@@ -287,7 +287,7 @@ async def check_send_never_raises(make: MakeTransport) -> None:
 
 
 async def check_closing_a_stream_ends_both_ends(make: MakeTransport) -> None:
-    """Messages sent before the close arrive; then both ends raise that the peer is gone."""
+    """Messages sent before `close` arrive. After that, both ends raise TransportError."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         near, far = await left.open_stream(right)
         await near.send(b"last words")
@@ -301,7 +301,7 @@ async def check_closing_a_stream_ends_both_ends(make: MakeTransport) -> None:
 
 
 async def check_closing_the_transport_ends_everything(make: MakeTransport) -> None:
-    """Streams of both directions end, nothing can be opened any more, and closing again does no harm."""
+    """Closing a transport closes all its streams and prevents new ones. Closing twice is allowed."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         opened = await left.open_stream(right)
         accepted = await right.open_stream(left)
@@ -314,7 +314,7 @@ async def check_closing_the_transport_ends_everything(make: MakeTransport) -> No
 
 
 async def check_connect_needs_a_start(make: MakeTransport) -> None:
-    """A transport that is not running opens nothing."""
+    """`connect` fails on a transport that was not started."""
     await refused(make().connect(Address("127.0.0.1", 9)))
 
 

@@ -1,18 +1,18 @@
-"""The seeds that scenarios are played with, in parts that run beside each other."""
+"""Splits the scenarios' seeds into batches that run in parallel."""
 
 from __future__ import annotations
 
 import pytest
 
 PART = 25
-"""Seeds of one test. Raising it leaves a processor idle at the end; each test must end within its timeout."""
+"""Seeds per test. Larger batches leave a CPU idle at the end, and each test must finish within its timeout."""
 
 QUICK, THOROUGH = 50, 200
 """Seeds of each scenario, in `./run test` and in `./run test all`."""
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Give a test that takes `commit_seeds` a part of them at a time, named by its first and last seed."""
+    """Parametrize tests that use `commit_seeds` with batches of seeds, named by their first and last seed."""
     if "commit_seeds" not in metafunc.fixturenames:
         return
     first = metafunc.config.getoption("first_seed")

@@ -1,4 +1,4 @@
-"""The anomalies that honest nodes suffer in the reference's ledger, and not in ours. One test each."""
+"""Regression tests for the consistency anomalies of EdgeVPN's ledger, one test each."""
 
 from ipaddress import IPv4Address, IPv4Network
 
@@ -27,7 +27,7 @@ def reads(swarm: Swarm, key: str) -> set[object]:
     return {node.reads("values", key) for node in swarm.nodes}
 
 
-def test_1_of_two_who_write_at_once_neither_loses_anything() -> None:
+def test_1_concurrent_writers_lose_no_entries() -> None:
     swarm = settled(6)
     for number, node in enumerate(swarm.nodes):
         for n in range(5):
@@ -36,7 +36,7 @@ def test_1_of_two_who_write_at_once_neither_loses_anything() -> None:
     assert all(reads(swarm, f"{number}/{n}") == {n} for number in range(6) for n in range(5))
 
 
-def test_2_after_a_partition_the_busier_side_wipes_nothing_of_the_other() -> None:
+def test_2_healing_a_partition_keeps_the_writes_of_the_quieter_side() -> None:
     swarm = settled(6)
     swarm.part(swarm.nodes[:3], swarm.nodes[3:])
     swarm.nodes[0].write("values", "quiet", "one write")
@@ -64,7 +64,7 @@ def test_3_a_delete_concurrent_with_other_writes_is_not_undone() -> None:
     assert reads(swarm, "other-29") == {29}
 
 
-def test_4_an_address_claimed_on_two_sides_has_one_holder_afterwards_while_both_live() -> None:
+def test_4_an_address_leased_on_both_sides_of_a_partition_ends_up_with_one_holder() -> None:
     swarm = settled(6)
     swarm.part(swarm.nodes[:3], swarm.nodes[3:])
     for node in (swarm.nodes[0], swarm.nodes[5]):
@@ -80,19 +80,22 @@ def test_4_an_address_claimed_on_two_sides_has_one_holder_afterwards_while_both_
     assert holders <= {swarm.nodes[0].peer, swarm.nodes[5].peer}
 
 
-def test_5_a_clock_ten_minutes_ahead_leaves_no_divergent_owner() -> None:
+def test_5_a_later_write_wins_over_one_from_a_clock_ten_minutes_ahead() -> None:
     swarm = settled(5)
     swarm.nodes[0].skew = 590.0
     swarm.nodes[0].write("values", "owner", "the fast clock")
     swarm.run(2.0)
     swarm.nodes[1].write("values", "owner", "a right clock, later")
     assert swarm.run(5.0, swarm.agree)
-    assert reads(swarm, "owner") == {"a right clock, later"}, "what was seen before is before, whatever clocks say"
+    assert reads(swarm, "owner") == {"a right clock, later"}, "causal order must win over wall clocks"
 
 
-def test_6_tombstones_that_are_forgotten_bring_nothing_back() -> None:
+def test_6_a_deleted_entry_does_not_return_after_its_tombstone_expires() -> None:
     swarm = settled(4)
-    old, place = swarm.nodes[3], ("reports", str(swarm.nodes[0].peer))  # of what is kept, deletions are too
+    old, place = (
+        swarm.nodes[3],
+        ("reports", str(swarm.nodes[0].peer)),
+    )  # not an archived bucket: those keep their tombstones
     swarm.nodes[0].write(*place, "here")
     swarm.run(2.0)
     old.is_up = False
@@ -102,7 +105,7 @@ def test_6_tombstones_that_are_forgotten_bring_nothing_back() -> None:
         node.skew = LEASE + 10.0
     for node in swarm.up():
         node.gossip.expire(node.unix_now())
-    assert all(len(node.ledger) < 4 for node in swarm.up()), "the tombstone is forgotten, with all that is old"
+    assert all(len(node.ledger) < 4 for node in swarm.up()), "the tombstone has expired, like all old entries"
     old.is_up = True
     old.flush()
     swarm.meet(old, swarm.nodes[0])
@@ -111,7 +114,7 @@ def test_6_tombstones_that_are_forgotten_bring_nothing_back() -> None:
     assert sum(node.gossip.drops["expired"] for node in swarm.up()) > 0, "it was offered, and refused"
 
 
-def test_7_two_sides_of_a_partition_never_name_two_initialisers() -> None:
+def test_7_two_sides_of_a_partition_never_elect_two_initialisers() -> None:
     for seed in range(5):
         world = World(seed)
         nodes = [world.add(Rules("kairos", quorum=3, nodes_to_start=2)) for _ in range(5)]
@@ -124,7 +127,7 @@ def test_7_two_sides_of_a_partition_never_name_two_initialisers() -> None:
         assert len(world.initialised) == 1, f"seed {seed}"
 
 
-def test_8_a_clock_a_year_ahead_beats_no_later_writer() -> None:
+def test_8_an_entry_dated_a_year_ahead_does_not_override_later_writes() -> None:
     swarm = settled(5)
     ahead = swarm.nodes[0]
     ahead.skew = 365 * 86_400.0

@@ -1,4 +1,4 @@
-"""The election of whole networks on virtual time: never two initialisers."""
+"""Elections in simulated networks, which must never produce two initialisers."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def roles(world: World) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_five_nodes_that_start_at_once_choose_one_master(seed: int) -> None:
+def test_five_nodes_that_start_together_elect_one_master(seed: int) -> None:
     world = World(seed, loss=0.05)
     for _ in range(5):
         world.add(Rules("kairos", quorum=3, nodes_to_start=5, expected=5))
@@ -50,7 +50,7 @@ def test_two_islands_at_boot_give_one_cluster_when_the_token_carries_the_quorum(
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_ha_masters_are_decided_together_with_the_first(seed: int) -> None:
+def test_ha_masters_are_elected_together_with_the_first_master(seed: int) -> None:
     world = World(seed)
     for _ in range(5):
         world.add(Rules("kairos", quorum=3, nodes_to_start=5, expected=5, ha_masters=2))
@@ -59,7 +59,7 @@ def test_ha_masters_are_decided_together_with_the_first(seed: int) -> None:
     assert roles(world) == ["master/clusterinit", "master/ha", "master/ha", "worker", "worker"]
 
 
-def test_a_leader_that_crashes_in_the_middle_is_followed_by_another() -> None:
+def test_another_node_completes_the_election_if_its_leader_crashes() -> None:
     for seed in range(10):
         world = World(seed)
         for _ in range(5):
@@ -80,7 +80,7 @@ def test_a_leader_that_crashes_in_the_middle_is_followed_by_another() -> None:
         assert len(world.initialised) == 1, f"seed {seed}"
 
 
-def test_a_restarted_initialiser_resumes_and_nobody_else_initialises() -> None:
+def test_a_restarted_initialiser_resumes_and_no_other_node_initialises() -> None:
     world = World(seed=2)
     for _ in range(3):
         world.add(Rules("kairos", quorum=2, nodes_to_start=3, expected=3))
@@ -97,7 +97,7 @@ def test_a_restarted_initialiser_resumes_and_nobody_else_initialises() -> None:
     assert len({cluster for _, _, cluster in world.initialised}) == 1
 
 
-def test_one_machine_alone_starts_when_told_that_one_is_enough() -> None:
+def test_a_single_machine_forms_a_cluster_with_a_quorum_of_one() -> None:
     world = World(seed=3)
     world.add(Rules("kairos", quorum=1, nodes_to_start=1))
     world.run(until=15.0)
@@ -138,7 +138,7 @@ def test_a_late_joiner_becomes_a_worker() -> None:
     assert len(world.initialised) == 1
 
 
-def test_two_networks_ids_under_one_token_make_two_separate_clusters() -> None:
+def test_two_network_ids_under_one_token_form_separate_clusters() -> None:
     world = World(seed=6)
     for network_id in ("one", "two"):
         for _ in range(3):
@@ -160,7 +160,7 @@ def meet_again(world: World, node: SimulatedNode) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_machines_that_lose_their_memory_in_the_middle_never_lead_to_two_clusters(seed: int) -> None:
+def test_disks_wiped_during_the_election_never_lead_to_two_clusters(seed: int) -> None:
     world = World(seed, loss=0.05)
     for _ in range(5):
         world.add(Rules("kairos", quorum=3, nodes_to_start=3, expected=5))
@@ -179,7 +179,7 @@ def test_machines_that_lose_their_memory_in_the_middle_never_lead_to_two_cluster
     assert None not in decisions
 
 
-def test_a_voter_without_memory_is_silent_until_enough_others_have_promised_its_barrier() -> None:
+def test_a_wiped_voter_does_not_vote_until_enough_others_have_promised_its_barrier_round() -> None:
     world = World(seed=8)
     nodes = [world.add(Rules("kairos", quorum=2, nodes_to_start=3)) for _ in range(3)]
     world.meet_all(within=0.5)
@@ -209,19 +209,19 @@ def wiped_of_two(seed: int) -> tuple[World, SimulatedNode]:
     nodes[0].boot()
     meet_again(world, nodes[0])
     world.run(until=60.0)
-    assert not world.initialised, "whoever knew what it had promised is needed for the decision too"
+    assert not world.initialised, "the decision needs the vote of the wiped node"
     assert "kairos cluster new-generation" in nodes[0].actions.message
     return world, nodes[1]
 
 
-def test_where_too_few_others_vote_a_new_generation_helps_whoever_lost_its_memory() -> None:
+def test_a_new_generation_unblocks_an_election_that_needs_a_wiped_voter() -> None:
     world, other = wiped_of_two(seed=3)
     other.ask_for_generation()
     world.run(until=90.0)
     assert roles(world) == ["master", "worker"]
 
 
-def test_where_too_few_others_vote_a_further_machine_helps_too() -> None:
+def test_an_additional_machine_unblocks_an_election_that_needs_a_wiped_voter() -> None:
     world, _ = wiped_of_two(seed=4)
     third = world.add(Rules("kairos", quorum=2, nodes_to_start=2))
     meet_again(world, third)
@@ -229,7 +229,7 @@ def test_where_too_few_others_vote_a_further_machine_helps_too() -> None:
     assert roles(world) == ["master", "worker", "worker"]
 
 
-def test_a_wiped_initialiser_does_not_initialise_again_and_the_others_go_on() -> None:
+def test_a_wiped_initialiser_does_not_initialise_a_second_cluster() -> None:
     world = World(seed=9)
     for _ in range(3):
         world.add(Rules("kairos", quorum=2, nodes_to_start=3, expected=3))
@@ -246,7 +246,7 @@ def test_a_wiped_initialiser_does_not_initialise_again_and_the_others_go_on() ->
 
 
 def lost_master(seed: int) -> tuple[World, SimulatedNode, list[SimulatedNode]]:
-    """Let three nodes form a cluster, and its only master go."""
+    """Form a cluster of three nodes, and crash its only master."""
     world = World(seed)
     for _ in range(3):
         world.add(Rules("kairos", quorum=2, nodes_to_start=3, expected=3))
@@ -259,9 +259,9 @@ def lost_master(seed: int) -> tuple[World, SimulatedNode, list[SimulatedNode]]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_new_generation_replaces_a_lost_master_and_only_when_it_is_asked_for(seed: int) -> None:
+def test_a_lost_sole_master_is_replaced_only_when_a_new_generation_is_requested(seed: int) -> None:
     world, master, others = lost_master(seed)
-    assert len(world.initialised) == 1, "a dead sole master is never replaced by itself"
+    assert len(world.initialised) == 1, "a dead sole master is never replaced automatically"
     others[0].ask_for_generation()
     world.run(until=90.0)
     assert sorted(str(node.role) for node in others) == ["master", "worker"]
@@ -281,7 +281,7 @@ def test_a_new_generation_replaces_a_lost_master_and_only_when_it_is_asked_for(s
     assert master.role is Role.WORKER
 
 
-def test_a_generation_outlives_whoever_asked_for_it() -> None:
+def test_a_generation_request_persists_after_its_requester_goes_offline() -> None:
     world, master, others = lost_master(seed=3)
     laptop = world.add(Rules("kairos", quorum=2), kind="operator")
     meet_again(world, laptop)
@@ -298,7 +298,7 @@ def test_a_generation_outlives_whoever_asked_for_it() -> None:
 
 
 def two_clusters(seed: int) -> tuple[World, list[SimulatedNode], list[SimulatedNode]]:
-    """Let two halves decide without knowing of each other, which a quorum of 2 allows with five nodes."""
+    """Form two clusters in a partition, which a quorum of 2 allows with five nodes, and then heal it."""
     world = World(seed)
     world.watch.allows_rivals = True
     nodes = [world.add(Rules("kairos", quorum=2, nodes_to_start=2)) for _ in range(5)]
@@ -314,15 +314,15 @@ def two_clusters(seed: int) -> tuple[World, list[SimulatedNode], list[SimulatedN
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_of_two_clusters_that_meet_the_smaller_is_fenced_off_and_nothing_is_destroyed(seed: int) -> None:
+def test_when_two_clusters_meet_the_smaller_is_fenced_and_keeps_its_data(seed: int) -> None:
     world, large, small = two_clusters(seed)
     assert [node.actions.phase == "fenced" for node in (*large, *small)] == [False] * 3 + [True] * 2
     winner = large[0].actions.decision
     assert {node.actions.fenced_by for node in small} == {winner}
     loser = next(node for node in small if node.durable.intent)
-    assert loser.actions.plan is not None, "what it runs goes on"
+    assert loser.actions.plan is not None, "its Kubernetes keeps running"
     offered = {server.cluster_id for server in large[0].view().servers}
-    assert offered == {winner.cluster_id}, "but it is offered to nobody"
+    assert offered == {winner.cluster_id}, "the fenced cluster is not advertised"
     assert f"kairos cluster adopt {winner.cluster_id}" in loser.actions.message
 
     loser.crash()
@@ -337,7 +337,7 @@ def test_of_two_clusters_that_meet_the_smaller_is_fenced_off_and_nothing_is_dest
     assert {node.durable.runs for node in world.nodes} == {winner.cluster_id}
 
 
-def test_an_operator_may_keep_the_fenced_cluster_instead_first_master_first() -> None:
+def test_an_administrator_can_adopt_the_fenced_cluster_starting_with_the_first_master() -> None:
     world, large, small = two_clusters(seed=1)
     fenced = small[0].actions.decision
     for node in sorted(large, key=lambda node: node.durable.intent is None):
@@ -348,7 +348,7 @@ def test_an_operator_may_keep_the_fenced_cluster_instead_first_master_first() ->
     assert {node.durable.runs for node in large} == {fenced.cluster_id}
 
 
-def test_a_newcomer_joins_the_cluster_that_stays() -> None:
+def test_a_new_node_joins_the_cluster_that_is_not_fenced() -> None:
     world, large, _ = two_clusters(seed=2)
     late = world.add(Rules("kairos", quorum=2, nodes_to_start=2))
     meet_again(world, late)
@@ -356,7 +356,7 @@ def test_a_newcomer_joins_the_cluster_that_stays() -> None:
     assert (late.role, late.durable.runs) == (Role.WORKER, large[0].actions.decision.cluster_id)
 
 
-def test_a_lost_ha_master_is_replaced_by_a_worker_and_returns_as_one() -> None:
+def test_a_lost_ha_master_is_replaced_by_a_worker_and_returns_as_a_worker() -> None:
     world = World(seed=4)
     for _ in range(5):
         world.add(Rules("kairos", quorum=3, nodes_to_start=5, expected=5, ha_masters=2))
@@ -376,7 +376,7 @@ def test_a_lost_ha_master_is_replaced_by_a_worker_and_returns_as_one() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_no_worker_is_stranded_though_every_third_message_is_lost(seed: int) -> None:
+def test_all_workers_join_despite_33_percent_packet_loss(seed: int) -> None:
     world = World(seed, loss=0.33)
     for _ in range(5):
         world.add(Rules("kairos", quorum=3, nodes_to_start=5, expected=5))

@@ -1,4 +1,4 @@
-"""Clusters grow although the ledger is full, beside versions that keep nothing free for them too."""
+"""Clusters form and grow with a full ledger, also alongside older versions that reserve no space for that."""
 
 import pytest
 
@@ -18,7 +18,7 @@ PER_AUTHOR, SIZE = 60, 400_000
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make the limits small, so that they are reached at once; what a cluster of five writes stays as it is."""
+    """Lower the quotas, so that tests reach them quickly."""
     monkeypatch.setattr(quota, "MAX_PER_AUTHOR", PER_AUTHOR)
     monkeypatch.setattr(quota, "MAX_BYTES", SIZE)
     monkeypatch.setattr(quota, "AUTHOR_BYTES", SIZE // 3)
@@ -26,7 +26,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class QuotaBefore(Quota):
-    """The limits of versions that have no reserve: one number for all that an author writes."""
+    """The quota of older versions, which have no reserve: one limit for all entries of an author."""
 
     def obstacle(self, demand: Demand, current: Demand | None = None) -> str:
         share = self.share(demand.author)
@@ -36,12 +36,12 @@ class QuotaBefore(Quota):
 
 
 def let_be_older(node: SimulatedNode) -> None:
-    """Give a node the limits of those versions; they also forget at once what they have refused."""
+    """Give a node the quota of older versions, which also do not remember the entries that they declined."""
     node.ledger.quota, node.ledger._declined.has_room = QuotaBefore(), lambda: False
 
 
 def set_values(node: SimulatedNode, count: int, size: int = 1) -> None:
-    """Let a node hold values of its own that it set when nobody refused them."""
+    """Store values of a node's own in its ledger, bypassing the quota."""
     for number in range(count):
         entry = Entry("values", f"{node.name} {number}", pack("x" * size), node.peer, stamp(node.unix_now()))
         signed = sign_entry(entry, node.identity, node.ledger.network)
@@ -50,7 +50,7 @@ def set_values(node: SimulatedNode, count: int, size: int = 1) -> None:
     node.flush()
 
 
-def test_a_cluster_forms_though_each_machine_has_set_as_many_values_as_one_may() -> None:
+def test_a_cluster_forms_when_each_machine_has_used_up_its_value_quota() -> None:
     world = World(1)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(3)]
     for node in nodes:
@@ -79,7 +79,7 @@ def test_machines_join_a_network_whose_ledger_is_full() -> None:
     assert len(world.initialised) == 1
 
 
-def test_nodes_that_have_declined_different_things_fall_silent() -> None:
+def test_digests_converge_when_nodes_have_declined_different_entries() -> None:
     world = World(3)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(3)]
     for node in nodes:
@@ -90,7 +90,9 @@ def test_nodes_that_have_declined_different_things_fall_silent() -> None:
     assert len({node.ledger.digest for node in nodes}) == 1
 
 
-def test_what_a_node_writes_itself_has_room_with_versions_that_keep_none_free(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_limits_its_values_so_that_older_versions_accept_its_system_entries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(quota, "LEFT_PER_AUTHOR", 20)
     world = World(4)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(3)]
@@ -105,7 +107,7 @@ def test_what_a_node_writes_itself_has_room_with_versions_that_keep_none_free(mo
     assert len({node.ledger.digest for node in nodes}) == 1
 
 
-def test_where_older_versions_refuse_a_new_machine_few_words_are_lost_and_deleting_mends_it() -> None:
+def test_older_versions_with_a_full_ledger_cause_little_traffic_and_recover_after_a_delete() -> None:
     world = World(5)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(4)]
     for node in nodes[:2]:

@@ -25,14 +25,14 @@ def digests(world: World) -> set[bytes]:
 
 @pytest.mark.parametrize("nodes", [2, 3, 12])
 @pytest.mark.parametrize("loss", [0.0, 0.1])
-def test_what_one_writes_all_read(nodes: int, loss: float) -> None:
+def test_a_written_value_reaches_all_nodes(nodes: int, loss: float) -> None:
     world = grown(seed=nodes, nodes=nodes, loss=loss)
     world.nodes[0].publish("values", "greeting", "hello")
     world.run(until=world.now + (1.0 if loss == 0 else 8.0))
     assert {node.ledger.get("values", "greeting", node.unix_now()).content for node in world.nodes} == {"hello"}
 
 
-def test_two_who_write_at_once_both_keep_their_entries() -> None:
+def test_concurrent_writers_all_keep_their_entries() -> None:
     world = grown(seed=1, nodes=5)
     for number, node in enumerate(world.nodes):
         node.publish("values", f"from-{number}", number)
@@ -62,7 +62,7 @@ def test_a_healed_partition_loses_no_write_and_resurrects_no_delete(seed: int) -
     assert all(n.ledger.get("values", "doomed", n.unix_now()) is None for n in world.nodes)
 
 
-def test_a_crashed_node_is_noticed_by_all_and_noticed_again_when_it_returns() -> None:
+def test_all_nodes_detect_a_crashed_node_and_its_return() -> None:
     world = grown(seed=3, nodes=5)
     lost = world.nodes[4]
     lost.crash()
@@ -74,7 +74,7 @@ def test_a_crashed_node_is_noticed_by_all_and_noticed_again_when_it_returns() ->
     assert all(len(node.gossip.membership.alive()) == 4 for node in world.nodes)
 
 
-def test_a_clock_within_an_epoch_of_ours_is_no_obstacle() -> None:
+def test_nodes_connect_if_their_clocks_differ_by_less_than_an_epoch() -> None:
     world = World(seed=4)
     for skew in (0.0, 3000.0, -3000.0):
         world.add(RULES).skew = skew
@@ -83,7 +83,7 @@ def test_a_clock_within_an_epoch_of_ours_is_no_obstacle() -> None:
     assert all(len(node.gossip.membership.alive()) == 2 for node in world.nodes)
 
 
-def test_an_idle_network_is_quiet() -> None:
+def test_an_idle_node_sends_less_than_300_bytes_per_second() -> None:
     world = grown(seed=5, nodes=10)
     world.run(until=60.0)
     sent: list[int] = []
@@ -94,7 +94,7 @@ def test_an_idle_network_is_quiet() -> None:
 
 
 @pytest.mark.parametrize(("loss", "within"), [(0.0, 1.25), (0.01, 2.0)])
-def test_who_meets_one_node_meets_all_with_at_most_a_second_probe(loss: float, within: float) -> None:
+def test_nodes_that_join_through_one_peer_see_each_other_within_two_probes(loss: float, within: float) -> None:
     world = World(seed=11, latency=(0.0005, 0.003), loss=loss)
     for _ in range(20):
         world.add(RULES)

@@ -1,4 +1,4 @@
-"""Members that break the rules: honest nodes converge, at bounded cost, and count what they refuse."""
+"""Malicious members: honest nodes converge at a bounded cost, and count what they drop."""
 
 import pytest
 
@@ -35,7 +35,7 @@ def settled(nodes: int, seed: int = 1) -> Swarm:
 
 
 class Hostile:
-    """Speaks for a member of a swarm whose own machine is silenced."""
+    """Replaces a swarm member's gossip, and sends arbitrary messages in its name."""
 
     def __init__(self, swarm: Swarm, node: SwarmNode) -> None:
         self.swarm, self.node = swarm, node
@@ -58,7 +58,7 @@ class Hostile:
         self.answer(message, sender)
 
     def answer(self, message: Datagram, sender: SwarmNode) -> None:
-        """Keep alive, with a digest that is never anybody's."""
+        """Reply to probes so as to stay alive, but with random digests and sketches."""
         if isinstance(message, Ping):
             self.say(Ack(message.nonce, 7, self.swarm.random.randbytes(8)), sender)
         if isinstance(message, Compare):
@@ -73,7 +73,7 @@ def honest_and_hostile(nodes: int = 6) -> tuple[Swarm, list[SwarmNode], Hostile]
     return swarm, swarm.nodes[1:], Hostile(swarm, swarm.nodes[0])
 
 
-def test_a_digest_that_lies_and_a_sketch_that_never_decodes_cost_less_and_less() -> None:
+def test_nodes_back_off_from_a_peer_with_false_digests_and_undecodable_sketches() -> None:
     swarm, honest, _ = honest_and_hostile()
     swarm.run(60.0, step=1.0)
     swarm.sent.clear()
@@ -86,7 +86,7 @@ def test_a_digest_that_lies_and_a_sketch_that_never_decodes_cost_less_and_less()
     assert {node.reads("values", "still") for node in honest} == {"works"}
 
 
-def test_a_sketch_that_is_of_no_set_is_named() -> None:
+def test_an_impossible_sketch_is_counted_as_bad_sketch() -> None:
     swarm, honest, hostile = honest_and_hostile()
     own = honest[0].ledger.sketch
     # One id too many, in its first cell alone and then in every one: no set has such cells.
@@ -104,7 +104,7 @@ def test_a_sketch_that_is_of_no_set_is_named() -> None:
     assert sum(node.gossip.drops["bad_sketch"] for node in honest) > 0
 
 
-def test_an_author_who_writes_without_end_is_slowed_and_others_are_not() -> None:
+def test_a_flooding_author_is_rate_limited_without_affecting_others() -> None:
     swarm, honest, hostile = honest_and_hostile(4)
     author = hostile.node
     for n in range(2000):
@@ -119,7 +119,7 @@ def test_an_author_who_writes_without_end_is_slowed_and_others_are_not() -> None
     assert {node.reads("values", "mine") for node in honest} == {"passes"}
 
 
-def test_forged_entries_do_not_slow_the_author_they_name() -> None:
+def test_forged_entries_do_not_use_up_the_rate_limit_of_the_claimed_author() -> None:
     swarm, honest, hostile = honest_and_hostile(4)
     victim = honest[1]
     for n in range(1000):
@@ -127,7 +127,7 @@ def test_forged_entries_do_not_slow_the_author_they_name() -> None:
                             victim.identity, bytes(16))  # fmt: skip
         hostile.say(Push((forged.raw,)), honest[0])
     swarm.run(1.0)
-    assert honest[0].gossip.drops["bad_signature"] == FORGERIES, "then none is worth a look at its signature"
+    assert honest[0].gossip.drops["bad_signature"] == FORGERIES, "further signatures are not verified"
     assert honest[0].gossip.drops["shunned"] == 1000 - FORGERIES
     victim.write("values", "true", 1)
     swarm.run(1.0)
@@ -135,7 +135,7 @@ def test_forged_entries_do_not_slow_the_author_they_name() -> None:
     assert honest[0].gossip.drops["too_fast"] == 0
 
 
-def test_a_forger_is_shunned_for_a_while_and_nobody_whom_it_names() -> None:
+def test_a_forger_is_blocked_temporarily_and_the_impersonated_node_is_not() -> None:
     swarm, honest, hostile = honest_and_hostile(4)
     victim, named = honest[0], honest[1]
 
@@ -157,10 +157,10 @@ def test_a_forger_is_shunned_for_a_while_and_nobody_whom_it_names() -> None:
     swarm.run(BLOCK_DURATION, step=1.0)
     forge(1, named)
     swarm.run(1.0)
-    assert victim.gossip.drops["bad_signature"] == FORGERIES + 1, "after that it is listened to again"
+    assert victim.gossip.drops["bad_signature"] == FORGERIES + 1, "the block has expired"
 
 
-def test_announcements_of_what_is_not_there_are_bounded_in_memory_and_answers() -> None:
+def test_announcements_of_nonexistent_entries_cause_bounded_memory_and_requests() -> None:
     swarm, honest, hostile = honest_and_hostile(4)
     for _ in range(200):
         hostile.say(Have(tuple(swarm.random.randbytes(8) for _ in range(140))), honest[0])
@@ -171,7 +171,7 @@ def test_announcements_of_what_is_not_there_are_bounded_in_memory_and_answers() 
     assert not honest[0].gossip._disseminator._asked
 
 
-def test_who_asks_for_everything_again_and_again_gets_a_bounded_share() -> None:
+def test_replies_to_repeated_pull_requests_are_rate_limited() -> None:
     swarm, honest, hostile = honest_and_hostile(4)
     for n in range(100):
         honest[0].write("values", f"large-{n}", "x" * 900)
@@ -186,7 +186,7 @@ def test_who_asks_for_everything_again_and_again_gets_a_bounded_share() -> None:
     assert honest[0].gossip.drops["greedy"] > 0
 
 
-def test_nobody_is_talked_to_death() -> None:
+def test_false_suspicions_cannot_get_a_live_node_declared_dead() -> None:
     swarm, honest, hostile = honest_and_hostile()
     victim = honest[0]
     for life in (Life.SUSPECT, Life.DEAD):

@@ -33,14 +33,14 @@ def delivery(swarm: Swarm, node: SwarmNode, value: str = "x" * 100) -> list[floa
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 20, 60, pytest.param(200, marks=pytest.mark.thorough)])
-def test_without_loss_the_ring_leaves_nobody_out(nodes: int) -> None:
+def test_without_loss_an_entry_reaches_all_nodes_quickly_without_streams(nodes: int) -> None:
     swarm = settled(nodes, nodes, loss=0.0)
     for _ in range(10):
         assert delivery(swarm, swarm.random.choice(swarm.nodes))[-1] < 0.3
     assert sum(swarm.streams.values()) == 0
 
 
-def test_with_loss_what_is_left_out_is_mended_within_seconds() -> None:
+def test_with_loss_missed_entries_are_repaired_within_seconds() -> None:
     swarm = settled(1, 50, loss=0.05)
     times = [time for _ in range(30) for time in delivery(swarm, swarm.random.choice(swarm.nodes))]
     assert sorted(times)[len(times) // 2] < 0.06
@@ -54,7 +54,7 @@ def test_large_entries_are_announced_and_fetched(value: str) -> None:
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 5, 50])
-def test_a_killed_node_is_known_dead_by_all_and_nobody_else_is(nodes: int) -> None:
+def test_all_nodes_detect_a_killed_node_without_false_positives(nodes: int) -> None:
     swarm = settled(nodes, nodes)
     took = []
     for victim in swarm.nodes[: 1 if nodes < 50 else 5]:
@@ -65,8 +65,8 @@ def test_a_killed_node_is_known_dead_by_all_and_nobody_else_is(nodes: int) -> No
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_among_six_a_death_is_known_to_all_within_a_bound_and_not_by_luck(seed: int) -> None:
-    """Two seconds until a probe, one until it has failed, 1.5 to refute, and some for the news."""
+def test_six_nodes_detect_a_failure_within_a_fixed_bound(seed: int) -> None:
+    """The bound: 2 s until a probe, 1 s until it fails, 1.5 s to refute, and some time for dissemination."""
     swarm = settled(seed, 6, loss=0.0)
     swarm.run(swarm.random.uniform(0, 10))
     swarm.random.choice(swarm.nodes).is_up = False
@@ -74,9 +74,7 @@ def test_among_six_a_death_is_known_to_all_within_a_bound_and_not_by_luck(seed: 
 
 
 @pytest.mark.parametrize(("nodes", "within"), [(3, 8.0), (60, 8.0), (100, 14.0)])
-def test_who_alone_heard_a_refutation_notices_the_death_that_followed_with_the_others(
-    nodes: int, within: float
-) -> None:
+def test_a_node_that_alone_saw_a_refutation_still_detects_the_later_failure(nodes: int, within: float) -> None:
     swarm = settled(nodes, nodes)
     lost, witness = swarm.nodes[1], swarm.nodes[2]
     lost.gossip._detector.incarnation += 1
@@ -93,23 +91,25 @@ def test_who_alone_heard_a_refutation_notices_the_death_that_followed_with_the_o
         pytest.param(200, 5, 60.0, marks=pytest.mark.thorough),
     ],
 )
-def test_who_heard_nothing_of_the_deaths_learns_of_them_by_the_census(nodes: int, gone: int, within: float) -> None:
+def test_a_node_that_missed_failure_updates_learns_of_them_from_the_census(
+    nodes: int, gone: int, within: float
+) -> None:
     swarm = settled(nodes, nodes)
     deaf, lost = swarm.nodes[0], swarm.nodes[1 : 1 + gone]
     for node in lost:
         node.is_up = False
     assert swarm.run(60.0, swarm.know_each_other)
-    swarm.run(60.0)  # nobody carries the news any more
+    swarm.run(60.0)  # the updates are no longer gossiped
     prober, table = deaf.gossip._detector, deaf.gossip.membership
     for node in lost:
         table.become(table.members[node.peer], Life.ALIVE)
-    spared, next_living = {node.peer for node in lost}, prober._next_target  # its own rounds must not find them
+    spared, next_living = {node.peer for node in lost}, prober._next_target  # its own probes must not find them
     prober._next_target = lambda *times: member if (member := next_living(*times)).peer not in spared else None
     assert swarm.run(within, swarm.know_each_other)
 
 
 @pytest.mark.parametrize(("nodes", "loss", "seconds"), [(2, 0.1, 600), (3, 0.1, 600), (20, 0.1, 300)])
-def test_loss_alone_kills_nobody(nodes: int, loss: float, seconds: float) -> None:
+def test_packet_loss_alone_gets_no_node_declared_dead(nodes: int, loss: float, seconds: float) -> None:
     swarm = settled(nodes, nodes, loss=0.0)
     swarm.loss = loss
     assert not swarm.run(seconds, lambda: not swarm.know_each_other(), step=1.0)
@@ -129,7 +129,7 @@ def test_a_peer_behind_a_broken_link_is_reached_through_others() -> None:
 
 
 @pytest.mark.parametrize(("nodes", "within"), [(5, 5.0), (50, 10.0)])
-def test_after_a_partition_all_know_each_other_and_agree(nodes: int, within: float) -> None:
+def test_membership_and_ledgers_converge_after_a_partition(nodes: int, within: float) -> None:
     swarm = settled(nodes, nodes)
     left, right = swarm.nodes[: nodes * 3 // 5], swarm.nodes[nodes * 3 // 5 :]
     swarm.part(left, right)
@@ -142,7 +142,7 @@ def test_after_a_partition_all_know_each_other_and_agree(nodes: int, within: flo
     assert swarm.run(within, lambda: swarm.know_each_other() and swarm.agree())
 
 
-def test_a_restarted_node_is_alive_for_all_at_once() -> None:
+def test_all_nodes_see_a_restarted_node_as_alive_within_seconds() -> None:
     swarm = settled(6, 30)
     victim = swarm.nodes[7]
     victim.is_up = False
@@ -171,7 +171,7 @@ def test_a_large_network_forms_from_single_introductions_with_few_streams() -> N
 
 
 def lacking(swarm: Swarm, entries: int, size: int = 60) -> None:
-    """Let the first node write what no datagram brings to the others."""
+    """Write entries on the first node while all datagrams are lost."""
     loss, swarm.loss = swarm.loss, 1.0
     for number in range(entries):
         swarm.nodes[0].write("values", f"{number}", "v" * size)
@@ -180,7 +180,7 @@ def lacking(swarm: Swarm, entries: int, size: int = 60) -> None:
     swarm.sent.clear()
 
 
-def test_a_small_difference_is_mended_by_datagrams_and_a_few_kilobytes() -> None:
+def test_a_small_ledger_difference_is_repaired_with_a_few_kilobytes_of_datagrams() -> None:
     swarm = settled(9, 2, loss=0.0)
     lacking(swarm, 10)
     assert swarm.run(3.0, swarm.agree)
@@ -189,7 +189,7 @@ def test_a_small_difference_is_mended_by_datagrams_and_a_few_kilobytes() -> None
 
 
 @pytest.mark.parametrize(("entries", "size"), [(150, 200), (900, 10), (3, 9000)])
-def test_a_large_difference_is_mended_by_a_stream(entries: int, size: int) -> None:
+def test_a_large_ledger_difference_is_repaired_over_a_stream(entries: int, size: int) -> None:
     swarm = settled(10, 2, loss=0.0)
     lacking(swarm, entries, size)
     assert swarm.run(12.0, swarm.agree)
@@ -197,7 +197,7 @@ def test_a_large_difference_is_mended_by_a_stream(entries: int, size: int) -> No
     assert sum(swarm.sent.values()) < 4 * MAX_GIVEN_BYTES
 
 
-def test_a_difference_is_mended_while_news_never_ceases() -> None:
+def test_a_ledger_difference_is_repaired_during_continuous_writes() -> None:
     swarm = settled(11, 5, loss=0.0)
     lacking(swarm, 3)
     for tick in range(200):

@@ -1,6 +1,6 @@
-"""Mistakes that the simulator must notice: each is built into the real code, and some seed must break a promise.
+"""Mutation tests of the simulator: each injects a bug into the production code, and some seed must detect it.
 
-Were one of these not caught, a real mistake of the kind would not be either.
+A mutant that survives means that the simulator would miss a real bug of that kind.
 """
 
 from __future__ import annotations
@@ -46,10 +46,10 @@ Patch = pytest.MonkeyPatch
 
 
 def catches(scenario: Scenario, seeds: range, *, likely: int = 0) -> int | None:
-    """Return a seed that breaks a safety promise, None when none of them does; the likely one is played first."""
+    """Return a seed that violates a safety invariant, or None. `likely` is tried first."""
     for seed in dict.fromkeys((likely, *seeds)):
         failure = play(scenario, seed).failure
-        if failure is not None and "after all was well again" not in failure.reason:
+        if failure is not None and "after the last fault" not in failure.reason:
             assert "Traceback" not in failure.reason, failure.reason  # a broken mutant would prove nothing
             return seed
     return None
@@ -58,20 +58,20 @@ def catches(scenario: Scenario, seeds: range, *, likely: int = 0) -> int | None:
 # -- wiped disks --------------------------------------------------------------------------------------------------
 
 
-def forget_innocently(patch: Patch) -> None:
-    """Let a machine that lost its promises begin as if it had never made any."""
+def forget_votes(patch: Patch) -> None:
+    """Make a wiped machine start as if it had never voted."""
 
     patch.setattr(DurableState, "after_loss", lambda incarnation: DurableState(f"wiped-{incarnation}"))
     patch.setattr(election, "is_outranked", lambda *_: False)
 
 
 def naive_recovery(patch: Patch) -> None:
-    forget_innocently(patch)
+    forget_votes(patch)
 
 
 def copy_without_barrier(patch: Patch) -> None:
-    """A wiped voter takes over the highest of what `q` others show, without making them promise anything first."""
-    forget_innocently(patch)
+    """Make a wiped voter copy the highest ballot of `q` others, without getting their promises first."""
+    forget_votes(patch)
     right = election.elect
 
     def elect(view: View, rules: Rules, ballots: Ballots, candidacy: Candidacy, moment: Moment) -> Election:
@@ -92,7 +92,7 @@ def copy_without_barrier(patch: Patch) -> None:
 
 
 def no_fence(patch: Patch) -> None:
-    """A wiped machine that was decided to be the initialiser initialises again."""
+    """Make a wiped initialiser initialise again."""
     patch.setattr(
         roles, "_init_role", lambda _, decision: Role.MASTER if decision.masters is None else Role.CLUSTER_INIT
     )
@@ -135,11 +135,11 @@ def a_failed_save_counts(patch: Patch) -> None:
     patch.setattr(Reconciler, "save_failed", Reconciler.saved)
 
 
-# -- more voters than the quorum promises for ---------------------------------------------------------------------
+# -- more voters than the quorum allows ---------------------------------------------------------------------------
 
 
 def too_many_voters(world: World) -> None:
-    """Four voters and a quorum of two, which know each other before the network parts."""
+    """Four voters with a quorum of two, which discover each other before the network is partitioned."""
     rules = Rules("kairos", quorum=2, nodes_to_start=2, expected=4)
     nodes = [world.add(rules) for _ in range(4)]
     world.meet_all(within=0.2)
@@ -159,13 +159,13 @@ def reads_only_the_quorum(patch: Patch) -> None:
 
 TOO_MANY = Scenario("too_many_voters", too_many_voters, "")
 
-# -- generations, fences, and a member that lies -------------------------------------------------------------------
+# -- generations, fencing and malicious members -------------------------------------------------------------------
 
 right_fence = controller._fence
 
 
 def keeps_its_votes(patch: Patch) -> None:
-    """What was voted for and begun in one generation goes on in the next."""
+    """Carry the votes and the cluster of one generation over into the next."""
 
     def moved(durable: DurableState, generation: int) -> DurableState:
         return replace(durable, generation=generation) if generation > durable.generation else durable
@@ -173,8 +173,8 @@ def keeps_its_votes(patch: Patch) -> None:
     patch.setattr(controller, "in_generation", moved)
 
 
-def gives_up_unasked(patch: Patch) -> None:
-    """A master of an earlier generation joins the next one by itself, and loses its data."""
+def discards_its_control_plane(patch: Patch) -> None:
+    """Make a master of an earlier generation join the next one on its own, losing its data."""
     patch.setattr(controller, "_why_held", lambda *_: "")
 
 
@@ -183,7 +183,7 @@ def both_clusters_stay(patch: Patch) -> None:
 
 
 def fenced_still_offers(patch: Patch) -> None:
-    """A fenced cluster says so, and goes on offering its API server."""
+    """Make a fenced cluster keep advertising its API server."""
 
     def fence(base: Actions, view: View, rival: Decision) -> Actions:
         return replace(right_fence(base, view, rival), publish=base.publish, share=base.share)
@@ -191,11 +191,11 @@ def fenced_still_offers(patch: Patch) -> None:
     patch.setattr(controller, "_fence", fence)
 
 
-def every_round_is_heard(patch: Patch) -> None:
+def any_round_is_accepted(patch: Patch) -> None:
     patch.setattr(paxos, "MAX_ROUND_LEAP", 1 << 70)
 
 
-def every_generation_is_heard(patch: Patch) -> None:
+def any_generation_is_accepted(patch: Patch) -> None:
     patch.setattr(view_builder, "GENERATION_REACH", 1 << 40)
 
 
@@ -203,22 +203,22 @@ def no_signature_is_checked(patch: Patch) -> None:
     patch.setattr(Verifier, "is_authentic", lambda *_: True)
 
 
-def anybody_writes_any_key(patch: Patch) -> None:
+def key_ownership_is_not_checked(patch: Patch) -> None:
     patch.setattr(ledger, "is_writer", lambda *_: True)
 
 
-def nobody_is_waited_for(patch: Patch) -> None:
-    """Whoever leaves removes its Kubernetes at once, although it is still in the cluster."""
+def uninstalls_before_removal(patch: Patch) -> None:
+    """Make a leaving node uninstall Kubernetes while it is still in the cluster."""
     patch.setattr(node_removal, "is_out", lambda *_: True)
 
 
-def nobody_makes_sure(patch: Patch) -> None:
-    """Whoever leaves is content with having been taken out while its Kubernetes ran."""
+def removal_is_not_confirmed(patch: Patch) -> None:
+    """Make a leaving node skip the second removal, which catches a rejoin while its Kubernetes still ran."""
     patch.setattr(node_removal, "is_over", lambda *_: True)
 
 
-def everybody_is_taken_out(patch: Patch) -> None:
-    """A master takes out whom it knows, not whoever asks for it."""
+def all_nodes_are_removed(patch: Patch) -> None:
+    """Make a master remove all nodes, not only those that asked to leave."""
 
     def all_of_them(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
         return tuple(NodeRemoval(decision.cluster_id, peer, "") for peer in view.nodes if peer != view.me)
@@ -230,11 +230,11 @@ def only_the_first_one_assigns(patch: Patch) -> None:
     patch.setattr(roles, "assigner", lambda _view, decision, _lost: decision.init)
 
 
-def every_wish_counts_for_ever(patch: Patch) -> None:
+def role_requests_are_not_authorized(patch: Patch) -> None:
     patch.setattr(controller, "authorized_view", lambda view, _decision: view)
 
 
-def anybody_begins_a_generation(patch: Patch) -> None:
+def any_node_starts_a_generation(patch: Patch) -> None:
     def electorate(quorum: int, masters: frozenset[PeerId], mandate: OrderedState | None) -> view_builder.Electorate:
         return view_builder.ANYBODY if mandate is None else view_builder.Electorate(quorum, masters, mandate)
 
@@ -267,7 +267,7 @@ def revoked_voters_are_not_counted(patch: Patch) -> None:
 
 
 def one_token_joins_all(patch: Patch) -> None:
-    """Masters seal the token of masters to workers too."""
+    """Make masters share the masters' join token with workers too."""
 
     def text(
         name: str, share: secret_distribution.Share, engine: EngineStatus, masters: Collection[PeerId], token: str
@@ -277,7 +277,7 @@ def one_token_joins_all(patch: Patch) -> None:
     patch.setattr(join_tokens, "text_to_share", text)
 
 
-# -- what was set, and machines that are off for days ---------------------------------------------------------------
+# -- stored values, and machines that are off for days --------------------------------------------------------------
 
 
 def deletions_end_with_their_lease(patch: Patch) -> None:
@@ -292,8 +292,8 @@ def deletions_end_with_their_lease(patch: Patch) -> None:
     patch.setattr(Archive, "trim", trim)
 
 
-def the_last_to_come_stands(patch: Patch) -> None:
-    """Carriers bring back what was replaced."""
+def the_last_received_entry_wins(patch: Patch) -> None:
+    """Make republished old entries replace newer ones."""
 
     def is_news(archive: Archive, entry: Entry, _: float) -> bool:
         current = archive.get(entry.bucket, entry.key)
@@ -306,12 +306,12 @@ def signing_again_is_writing(patch: Patch) -> None:
     patch.setattr(buckets, "written_at", lambda entry: int(entry.signed_at))
 
 
-def nobody_carries(patch: Patch) -> None:
+def nothing_is_republished(patch: Patch) -> None:
     patch.setattr(Republisher, "plan", lambda *_: {})
 
 
-FIRST_SEEDS = {nobody_carries: 78, the_larger_claim_stays: 18, signing_again_is_writing: 49}
-"""Where the search begins for a mistake that few seeds show."""
+FIRST_SEEDS = {nothing_is_republished: 78, the_larger_claim_stays: 18, signing_again_is_writing: 49}
+"""The first seed to try, for bugs that few seeds expose."""
 
 
 @pytest.mark.parametrize(
@@ -320,42 +320,42 @@ FIRST_SEEDS = {nobody_carries: 78, the_larger_claim_stays: 18, signing_again_is_
         (publishes_before_it_saves, "restart_storm", "before it has saved"),
         (a_failed_save_counts, "restart_storm", "not on its disk"),
         (deletions_end_with_their_lease, "long_absences", "and None was written last"),
-        (the_last_to_come_stands, "false_carriers", "was written last"),
+        (the_last_received_entry_wins, "false_carriers", "was written last"),
         (signing_again_is_writing, "long_absences", "was written last"),
-        (nobody_carries, "long_absences", "reads None under"),
+        (nothing_is_republished, "long_absences", "reads None under"),
         (no_signature_is_checked, "false_carriers", "reads forged"),
         (keeps_its_votes, "new_generations", "follows a decision of generation"),
-        (gives_up_unasked, "new_generations", "gives up the control plane"),
+        (discards_its_control_plane, "new_generations", "gives up the control plane"),
         (both_clusters_stay, "two_clusters_meet", "not fenced off"),
         (fenced_still_offers, "two_clusters_meet", "fenced off and shares"),
-        (every_round_is_heard, "absurd_claims", "after all was well again"),
-        (every_generation_is_heard, "absurd_claims", "only the liar asked for"),
+        (any_round_is_accepted, "absurd_claims", "after the last fault"),
+        (any_generation_is_accepted, "absurd_claims", "only the malicious member requested"),
         (no_signature_is_checked, "forged_entries", "did not write"),
-        (anybody_writes_any_key, "forged_entries", "did not write"),
-        (nobody_is_waited_for, "departures", "no master has taken it out"),
-        (nobody_makes_sure, "departures", "has left, and is still in"),
-        (everybody_is_taken_out, "departures", "which does not leave"),
+        (key_ownership_is_not_checked, "forged_entries", "did not write"),
+        (uninstalls_before_removal, "departures", "no master has removed it"),
+        (removal_is_not_confirmed, "departures", "has left, and is still in"),
+        (all_nodes_are_removed, "departures", "which is not leaving"),
         (only_the_first_one_assigns, "lost_masters", "serve instead of three"),
-        (every_wish_counts_for_ever, "stolen_worker", "since a worker asked for it"),
+        (role_requests_are_not_authorized, "stolen_worker", "at a worker's request"),
         (one_token_joins_all, "stolen_worker", "can open the token of masters"),
-        (anybody_begins_a_generation, "stolen_worker", "gives the cluster up"),
+        (any_node_starts_a_generation, "stolen_worker", "abandons the cluster"),
         (operators_need_no_grant, "stolen_worker", "can open the kubeconfig"),
-        (a_quorum_needs_no_order, "stolen_worker", "gives the cluster up"),
+        (a_quorum_needs_no_order, "stolen_worker", "abandons the cluster"),
         (the_larger_claim_stays, "stolen_worker", "a cluster that a worker claims"),
-        (every_worker_is_a_spare, "stolen_worker", "takes others for masters"),
-        (any_key_signs_orders, "stolen_worker", "takes others for masters"),
+        (every_worker_is_a_spare, "stolen_worker", "changed the set of masters"),
+        (any_key_signs_orders, "stolen_worker", "changed the set of masters"),
         (revoked_voters_are_not_counted, "revoked_voter", "two decisions"),
     ],
 )
-def test_what_operators_and_liars_do_is_caught(
-    mutate: Callable[[Patch], None], name: str, told: str, monkeypatch: Patch
+def test_a_scenario_reports_the_expected_violation_for_an_injected_bug(
+    mutate: Callable[[Patch], None], name: str, reason: str, monkeypatch: Patch
 ) -> None:
     mutate(monkeypatch)
     others: list[str] = []
     first = FIRST_SEEDS.get(mutate, 0)
     for seed in range(first, first + 40):
         failure = play(SCENARIOS[name], seed).failure
-        if failure is not None and told in failure.reason:
+        if failure is not None and reason in failure.reason:
             return
         others += [failure.reason] if failure is not None else []
     pytest.fail(f"{mutate.__name__} went unnoticed for 40 seeds; other failures: {others[:3]}")
@@ -369,12 +369,12 @@ MUTANTS: list[tuple[Callable[[Patch], None], Scenario, int]] = [
     (proposer_ignores_votes, SCENARIOS["partition_during_start"], 54),
     (reads_only_the_quorum, TOO_MANY, 16),
 ]
-"""Each with the seed that caught it last. After a change of the code it may be another, for which all are searched."""
+"""Each mutant with the seed that last caught it. If that seed no longer does, the others are searched."""
 
 
 @pytest.mark.simulation
 @pytest.mark.parametrize(("mutate", "scenario", "likely"), MUTANTS, ids=[mutate.__name__ for mutate, *_ in MUTANTS])
-def test_the_scenarios_catch(
+def test_a_scenario_catches_an_injected_election_bug(
     mutate: Callable[[Patch], None], scenario: Scenario, likely: int, monkeypatch: Patch
 ) -> None:
     mutate(monkeypatch)
@@ -382,5 +382,5 @@ def test_the_scenarios_catch(
 
 
 @pytest.mark.simulation
-def test_too_many_voters_are_no_danger_while_proposers_read_enough() -> None:
+def test_excess_voters_are_safe_if_proposers_read_a_large_enough_quorum() -> None:
     assert catches(TOO_MANY, range(repeats(25, 100))) is None

@@ -32,9 +32,9 @@ def test_overloaded_machines_form_one_cluster():
     [(election, "STALLED", 1.5), (failure_detector, "MAX_DELAY", 0.0)],
     ids=["rounds time out", "late answers are dropped"],
 )
-def test_the_overload_scenario_detects_impatient_nodes(monkeypatch, module, name, value):
+def test_the_overload_scenario_fails_with_timeouts_that_are_too_short(monkeypatch, module, name, value):
     monkeypatch.setattr(module, name, value)
-    assert "after all was well again" in play(SCENARIOS["overloaded_boot"], seed=0).failure.reason
+    assert "after the last fault" in play(SCENARIOS["overloaded_boot"], seed=0).failure.reason
 
 
 def test_nodes_whose_answers_take_seconds_stay_alive_and_elect_a_master():

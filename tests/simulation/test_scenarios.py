@@ -1,6 +1,6 @@
-"""Many seeds of every scenario, others for each commit.
+"""Runs many seeds of every scenario, with different seeds for each commit.
 
-A failing one is told with its trace and the command that replays it.
+A failure is reported with its trace and the command that replays it.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from kairos_testing.simulator.world import World
 pytestmark = pytest.mark.simulation
 
 HEAVY = 100
-"""The weight from which a scenario is too heavy for so many seeds."""
+"""Scenarios of this weight or more are too slow to run with many seeds."""
 ORDINARY = sorted(name for name, scenario in SCENARIOS.items() if scenario.weight < HEAVY)
 
 
-def told(report: TrialReport) -> str:
+def describe(report: TrialReport) -> str:
     return "\n".join(
         "\n".join([f"{failure.scenario}: {failure.reason}", *failure.trace[-12:], f"replay: {failure.replay}"])
         for failure in report.failures[:3]
@@ -33,15 +33,15 @@ def told(report: TrialReport) -> str:
 
 
 @pytest.mark.parametrize("name", ORDINARY)
-def test_no_seed_breaks_a_promise_and_all_agree_in_the_end(name: str, commit_seeds: range) -> None:
-    report = run_trial({name: commit_seeds}, jobs=1)  # other parts run beside this one
-    assert not report.failures, told(report)
+def test_no_seed_violates_an_invariant_and_all_nodes_converge(name: str, commit_seeds: range) -> None:
+    report = run_trial({name: commit_seeds}, jobs=1)  # other batches run in parallel
+    assert not report.failures, describe(report)
     assert report.tallies[name].seeds == len(commit_seeds)
     assert report.tallies[name].initialised == len(commit_seeds), "each run should end with a cluster"
 
 
 @pytest.mark.parametrize("machines", [40, pytest.param(100, marks=pytest.mark.thorough)])
-def test_many_machines_join_through_a_few_that_they_know(machines: int) -> None:
+def test_many_machines_join_through_a_few_known_peers(machines: int) -> None:
     world = World(seed=1)
     big_network(world, machines)
     assert len(world.watch.initialisations) == 1
@@ -50,20 +50,20 @@ def test_many_machines_join_through_a_few_that_they_know(machines: int) -> None:
 @pytest.mark.parametrize(
     ("name", "seed"),
     [
-        ("skewed_clocks", 841),  # introduced by a clock that was wrong for a moment, and by none after it
-        ("departures", 268420142),  # the first master crashes before it has saved whom it assigned
-        ("departures", 42429435),  # one restarts that has removed its Kubernetes, and has not left yet
-        ("new_generations", 203313621),  # one that was cut off hears its former master ask for the next but one
-        ("long_absences", 303),  # two that came after the proposal had expired make a quorum
+        ("skewed_clocks", 841),  # a peer entry was signed while the clock was wrong, and never renewed
+        ("departures", 268420142),  # the first master crashes before it has saved its role assignments
+        ("departures", 42429435),  # a node restarts after uninstalling Kubernetes, before it has left
+        ("new_generations", 203313621),  # a partitioned node sees its former master request the generation after next
+        ("long_absences", 303),  # two nodes that joined after the proposal expired form a quorum
     ],
 )
-def test_what_broke_once_holds(name: str, seed: int) -> None:
+def test_seeds_that_once_failed_now_pass(name: str, seed: int) -> None:
     run = play(SCENARIOS[name], seed)
     assert run.failure is None, f"{run.failure.reason}\nreplay: {run.failure.replay}"
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_decision_outlives_all_machines_that_made_it(seed: int) -> None:
+def test_the_decision_persists_after_all_its_voters_are_gone(seed: int) -> None:
     world, rules = World(seed=seed), Rules("kairos", quorum=2)
     founders = [world.add(rules) for _ in range(3)]
     world.meet_all(within=1.0)
@@ -84,7 +84,7 @@ def test_the_decision_outlives_all_machines_that_made_it(seed: int) -> None:
     "name",
     ["restart_storm", "lossy", "wiped_disk", "new_generations", "two_clusters_meet", "forged_entries", "long_absences"],
 )
-def test_a_seed_is_the_same_in_every_process(name: str) -> None:
+def test_a_seed_gives_the_same_fingerprint_in_every_process(name: str) -> None:
     command = [sys.executable, "-m", "kairos_testing.simulator", "--scenario", name, "--seed", "5"]
     outputs = {
         subprocess.run(
@@ -97,6 +97,6 @@ def test_a_seed_is_the_same_in_every_process(name: str) -> None:
 
 
 @pytest.mark.parametrize("seed", [237181233, 237181270])
-def test_a_new_generation_follows_an_initialiser_that_lost_its_disk_before_it_began(seed: int) -> None:
+def test_a_new_generation_recovers_from_an_initialiser_wiped_before_its_first_start(seed: int) -> None:
     run = play(SCENARIOS["wiped_disk"], seed)
     assert (run.failure, run.initialisations) == (None, 1)

@@ -1,4 +1,4 @@
-"""Machines with a fake engine, which does wrong what a test wants: the checks for engines with processes find it."""
+"""Machines with a fake engine that has selectable faults, for testing the engine checks."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from kairos_testing import machines as kit
 from kairos_testing.engines import FakeCluster, FakeEngine
 from kairos_testing.machines import EngineMachine
 
-FIRST_PID = 1 << 23  # no process has it: Linux ends at 2²²
+FIRST_PID = 1 << 23  # above Linux's maximum pid of 2²²
 OWN = "etc/fake.conf"
 
 
 @dataclass
 class Process:
-    """What runs on a machine: a number, and whether it was killed and not yet started again."""
+    """A machine's simulated process: its pid, and whether it was killed and not yet restarted."""
 
     pid: int = FIRST_PID
     is_dead: bool = False
@@ -32,13 +32,13 @@ class Process:
 
 @dataclass
 class Cluster(FakeCluster):
-    """Knows also whose pods a disruption budget holds."""
+    """A fake cluster that also records the nodes whose pods a disruption budget protects."""
 
     held: set[str] = field(default_factory=set)
 
 
 class Watched(FakeEngine):
-    """A fake whose process can be killed, and which writes a file; the machine's `fault` is what it does wrong."""
+    """A fake engine that writes a file and can be killed. The machine's `fault` selects its bug."""
 
     def __init__(self, machine: Machine, *arguments: str) -> None:
         super().__init__(machine.cluster)
@@ -60,7 +60,7 @@ class Watched(FakeEngine):
         if any("no-such-flag" in argument for argument in self.arguments):
             said = "it has ended" if self.fault == "says nothing" else "unknown flag: --no-such-flag"
             return EngineStatus(EngineState.FAILED, said)
-        if self.process.is_dead and self.fault != "tells no death":
+        if self.process.is_dead and self.fault != "hides a crash":
             self.process.is_dead = self.fault == "stays dead"
             self.process.pid += self.fault != "never died"
             return EngineStatus(EngineState.FAILED, "it has ended")
@@ -89,20 +89,20 @@ class Watched(FakeEngine):
             own.write_text("")
 
     async def expel(self, node_name: str) -> None:
-        if node_name in self.machine.cluster.held and self.fault != "heeds no budget":
+        if node_name in self.machine.cluster.held and self.fault != "ignores the budget":
             if self.fault == "deletes all the same":
                 await super().expel(node_name)
-            why = "" if self.fault == "says not why" else ': evicting pods/"web": its disruption budget'
-            raise EngineError(f"{node_name} cannot be drained{why}. Mend it, or: kairos leave --force")
-        if self.fault == "expels anybody" and not node_name:
+            why = "" if self.fault == "gives no reason" else ': evicting pods/"web": its disruption budget'
+            raise EngineError(f"{node_name} cannot be drained{why}. Fix it, or: kairos leave --force")
+        if self.fault == "removes any node" and not node_name:
             self.cluster.nodes.clear()
             self.cluster.expelled.add("a")
-        elif self.fault != "expels nobody":
+        elif self.fault != "removes no node":
             await super().expel(node_name)
 
 
 class Machine(EngineMachine):
-    """A machine with such a fake."""
+    """A machine with the faulty fake engine."""
 
     SERVICE = "fake"
     cluster: Cluster
@@ -121,7 +121,7 @@ class Machine(EngineMachine):
 
 @pytest.fixture
 def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Machine]:
-    """Make machines of one cluster; to kill a process of theirs marks it as dead. Nothing is waited for long."""
+    """Create machines of one cluster. `os.kill` only marks their processes as dead, and timeouts are short."""
     cluster, made = Cluster(), []
 
     def machine(name: str, fault: str = "") -> Machine:

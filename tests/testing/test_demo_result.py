@@ -1,4 +1,4 @@
-"""What the demo measures, and when it calls a cluster faulty."""
+"""The demo's JSON output, and its check that the cluster works."""
 
 import json
 from dataclasses import replace
@@ -20,7 +20,7 @@ def result(nodes=(MASTER, WORKER), pings=PINGS) -> DemoResult:
     return DemoResult(tuple(nodes), seconds, pings, 1.0, "kind: Config\n", "stand-in")
 
 
-def test_the_document_has_exactly_the_promised_shape() -> None:
+def test_the_demo_json_has_exactly_the_documented_fields() -> None:
     assert json.loads(json.dumps(result().document())) == {
         "nodes": [
             {"name": "node-1", "peer_id": "12D3KooWA", "role": "master", "vpn_ip": "10.1.0.1", "ready": True},
@@ -34,7 +34,7 @@ def test_the_document_has_exactly_the_promised_shape() -> None:
     }
 
 
-def test_the_document_counts_the_answers_of_a_workload() -> None:
+def test_the_demo_json_counts_the_workload_checks() -> None:
     answers = Answers({("a", "b"): True, ("b", "a"): False}, {"a": True, "b": True}, {})
     assert replace(result(), workload=answers).document()["workload"] == {
         "pods": {"checks": 2, "ok": 1},
@@ -44,7 +44,7 @@ def test_the_document_counts_the_answers_of_a_workload() -> None:
     assert answers.failures() == ["b -> pod on a"]
 
 
-def test_one_master_and_no_lost_ping_is_no_fault() -> None:
+def test_a_cluster_with_one_master_and_no_lost_ping_has_no_fault() -> None:
     assert result().fault() is None
 
 
@@ -72,7 +72,7 @@ def test_a_network_has_a_new_token_whose_quorum_is_a_majority() -> None:
     assert one.token not in repr(one)
 
 
-def test_the_configuration_is_the_same_for_every_node_and_takes_exceptions() -> None:
+def test_cloud_config_is_the_same_for_every_node_and_accepts_overrides() -> None:
     network = Network.new(3, ha_masters=2)
     p2p = yaml.safe_load(network.cloud_config(role="none", minimum_nodes=1))["p2p"]
     assert p2p["network_token"] == network.token

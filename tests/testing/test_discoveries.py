@@ -1,4 +1,4 @@
-"""The check for discoveries passes a right one and catches each way of being wrong."""
+"""`check_discovery` passes a correct discovery and catches each kind of bug."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -12,7 +12,7 @@ from kairos_testing.discoveries import FakeBeacon, check_discovery, rendezvous_n
 
 
 class Board(Discovery):
-    """A discovery by a board in memory: announcements are pinned to it, and all who look are told of each."""
+    """An in-memory discovery: a shared list of announcements that every node reads."""
 
     def __init__(self, board: list[DiscoveryHost], looking: list[DiscoveryHost]) -> None:
         self.board, self.looking = board, looking
@@ -60,7 +60,7 @@ class Indiscreet(Board):
 
 
 class Stubborn(Board):
-    """Goes on to announce the names of its start."""
+    """Keeps announcing its initial names."""
 
     first: ClassVar[dict[DiscoveryHost, set[str]]] = {}
 
@@ -107,29 +107,29 @@ def maker(kind: type[Board]) -> Callable[[], Discovery]:
     return lambda: kind(board, looking)
 
 
-async def test_a_right_discovery_passes() -> None:
+async def test_a_correct_discovery_passes_the_check() -> None:
     await check_discovery(maker(Board), within=1)
 
 
 @pytest.mark.parametrize(
     ("kind", "message"),
     [
-        (Blind, "found nobody"),
+        (Blind, "found no node"),
         (Indiscreet, "node of another network|to another network"),
         (Stubborn, "7005"),
         (Lingering, "still announced"),
         (Littering, "tasks are left behind"),
-        (Quitting, "run returned"),
+        (Quitting, r"run\(\) returned"),
     ],
 )
-async def test_a_wrong_discovery_is_caught(kind: type[Board], message: str) -> None:
+async def test_the_check_catches_a_faulty_discovery(kind: type[Board], message: str) -> None:
     with pytest.raises(AssertionError, match=message):
         await check_discovery(maker(kind), within=0.2)
     for task in Littering.litter:
         task.cancel()
 
 
-async def test_a_beacon_tells_of_each_turn_once() -> None:
+async def test_the_fake_discovery_host_signals_an_epoch_change() -> None:
     beacon = FakeBeacon("ours", 7001)
     waiting = asyncio.create_task(beacon.changed())
     await asyncio.sleep(0)

@@ -11,12 +11,12 @@ from kairos_core.model import EngineState, EngineStatus, Join, NodePlan, Role
 from kairos_testing.engines import PLAN, FakeCluster, FakeEngine, FakeService, check_engine
 
 
-async def test_the_fake_keeps_the_contract_that_it_is_held_to() -> None:
+async def test_the_fake_engine_passes_the_engine_check() -> None:
     engine = FakeEngine(delay=2)
     await check_engine(lambda: engine)
 
 
-async def test_fakes_of_one_cluster_join_with_its_token_only() -> None:
+async def test_a_fake_engine_joins_only_with_the_cluster_token() -> None:
     cluster = FakeCluster()
     master, worker = FakeEngine(cluster), FakeEngine(cluster)
     await master.apply(PLAN)
@@ -33,7 +33,7 @@ async def test_fakes_of_one_cluster_join_with_its_token_only() -> None:
 
 class _Stubborn(FakeService):
     async def stop(self) -> None:
-        """Go on."""
+        """Keep running."""
 
 
 class _Broken(FakeEngine):
@@ -74,7 +74,7 @@ SERVICE_FAULTS = ["its service shows the token", "its service does not stop"]
 
 
 @pytest.mark.parametrize("fault", [*FAULTS, *SERVICE_FAULTS])
-async def test_the_check_finds_a_fault(fault: str) -> None:
+async def test_the_engine_check_catches_a_faulty_engine(fault: str) -> None:
     engine: Engine = _Broken(fault)
     with pytest.raises(AssertionError):
         await check_engine(lambda: engine)

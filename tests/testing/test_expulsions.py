@@ -1,4 +1,4 @@
-"""The checks of how a master takes a node out, held to fake engines: what is right passes, and each fault is found."""
+"""The node removal checks pass a correct fake engine and catch each injected fault."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from kairos_testing.expulsions import (
 Make = Callable[..., Any]  # a Machine of conftest.py
 
 
-class Heard:
-    """A kubectl to which the worker falls silent when it is asked for the second time."""
+class FakeKubectl:
+    """A fake kubectl that reports the worker as unreachable from the second request on."""
 
     def __init__(self, _machine: Any) -> None:
         self.asked = 0
@@ -30,49 +30,52 @@ class Heard:
         return ClusterNode(name, is_silent=self.asked > 1)
 
 
-async def test_who_takes_out_the_right_ones_passes(make: Make) -> None:
+async def test_an_engine_that_removes_the_right_node_passes(make: Make) -> None:
     await check_expulsion(make)
 
 
-async def test_an_engine_that_expels_nobody_is_found(make: Make) -> None:
+async def test_an_engine_that_removes_no_node_is_caught(make: Make) -> None:
     with pytest.raises(AssertionError, match=r"'third'., not .'first', 'second'"):
-        await check_expulsion(lambda name: make(name, "expels nobody"))
+        await check_expulsion(lambda name: make(name, "removes no node"))
 
 
-async def test_strangers_change_nothing(make: Make) -> None:
+async def test_an_engine_that_ignores_unknown_node_names_passes(make: Make) -> None:
     await check_expulsion_of_strangers(make("a"))
 
 
 @pytest.mark.parametrize(
-    ("fault", "what"), [("expels nobody", "must be refused where no master"), ("expels anybody", "knows .., not")]
+    ("fault", "what"),
+    [("removes no node", "must be refused where no master"), ("removes any node", "the nodes .., not")],
 )
-async def test_an_engine_that_expels_without_asking_who_is_found(make: Make, fault: str, what: str) -> None:
+async def test_an_engine_that_mishandles_unknown_node_names_is_caught(make: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_expulsion_of_strangers(make("a", fault))
 
 
-async def test_who_takes_out_the_dead_passes(make: Make) -> None:
-    await check_expulsion_of_the_dead(make, Heard)
+async def test_an_engine_that_removes_a_dead_node_passes(make: Make) -> None:
+    await check_expulsion_of_the_dead(make, FakeKubectl)
 
 
-async def test_an_engine_that_keeps_the_dead_is_found(make: Make) -> None:
-    with pytest.raises(AssertionError, match="who is dead must be taken out"):
-        await check_expulsion_of_the_dead(lambda name: make(name, "expels nobody"), Heard)
+async def test_an_engine_that_keeps_a_dead_node_is_caught(make: Make) -> None:
+    with pytest.raises(AssertionError, match="a dead node must be removed"):
+        await check_expulsion_of_the_dead(lambda name: make(name, "removes no node"), FakeKubectl)
 
 
 @pytest.mark.parametrize("role", [Role.WORKER, Role.HA])
-async def test_who_heeds_a_budget_passes_and_is_told(make: Make, role: Role) -> None:
+async def test_an_engine_that_respects_a_disruption_budget_passes(make: Make, role: Role) -> None:
     assert (await check_budget(make, role, "--budget")).name == "first"
 
 
 @pytest.mark.parametrize(
     ("fault", "what"),
     [
-        ("heeds no budget", "must say so, and by what: nothing"),
-        ("says not why", "must say so, and by what: second cannot be drained"),
-        ("deletes all the same", "must stay in the cluster"),
+        ("ignores the budget", "must name the cause: no error"),
+        ("gives no reason", "must name the cause: second cannot be drained"),
+        ("deletes all the same", "must not be removed"),
     ],
 )
-async def test_an_engine_that_heeds_no_budget_or_does_not_tell_is_found(make: Make, fault: str, what: str) -> None:
+async def test_an_engine_that_ignores_or_does_not_report_a_disruption_budget_is_caught(
+    make: Make, fault: str, what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_budget(lambda name: make(name, fault), Role.WORKER, "--budget")

@@ -1,4 +1,4 @@
-"""A forked program whose end is read by somebody else than the event loop."""
+"""A forked process whose exit code is read outside the event loop."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ import os
 from kairos_testing.lab.forks import Followed, Fork
 
 
-async def test_a_program_that_ends_while_it_is_killed_is_not_waited_for_for_ever() -> None:
+async def test_wait_returns_if_the_process_exits_just_before_it_is_killed() -> None:
     reading, writing = os.pipe()
     followed = Followed(Fork(reading))
-    os.write(writing, b"%d\n0\n" % os.getpid())  # it began, and ended with 0
+    os.write(writing, b"%d\n0\n" % os.getpid())  # it started, and exited with 0
     os.close(writing)
     followed.kill()
     async with asyncio.timeout(10):
         assert await followed.wait() == 0
-    other, writing = os.pipe()  # its descriptor is free for another program
+    other, writing = os.pipe()  # reuses the freed descriptor
     again = Followed(Fork(other))
     os.write(writing, b"%d\n3\n" % os.getpid())
     os.close(writing)

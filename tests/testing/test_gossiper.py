@@ -1,4 +1,4 @@
-"""The gossiper, as a real process: it meets, spreads, notices a death, and ends with its input."""
+"""The gossiper process: it joins, spreads entries, detects failures, and exits when its input closes."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ class Gossiper:
         self.process.stdin.write(json.dumps(words).encode() + b"\n")
 
     async def heard(self, name: str) -> dict[str, Any]:
-        """Return the next line that has this key; others are passed over."""
+        """Return the next output line that has this key."""
         assert self.process.stdout is not None
         while line := await self.process.stdout.readline():
             words: dict[str, Any] = json.loads(line)
             if name in words:
                 return words
-        raise AssertionError(f"it ended without a word of {name}")
+        raise AssertionError(f"the gossiper exited without printing {name}")
 
     async def state_in_which(self, is_so: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
         async with asyncio.timeout(60.0):
@@ -68,7 +68,7 @@ async def gossipers(count: int) -> AsyncIterator[list[Gossiper]]:
             await each.process.wait()
 
 
-def test_the_entries_of_its_file_are_loaded_and_nothing_is_saved(tmp_path: Path) -> None:
+def test_the_file_store_loads_its_entries_and_saves_nothing(tmp_path: Path) -> None:
     file = tmp_path / "entries"
     file.write_bytes(msgpack.packb([b"one", b"two"]))
     store = FileStore(file)
@@ -77,7 +77,7 @@ def test_the_entries_of_its_file_are_loaded_and_nothing_is_saved(tmp_path: Path)
 
 
 @pytest.mark.system
-async def test_what_one_writes_the_others_tell_and_its_death_is_known() -> None:
+async def test_gossipers_spread_a_write_and_detect_a_killed_peer() -> None:
     async with gossipers(3) as (one, two, three):
         for each in (two, three):
             each.say(join=[one.address])
@@ -92,7 +92,7 @@ async def test_what_one_writes_the_others_tell_and_its_death_is_known() -> None:
 
 
 @pytest.mark.system
-async def test_it_ends_with_its_input() -> None:
+async def test_the_gossiper_exits_when_its_input_closes() -> None:
     async with gossipers(1) as (alone,):
         assert alone.process.stdin is not None
         alone.process.stdin.close()

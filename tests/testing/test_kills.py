@@ -1,4 +1,4 @@
-"""The proof of kills catches stores that lose, tear or forget; a store that keeps its word passes it."""
+"""The kill -9 check passes a correct store, and catches stores that lose or partly save batches."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STORES = """
     from kairos_core.interfaces import LedgerStore
 
     class Whole(LedgerStore):
-        '''Writes everything anew for each batch, and renames it into place.'''
+        '''Rewrites the whole file for each batch, and renames it into place.'''
 
         def __init__(self, directory):
             self.path = directory / "ledger"
@@ -47,7 +47,7 @@ STORES = """
             pass
 
     class Lazy(Whole):
-        '''Acknowledges what it writes with the batch after the next.'''
+        '''Writes only every third batch.'''
 
         waiting = 0
 
@@ -79,7 +79,7 @@ STORES = """
 
 @pytest.fixture
 def stores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], str]]:
-    """Give a function that names a store in a module that this process and those it starts can import."""
+    """Return a function that gives the entry point of a test store, importable in child processes too."""
     site = tmp_path / "site"
     site.mkdir()
     (site / "kairos_test_stores.py").write_text(dedent(STORES))
@@ -91,13 +91,13 @@ def stores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """The place of a store, empty."""
+    """An empty directory for a store."""
     place = tmp_path / "store"
     place.mkdir()
     return place
 
 
-def test_a_store_that_keeps_its_word_passes(stores: Callable[[str], str], directory: Path) -> None:
+def test_an_atomic_store_passes_the_kill_check(stores: Callable[[str], str], directory: Path) -> None:
     kills = repeats(5, 20)
     assert check_survives_kills(stores("Whole"), directory, kills) > kills
 
@@ -106,31 +106,31 @@ def test_a_store_that_keeps_its_word_passes(stores: Callable[[str], str], direct
     ("name", "error", "said"),
     [
         ("Lazy", AssertionError, "are lost"),
-        ("Tearing", AssertionError, "is there in part"),
-        ("InPlace", (EOFError, pickle.UnpicklingError), "truncated|out of input"),  # half a file: in its own words
+        ("Tearing", AssertionError, "is partly saved"),
+        ("InPlace", (EOFError, pickle.UnpicklingError), "truncated|out of input"),  # a partly written file
     ],
 )
-def test_a_store_that_breaks_its_word_is_caught(
+def test_the_kill_check_catches_a_store_that_loses_or_corrupts_data(
     name: str, error: type[Exception], said: str, stores: Callable[[str], str], directory: Path
 ) -> None:
     with pytest.raises(error, match=said):
         check_survives_kills(stores(name), directory)
 
 
-def test_a_store_that_fails_by_itself_does_not_pass_for_killed(
+def test_a_writer_that_crashes_on_its_own_fails_the_kill_check(
     stores: Callable[[str], str], directory: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(AssertionError, match=r"ended by itself after batch -1: 'ended 1\\n'; its stderr says why"):
+    with pytest.raises(AssertionError, match=r"exited on its own after batch -1: 'ended 1\\n'; see its stderr"):
         check_survives_kills(stores("Failing"), directory, kills=5)
     assert "the disk is on fire" in capfd.readouterr().err
 
 
-def test_a_lost_entry_is_named_with_the_seed(stores: Callable[[str], str], directory: Path) -> None:
+def test_the_error_names_a_lost_entry_and_the_seed(stores: Callable[[str], str], directory: Path) -> None:
     with pytest.raises(AssertionError, match=r"seed 7\).* acknowledged entries are lost, such as b'batch \d+"):
         check_survives_kills(stores("Lazy"), directory, seed=7)
 
 
-def test_the_batches_write_forget_and_write_again() -> None:
+def test_batches_are_deterministic_and_both_write_and_delete_keys() -> None:
     batches = [batch_of(number) for number in range(1000)]
     assert batches == [batch_of(number) for number in range(1000)]
     assert {len(batch.delete) for batch in batches} == {0, 1, 2}

@@ -1,4 +1,4 @@
-"""The checks for engines with processes, held to fake ones: what is right passes, and each fault is found."""
+"""The checks in `machines` pass a correct fake engine and catch each injected fault."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SECRET = "my-own-secret"
 Make = Callable[..., Any]  # a Machine of conftest.py
 
 
-async def test_what_is_right_passes(make: Make) -> None:
+async def test_a_correct_engine_passes_all_machine_checks(make: Make) -> None:
     first, second = await check_cluster(make)
     assert first.join_token == second.join_token
     await check_adoption(make("adopts"))
@@ -45,8 +45,8 @@ async def test_what_is_right_passes(make: Make) -> None:
     await check_removal(make("goes too"), {}, meanwhile={}, left=[])
 
 
-async def test_a_cluster_that_does_not_see_its_nodes_is_found(make: Make) -> None:
-    with pytest.raises(AssertionError, match=r"knows .'first',., not"):
+async def test_a_master_that_reports_too_few_nodes_is_caught(make: Make) -> None:
+    with pytest.raises(AssertionError, match=r"the nodes .'first',., not"):
         await check_cluster(lambda name: make(name, "sees itself alone"))
 
 
@@ -54,7 +54,7 @@ async def test_a_cluster_that_does_not_see_its_nodes_is_found(make: Make) -> Non
     ("fault", "what"),
     [("restarts what runs", "must not restart"), ("another cluster each time", "must not start another cluster")],
 )
-async def test_an_agent_that_does_not_adopt_what_runs_is_found(make: Make, fault: str, what: str) -> None:
+async def test_an_engine_that_does_not_adopt_a_running_kubernetes_is_caught(make: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_adoption(make("a", fault))
 
@@ -62,13 +62,15 @@ async def test_an_agent_that_does_not_adopt_what_runs_is_found(make: Make, fault
 @pytest.mark.parametrize(
     ("fault", "what"),
     [
-        ("tells no death", "the engine is ready, not failed"),
+        ("hides a crash", "the engine is ready, not failed"),
         ("stays dead", "the engine is failed, not ready: it has ended"),
-        ("never died", "must be another process"),
+        ("never died", "as a new process"),
         ("another cluster each time", "as the same cluster"),
     ],
 )
-async def test_a_death_that_is_not_told_or_not_mended_is_found(make: Make, fault: str, what: str) -> None:
+async def test_an_engine_that_does_not_report_or_recover_from_a_crash_is_caught(
+    make: Make, fault: str, what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_revival(make("a", fault))
 
@@ -77,25 +79,25 @@ async def test_a_death_that_is_not_told_or_not_mended_is_found(make: Make, fault
     ("fault", "what"),
     [("names itself", "must name https://localhost:6443"), ("needs a file", "must need no other file")],
 )
-async def test_a_kubeconfig_that_others_cannot_use_is_found(make: Make, fault: str, what: str) -> None:
+async def test_a_kubeconfig_that_others_cannot_use_is_caught(make: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_kubeconfig(make("a", fault))
 
 
-async def test_a_failure_that_hides_what_the_program_said_is_found(make: Make) -> None:
-    with pytest.raises(AssertionError, match="in the words of the program: it has ended"):
+async def test_a_status_that_hides_the_kubernetes_error_is_caught(make: Make) -> None:
+    with pytest.raises(AssertionError, match="quote the error of Kubernetes: it has ended"):
         await check_unknown_flag(make("a", "says nothing"), "unknown flag")
 
 
 @pytest.mark.parametrize("fault", ["leaves a file", "takes what is not its own"])
-async def test_a_removal_of_too_little_or_too_much_is_found(make: Make, fault: str) -> None:
+async def test_a_removal_that_deletes_too_few_or_too_many_files_is_caught(make: Make, fault: str) -> None:
     before = {OWN: "theirs"} if fault.startswith("takes") else {}
-    with pytest.raises(AssertionError, match="must leave what it did not make, and nothing else"):
+    with pytest.raises(AssertionError, match="must delete exactly the files"):
         await check_removal(make("a", fault), before, meanwhile={}, left=[])
 
 
-async def test_a_removal_that_spoils_a_file_or_lets_the_process_run_is_found(make: Make) -> None:
-    with pytest.raises(AssertionError, match=f"{OWN} must be as it was"):
+async def test_a_removal_that_changes_a_foreign_file_or_leaves_the_process_running_is_caught(make: Make) -> None:
+    with pytest.raises(AssertionError, match=f"{OWN} must be unchanged"):
         await check_removal(make("a", "spoils what is not its own"), {OWN: "theirs"}, meanwhile={}, left=[])
     runs_on = make("b")
     runs_on.process.pid = os.getpid()
@@ -103,14 +105,14 @@ async def test_a_removal_that_spoils_a_file_or_lets_the_process_run_is_found(mak
         await check_removal(runs_on, {}, meanwhile={}, left=[])
 
 
-async def test_a_cluster_is_formed_of_those_who_join_the_first(make: Make) -> None:
+async def test_formed_joins_a_master_and_a_worker_to_the_first_master(make: Make) -> None:
     trio, engines, join = await formed(make)
     assert [machine.name for machine in trio] == ["first", "second", "worker"]
     assert (await engines[0].status()).nodes == ("first", "second", "worker")
     assert [engine.plan.join for engine in engines] == [None, join, join]
 
 
-async def test_who_begins_and_who_joins_is_ready_with_the_arguments_that_it_was_given(make: Make) -> None:
+async def test_begun_and_joined_return_ready_engines_with_the_given_arguments(make: Make) -> None:
     first, other = make("first"), make("other")
     engine, join = await begun(first, "--a", role=Role.MASTER)
     joining = await joined(other, Role.WORKER, join, "--b")
@@ -128,7 +130,7 @@ def test_machines_have_directories_and_addresses_of_their_own(make: Make, tmp_pa
     assert installed == [(each.root / "usr/local/bin", each.root) for each in (one, two)]
 
 
-async def test_what_runs_is_removed_from_every_machine_at_the_end(make: Make) -> None:
+async def test_the_engines_of_all_machines_are_removed_on_exit(make: Make) -> None:
     async with machines(make) as add:
         made = [add("one"), add("two")]
         await made[0].engine().apply(made[0].plan(Role.MASTER))
@@ -136,7 +138,7 @@ async def test_what_runs_is_removed_from_every_machine_at_the_end(make: Make) ->
     assert [each.process.removals for each in made] == [1, 1]
 
 
-async def test_a_state_that_does_not_come_is_told_with_the_one_that_there_is(make: Make) -> None:
+async def test_a_timeout_names_the_actual_and_the_expected_engine_state(make: Make) -> None:
     with pytest.raises(AssertionError, match="the engine is absent, not ready"):
         await reached(make("a").engine(), EngineState.READY)
 
@@ -153,19 +155,19 @@ def with_files(make: Make) -> Any:
     return machine
 
 
-def test_files_with_secrets_are_found_and_must_be_for_their_owner_alone(with_files: Any) -> None:
+def test_check_secrets_lists_files_with_secrets_and_requires_mode_0600(with_files: Any) -> None:
     assert check_secrets(with_files, SECRET) == {"key", "env"}
     (with_files.root / "env").chmod(0o640)
     with pytest.raises(AssertionError, match=r"env holds a secret, and has the mode 0640"):
         check_secrets(with_files, SECRET)
 
 
-def test_a_secret_among_the_arguments_is_found(with_files: Any) -> None:
+def test_check_secrets_catches_a_secret_in_the_process_arguments(with_files: Any) -> None:
     with pytest.raises(AssertionError, match="arguments must hold no secret"):
         check_secrets(with_files, Path("/proc/self/cmdline").read_text().partition("\0")[0])
 
 
-def test_a_service_is_known_by_its_pid_file_and_how_others_join_by_its_status(make: Make) -> None:
+def test_a_machine_reads_pids_from_pid_files_and_join_data_from_the_status(make: Make) -> None:
     machine = make("a")
     machine.write({"run/kairos/fake.pid": f"{os.getpid()} (python) S", "run/kairos/other.pid": "1 (init) S"})
     assert EngineMachine.pid(machine) == os.getpid()

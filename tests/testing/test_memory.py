@@ -13,15 +13,15 @@ def make_on(network: MemoryNetwork):
 
 
 @pytest.mark.parametrize("check", TRANSPORT_CHECKS, ids=lambda check: check.__name__)
-async def test_the_transport_in_memory_passes_the_check_of_a_real_one(check):
+async def test_the_memory_transport_passes_the_transport_checks(check):
     await check(make_on(MemoryNetwork(random.Random(1))))
 
 
-async def test_it_passes_with_delay_and_jitter_too():
+async def test_the_memory_transport_passes_the_checks_with_delay_and_jitter():
     await check_transport(make_on(MemoryNetwork(random.Random(2), delay=0.001, jitter=0.003)))
 
 
-async def test_loss_takes_about_its_share_of_the_datagrams_and_the_seed_decides_which():
+async def test_datagram_loss_matches_its_rate_and_is_determined_by_the_seed():
     async def survivors() -> list[bytes]:
         network = MemoryNetwork(random.Random(3), loss=0.3)
         async with running(make_on(network), RecordingHost("left"), RecordingHost("right")) as (left, right):
@@ -45,7 +45,7 @@ async def test_a_cut_path_loses_datagrams_breaks_streams_and_heals():
             await near.send(b"lost")
         with pytest.raises(TransportError):
             await within(far.receive())
-        with pytest.raises(TransportError, match="nobody listens"):
+        with pytest.raises(TransportError, match="no node is listening"):
             await left.transport.connect(right.address)
         network.is_cut = lambda source, destination: False
         left.transport.send(b"healed", right.address)
@@ -53,10 +53,10 @@ async def test_a_cut_path_loses_datagrams_breaks_streams_and_heals():
         await left.open_stream(right)
 
 
-async def test_the_check_catches_a_transport_that_lets_strangers_in(monkeypatch):
+async def test_the_check_catches_a_transport_that_accepts_non_members(monkeypatch):
     monkeypatch.setattr("kairos_testing.memory._refusal", lambda client, server: None)
-    check = next(c for c in TRANSPORT_CHECKS if c.__name__ == "check_a_stranger_is_refused")
-    with pytest.raises(AssertionError, match="TransportError was due"):
+    check = next(c for c in TRANSPORT_CHECKS if c.__name__ == "check_a_non_member_is_refused")
+    with pytest.raises(AssertionError, match="expected a TransportError"):
         await check(make_on(MemoryNetwork(random.Random(5))))
 
 

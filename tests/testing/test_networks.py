@@ -1,4 +1,4 @@
-"""The fakes that network authors test with, and that the check finds what it should find."""
+"""The fake network hosts, and the faults that `check_network` catches."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kairos_testing.networks import SharedLedger, check_network
 POOL = IPv4Network("10.1.0.0/30")
 
 
-async def test_addresses_are_unique_kept_and_end() -> None:
+async def test_leases_are_unique_and_stable_until_the_pool_is_exhausted() -> None:
     ledger = SharedLedger()
     alice, bob, carol = (ledger.host(number) for number in (1, 2, 3))
     first = await alice.lease(POOL)
@@ -29,7 +29,7 @@ async def test_addresses_are_unique_kept_and_end() -> None:
         await carol.lease(POOL)
 
 
-async def test_changes_are_merged_and_none_is_lost_after_the_call() -> None:
+async def test_change_notifications_are_coalesced_and_none_is_lost_after_subscribing() -> None:
     ledger = SharedLedger()
     alice, bob = ledger.host(1), ledger.host(2, Address("192.0.2.2", 7))
     changes = bob.changes()
@@ -52,7 +52,7 @@ async def test_a_host_sees_the_others_and_shares_their_secret() -> None:
 
 
 class Plain(Network):
-    """A network that does what it is told to."""
+    """A network that returns a given attachment and runs a given action."""
 
     def __init__(self, attachment: Attachment, act: Callable[[NetworkHost], object] = lambda host: None) -> None:
         self.attachment, self.act = attachment, act
@@ -67,16 +67,16 @@ class Plain(Network):
         yield self.attachment
 
 
-async def test_a_sound_network_passes() -> None:
+async def test_a_correct_network_passes_the_check() -> None:
     await check_network(lambda: Plain(Attachment("lo", "127.0.0.1")))
 
 
-async def test_an_interface_that_is_not_there_is_found() -> None:
+async def test_the_check_catches_a_missing_interface() -> None:
     with pytest.raises(AssertionError, match="no interface 'nope0'"):
         await check_network(lambda: Plain(Attachment("nope0")))
 
 
-async def test_a_task_left_behind_is_found() -> None:
+async def test_the_check_catches_a_leaked_task() -> None:
     tasks: list[asyncio.Task[None]] = []
 
     def leave(host: NetworkHost) -> None:
@@ -88,7 +88,7 @@ async def test_a_task_left_behind_is_found() -> None:
         task.cancel()
 
 
-async def test_a_published_private_key_is_found() -> None:
+async def test_the_check_catches_a_published_private_key() -> None:
     def tell(host: NetworkHost) -> None:
         host.publish("vpn", {"key": host.identity.exchange_key("vpn").private_bytes_raw()})
 

@@ -38,7 +38,7 @@ def test_released_positional_arguments_keep_their_order() -> None:
         assert positional[: len(released)] == released, name
 
 
-def test_every_old_path_gives_the_module_of_the_kit_and_no_copy() -> None:
+def test_every_old_path_is_an_alias_of_the_kit_module_and_not_a_copy() -> None:
     for path in PATHS:
         module = import_module(path)
         assert module.__spec__.name.startswith("kairos_testing"), path
@@ -63,7 +63,7 @@ def test_old_paths_work_before_the_kit_is_imported_and_hide_no_name_of_a_package
     assert done.returncode == 0, done.stderr
 
 
-def test_a_module_that_the_kit_lacks_is_not_found() -> None:
+def test_importing_an_unknown_kit_module_raises_module_not_found() -> None:
     with pytest.raises(ModuleNotFoundError, match=r"kairos_core\.testing\.lab\.owl"):
         import_module("kairos_core.testing.lab.owl")
 
@@ -77,7 +77,7 @@ def test_a_module_that_the_kit_lacks_is_not_found() -> None:
         ("lab.port_control", "--help", "usage:"),
     ],
 )
-def test_a_program_runs_by_its_old_name(program: str, word: str, answer: str) -> None:
+def test_python_m_works_with_the_old_module_paths(program: str, word: str, answer: str) -> None:
     done = python("-m", f"kairos_core.testing.{program}", word)
     assert (done.returncode, done.stderr) == (0, "")
     assert answer in done.stdout

@@ -1,4 +1,4 @@
-"""How engines write down what they would run for each plan, and what is held against it."""
+"""The helpers that format and check an engine's launch for each plan."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DATASTORE = SecretStr("postgres://db")
 
 @dataclass(frozen=True)
 class Launch:
-    """What a fake would run."""
+    """The launch of a fake engine."""
 
     service: str
     arguments: tuple[str, ...] = ()
@@ -33,16 +33,16 @@ def launch_of(name: str, number: int) -> Launch:
     return Launch(name, ("run", str(number)), {"TOKEN": SecretStr("t")}, (File("/vip.yaml", "kind: Pod"),))
 
 
-def test_a_table_has_each_case_with_what_runs_or_why_nothing_does() -> None:
+def test_the_table_shows_the_launch_or_the_error_of_each_case() -> None:
     written = table({"one": ("a", 1), "two": ("b", -1)}, launch_of, described)
     assert written == "one\n    a: run 1\n    TOKEN=t\n    /vip.yaml 600\n\ntwo\n    refused: no number\n"
 
 
-def test_an_engine_has_lines_of_its_own() -> None:
+def test_described_appends_engine_specific_lines() -> None:
     assert described(Launch("a"), "x", "y") == "    a: \n    x\n    y"
 
 
-def test_a_setting_is_tried_where_it_is_meant_to_work_and_where_not() -> None:
+def test_the_plans_for_a_setting_cover_masters_and_workers() -> None:
     of_master = dict(plans_of_master("k3s args", JOIN, DATASTORE))
     assert {name: plan.role for name, plan in of_master.items()} == {
         "master/ha vpn k3s args": Role.HA,
@@ -54,7 +54,7 @@ def test_a_setting_is_tried_where_it_is_meant_to_work_and_where_not() -> None:
     assert [plan.role for plan in of_worker.values()] == [Role.WORKER, Role.MASTER]
 
 
-def test_a_secret_in_the_arguments_or_in_the_repr_is_found() -> None:
+def test_check_hidden_catches_a_secret_in_the_arguments_or_the_repr() -> None:
     check_hidden(Launch("a", ("run",), {"TOKEN": SecretStr("hush")}), ["hush"])
     for shown in (Launch("a", ("--token=hush",)), Launch("a", manifests=(File("hush", ""),))):
         with pytest.raises(AssertionError, match="must show no secret"):

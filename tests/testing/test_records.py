@@ -1,4 +1,4 @@
-"""The checks of what an engine knows from the disk, held to one that does: it passes, and each fault is found."""
+"""The checks in `records` pass a correct engine and catch each injected fault."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ LINES = {"joining": "joining", "with hush-hush": "with …"}
 Make = Callable[..., Left]
 
 
-def _blot(line: str, secrets: Sequence[str]) -> str:
+def _redact(line: str, secrets: Sequence[str]) -> str:
     for secret in secrets:
         line = line.replace(secret, "…")
     return line
 
 
 class Reader(FakeEngine):
-    """An engine that reads what is on the disk; `fault` is what it does wrong."""
+    """An engine that reads its state from disk. `fault` selects its bug."""
 
     def __init__(self, root: Path, supervisor: Supervisor, fault: str) -> None:
         super().__init__()
@@ -50,8 +50,8 @@ class Reader(FakeEngine):
     async def service(self) -> EngineService | None:
         if self.fault == "makes a service up":
             return FakeService()
-        blot = (lambda line, _: line) if self.fault == "shows secrets" else _blot
-        service = SupervisedService(self.supervisor, self.disk, blot)
+        redact = (lambda line, _: line) if self.fault == "shows secrets" else _redact
+        service = SupervisedService(self.supervisor, self.disk, redact)
         return service if service.name and self.fault != "forgets" else None
 
     async def status(self) -> EngineStatus:
@@ -65,7 +65,7 @@ class Reader(FakeEngine):
         if self.fault != "is unforgiving" and await self.supervisor.is_stopped(state.service):
             return EngineStatus(EngineState.STOPPED)
         secrets = [] if self.fault == "shows secrets" else list(self.disk.environment().values())
-        said = _blot((await self.supervisor.log(state.service)).strip(), secrets)
+        said = _redact((await self.supervisor.log(state.service)).strip(), secrets)
         return EngineStatus(EngineState.STARTING if self.fault == "hopes" else EngineState.FAILED, said)
 
 
@@ -77,7 +77,7 @@ def left(tmp_path: Path) -> Make:
     return make
 
 
-async def test_who_reads_the_disk_passes(left: Make) -> None:
+async def test_an_engine_that_reads_its_state_from_disk_passes(left: Make) -> None:
     await check_no_service(left())
     await check_log(left(), SERVICE, LINES)
     await check_end_is_told(left(name="b"), SERVICE, "no hush-hush", "no …", health_port=10248)
@@ -85,12 +85,12 @@ async def test_who_reads_the_disk_passes(left: Make) -> None:
     await check_stop_is_told(left(name="d"), SERVICE)
 
 
-async def test_a_stop_that_is_called_a_failure_is_found(left: Make) -> None:
-    with pytest.raises(AssertionError, match="what somebody has stopped is not failed"):
+async def test_an_engine_that_reports_a_clean_stop_as_a_failure_is_caught(left: Make) -> None:
+    with pytest.raises(AssertionError, match="a stopped service must not be failed"):
         await check_stop_is_told(left("is unforgiving"), SERVICE)
 
 
-async def test_a_service_that_is_made_up_is_found(left: Make) -> None:
+async def test_an_engine_that_reports_a_nonexistent_service_is_caught(left: Make) -> None:
     made_up = left("makes a service up")
     with pytest.raises(AssertionError, match="there must be no service"):
         await check_no_service(made_up)
@@ -98,10 +98,8 @@ async def test_a_service_that_is_made_up_is_found(left: Make) -> None:
         await check_log(made_up, replace(SERVICE, name="another"), LINES)
 
 
-@pytest.mark.parametrize(
-    ("fault", "what"), [("forgets", "must be a service"), ("shows secrets", "without secrets, and whole")]
-)
-async def test_a_log_that_is_missing_or_shows_secrets_is_found(left: Make, fault: str, what: str) -> None:
+@pytest.mark.parametrize(("fault", "what"), [("forgets", "must be found"), ("shows secrets", "with secrets redacted")])
+async def test_a_log_that_is_missing_or_shows_secrets_is_caught(left: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_log(left(fault), SERVICE, LINES)
 
@@ -110,16 +108,18 @@ async def test_a_log_that_is_missing_or_shows_secrets_is_found(left: Make, fault
     ("fault", "what"),
     [
         ("hopes early", "must be absent, not starting"),
-        ("hopes", "what has ended is no more starting"),
-        ("shows secrets", "in its last words, without secrets"),
+        ("hopes", "an exited service must not be starting"),
+        ("shows secrets", "the last error, without secrets"),
     ],
 )
-async def test_an_end_that_is_not_told_or_tells_too_much_is_found(left: Make, fault: str, what: str) -> None:
+async def test_an_exit_that_is_unreported_or_reported_with_secrets_is_caught(left: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_end_is_told(left(fault), SERVICE, "no hush-hush", "no …")
 
 
-@pytest.mark.parametrize(("fault", "what"), [("hopes", "must be a failure, not starting"), ("is terse", "told: oh")])
-async def test_a_damaged_record_that_is_not_told_is_found(left: Make, fault: str, what: str) -> None:
+@pytest.mark.parametrize(
+    ("fault", "what"), [("hopes", "must be a failure, not starting"), ("is terse", "reported: oh")]
+)
+async def test_an_unreported_corrupt_state_file_is_caught(left: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_damaged_record(left(fault))

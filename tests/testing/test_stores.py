@@ -1,4 +1,4 @@
-"""The fake store is held to the same check as the real one, and the check catches broken ones."""
+"""`check_ledger_store` passes the in-memory store and catches broken ones."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kairos_core import StoreBatch
 from kairos_testing.stores import MemoryStore, check_ledger_store
 
 
-def test_the_memory_store_keeps_the_promises_of_a_ledger_store() -> None:
+def test_the_memory_store_passes_the_store_check() -> None:
     disk: dict[tuple[str, str], bytes] = {}
     check_ledger_store(lambda: MemoryStore(disk))
 
@@ -46,12 +46,12 @@ class LoadsOnce(MemoryStore):
 
 
 @pytest.mark.parametrize("broken", [DropsDeletes, PutsBeforeItDeletes, SavesInParts, ForgetsTheBucket, LoadsOnce])
-def test_a_store_that_breaks_a_promise_is_caught(broken: type[MemoryStore]) -> None:
+def test_the_check_catches_a_store_that_violates_the_contract(broken: type[MemoryStore]) -> None:
     disk: dict[tuple[str, str], bytes] = {}
     with pytest.raises(AssertionError):
         check_ledger_store(lambda: broken(disk))
 
 
-def test_a_store_that_forgets_at_restart_is_caught() -> None:
+def test_a_store_that_loses_entries_at_restart_is_caught() -> None:
     with pytest.raises(AssertionError, match="after a restart"):
         check_ledger_store(MemoryStore)

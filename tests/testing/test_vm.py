@@ -1,4 +1,4 @@
-"""The parts of virtual machines that need none: what is asked of the host, and the way to talk with QEMU."""
+"""The parts of the VM lab that run without a VM: host requirements, link settings and the QEMU protocol."""
 
 from __future__ import annotations
 
@@ -51,12 +51,12 @@ def line(**answer: Any) -> bytes:
     return json.dumps(answer).encode() + b"\n"
 
 
-async def test_an_answer_is_found_behind_greetings_and_events(tmp_path: Path) -> None:
+async def test_a_qemu_response_is_found_after_greetings_and_events(tmp_path: Path) -> None:
     async with served(tmp_path / "monitor", lambda _: line(event="RESET") + line(**{"return": {"a": 1}})) as channel:
         assert await channel.ask("query") == {"a": 1}
 
 
-async def test_a_refusal_says_what_was_asked_and_why(tmp_path: Path) -> None:
+async def test_a_qemu_error_names_the_command_and_the_reason(tmp_path: Path) -> None:
     refusal = line(error={"class": "CommandNotFound", "desc": "there is no such command"})
     async with served(tmp_path / "monitor", lambda _: refusal) as channel:
         with pytest.raises(LabError, match="query: there is no such command"):
@@ -68,7 +68,7 @@ async def test_requests_at_the_same_time_get_their_own_answers(tmp_path: Path) -
         assert await asyncio.gather(*[channel.ask("echo", n=number) for number in range(20)]) == list(range(20))
 
 
-async def test_synchronising_skips_what_a_reset_cut_off_and_what_others_asked(tmp_path: Path) -> None:
+async def test_synchronising_skips_truncated_and_stale_responses(tmp_path: Path) -> None:
     def reply(asked: dict[str, Any]) -> bytes:
         stale = b'{"return": {"pid": 1' + b"\n" + line(**{"return": 7})
         return stale + b"\xff" + line(**{"return": asked["arguments"]["id"]})
@@ -77,7 +77,7 @@ async def test_synchronising_skips_what_a_reset_cut_off_and_what_others_asked(tm
         await channel.synchronise(5)
 
 
-async def test_silence_is_an_error_after_its_time(tmp_path: Path) -> None:
+async def test_a_request_without_a_response_times_out(tmp_path: Path) -> None:
     async with served(tmp_path / "guest", lambda _: b"") as channel:
         with pytest.raises(LabError, match=r"query: no answer within 0\.05 s"):
             await channel.ask("query", timeout=0.05)
@@ -85,7 +85,7 @@ async def test_silence_is_an_error_after_its_time(tmp_path: Path) -> None:
             await channel.synchronise(0.05)
 
 
-async def test_a_machine_that_is_off_is_named(tmp_path: Path) -> None:
+async def test_the_error_names_a_machine_that_is_off(tmp_path: Path) -> None:
     channel = Channel(tmp_path / "guest")
     with pytest.raises(LabError, match="no connection with guest"):
         await channel.open()
@@ -94,7 +94,7 @@ async def test_a_machine_that_is_off_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("flags", "has"), [("fpu vmx sse2", os.access("/dev/kvm", os.W_OK)), ("fpu sse2", False)])
-def test_a_device_alone_is_no_kvm(tmp_path: Path, flags: str, has: bool) -> None:
+def test_kvm_needs_cpu_support_as_well_as_the_device(tmp_path: Path, flags: str, has: bool) -> None:
     cpuinfo = tmp_path / "cpuinfo"
     cpuinfo.write_text(f"processor\t: 0\nvmx flags\t: x\nflags\t\t: {flags}\n")
     assert has_kvm(cpuinfo) is has
@@ -110,14 +110,14 @@ def test_missing_programs_are_named_with_their_packages(monkeypatch: pytest.Monk
         check_requirements()
 
 
-def test_others_than_root_are_told_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_non_root_user_is_told_to_use_sudo(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(requirements.os, "geteuid", lambda: 1000)
     monkeypatch.setattr(requirements.platform, "machine", lambda: "x86_64")
     with pytest.raises(LabError, match=r"sudo \./run test vm"):
         check_requirements()
 
 
-def test_a_machine_is_told_of_its_cable_in_the_words_that_it_reads() -> None:
+def test_the_link_script_reads_all_kernel_parameters_of_a_cable() -> None:
     script = (Path(requirements.__file__).with_name("root") / "usr/local/sbin/lab-link").read_text()
     words = dict(
         word.removeprefix("lab.").split("=") for word in Cable(delay_ms=20, jitter_ms=5, loss=1).words().split()
@@ -129,22 +129,22 @@ def test_a_machine_is_told_of_its_cable_in_the_words_that_it_reads() -> None:
 @pytest.mark.parametrize(
     ("cable", "said"),
     [
-        ({"jitter_ms": 1}, "a delay of 0 ms give or take 1 ms"),
-        ({"delay_ms": 20, "jitter_ms": -1}, "give or take -1 ms"),
+        ({"jitter_ms": 1}, "a delay of 0 ms with a jitter of 1 ms"),
+        ({"delay_ms": 20, "jitter_ms": -1}, "a jitter of -1 ms"),
         ({"delay_ms": -1}, "a delay of -1 ms"),
-        ({"loss": 101}, "cannot lose 101 %"),
-        ({"loss": -1}, "cannot lose -1 %"),
+        ({"loss": 101}, "a loss of 101 %"),
+        ({"loss": -1}, "a loss of -1 %"),
     ],
 )
-def test_a_cable_that_cannot_be_is_refused(cable: dict[str, int], said: str) -> None:
+def test_invalid_delay_jitter_or_loss_is_rejected(cable: dict[str, int], said: str) -> None:
     with pytest.raises(LabError, match=said):
         Cable(**cable)
 
 
-def test_the_machines_get_the_kit_unless_a_project_has_brought_it(tmp_path: Path) -> None:
+def test_the_kit_is_added_to_the_bundle_unless_a_project_provides_it(tmp_path: Path) -> None:
     add_kit(tmp_path)
-    stand_in = tmp_path / "kairos_testing/k3s/__main__.py"
-    assert "def main(" in stand_in.read_text()
-    stand_in.write_text("of a project")
+    fake = tmp_path / "kairos_testing/k3s/__main__.py"
+    assert "def main(" in fake.read_text()
+    fake.write_text("of a project")
     add_kit(tmp_path)
-    assert stand_in.read_text() == "of a project"
+    assert fake.read_text() == "of a project"

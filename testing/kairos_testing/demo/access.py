@@ -1,4 +1,4 @@
-"""Lets the user into a demo that keeps running: a shell on each machine, and the dashboard on the host."""
+"""Gives access to a running demo: a shell on each machine, and the dashboard on the host."""
 
 from __future__ import annotations
 

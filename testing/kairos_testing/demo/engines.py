@@ -1,4 +1,4 @@
-"""The kinds of Kubernetes that the demo can run, and the choice between them."""
+"""The Kubernetes distributions that the demo can run, and how it selects one."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import Lab, LabError, Machine
 
 MASTER_MEMORY, WORKER_MEMORY = 900 << 20, 300 << 20
-"""Bytes that a node with a real Kubernetes needs: its measured use, and a quarter more."""
+"""Bytes of memory that a node with a real Kubernetes needs: its measured use plus 25 %."""
 
 _MEMORY_LIMITS = ("sys/fs/cgroup/memory.max", "sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
 class DemoEngine(ABC):
-    """A Kubernetes for the nodes of the demo. `name` goes into the JSON, `title` onto the screen."""
+    """A Kubernetes distribution for the demo. `name` appears in the JSON output, and `title` on the screen."""
 
     name: str
     title: str
@@ -57,7 +57,7 @@ class FakeK3s(DemoEngine):
 
 
 class RealK3s(DemoEngine):
-    """A real k3s. The machines reach no registry, so it gets our pause image and runs none of its add-ons."""
+    """A real k3s. The machines cannot reach a registry, so it uses the kit's pause image and no add-ons."""
 
     name = "k3s"
 
@@ -80,7 +80,7 @@ class RealK3s(DemoEngine):
 
 
 class UpstreamKubernetes(DemoEngine):
-    """Upstream Kubernetes."""
+    """Upstream Kubernetes, set up with kubeadm."""
 
     name, plugin, has_dns = "kubeadm", "kubeadm", True
 

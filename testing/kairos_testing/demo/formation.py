@@ -1,4 +1,4 @@
-"""Grows a cluster in a lab and measures it, for `kairos demo` and its test."""
+"""Forms a cluster in a lab and times each stage, for `kairos demo` and its tests."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ STAGES = ("running", "discovered", "roles", "vpn", "names", "engine", "kubeconfi
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """The wanted cluster: its network, its number of machines, and the timeout in seconds.
+    """The demo's options: its network, its number of machines, and the timeout in seconds.
 
-    With `sites` there are two machines behind each of so many routers, and they have nothing in common but the token,
-    and the addresses of a DHT and a relay.
+    With `sites`, that many routers each have two machines behind them. The sites share only the token and the addresses
+    of a DHT and a relay.
     """
 
     network: Network
@@ -59,7 +59,7 @@ Present = Callable[[Lab, DemoResult], Awaitable[None]]
 
 
 class Demo:
-    """One run of the demo in a lab that has its machines already. `public` is the machine with their DHT, if any."""
+    """One demo run on existing lab machines. `public` is the machine that serves their DHT, if any."""
 
     def __init__(  # noqa: PLR0913 - the positional parameters are released
         self,
@@ -80,10 +80,10 @@ class Demo:
         self._started = 0.0  # wall time at which the last agent was running
 
     async def run(self, timeout: float) -> DemoResult:
-        """Start the agents and follow them until the cluster stands. Raises LabError with the missing stage.
+        """Start the agents and poll them until the cluster is ready. Raises LabError with the unfinished stage.
 
-        Figures count from the moment at which the last agent was running. Pings run from when two addresses
-        are known, so the VPN's figure is the first echo of the last pair and not of a later check.
+        Times count from the start of the last agent. Pings start as soon as two addresses are known, so the VPN's time
+        is that of the last pair's first reply.
         """
         engine = self._engine
         await engine.install(self._lab, self._machines)
@@ -97,7 +97,9 @@ class Demo:
         except TimeoutError:
             waiting = next(stage for stage in STAGES if stage not in self._seconds)
             how_far = describe(self._agents, self._seen or [None] * len(self._agents))
-            raise LabError(f"no cluster within {timeout:g} s: still waiting for '{waiting}'.\n{how_far}") from None
+            raise LabError(
+                f"the cluster did not form within {timeout:g} s: still waiting for '{waiting}'.\n{how_far}"
+            ) from None
         finally:
             pinging.cancel()
             with suppress(asyncio.CancelledError):
@@ -188,9 +190,9 @@ class Demo:
 
 
 async def run_demo(wish: Wish, report: Report, present: Present) -> DemoResult:
-    """Make a lab, grow the cluster in it, `present` it while it runs, and clean up.
+    """Create a lab, form the cluster, call `present` while it runs, and clean up.
 
-    Raises KairosError with the reason, the directory of the logs, and their last lines.
+    Raises KairosError with the reason, the log directory and the last log lines.
     """
     async with Lab(0 if wish.sites else wish.nodes, containers=wish.engine.is_real) as lab:
         try:

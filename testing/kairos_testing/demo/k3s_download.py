@@ -15,7 +15,7 @@ from kairos_testing.kubernetes.cache import Progress, cached
 from kairos_testing.lab import LabError
 
 MIRRORS = ("KAIROS_K3S_URL", "KAIROS_K3S_CHANNEL_URL")
-"""The variables that stand for `k3s.install.url` and `k3s.install.channel_url`."""
+"""The environment variables for `k3s.install.url` and `k3s.install.channel_url`."""
 
 
 def fetch_k3s(progress: Progress) -> Path:
@@ -28,7 +28,7 @@ async def _download(root: Path, progress: Progress) -> None:
     try:
         install = Install(channel="stable", url=url, channel_url=channel_url)
     except ValueError:
-        raise LabError(f"{' and '.join(MIRRORS)} must be http, https or file URLs without a login") from None
+        raise LabError(f"{' and '.join(MIRRORS)} must be http, https or file URLs without credentials") from None
     installer = Installer(install, Disk(Home(state="/state", settings="/settings"), root))
     download = asyncio.create_task(installer.provide_program())
     progress(0, 0)

@@ -15,7 +15,7 @@ BRIDGE_TIMEOUT = 30.0
 HOME = "/run/home"
 KUBECONFIG = f"{HOME}/.kube/config"
 ENVIRONMENT = {"HOME": HOME, "KUBECONFIG": KUBECONFIG}
-"""The administrator's variables on a machine. /root is the host's, with its real keys and kubeconfig."""
+"""The administrator's environment on a machine. It avoids /root, which holds the host's real keys and kubeconfig."""
 
 
 def write_private(machine: Machine, path: str, content: str) -> None:
@@ -27,10 +27,10 @@ def write_private(machine: Machine, path: str, content: str) -> None:
 
 
 async def fetch_kubeconfig(laptop: Machine, network: Network, *options: str, timeout: float = BRIDGE_TIMEOUT) -> str:
-    """Run `kairos bridge` on a machine, and `kairos get-kubeconfig` until it has one. Raises LabError."""
+    """Start `kairos bridge` on a machine, and retry `kairos get-kubeconfig` until it succeeds. Raises LabError."""
     if network.operator_key:
         write_private(laptop, f"{HOME}/.config/kairos/operator.key", network.operator_key)
-    # Through the environment: arguments can be read by every user of a machine.
+    # Pass the token in the environment, since every user of a machine can read arguments.
     variables = {**ENVIRONMENT, "EDGEVPNTOKEN": network.token}
     bridge = await laptop.start("kairos", "bridge", *options, env=variables, log="bridge")
     deadline = time.monotonic() + timeout
@@ -39,7 +39,7 @@ async def fetch_kubeconfig(laptop: Machine, network: Network, *options: str, tim
         if answer.code == 0:
             return answer.stdout
         if not bridge.is_running:
-            raise LabError(f"kairos bridge has ended on {laptop.name}:\n{bridge.last_lines()}")
+            raise LabError(f"kairos bridge exited on {laptop.name}:\n{bridge.last_lines()}")
         if time.monotonic() > deadline:
             reason = " ".join(answer.stderr.split())
             raise LabError(f"no kubeconfig through kairos bridge within {timeout:g} s: {reason}")

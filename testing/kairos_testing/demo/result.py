@@ -1,4 +1,4 @@
-"""What the demo measured, and whether the cluster is faulty."""
+"""The demo's measurements, and the check that its cluster works."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ class DemoNode:
 
 @dataclass(frozen=True, slots=True)
 class DemoResult:
-    """The measurements of the demo. `pings` is by (source name, target name), in milliseconds or None.
+    """The demo's measurements. `pings` maps (source name, target name) to milliseconds, or None if lost.
 
-    `ways` says for the same pairs how the VPN reaches the target: `direct`, `punched` (directly, through two
-    routers), or through which relay. `workload` is None with the fake engine, which runs no pods.
+    `ways` maps the same pairs to their VPN path: `direct`, `punched` (direct through two NATs), or a relay. `workload`
+    is None with the fake engine, which runs no pods.
     """
 
     nodes: tuple[DemoNode, ...]
@@ -51,7 +51,7 @@ class DemoResult:
         }
 
     def fault(self) -> str | None:
-        """Return the fault of the cluster, None for a good one."""
+        """Return a description of the cluster's problem, or None if it works."""
         initialisers = [node.name for node in self.nodes if node.role in (Role.MASTER, Role.CLUSTER_INIT)]
         if len(initialisers) != 1:
             return f"one node should have initialised the cluster, not {len(initialisers)}: {initialisers}"

@@ -11,12 +11,12 @@ from kairos_testing.lab import Lab, Machine
 from kairos_testing.lab.site import Router, add_neighbour, add_site
 
 SITE_DELAY = 0.02
-"""Seconds from a site to the internet and back."""
+"""The round-trip time in seconds between a site and the internet."""
 SITES = {"home": Router.USUAL, "shop": Router.USUAL, "office": Router.NO_UDP, "carrier": Router.SYMMETRIC}
-"""The sites of the demo, in turns, and the kind of their routers. Hole punching works between the first two."""
+"""The demo's sites, used in rotation, and their router types. Hole punching works between the first two."""
 RELAY_PORT = 443
 WAYS_TIMEOUT = 30.0
-"""Seconds until the VPN has settled on its paths."""
+"""The maximum seconds to wait for the VPN's direct paths."""
 
 
 async def make_sites(lab: Lab, count: int, kinds: Mapping[str, Router] = SITES) -> tuple[list[Machine], Machine]:
@@ -43,7 +43,7 @@ def rendezvous(public: Machine | None) -> dict[str, list[str]]:
 
 
 async def find_ways(machines: Sequence[Machine]) -> dict[tuple[str, str], str]:
-    """Return how the VPN reaches each of the machines of `make_sites` from each other one, by their names.
+    """Return the VPN path for each ordered pair of the machines from `make_sites`, by name.
 
     Traffic starts on the relay, so this waits for the direct paths that the routers allow, up to WAYS_TIMEOUT.
     """

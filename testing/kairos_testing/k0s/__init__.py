@@ -1,9 +1,7 @@
-"""A stand-in k0s: an executable with k0s' command line, files and refusals, and no containers.
+"""A fake k0s: an executable with the command line, files and errors of k0s 1.34, which runs no containers.
 
-Internally it is the stand-in k3s (`kairos_testing.k3s`): one API server per controller, nodes with heartbeats,
-state that controllers copy from each other. It has the same gaps, and more: no API of k0s on port 9443 (controllers
-join at the port of the API server), no load balancer on workers, and the joining node checks its own token. Messages
-and files are those of k0s 1.34.
+It is built on the fake k3s (`kairos_testing.k3s`) and has the same limits. In addition, it has no k0s API on port 9443
+(controllers join at the API server's port) and no load balancer on workers, and a joining node validates its own token.
 """
 
 from __future__ import annotations
@@ -19,16 +17,16 @@ VERSION = "stand-in v1.0 (kairos_testing)"
 
 
 def install_stand_in(directory: Path, root: Path = Path("/")) -> Path:
-    """Write an executable `k0s` into a directory (made if missing) and return its path.
+    """Write a fake `k0s` executable into a directory, creating it if necessary, and return its path.
 
-    `root` is put before k0s' paths (/etc/k0s, /var/lib/k0s), so that several can run on one machine; real k0s has no
-    such option.
+    `root` is a prefix for the paths /etc/k0s and /var/lib/k0s, so that several fakes can run on one machine. The real
+    k0s has no such option.
     """
     directory.mkdir(parents=True, exist_ok=True)
     program = directory / "k0s"
     program.write_text(
         "#!/bin/sh\n"
-        "# A stand-in for k0s, written by kairos_testing: it runs no containers.\n"
+        "# A fake k0s, written by kairos_testing: it runs no containers.\n"
         f"{settings(root)}"
         f'exec {shlex.quote(sys.executable)} -m kairos_testing.k0s "$@"\n'
     )

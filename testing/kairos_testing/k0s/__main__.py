@@ -1,4 +1,4 @@
-"""The program `k0s` of the stand-in: controller, worker, token, kubeconfig, etcd, reset, version."""
+"""The commands of the fake `k0s`: controller, worker, token, kubeconfig, etcd, reset and version."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_testing.k0s.flags import K0sOptions, K0sUsageError, parse
 from kairos_testing.k0s.places import K0sPlaces, Refused, read_config
 from kairos_testing.k3s.guest import end_with_owner
 
-_USAGE = """k0s - a stand-in for the zero friction Kubernetes; it runs no containers
+_USAGE = """k0s - a fake of the zero friction Kubernetes; it runs no containers
 
 Usage:
   k0s controller|worker [join-token] [flags]
@@ -22,7 +22,7 @@ Usage:
 """
 
 OBJECTS = ("controlnode.autopilot.k0sproject.io",)
-"""Kinds of k0s' own objects in a cluster. The stand-in has none of them."""
+"""The kinds of k0s custom resources. The fake has no such objects."""
 
 
 def main(argv: list[str]) -> int:

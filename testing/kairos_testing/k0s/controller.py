@@ -1,4 +1,4 @@
-"""`k0s controller`: starts a cluster or joins one by a token, and serves it as the stand-in k3s does."""
+"""`k0s controller`: starts a cluster or joins one with a token, and serves it with the fake k3s."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _NO_NETWORK = (
 
 
 class _Controller(Server):
-    """The fake k3s with the files and nodes of k0s; its members of etcd outlive their nodes."""
+    """The fake k3s server with k0s behaviour: its files, and etcd members that remain when their node is deleted."""
 
     MEMBERS_ARE_NODES = False
 
@@ -139,7 +139,7 @@ def is_load_balanced(state: dict[str, Any]) -> bool:
 
 
 def token_text(options: K0sOptions, places: K0sPlaces) -> str:
-    """Return the join token, from an argument or a file; "" without one. k0s 1.34 reads no variable. Raises Refused."""
+    """Return the join token from an argument or file, or "". k0s 1.34 ignores the environment. Raises Refused."""
     file = options.value("token-file")
     if file and options.words:
         raise Refused("you can only pass one token argument either as a CLI argument or as a flag")
@@ -152,7 +152,7 @@ def token_text(options: K0sOptions, places: K0sPlaces) -> str:
 
 
 def inner_arguments(options: K0sOptions) -> list[str]:
-    """Return the options about the node, as arguments of the stand-in k3s."""
+    """Translate the node's options into arguments for the fake k3s."""
     named = {"node-name": options.kubelet("hostname-override"), "node-ip": options.kubelet("node-ip")}
     found = [f"--{name}={value}" for name, value in named.items() if value]
     found += [f"--node-label={label}" for label in options.given.get("labels", [])]

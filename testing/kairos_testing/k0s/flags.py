@@ -79,7 +79,7 @@ FLAGS = _read_table()
 
 @dataclass
 class K0sOptions:
-    """A parsed command line: the words, and each flag's values."""
+    """A parsed command line: the positional arguments, and each flag's values."""
 
     words: list[str] = field(default_factory=list)
     given: dict[str, list[str]] = field(default_factory=dict)
@@ -89,7 +89,7 @@ class K0sOptions:
         return self.given.get(name, [default])[-1]
 
     def is_on(self, name: str) -> bool:
-        """Say whether a switch is on."""
+        """Return True if a boolean flag is set."""
         return self.value(name, "false") in _TRUE
 
     def kubelet(self, name: str, default: str = "") -> str:
@@ -103,7 +103,7 @@ _FALSE = ("0", "f", "F", "false", "FALSE", "False")
 
 
 def parse(command: str, argv: Sequence[str]) -> K0sOptions:
-    """Read a command line. Raises K0sUsageError."""
+    """Parse a command line. Raises K0sUsageError."""
     options, rest = K0sOptions(), list(argv)
     while rest:
         word = rest.pop(0)
@@ -124,7 +124,7 @@ def parse(command: str, argv: Sequence[str]) -> K0sOptions:
 
 
 def _found(flags: dict[str, K0sFlag], word: str) -> tuple[K0sFlag, str, str | None]:
-    """Return the flag of a word, its name in messages, and the value in the word if there is one."""
+    """Return an argument's flag, the flag's name for messages, and its inline value, if any."""
     if word.startswith("--"):
         name, equals, value = word[2:].partition("=")
         if name not in flags:

@@ -1,7 +1,7 @@
-"""`k0s etcd member-list` and `k0s etcd leave`: the members of etcd, by the addresses at which they reach each other.
+"""`k0s etcd member-list` and `k0s etcd leave`, which identify etcd members by peer address.
 
-In k0s a member has the name of its machine, here that of its node, since all machines of a test may be one. The address
-is that of the member's API server. Source: cmd/etcd of k0sproject/k0s, its order of checks and its wording.
+k0s names a member after its host. The fake uses the node name, since all test machines may share one host. The address
+is that of the member's API server. Source of the order of checks and the messages: k0sproject/k0s, cmd/etcd.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def etcd(options: K0sOptions) -> int:
 
 
 def _members(places: K0sPlaces, method: str = "GET", body: dict[str, str] | None = None) -> dict[str, str]:
-    """Ask the controller of this machine. Raises Refused."""
+    """Send a request to this machine's controller. Raises Refused."""
     file = places.pki / "admin.conf"
     if not file.exists():
         raise Refused(f"can't list etcd cluster members: open {file}: no such file or directory")

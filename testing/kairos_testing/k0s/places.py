@@ -1,4 +1,4 @@
-"""The paths of the stand-in, and its reader of k0s.yaml, which is as strict as k0s for the keys that it knows."""
+"""The fake k0s's paths, and its k0s.yaml parser, which validates the supported keys as strictly as k0s."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ _KNOWN = {
 
 
 class Refused(Exception):
-    """The error with which k0s ends; the message follows "Error: "."""
+    """A fatal k0s error. Its message is printed after "Error: "."""
 
 
 @dataclass(frozen=True, slots=True)
 class K0sPlaces:
-    """The paths of k0s under the root of the stand-in."""
+    """The k0s paths under the fake's root directory."""
 
     root: Path
     data: Path
@@ -54,11 +54,11 @@ class K0sPlaces:
 
     @staticmethod
     def rooted(root: Path, path: str) -> Path:
-        """Return one of k0s' own paths as it is under the root; other paths stay."""
+        """Prefix a k0s path with the root. Other paths are unchanged."""
         return root / path.lstrip("/") if path.startswith(("/etc/k0s", "/var/lib/k0s")) else Path(path)
 
     def path(self, path: str) -> Path:
-        """Return one of k0s' own paths as it is under the root."""
+        """Prefix a k0s path with the root."""
         return self.rooted(self.root, path)
 
     @property
@@ -71,7 +71,7 @@ class K0sPlaces:
 
     @property
     def inside(self) -> Path:
-        """The directory of the internal stand-in k3s."""
+        """The data directory of the internal fake k3s."""
         return self.data / "stand-in"
 
 

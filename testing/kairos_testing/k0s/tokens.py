@@ -1,4 +1,4 @@
-"""Join tokens as k0s makes them: a kubeconfig, gzipped, in base64; one user for controllers, another for workers."""
+"""Join tokens in the k0s format: a gzipped, base64-encoded kubeconfig, with one user per role."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ users:
 
 @dataclass(frozen=True, slots=True)
 class K0sToken:
-    """The content of a token: the server, its authority, and the secret of the internal stand-in k3s."""
+    """A decoded token: the server, its CA, and the secret of the internal fake k3s."""
 
     server: str
     authority: str
@@ -70,7 +70,7 @@ def open_token(text: str, role: str) -> K0sToken:
 
 
 def create_token(options: K0sOptions) -> int:
-    """Print a new token of a running controller; each token has another text, as in k0s."""
+    """Print a new, unique token for a running controller."""
     places, role = K0sPlaces.of(options), options.value("role", "worker")
     if role not in USERS:
         raise Refused(f'unsupported role "{role}"; supported roles are "controller" and "worker"')
@@ -92,7 +92,7 @@ def create_token(options: K0sOptions) -> int:
 
 
 def invalidate_tokens(options: K0sOptions) -> int:
-    """Delete tokens by their ids. As in k0s, an unknown id is no error."""
+    """Delete tokens by id. As in k0s, unknown ids are ignored."""
     for token_id in options.words[1:]:
         delete_secret(K0sPlaces.of(options), token_id)
         print(f"token {token_id} deleted successfully")

@@ -54,7 +54,7 @@ def run_worker(options: K0sOptions, stop: threading.Event) -> None:
 
 
 def _bootstrap(token: K0sToken, stop: threading.Event) -> dict[str, Any]:
-    """Return the cluster's state once the token is accepted. As in k0s, a rejected token does not end the worker."""
+    """Return the cluster's state once the token is accepted. As in k0s, the worker retries a rejected token."""
     while not stop.is_set():
         try:
             return cluster_state(token)

@@ -1,10 +1,9 @@
-"""A stand-in k3s: an executable with k3s' command line, files, ports and refusals, and no containers.
+"""A fake k3s: an executable with the command line, files, ports and errors of k3s, which runs no containers.
 
-With it tests form and break clusters where the real k3s cannot run or be downloaded. It listens with TLS on the ports
-of k3s, writes `node-token` and `k3s.yaml` to the paths of k3s, admits agents and servers only with the right token, and
-keeps its state across restarts. It deploys the files in `server/manifests` by name. Its name always contains
-"stand-in". It does not run pods, serves only nodes, health and the kinds of `objects.py`, and holds no elections
-(its servers copy each other's state).
+Tests use it where the real k3s cannot run or be downloaded. It listens with TLS on the k3s ports, writes `node-token`
+and `k3s.yaml`, admits only nodes with the right token, keeps its state across restarts, and deploys the objects in
+`server/manifests` by name. Its version string is `VERSION`. It serves only nodes, health checks and the kinds in
+`objects.py`. Its servers copy each other's state instead of electing a leader.
 """
 
 from __future__ import annotations
@@ -20,17 +19,17 @@ VERSION = "stand-in v1.0 (kairos_testing)"
 
 
 def install_stand_in(directory: Path, root: Path = Path("/"), *, flannel: bool = False) -> Path:
-    """Write an executable `k3s` into a directory (made if missing) and return its path.
+    """Write a fake `k3s` executable into a directory, creating it if necessary, and return its path.
 
-    `root` is put before k3s' default paths (/etc/rancher, /var/lib/rancher), so that several can run on one
-    machine; real k3s has no such option. With `flannel` it makes the network of pods and one pod, which takes root in
-    a network namespace; see flannel.py.
+    `root` is a prefix for the paths /etc/rancher and /var/lib/rancher, so that several fakes can run on one machine.
+    The real k3s has no such option. With `flannel`, the fake creates the pod network and one pod, which needs root in a
+    network namespace; see flannel.py.
     """
     directory.mkdir(parents=True, exist_ok=True)
     program = directory / "k3s"
     program.write_text(
         "#!/bin/sh\n"
-        "# A stand-in for k3s, written by kairos_testing: it runs no containers.\n"
+        "# A fake k3s, written by kairos_testing: it runs no containers.\n"
         f"{settings(root)}"
         f"{'export KAIROS_STAND_IN_FLANNEL=1' if flannel else ''}\n"
         'export KAIROS_STAND_IN_NAME="${0##*/}"\n'

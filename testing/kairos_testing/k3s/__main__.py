@@ -1,4 +1,4 @@
-"""The program `k3s` of the stand-in, with these commands: server, agent, token rotate, kubectl, --version."""
+"""The commands of the fake `k3s`: server, agent, token rotate, kubectl and --version."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kairos_testing.k3s.guest import end_with_owner
 from kairos_testing.k3s.log import Fatal, Shutdown, log
 
 _USAGE = f"""NAME:
-   k3s - a stand-in for Kubernetes, small and simple; it runs no containers
+   k3s - a fake Kubernetes, small and simple; it runs no containers
 
 USAGE:
    k3s server|agent [OPTIONS]
@@ -33,7 +33,9 @@ def main() -> int:
     """Run the command line and return the exit code."""
     command, argv = (sys.argv[1:2] or ["help"])[0], sys.argv[2:]
     if command in ("--version", "-v"):
-        print(f"{os.environ.get('KAIROS_STAND_IN_NAME', 'k3s')} version {VERSION}")  # as k3s, with its file's name
+        print(
+            f"{os.environ.get('KAIROS_STAND_IN_NAME', 'k3s')} version {VERSION}"
+        )  # like k3s, print the executable's name
         return 0
     if command == "kubectl":
         from kairos_testing.k3s.kubectl import kubectl

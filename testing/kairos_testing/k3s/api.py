@@ -1,11 +1,10 @@
-"""The HTTP API of a server: Kubernetes' nodes and health, and k3s' own paths for joining nodes.
+"""The fake server's HTTP API: Kubernetes nodes and health checks, and the k3s paths for joining.
 
-Open: /ping, /cacerts. With the administrator's certificate: /readyz and its kin, /version, /api/v1/nodes, and what k3s
-has not, /stand-in/members and /stand-in/objects (of AddOns). With the token, by HTTP basic authentication as in k3s
-(user `node` or `server`): /v1-k3s/…. The token is that of the start, also when it has been rotated since, as k3s reads
-its password file once. Passwords derived from the cluster's authority replace the certificates that k3s issues
-to nodes and to etcd's members: nodes that have joined need no token. All else is 401, as k3s has no
-anonymous access.
+/ping and /cacerts are public. The admin certificate opens the health checks, /version, /api/v1/nodes, and two paths
+that k3s lacks: `/stand-in/members` and `/stand-in/objects` (of AddOns). The token opens /v1-k3s/…, with HTTP basic
+authentication as user `node` or `server`. As in k3s, a rotated token takes effect only at the next start. Passwords
+derived from the cluster CA replace the certificates that k3s issues to nodes and etcd members, so joined nodes need no
+token. Everything else returns 401, since k3s allows no anonymous access.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ from kairos_testing.k3s.log import log
 from kairos_testing.k3s.store import Heartbeat, Store
 
 ETCD_TIMEOUT = 2.0
-"""Seconds that the API server waits for an etcd without majority before it says that it is not ready, as in k3s."""
+"""Seconds that the API server waits for an etcd without quorum before it reports not ready, as in k3s."""
 
 UNHEALTHY = "etcdserver: unhealthy cluster"
-"""The error of etcd for a new member while another one is silent (server/etcdserver/server.go, mayAddMember)."""
+"""etcd's error for adding a member while another is unreachable (server/etcdserver/server.go, mayAddMember)."""
 
 SILENT = 3.0
-"""Seconds without an answer after which a server counts as silent."""
+"""Seconds without a response until a server counts as unreachable."""
 
 _REJECTED = (
     "Node password rejected, duplicate hostname or contents of '/etc/rancher/node/password' may not match "
@@ -39,7 +38,7 @@ _REJECTED = (
 
 
 class ErrorAnswer(Exception):
-    """An answer other than 200."""
+    """An HTTP response with a status other than 200."""
 
     def __init__(self, status: HTTPStatus, text: str = "") -> None:
         super().__init__(text)
@@ -47,10 +46,10 @@ class ErrorAnswer(Exception):
 
 
 class Api:
-    """The answers of one server."""
+    """The request handlers of one server."""
 
     def __init__(self, store: Store, name: str, passwords: tuple[str, str], *, grace: float) -> None:
-        """Answer as the server `name`; `passwords` are the one for servers and the one for agents."""
+        """`name` is this server's node name. `passwords` are the join passwords for servers and for agents."""
         self.store, self._name, self._grace = store, name, grace
         self.is_member, self.members_are_nodes = True, True
         self.rotate: Callable[[str], None] = lambda new: None  # raises ErrorAnswer
@@ -59,13 +58,13 @@ class Api:
         self.heard: dict[str, float] = {}
 
     def has_quorum(self) -> bool:
-        """Say whether more than half of the servers answer, which etcd needs."""
+        """Return True if a majority of the servers is reachable, as etcd requires."""
         if not self.is_member:
             return False
         return self.store.kind != "etcd" or 2 * self._answering() > len(self.store.members())
 
     def _answering(self) -> int:
-        """Count the servers that answer, this one among them."""
+        """Count the reachable servers, including this one."""
         recent = time.monotonic() - SILENT
         return sum(name == self._name or self.heard.get(name, recent) > recent for name in self.store.members())
 
@@ -104,13 +103,13 @@ class Api:
         return [str(node["ip"]) for _, node, _ in self.store.nodes(self._grace)]
 
     def delete_node(self, name: str) -> None:
-        """Delete a node; with it k3s removes its member of etcd (pkg/etcd/member_controller.go), and k0s does not."""
+        """Delete a node. k3s also removes its etcd member (pkg/etcd/member_controller.go); k0s does not."""
         self.store.forget(name)
         if self.members_are_nodes:
             self.store.remove_member(name)
 
     def add_member(self, name: str, url: str) -> None:
-        """Add a server to the cluster; it counts as answering now. Raises ErrorAnswer while another is silent."""
+        """Add a server and mark it as reachable. Raises ErrorAnswer while another server is unreachable."""
         members = self.store.members()
         if self.store.kind == "etcd" and name not in members and self._answering() < len(members):
             raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, UNHEALTHY)
@@ -118,7 +117,7 @@ class Api:
         self.store.add_member(name, url)
 
     def beat(self, headers: Mapping[str, str], body: Mapping[str, Any]) -> dict[str, Any]:
-        """Take an agent's heartbeat (header names in lower case); return all servers, and its certificate.
+        """Process an agent's heartbeat (with lower-case header names). Return all servers and its certificate.
 
         Raises ErrorAnswer.
         """
@@ -154,7 +153,7 @@ def _node(name: str, node: Mapping[str, Any], ready: bool) -> dict[str, Any]:
         "type": "Ready",
         "status": "True" if ready else "Unknown",
         "reason": "KubeletReady" if ready else "NodeStatusUnknown",
-        "message": "the stand-in posts ready status" if ready else "Kubelet stopped posting node status.",
+        "message": "the fake posts ready status" if ready else "Kubelet stopped posting node status.",
     }
     addresses = [{"type": "InternalIP", "address": node["ip"]}, {"type": "Hostname", "address": name}]
     information = {

@@ -1,7 +1,7 @@
-"""Certificates as k3s makes them: one authority for servers, one for clients, P-256 keys, PEM files.
+"""Issues certificates like k3s: one CA for servers and one for clients, with P-256 keys in PEM files.
 
-k3s names its authorities k3s-server-ca@<unix time>. The import of this module takes half as long as the start of a
-node, so only code that issues a certificate does it.
+k3s names its CAs like k3s-server-ca@<unix time>. Importing this module takes half as long as starting a node, so import
+it only where a certificate is issued.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from kairos_testing.k3s.pair import Pair
 
 
 def new_authority(kind: str) -> Pair:
-    """Make a self-signed authority; `kind` is server or client."""
+    """Create a self-signed CA. `kind` is server or client."""
     key = generate_private_key(SECP256R1())
     stamp = int(datetime.datetime.now(datetime.UTC).timestamp())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"k3s-{kind}-ca@{stamp}")])
@@ -57,7 +57,7 @@ def issue(authority: Pair, name: str, organization: str, sans: Sequence[str] = (
 
 
 def _common_name(name: str) -> x509.NameAttribute[str]:
-    """Return a common name of any length: Go's issuers know no limit, and names of nodes exceed that of X.520."""
+    """Return a common name of any length. Go has no limit, and node names can exceed that of X.520."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         return x509.NameAttribute(NameOID.COMMON_NAME, name, _validate=False)
@@ -71,8 +71,7 @@ def _general_name(san: str) -> x509.GeneralName:
 
 
 def _builder(subject: x509.Name, issuer: x509.Name, key: EllipticCurvePrivateKey) -> x509.CertificateBuilder:
-    # Valid from long ago, so that a machine whose clock is behind can join as it can with a real long-lived
-    # cluster.
+    # Backdate the certificate, so that a machine with a slow clock can join, as with a long-running cluster.
     start = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
     return (
         x509.CertificateBuilder()

@@ -1,4 +1,4 @@
-"""The file config.yaml and its folder config.yaml.d, whose keys k3s puts as flags before those of its command line.
+"""Reads config.yaml and config.yaml.d, whose keys k3s inserts as flags before its command-line arguments.
 
 Source: k3s-io/k3s pkg/configfilearg/parser.go.
 """
@@ -44,10 +44,10 @@ def _flag(argv: Sequence[str]) -> str:
 
 
 def _merged(files: Sequence[Path]) -> dict[str, Any]:
-    """Return the keys of all files: a later one replaces an earlier, or adds to it where it ends with a plus."""
+    """Merge the keys of all files. A later key replaces an earlier one, or appends to it if it ends with "+"."""
     merged: dict[str, Any] = {}
     if files:
-        import yaml  # imported here: without these files the stand-in starts without it
+        import yaml  # imported late, for a faster start without config files
 
         for file in files:
             for key, value in (yaml.safe_load(file.read_text()) or {}).items():

@@ -1,9 +1,9 @@
-"""Deploys the files in `server/manifests` of a server: each file is an AddOn, which owns its objects.
+"""Deploys the files in a server's `server/manifests`. Each file is an AddOn, which owns its objects.
 
-As in k3s, the objects of a deleted file stay in the cluster; an object that disappears from a file is deleted. A server
-looks at its own files only: at all of them when it starts, then at those with a new time whose content differs from the
-last one that any server has deployed for this AddOn. So an old file on one server brings back objects that another has
-deleted. Objects are only names here; `.skip` files and subdirectories are not supported.
+As in k3s, deleting a file keeps its objects, while removing an object from a file deletes it. A server reads only its
+own files: all of them at startup, and later those with a new modification time whose content differs from the AddOn's
+last deployment. So an old file on one server restores objects that another has deleted. Objects are only names here;
+`.skip` files and subdirectories are not supported.
 
 Source: k3s-io/k3s, pkg/deploy/controller.go; docs.k3s.io, installation/packaged-components.
 """
@@ -21,7 +21,7 @@ from kairos_testing.k3s.log import log
 from kairos_testing.k3s.store import Store
 
 DEPLOY_INTERVAL = 0.3
-"""Seconds between two looks at the files. k3s takes 15; tests are short."""
+"""Seconds between scans of the manifests. k3s uses 15."""
 
 _SUFFIXES = frozenset((".yaml", ".yml", ".json"))
 
@@ -40,7 +40,7 @@ class Deployer:
             self.look()
 
     def look(self) -> None:
-        """Deploy the files that have changed; at the first look all of them."""
+        """Deploy the files that have changed, or all files on the first call."""
         files = sorted(self._directory.iterdir()) if self._directory.is_dir() else []
         for file in files:
             if file.suffix not in _SUFFIXES or file.name.startswith("."):

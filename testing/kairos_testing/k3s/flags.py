@@ -2,10 +2,10 @@
 
 Source: docs.k3s.io, pages cli/server, cli/agent and cli/token (k3s-io/docs at 0243496, 1f023c0 and 01f91e0), and for
 the kind of each flag k3s-io/k3s pkg/cli/cmds/{server,agent,log}.go at 005499a and 00cc29b. Hidden and deprecated flags
-that k3s still takes are in the table too. Parsing is that of urfave/cli over Go's flag package: one dash or
-two, `-f=v` or `-f v`, the first argument that is no flag ends the flags.
+that k3s still accepts are in the table too. Parsing is that of urfave/cli over Go's flag package: one dash or
+two, `-f=v` or `-f v`, the first argument that is not a flag ends the flags.
 
-This package uses relative imports and the standard library only (`cryptography` apart), so that the stand-in
+This package uses relative imports and the standard library only (`cryptography` apart), so that the fake
 starts in a fraction of a second without the rest of Kairos.
 """
 
@@ -200,11 +200,11 @@ class Options:
         return [part for value in self._values.get(name, []) for part in value.split(",") if part]
 
     def is_set(self, name: str) -> bool:
-        """Say whether a switch is on."""
+        """Return True if a boolean flag is set."""
         return self.value(name) in _TRUE
 
     def component(self, flag: str, key: str, default: str) -> str:
-        """Return `value` of `--<flag> key=value` (kubelet-arg and its like); the last one counts."""
+        """Return the last `value` of `--<flag> key=value`, for flags like --kubelet-arg."""
         pairs = [text.partition("=") for text in self._values.get(flag, [])]
         return ([value for name, _, value in pairs if name == key] or [default])[-1]
 

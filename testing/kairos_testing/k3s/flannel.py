@@ -1,6 +1,6 @@
 """The devices and routes of k3s' flannel on a node: its VXLAN, routes to other nodes' pods, and a pod behind a bridge.
 
-For a stand-in that runs as root in a network namespace, with `KAIROS_STAND_IN_FLANNEL` set. Sources:
+For a fake k3s that runs as root in a network namespace, with `KAIROS_STAND_IN_FLANNEL` set. Sources:
 flannel-io/flannel pkg/backend/vxlan and Documentation/backends.md; k3s-io/k3s pkg/agent/flannel; the bridge plugin of
 containernetworking/plugins. Unlike in Kubernetes, the network of a node's pods follows from the node's address, and so
 the route to its pods does too.
@@ -26,7 +26,7 @@ VXLAN_OVERHEAD = 50
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node by its address; its pods have `share`."""
+    """A node, identified by its address. `share` is its pod subnet."""
 
     address: str
 
@@ -49,7 +49,7 @@ class Node:
 
 
 def tunnel_commands(node: Node, interface: str, mtu: int) -> Iterator[str]:
-    """Yield the commands that make the VXLAN on an interface with this MTU."""
+    """Yield the commands that create the VXLAN device on an interface with this MTU."""
     vxlan = f"id 1 dev {interface} local {node.address} dstport 8472 nolearning"
     yield f"ip link add {TUNNEL} address {node.mac} mtu {mtu - VXLAN_OVERHEAD} type vxlan {vxlan}"
     yield f"ip address add {node.tunnel}/32 dev {TUNNEL}"
@@ -57,14 +57,14 @@ def tunnel_commands(node: Node, interface: str, mtu: int) -> Iterator[str]:
 
 
 def way_commands(other: Node) -> Iterator[str]:
-    """Yield the commands that make the route to another node's pods."""
+    """Yield the commands that add the route to another node's pods."""
     yield f"ip neighbour replace {other.tunnel} lladdr {other.mac} dev {TUNNEL} nud permanent"
     yield f"bridge fdb replace {other.mac} dev {TUNNEL} dst {other.address}"
     yield f"ip route replace {other.share} via {other.tunnel} dev {TUNNEL} onlink"
 
 
 def bridge_commands(node: Node, mtu: int) -> Iterator[str]:
-    """Yield the commands that make the bridge of the pods, with the node as gateway."""
+    """Yield the commands that create the pod bridge, with the node as gateway."""
     yield f"ip link add {BRIDGE} mtu {mtu - VXLAN_OVERHEAD} type bridge"
     yield f"ip address add {node.share[1]}/{node.share.prefixlen} dev {BRIDGE}"
     yield f"ip link set {BRIDGE} up"
@@ -86,7 +86,7 @@ def pod_commands(node: Node, mtu: int, namespace: str = POD, addresses: Iterable
 
 @dataclass
 class Flannel:
-    """The flannel of one start of the stand-in: devices that are deleted meanwhile return only with the next start."""
+    """The flannel of one fake k3s process. Deleted devices are recreated only at the next start."""
 
     node: Node
     interface: str
@@ -95,14 +95,14 @@ class Flannel:
 
     @classmethod
     def asked_for(cls, options: Options, environment: Mapping[str, str], root: Path, address: str) -> Flannel | None:
-        """Return flannel where the environment asks for it and the options do not switch it off."""
+        """Return a `Flannel` if the environment enables it and no option disables it."""
         interface, backend = options.value("flannel-iface"), options.value("flannel-backend", "vxlan")
         if not environment.get(ASKED_FOR) or not interface or backend != "vxlan":
             return None
         return cls(Node(address), interface, root / "run/flannel/subnet.env")
 
     def start(self) -> None:
-        """Make the tunnel anew, and bridge and pod if they are missing: containers go on without k3s."""
+        """Recreate the VXLAN device. Create the bridge and the pod only if missing, since containers outlive k3s."""
         mtu = int(Path("/sys/class/net", self.interface, "mtu").read_text())
         _run([f"ip link delete {TUNNEL} 2>/dev/null || true", *tunnel_commands(self.node, self.interface, mtu)])
         if not Path("/sys/class/net", BRIDGE).exists():
@@ -115,7 +115,7 @@ class Flannel:
         draft.replace(self.file)
 
     def follow(self, addresses: Iterable[str]) -> None:
-        """Make the routes to the pods of new nodes."""
+        """Add routes to the pods of new nodes."""
         for address in set(addresses) - self._known - {self.node.address}:
             self._known.add(address)
             _run(way_commands(Node(address)))

@@ -1,7 +1,7 @@
-"""Limits a stand-in on a machine that is only a directory: other hosts cannot reach it, and it ends with its test.
+"""Confines a fake whose machine is only a directory: it listens only on loopback, and exits with its test.
 
-Supervisors start services that outlive them, as Kubernetes must. So the service itself watches the process that has
-installed it, its owner: a killed test leaves no service behind.
+Supervised services outlive their supervisor, as Kubernetes must. So the fake monitors its owner, the process that
+installed it, and a killed test leaves no service behind.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ _OWNER = "KAIROS_STAND_IN_OWNER"
 
 
 def settings(root: Path) -> str:
-    """Return shell lines that set a stand-in's root and, unless that is the host's, its owner: this process."""
+    """Return shell lines that set a fake's root and, unless it is the host's root, this process as its owner."""
     lines = f"export KAIROS_STAND_IN_ROOT={shlex.quote(str(root))}\n"
     return lines if root == Path("/") else f"{lines}export {_OWNER}={os.getpid()}\n"
 
 
 def end_with_owner() -> None:
-    """End this process as soon as its owner has ended, if it has one."""
+    """Exit this process when its owner exits, if it has an owner."""
     if owner := os.environ.get(_OWNER):
         try:
             descriptor = pidfd_open(int(owner))
@@ -35,11 +35,11 @@ def end_with_owner() -> None:
 
 
 def keep_to_loopback(listener: socket.socket) -> None:
-    """Let a guest receive only packets from `lo`, whatever its address is. See SO_BINDTODEVICE, socket(7)."""
+    """Make a confined fake's socket receive only from `lo`, on any address. See SO_BINDTODEVICE in socket(7)."""
     if _OWNER in os.environ:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
 
 
 def _follow(owner: int) -> None:
-    select.select([owner], [], [])  # a pidfd is readable when the process has ended, see pidfd_open(2)
+    select.select([owner], [], [])  # a pidfd becomes readable when the process exits, see pidfd_open(2)
     os._exit(1)

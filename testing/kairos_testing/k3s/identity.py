@@ -33,7 +33,7 @@ users:
 
 
 def issue_identity(authority: Pair, node: str) -> Pair:
-    """Issue the certificate of a node's kubelet; Kubernetes' authoriser for nodes goes by these names."""
+    """Issue a kubelet's certificate, with the names that Kubernetes' Node authorizer expects."""
     return issue(authority, f"system:node:{node}", "system:nodes")
 
 

@@ -1,4 +1,4 @@
-"""Runs the stand-in's API server in a thread, for tests of code that reads and writes Kubernetes objects."""
+"""Runs the fake API server in a thread, for tests of code that reads and writes Kubernetes objects."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 There are no pods, so drain simulates some: each node has one of a DaemonSet, one with an emptyDir and an unmanaged one.
 A node with the label `stand-in/budget=NAME` has a further pod NAME, whose disruption budget forbids its eviction. On a
-node that is not ready no pod ever ends. Steps that kubectl would retry until its timeout fail here at once.
+node that is not ready no pod ever terminates. Steps that kubectl would retry until its timeout fail immediately.
 
 Source: kubernetes.io, reference/kubectl/generated; k8s.io/kubectl, pkg/drain/filters.go and pkg/cmd/drain/drain.go.
 """
@@ -50,7 +50,7 @@ class KubectlError(Exception):
 
 @dataclass
 class _Line:
-    """A command line: the words, and the flags by name."""
+    """A parsed command line: the positional arguments, and the flags by name."""
 
     words: list[str] = field(default_factory=list)
     flags: dict[str, str] = field(default_factory=dict)
@@ -63,7 +63,7 @@ class _Line:
 
 
 def kubectl(argv: Sequence[str], default: Path, *, others: Sequence[str] = ()) -> int:
-    """Run a command line and return the exit code; `others` are kinds of objects of which there are none."""
+    """Run a command line and return the exit code. `others` are valid kinds that never have objects."""
     try:
         line = parse(argv)
         file = Path(line.flags.get("kubeconfig") or os.environ.get("KUBECONFIG") or default)
@@ -103,7 +103,7 @@ def parse(argv: Sequence[str]) -> _Line:
 
 
 class Cluster:
-    """The API server, asked as the administrator."""
+    """An admin client of the API server."""
 
     def __init__(self, administrator: Administrator) -> None:
         self._administrator = administrator
@@ -150,7 +150,9 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:
         case ["get" | "delete", kind, *_] if kind not in NODES:
             raise KubectlError(f'error: the server doesn\'t have a resource type "{kind}"')
         case _:
-            raise KubectlError("error: this stand-in knows: get, delete, label, create -f FILE, drain, get --raw PATH")
+            raise KubectlError(
+                "error: this fake supports only: get, delete, label, create -f FILE, drain, get --raw PATH"
+            )
 
 
 def _create(line: _Line, cluster: Cluster) -> None:

@@ -1,4 +1,4 @@
-"""The one TLS port of a server: from bytes to an answer of `Api`."""
+"""The fake server's TLS port, which passes HTTP requests to `Api`."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from kairos_testing.k3s.guest import keep_to_loopback
 from kairos_testing.k3s.log import Fatal, log
 
 MAX_REQUEST = 1 << 20
-"""Bytes in a request; stops a stranger from filling our memory."""
+"""The maximum size of a request in bytes, which bounds the memory that a client can use."""
 
 
 class _ApiHandler(http.server.BaseHTTPRequestHandler):
-    """One request, from the bytes to an answer of `Api`."""
+    """Parses one HTTP request and passes it to `Api`."""
 
     api: ClassVar[Api]
     authority: ClassVar[str]
@@ -31,7 +31,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
 
     def setup(self) -> None:
         self.request.settimeout(self.timeout)
-        self.request.do_handshake()  # not at accept, so that a silent client delays no other
+        self.request.do_handshake()  # here instead of at accept, so that an idle client blocks no other
         super().setup()
 
     def do_GET(self) -> None:
@@ -96,7 +96,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         return json.dumps(found[0])
 
     def _members(self, body: Mapping[str, Any]) -> str:
-        """Answer with the members of etcd; DELETE removes the one in the body first."""
+        """Return the etcd members. DELETE first removes the member named in the body."""
         self.api.nodes()  # without a quorum this raises, as for nodes
         if self.command == "DELETE":
             self.api.store.remove_member(str(body.get("name")))
@@ -141,7 +141,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         return [pair for name in certificate.get("subject", ()) for pair in name]
 
     def log_message(self, format: str, *args: object) -> None:
-        """Stay silent: k3s logs no requests."""
+        """Log nothing, since k3s logs no requests."""
 
 
 def _status(status: HTTPStatus) -> str:
@@ -173,7 +173,7 @@ class _Listener(http.server.ThreadingHTTPServer):
         return self.context.wrap_socket(connection, server_side=True, do_handshake_on_connect=False), address
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Stay silent about clients that break off or do not use TLS."""
+        """Ignore clients that disconnect or do not use TLS."""
 
 
 class _DualListener(_Listener):

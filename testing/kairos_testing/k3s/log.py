@@ -12,7 +12,7 @@ class Fatal(Exception):
 
 
 class Shutdown(Fatal):
-    """The reason why a running k3s ends; it is logged in a line that is not fatal."""
+    """The reason why a running k3s shuts down. It is logged as an error, not as fatal."""
 
 
 def log(level: str, message: str) -> None:

@@ -18,12 +18,12 @@ from kairos_testing.k3s.pair import write_private
 from kairos_testing.k3s.store import Heartbeat
 
 HEALTH_AGAIN = 5.0
-"""Seconds until a kubelet tries again to open the port of its health check, when another program has it."""
+"""Seconds until the kubelet retries binding its health port while another process uses it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Places:
-    """The paths of k3s under the root of the stand-in."""
+    """The k3s paths under the fake's root directory."""
 
     root: Path
     data: Path
@@ -85,7 +85,7 @@ def serve_kubelet_health(options: Options) -> None:
 
 
 def _serve_health(port: int) -> None:
-    """Serve for ever; while another program has the port, log it and try again (cmd/kubelet/app/server.go)."""
+    """Serve forever. While the port is in use, log that and retry (cmd/kubelet/app/server.go)."""
     while True:
         try:
             server = http.server.ThreadingHTTPServer(("127.0.0.1", port), _Health)
@@ -108,7 +108,7 @@ class _Health(http.server.BaseHTTPRequestHandler):
         self.wfile.write(b"ok" if found else b"404 page not found\n")
 
     def log_message(self, format: str, *args: object) -> None:
-        """Stay silent: the kubelet logs no health checks."""
+        """Log nothing, since the kubelet logs no health checks."""
 
 
 def notify_systemd() -> None:

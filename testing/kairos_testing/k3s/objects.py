@@ -50,7 +50,7 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
 
 
 class _Objects:
-    """The objects of a cluster by RESOURCE/NAMESPACE/NAME. A deleted one leaves its record, for the other servers."""
+    """A cluster's objects by RESOURCE/NAMESPACE/NAME. Deletion leaves a tombstone for the other servers."""
 
     def __init__(self, records: dict[str, Any]) -> None:
         self._records = records
@@ -125,7 +125,7 @@ def _patched(target: Any, patch: Any) -> Any:
 
 
 def _matches(candidate: Mapping[str, Any], selector: str) -> bool:
-    """Say whether an object matches a selector of terms `KEY` and `KEY=VALUE`."""
+    """Return True if an object matches a selector of `KEY` and `KEY=VALUE` terms."""
     labels = candidate["metadata"].get("labels", {})
     terms = (term.partition("=") for term in selector.split(",") if term)
     return all(labels.get(key) == value if equals else key in labels for key, equals, value in terms)

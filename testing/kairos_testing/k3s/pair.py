@@ -38,5 +38,5 @@ def write_private(path: Path, text: str, mode: int = 0o600) -> None:
 
 
 def authority_hash(certificate: str) -> str:
-    """Return the hash of an authority as it stands in a K10 token: the SHA-256 of the PEM file."""
+    """Return the CA hash of a K10 token: the SHA-256 of the PEM file."""
     return hashlib.sha256(certificate.encode()).hexdigest()

@@ -1,4 +1,4 @@
-"""`k3s token rotate`: asks a running server to take another token. Follows k3s-io/k3s pkg/cli/token/token.go."""
+"""`k3s token rotate`: asks a running server to change its token. Follows k3s-io/k3s pkg/cli/token/token.go."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kairos_testing.k3s.log import Fatal
 from kairos_testing.k3s.node import Places
 
 PROPAGATION = 1.0
-"""Seconds that k3s waits until the other members of etcd have the new token: one without it cannot start."""
+"""Seconds that k3s waits for the new token to reach the other etcd members, which cannot start without it."""
 
 _WARNING = (
     "WARNING: Recommended to keep a record of the old token. If restoring from a snapshot, you must use the token "

@@ -34,7 +34,7 @@ _BOOTSTRAP_TOKEN = re.compile(r"[a-z0-9]{6}\.[a-z0-9]{16}")
 _PREPARING = "Error: preparing server: "
 _BOOTSTRAPPING = f"{_PREPARING}failed to bootstrap cluster data: "
 NEWS_PAUSE = 0.3
-"""Seconds between two copies of the other servers' state."""
+"""Seconds between syncs with the other servers."""
 
 JOINED_AGAIN = 0.3
 """Seconds until a server that etcd did not add tries again."""
@@ -43,10 +43,10 @@ _REMOVED = "this node has been removed from the cluster, please restart k3s to r
 
 
 class Server:
-    """One server, from its options to its end."""
+    """One fake k3s server process."""
 
     MEMBERS_ARE_NODES = True
-    """Whether deleting a node removes its member of etcd, as in k3s; it joins anew at its next start."""
+    """Whether deleting a node removes its etcd member, as in k3s. The server rejoins at its next start."""
 
     def __init__(self, options: Options, environment: Mapping[str, str]) -> None:
         """Check the options and open the state. Raises Fatal."""
@@ -60,7 +60,7 @@ class Server:
         self._store = open_store(options, self._directory)
         self._kind = self._store.kind or kind_of(options)
         if self._kind == "sqlite" and options.is_set("cluster-init"):
-            self._kind = "etcd"  # k3s migrates a single server to etcd when it is started so
+            self._kind = "etcd"  # k3s migrates a single server to etcd when started with --cluster-init
         etcd = ("etcd",) if self._kind == "etcd" else ()
         check_interface(options)
         self._me = heartbeat_of(options, self._places, ("control-plane", *etcd, "master"))
@@ -135,7 +135,7 @@ class Server:
         self._store.merge(state)
 
     def _compare(self, theirs: Mapping[str, str]) -> None:
-        """Refuse to join where a setting that all servers must share differs. Raises Fatal."""
+        """Raise Fatal if a critical setting differs from the cluster's."""
         differing = mismatches(critical_settings(self._options), theirs)
         for name in differing:
             log("warning", f"critical configuration mismatched: {name}")
@@ -165,10 +165,10 @@ class Server:
         return _bracketed(bound) if bound not in ("", "0.0.0.0", "::") else "127.0.0.1"
 
     def _become_member(self, stop: threading.Event) -> bool:
-        """Add this server to the members, here and at the server that it joins; return the success. Raises Fatal.
+        """Add this server as a member, locally and on the server that it joins. Return True on success.
 
-        A member of etcd with another address in the list keeps that, as in k3s (pkg/etcd/etcd.go, Test). A joining one
-        waits as long as another member is silent (there, Start).
+        As in k3s (pkg/etcd/etcd.go), an existing etcd member keeps its old address (Test), and a joining one waits
+        while another member is unreachable (Start). Raises Fatal.
         """
         url = self._url
         listed = self._store.members().get(self._me.name)
@@ -197,7 +197,7 @@ class Server:
         return False
 
     def _wait_for_membership(self, stop: threading.Event) -> None:
-        """Log an error until `stop`: k3s keeps testing, and never changes the address in etcd."""
+        """Log the address mismatch until `stop`. k3s keeps retrying, and never updates the address in etcd."""
         found = " ".join(_member(name, url) for name, url in sorted(self._store.members().items()))
         while not stop.is_set():
             log(
@@ -211,7 +211,7 @@ class Server:
         """Make this server the only member of its etcd, at its present address. Raises Fatal."""
         flag = self._directory / "db" / "reset-flag"
         if self._kind != "etcd" or self._store.is_new:
-            raise Fatal("the stand-in k3s cannot reset what is no etcd")
+            raise Fatal("the fake k3s cannot reset a datastore other than etcd")
         if flag.exists():
             raise Fatal(
                 f"{_PREPARING}start managed database: Managed etcd cluster membership was previously reset, please "
@@ -229,13 +229,13 @@ class Server:
         )
 
     def _rotate(self, new: str) -> None:
-        """Take another token: it is written at once, and holds from the next start on. Raises ErrorAnswer."""
+        """Rotate the token. It is written immediately, and takes effect at the next start. Raises ErrorAnswer."""
         new = new or secrets.token_hex(16)
         try:
             if _BOOTSTRAP_TOKEN.fullmatch(new):
                 full = "K10<CA-HASH>::<USERNAME>:<PASSWORD>"
                 raise ValueError(f"failed to normalize server token; must be in format {full} or <PASSWORD>")
-            # In the order of k3s: where the second step fails, the file is wrong already.
+            # Same order as k3s: if the second step fails, the token file is already wrong.
             self._write_token(new)
             self._store.rotate(self._password, new)
         except ValueError as error:
@@ -247,7 +247,7 @@ class Server:
         return self._directory / "db" / "etcd" / "tombstone"
 
     def _end_if_removed(self) -> None:
-        """End when this server is no longer a member of etcd, and leave a mark for the next start. Raises Fatal."""
+        """Shut down if this server was removed from etcd, and leave a tombstone file for the next start. Raises Fatal."""
         if self._kind == "etcd" and self._store.was_removed(self._me.name):
             if self.MEMBERS_ARE_NODES:
                 write_private(self._tombstone, "")
@@ -266,16 +266,16 @@ class Server:
             self._tombstone.unlink()
 
     def _authorities(self) -> dict[str, str]:
-        """Return the authorities of a new cluster: those on the disk, which outlast the data, or new ones."""
+        """Return the CAs for a new cluster: those on disk, which outlive the datastore, or new ones."""
         fresh = _new_authorities()
         return {name: file.read_text() for name in fresh if (file := self._tls / name).exists()} or fresh
 
     def _access(self, url: str) -> Access:
-        # Members of etcd know each other by certificates, and not by the token.
+        # etcd members authenticate each other with certificates, not with the token.
         return Access(url, self._store.certificate(""), "member", (self._tls / "server-ca.crt").read_text())
 
     def _replicate(self, api: Api, stop: threading.Event) -> None:
-        """Follow each other server in a thread of its own, since a silent one costs seconds."""
+        """Sync with each other server in its own thread, since an unreachable one blocks for seconds."""
         followed = {self._me.name}
         for _ in _times(stop):
             for name in self._store.members().keys() - followed:
@@ -311,7 +311,7 @@ class Server:
         write_private(file, text, int(self._options.value("write-kubeconfig-mode", "600"), 8))
 
     def _write_agent_token(self, authority: str) -> None:
-        """Write the token of agents, where they have one of their own; else a link to that of servers."""
+        """Write the agent token if there is a separate one, else a link to the server token."""
         file, password = self._directory / "agent-token", agent_password(self._options)
         file.unlink(missing_ok=True)
         if password:
@@ -351,7 +351,7 @@ class Server:
 
 
 def _times(stop: threading.Event) -> Iterator[None]:
-    """Yield at once, and again whenever the other servers' state is due to be copied, until `stop`."""
+    """Yield immediately and then at every sync interval, until `stop`."""
     pause = 0.0
     while not stop.wait(pause):
         yield
@@ -377,7 +377,7 @@ def _member(name: str, url: str) -> str:
 
 
 def _peer_url(url: str) -> str:
-    """Return the address of a member in etcd, by that of its API server: etcd's port is always the same."""
+    """Return a member's etcd peer URL, derived from its API server URL."""
     return f"https://{_bracketed(urlsplit(url).hostname or '')}:2380"
 
 

@@ -10,10 +10,10 @@ from kairos_testing.k3s.store import Store
 
 
 def check(options: Options) -> None:
-    """Refuse combinations of flags. Raises Fatal."""
+    """Raise Fatal for an invalid combination of flags."""
     joins, resets = bool(options.value("server")), options.is_set("cluster-reset")
     if joins and options.is_set("cluster-init"):
-        # Stricter than k3s, which joins then without a word: a plan with both contradicts itself.
+        # Stricter than k3s, which silently joins: a plan with both flags contradicts itself.
         raise Fatal("invalid flag use; --cluster-init cannot be used with --server")
     if resets and joins:
         raise Fatal(
@@ -22,7 +22,7 @@ def check(options: Options) -> None:
     if options.value("cluster-reset-restore-path") and not resets:
         raise Fatal("invalid flag use; --cluster-reset required with --cluster-reset-restore-path")
     if options.value("cluster-reset-restore-path"):
-        raise Fatal("the stand-in k3s cannot restore a snapshot")
+        raise Fatal("the fake k3s cannot restore a snapshot")
     mode = options.value("egress-selector-mode", "agent")
     if mode not in ("agent", "cluster", "pod", "disabled"):
         raise Fatal(f"invalid egress-selector-mode {mode}")
@@ -43,17 +43,17 @@ def open_store(options: Options, directory: Path) -> Store:
     scheme, _, path = endpoint.partition("://")
     if scheme != "sqlite" or not path:
         driver = f"{scheme}://" if path else "this endpoint"
-        raise Fatal(f"starting kubernetes: the stand-in k3s has no driver for {driver}, only for sqlite://PATH")
+        raise Fatal(f"starting kubernetes: the fake k3s has no driver for {driver}, only for sqlite://PATH")
     return Store(Path(path.partition("?")[0]), shared=True)
 
 
 def agent_password(options: Options) -> str:
-    """Return the token of agents where they have one of their own."""
+    """Return the separate agent token, if there is one."""
     file = options.value("agent-token-file")
     return Path(file).read_text().strip() if file else options.value("agent-token")
 
 
 def grace_of(options: Options) -> float:
-    """Return seconds until a silent node is NotReady: 10, where Kubernetes takes 50, as labs are short."""
+    """Return the seconds until a node without heartbeats is NotReady: 10 by default, where Kubernetes uses 50."""
     text = options.component("kube-controller-manager-arg", "node-monitor-grace-period", "10s")
     return float(text.removesuffix("s"))

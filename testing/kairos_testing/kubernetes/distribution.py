@@ -43,7 +43,7 @@ _ETCD_PATCH = {
 
 @dataclass(frozen=True, slots=True)
 class Distribution:
-    """Upstream Kubernetes in the cache. Made by `fetch_kubernetes`."""
+    """Upstream Kubernetes in the cache. Created by `fetch_kubernetes`."""
 
     prefix: Path
     containerd: Path

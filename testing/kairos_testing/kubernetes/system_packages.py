@@ -1,4 +1,4 @@
-"""Gets the programs that conda-forge lacks: from the PATH, or from Debian packages, which are only unpacked."""
+"""Gets the executables that conda-forge lacks, from the PATH or by unpacking Debian packages."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ OLDEST_CONTAINERD = (1, 6)
 """The first version with the CRI v1 API, which the kubelet requires."""
 
 APPLETS = frozenset({"sh", "sleep", "sed", "httpd", "wget", "nslookup", "timeout", "mkdir", "grep", "tail", "seq"})
-"""What the images and the workload need of busybox."""
+"""The busybox commands that the images and the workload need."""
 
 
 def fetch_containerd() -> Path:

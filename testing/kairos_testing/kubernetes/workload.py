@@ -14,7 +14,7 @@ from kairos_testing.lab import LabError
 REQUEST_TIMEOUT = 3
 """Seconds that a pod waits for one response."""
 
-# The page is larger than any MTU, so that a wrong one shows. Its last line is the name of the node.
+# The response is larger than any MTU, to expose a wrong MTU. Its last line is the node's name.
 _SERVER = "mkdir -p /www; { seq 2000; echo $NODE; } >/www/index.html; trap exit TERM; httpd -f -h /www & wait"
 _FETCH = f"timeout {REQUEST_TIMEOUT} wget -qO- http://$1/ | tail -n 1"
 _RESOLVE = f"timeout {REQUEST_TIMEOUT} nslookup -type=a $1 | grep -Fw $2"

@@ -1,4 +1,4 @@
-"""Real machines for tests, out of Linux namespaces: each with its own network, host name, processes and disk.
+"""Test machines built from Linux namespaces, each with its own network, host name, processes and disk.
 
     async with Lab(machines=2) as lab:
         one, two = lab.machines
@@ -7,7 +7,7 @@
         await lab.partition([one], [two])
         agent.kill()
 
-Needs Linux with iproute2, nftables and util-linux, and root or a kernel that lets users make user namespaces.
+Needs Linux with iproute2, nftables and util-linux, and root or a kernel that allows unprivileged user namespaces.
 """
 
 from kairos_testing.lab.forks import ForkServer

@@ -1,6 +1,6 @@
-"""Holds back what a router forwards: `python -m kairos_testing.lab.delay DEVICE SECONDS`.
+"""Delays the packets that a router forwards: `python -m kairos_testing.lab.delay DEVICE SECONDS`.
 
-Not every kernel has netem. Packets that are routed into the device come out of it again, so much later.
+Not every kernel has netem. Packets routed into this TUN device come back out of it after the delay.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000  # linux/if_tun.h
 
 
 def main() -> None:
-    """Make the device and serve it until killed."""
+    """Create the device and forward its packets until killed."""
     device, seconds = sys.argv[1], float(sys.argv[2])
     tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH22x", device.encode(), _IFF_TUN | _IFF_NO_PI))

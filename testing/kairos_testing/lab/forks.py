@@ -1,4 +1,4 @@
-"""Programs of this environment that start on machines as forks of a process that has imported them already."""
+"""Starts Python commands on lab machines by forking a process that has already imported them."""
 
 from __future__ import annotations
 
@@ -23,15 +23,12 @@ from typing import IO
 from kairos_testing.lab.namespaces import LabError, Output
 
 MAX_COMMAND_LINE = 2048
-"""Bytes of the command line that a fork can show; a longer one is cut."""
+"""The bytes of its command line that a fork can show in /proc. A longer one is truncated."""
 
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """A program to run: its `entry` (`package.module:function`), and the namespaces to run it in, as paths.
-
-    It travels as JSON.
-    """
+    """A request to run `entry` (`package.module:function`) in the namespaces at the given paths. Sent as JSON."""
 
     entry: str
     argv: Sequence[str]
@@ -40,10 +37,10 @@ class Order:
 
 
 class Fork:
-    """A program that a `ForkServer` has started, with the interface of `subprocess.Popen`."""
+    """A process that a `ForkServer` started, with the interface of `subprocess.Popen`."""
 
     def __init__(self, told: int) -> None:
-        """`told` is the reading end of the pipe with the server's messages; it is closed at the end."""
+        """`told` is the read end of the pipe with the server's messages. It is closed when the process exits."""
         self._told, self._words = told, b""
         self.returncode: int | None = None
 
@@ -73,16 +70,16 @@ class Fork:
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait for the end and return the exit code. Raises TimeoutError."""
+        """Wait until the process exits, and return its exit code. Raises TimeoutError."""
         end = None if timeout is None else time.monotonic() + timeout
         while self.returncode is None:
             if not select.select([self], [], [], None if end is None else max(0.0, end - time.monotonic()))[0]:
-                raise TimeoutError(f"process {self.pid} runs on after {timeout} s")
+                raise TimeoutError(f"process {self.pid} is still running after {timeout} s")
             self.hear()
         return self.returncode
 
     def send_signal(self, number: int) -> None:
-        """Signal the program, unless it has ended."""
+        """Send a signal to the process, unless it has exited."""
         while self.pid is None and self.returncode is None:
             self.hear()
         if self.poll() is None and self.pid is not None:
@@ -90,16 +87,16 @@ class Fork:
                 os.kill(self.pid, number)
 
     def terminate(self) -> None:
-        """Ask the program to end."""
+        """Send SIGTERM."""
         self.send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        """End the program."""
+        """Send SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
 
 class Followed:
-    """A fork that is followed by the event loop. See `process.Started`."""
+    """A forked process that the event loop monitors. See `process.Started`."""
 
     def __init__(self, fork: Fork) -> None:
         self._fork, self._loop = fork, asyncio.get_running_loop()
@@ -119,7 +116,7 @@ class Followed:
         return self._fork.wait()
 
     def kill(self) -> None:
-        """End the program. It may have ended just now: then `Fork.kill` reads that, and the event loop never would."""
+        """Kill the process. If it has just exited, `Fork.kill` reads that message, so the event loop will not see it."""
         descriptor = self._fork.fileno()
         self._fork.kill()
         self._note(descriptor)
@@ -137,14 +134,14 @@ class Followed:
 
 
 class ForkServer:
-    """Starts programs on machines in milliseconds, where an interpreter that imports them takes a second.
+    """Starts Python commands on machines in milliseconds, instead of the second that their imports take.
 
         with ForkServer({"kairos": "kairos_core.cli:main"}, ["kairos_testing.agents:preload"]) as forks:
             async with Lab(3, forks=forks) as lab: ...
 
     `programs` maps the names of commands to their functions. The functions in `preload` are called once, to import the
     needed modules. `path` is searched for modules first. Each program runs in a process of its own, as the command
-    would, and ends with this process.
+    would, and exits with this process.
     """
 
     def __init__(self, programs: Mapping[str, str], preload: Sequence[str], path: Sequence[Path] = ()) -> None:
@@ -168,14 +165,14 @@ class ForkServer:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._orders.close()  # the server ends with this socket, and so also when we are killed
+        self._orders.close()  # the server exits when this socket closes, so also if we are killed
         self._server.wait()
 
     def start(
         self, namespaces: Sequence[str], command: Sequence[str], env: Mapping[str, str], stdout: IO[bytes],
         stderr: IO[bytes],
     ) -> Fork:  # fmt: skip
-        """Start one of the programs in namespaces, given as paths. Raises LabError when the server has ended."""
+        """Start a command in the namespaces at the given paths. Raises LabError if the server has exited."""
         name, *arguments = command
         argv = [str(Path(sysconfig.get_path("scripts"), name)), *arguments]
         order = Order(self.programs[name], argv, dict(env), namespaces)
@@ -185,7 +182,7 @@ class ForkServer:
             socket.send_fds(self._orders, [json.dumps(asdict(order)).encode()], descriptors)
         except OSError as error:
             os.close(reading)
-            raise LabError(f"the fork server has ended ({self._server.poll()}): {error}") from error
+            raise LabError(f"the fork server has exited ({self._server.poll()}): {error}") from error
         finally:
             os.close(writing)
         return Fork(reading)
@@ -193,7 +190,7 @@ class ForkServer:
     async def run(
         self, namespaces: Sequence[str], command: Sequence[str], env: Mapping[str, str], timeout: float
     ) -> Output:
-        """Run one of the programs to its end. Raises LabError when it takes longer than `timeout`."""
+        """Run a command to completion. Raises LabError after `timeout` seconds."""
         with tempfile.TemporaryFile() as stdout, tempfile.TemporaryFile() as stderr:
             fork = self.start(namespaces, command, env, stdout, stderr)
             followed = Followed(fork)
@@ -204,7 +201,7 @@ class ForkServer:
                 followed.kill()
                 await followed.wait()
                 if isinstance(error, TimeoutError):
-                    raise LabError(f"{' '.join(command[:2])} did not end within {timeout:g} s") from None
+                    raise LabError(f"{' '.join(command[:2])} did not finish within {timeout:g} s") from None
                 raise
             return Output(code, *(_text(file) for file in (stdout, stderr)))
 

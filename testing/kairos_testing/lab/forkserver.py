@@ -1,8 +1,8 @@
-"""The process behind `ForkServer`: imports a program once, and forks it onto machines of the lab.
+"""The process behind `ForkServer`: imports commands once, and forks them onto lab machines.
 
-The imports of an agent take a second of processor time, many times as long as the rest of its start. An order is a
-message with the descriptors of standard output, standard error and a pipe. On the pipe come the process id of the
-program, as seen from outside the lab, and when it has ended its exit code (negative: killed by that signal).
+An agent's imports take a second of CPU time, far more than the rest of its startup. Each request carries the
+descriptors of stdout, stderr and a pipe. The server writes to the pipe the new pid, as seen from outside the lab, and
+later the exit code (negative: killed by that signal).
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ from kairos_testing.lab.namespaces import CGROUP_V2, CGROUPS_V1
 _PR_SET_PDEATHSIG = 1  # linux/prctl.h
 
 MAX_ORDER = 1 << 17
-"""Bytes of an order at most: arguments and environment."""
+"""The maximum size of a request in bytes, including arguments and environment."""
 
 
 def serve(orders: socket.socket, preload: Sequence[str]) -> None:
-    """Call the functions of `preload` (`package.module:function`), then fork for each order until the socket closes."""
+    """Call the `preload` functions (`package.module:function`), then fork for each request until the socket closes."""
     for name in preload:
         _found(name)()
     gc.collect()
     gc.freeze()  # the collector must not touch memory that all forks share
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps; the pipe says how a program ended
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps children; the pipe reports the exit code
     while True:
         message, descriptors, _, _ = socket.recv_fds(orders, MAX_ORDER, 3)
         if not message:
@@ -56,7 +56,7 @@ def _die_with_parent() -> None:
 
 
 def _keep(order: Order, stdout: int, stderr: int, told: int) -> NoReturn:
-    """Start the program in its namespaces, and report its exit code. Only the next fork enters a pid namespace."""
+    """Start the command in its namespaces and report its exit code. Entering a pid namespace needs another fork."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     _die_with_parent()
     try:
@@ -70,17 +70,17 @@ def _keep(order: Order, stdout: int, stderr: int, told: int) -> NoReturn:
         os.write(told, b"%d\n" % pid)
         os.write(told, b"%d\n" % os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
     except BaseException:
-        with suppress(OSError):  # nobody listens any more
+        with suppress(OSError):  # the client has closed the pipe
             os.write(stderr, traceback.format_exc().encode())
     os._exit(0)
 
 
 def _enter(namespaces: Sequence[str]) -> None:
-    """Join namespaces, see setns(2). All are opened first: later ones hide the /proc by which they are found."""
+    """Join namespaces, see setns(2). Open all files first, since joining one can hide the /proc entries of others."""
     libc = ctypes.CDLL(None, use_errno=True)
     descriptors = [os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in namespaces]
     for path, descriptor in zip(namespaces, descriptors, strict=True):
-        if path.endswith("/cgroup"):  # the group before its namespace, see JOIN_CGROUP
+        if path.endswith("/cgroup"):  # join the cgroup before its namespace, see JOIN_CGROUP
             for file in glob(CGROUP_V2) or glob(CGROUPS_V1):
                 Path(file).write_text("0")
         if libc.setns(descriptor, 0):
@@ -112,7 +112,7 @@ def _become(order: Order, stdout: int, stderr: int) -> NoReturn:
 
 
 def _show(argv: Sequence[str]) -> None:
-    """Show this command line in /proc, as for a newly started program: the process was made with room for it."""
+    """Show this command line in /proc. The server was started with arguments long enough to overwrite."""
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     start, end = (int(field) for field in fields[45:47])  # arg_start and arg_end, see proc(5)
     words = b"".join(os.fsencode(word) + b"\0" for word in argv)[: end - start - 1]

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The first process of a lab: owns the bridge, and lives as long as the lab keeps our standard input open.
+# The first process of a lab: owns the bridge, and runs as long as the lab keeps our standard input open.
 # Being process 1 of its own pid namespace, it takes every process of the lab with it, however the lab ended.
 set -eu
 directory=$1 ipv4=$2 ipv6=$3
@@ -17,7 +17,7 @@ ip link set br0 up
 echo "ready $pid"
 cat >/dev/null 2>&1 || true
 kill -KILL -1 2>/dev/null || true
-# The machines' control groups, if they have any. One with a dying process cannot go yet.
+# Remove the machines' cgroups, if any. One with an exiting process cannot be removed yet.
 for branch in /sys/fs/cgroup/"${directory##*/}" /sys/fs/cgroup/*/"${directory##*/}"; do
     tries=50
     while [ -d "$branch" ] && ! find "$branch" -depth -type d -delete 2>/dev/null && [ $((tries -= 1)) -gt 0 ]; do

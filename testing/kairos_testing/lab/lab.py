@@ -1,4 +1,4 @@
-"""The lab: machines on one bridge, and the faults between them."""
+"""The lab: machines on one bridge, and network partitions between them."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from kairos_testing.lab.systemd import check_systemd
 _HUB = Path(__file__).with_name("hub.sh")
 _PREFIX = "kairos-lab-"
 _UNLOCKED_GRACE = 60.0
-"""Seconds that a lab's directory may be without its lock: the lock is made a moment later."""
+"""Seconds that a new lab's directory may exist before its lock file does."""
 
 
 class Lab:
     """Machines joined by a bridge, all in namespaces: nothing appears in the host's network.
 
-    `rootless` puts everything into a user namespace (the default for all but root). `tunnel` raises early where
+    `rootless` puts everything into a user namespace (the default for all but root). `tunnel` raises early if
     machines could not open /dev/net/tun. `programs` is a directory that comes first in every machine's PATH; after it
     come the scripts of this Python installation (`kairos`) and the PATH of the caller. Programs that `forks` knows are
     started by it instead.
@@ -84,12 +84,12 @@ class Lab:
         await self._close()
 
     async def add(self, name: str) -> Machine:
-        """Switch on one more machine and return it. Raises LabError."""
+        """Start one more machine and return it. Raises LabError."""
         if self._hub is None:
             raise LabError("the lab is not open: use it in an async with statement")
         host = len(self.machines) + 1
         if host >= HUB_HOST:
-            raise LabError(f"the lab has room for {HUB_HOST - 1} machines")
+            raise LabError(f"the lab supports at most {HUB_HOST - 1} machines")
         link = Link(host, self._hub)
         machine = Machine(name, link, self.directory / name, self._environment(), self._forks, kind=self._kind)
         self.machines.append(machine)
@@ -106,14 +106,14 @@ class Lab:
             await asyncio.gather(*[machine.link.block(hosts) for machine in group])
 
     async def heal(self) -> None:
-        """End every partition."""
+        """Remove all partitions."""
         await asyncio.gather(*[machine.link.block(()) for machine in self.machines])
 
     @staticmethod
     def sweep() -> int:
-        """Delete the directories of labs that ended without their last step; returns how many.
+        """Delete the directories of labs that exited without cleaning up, and return their number.
 
-        Their processes and networks need no sweeping: the kernel ended them with the lab.
+        The kernel has already removed their processes and networks.
         """
         return sum(_sweep(path) for path in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"))
 
@@ -127,7 +127,7 @@ class Lab:
         await asyncio.gather(*[machine.power_off() for machine in self.machines])
         if self._hub is not None:
             await self._hub.close()
-        shutil.rmtree(self.directory, ignore_errors=True)  # the hub has done it, if there was one
+        shutil.rmtree(self.directory, ignore_errors=True)  # the hub has already deleted it, if the hub started
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
@@ -135,7 +135,7 @@ class Lab:
     def _environment(self) -> dict[str, str]:
         """Return the whole environment of a machine, without variables of the caller."""
         path = os.pathsep.join((str(self.programs), sysconfig.get_path("scripts"), os.environ.get("PATH", os.defpath)))
-        # /tmp is the host's: files of a killed program there would outlive the lab.
+        # /tmp is shared with the host, so a killed process's files there would outlive the lab.
         environment = {"PATH": path, "HOME": "/root", "LANG": "C.UTF-8", "TMPDIR": "/run/tmp", **ISOLATED}
         if self._kind is not Kind.PLAIN:
             # /root is the host's too, and kubectl would keep its cache there.
@@ -144,7 +144,7 @@ class Lab:
 
 
 def _lock(directory: Path) -> int:
-    # Locked before it gets its name, so that a sweep never sees it unlocked. The kernel frees it when we die.
+    # Lock the file before renaming it, so that `sweep` never sees it unlocked. The kernel releases it on exit.
     unnamed = directory / "lock.new"
     descriptor = os.open(unnamed, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -161,13 +161,13 @@ def _sweep(directory: Path) -> bool:
                 shutil.rmtree(directory, ignore_errors=True)
                 return True
         return False
-    except OSError:  # another user's
+    except OSError:  # it belongs to another user
         return False
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         shutil.rmtree(directory, ignore_errors=True)
         return True
-    except OSError:  # alive
+    except OSError:  # the lab is still running
         return False
     finally:
         os.close(descriptor)

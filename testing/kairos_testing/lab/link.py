@@ -1,4 +1,4 @@
-"""The cable of a machine, with its faults."""
+"""A lab machine's network link, with fault injection."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def mac_of(host: int) -> str:
 
 @dataclass(slots=True)
 class Link:
-    """The Ethernet cable of one machine. Faults hold until they are removed or the power is cut."""
+    """A machine's Ethernet link. Faults last until they are removed or the power is cut."""
 
     host: int
     hub: Namespaces
@@ -71,12 +71,12 @@ class Link:
         await self._in_hub(f"link set {self._port} up")
 
     async def loss(self, percent: int) -> None:
-        """Lose this share of the frames that arrive at the machine; 0 ends it."""
+        """Drop this percentage of the incoming frames; 0 turns loss off."""
         self._loss = percent
         await self._filter()
 
     async def block(self, hosts: Iterable[int]) -> None:
-        """Refuse every frame (ARP and multicast too) that comes from these machines, and from no others."""
+        """Drop all frames from these machines, including ARP and multicast. Replaces the previous list."""
         self._blocked = frozenset(mac_of(host) for host in hosts)
         await self._filter()
 

@@ -30,14 +30,14 @@ class Kind(StrEnum):
 
 
 class Machine:
-    """A machine that can be switched on and off and runs programs. Made by `Lab.add`.
+    """A machine that runs commands and can be switched on and off. Created by `Lab.add`.
 
-    Private are /etc/kairos, /etc/rancher, /var/lib/kairos, /var/lib/rancher, /var/log (the disk, which survives
-    a power cut), the rest of /etc and /var/lib (kept until the power is cut), /run, /proc and /sys. All else,
-    /tmp too, is the host's. A machine for containers also has its own cgroups, /opt, /usr/libexec and /usr/local/bin,
-    and keeps these directories and all of /etc and /var/lib over a power cut.
+    Its disk, which survives a power cut, holds /etc/kairos, /etc/rancher, /var/lib/kairos, /var/lib/rancher and
+    /var/log. The rest of /etc and /var/lib, and /run, /proc and /sys, are private but lost at a power cut. Everything
+    else, including /tmp, is the host's. A machine for containers also has its own cgroups, /opt, /usr/libexec and
+    /usr/local/bin, and keeps these directories and all of /etc and /var/lib over a power cut.
 
-    `power_on` calls the functions in `on_boot`, which start what an init system would.
+    `power_on` calls the functions in `on_boot`, which start services in place of an init system.
     """
 
     def __init__(  # noqa: PLR0913 - only the lab calls it
@@ -68,7 +68,7 @@ class Machine:
 
     @property
     def pid(self) -> int:
-        """The machine's first process, as seen from outside. Raises LabError when it is off."""
+        """The pid of the machine's process 1, as seen from outside the lab. Raises LabError if it is off."""
         return self._on.pid
 
     def path(self, inside: str) -> Path:
@@ -76,7 +76,7 @@ class Machine:
         return Path(f"/proc/{self.pid}/root{inside}")
 
     def inside(self, namespace: str) -> Machine:
-        """Return a view of this machine whose programs run in a network namespace on it, as those of a pod do."""
+        """Return a view of this machine that runs commands in one of its network namespaces, like a pod."""
         pod = copy(self)
         pod._within = ("ip", "netns", "exec", namespace)
         return pod
@@ -94,7 +94,7 @@ class Machine:
         self.has_cgroups = self._namespaces.has_own("cgroup")
         await self.link.wire(self._namespaces)
         if self.kind is Kind.SYSTEMD:
-            if not self.has_cgroups:  # systemd would take over the host's
+            if not self.has_cgroups:  # systemd would take over the host's cgroups
                 raise LabError(NO_CGROUPS)
             systemd.configure(self, self._environment)
             self._namespaces.proceed()
@@ -103,9 +103,9 @@ class Machine:
             await start(self)
 
     async def power_off(self) -> None:
-        """Cut the power: every process dies at once, the disk stays."""
+        """Cut the power: all processes are killed immediately, and the disk is kept."""
         if self._namespaces is not None:
-            with suppress(LabError):  # somebody has taken the cable away
+            with suppress(LabError):  # the link was already deleted
                 await self.link.down()  # a busy kernel lets the namespace answer for a while after its last process
             await self._namespaces.close(at_once=True)
             self._namespaces = None
@@ -133,7 +133,7 @@ class Machine:
         return ["env", "-i", *variables, *self._enter(), *self._within, *command]
 
     async def start(self, *command: str, env: Mapping[str, str] | None = None, log: str = "") -> Process:
-        """Start a program; its output goes to the log of this name (default: the program's)."""
+        """Start a command. Its output goes to the log named `log`, by default after the executable."""
         command = (*self._within, *command)
         name, variables = Path(command[len(self._within)]).name, {**self._environment, **(env or {})}
         file = self.directory / "log" / f"{log or name}.log"
@@ -148,7 +148,7 @@ class Machine:
     async def run(
         self, *command: str, check: bool = True, env: Mapping[str, str] | None = None, timeout: float = 30.0
     ) -> Output:
-        """Run a program to its end. Raises LabError when it takes longer, or (`check`) when it fails."""
+        """Run a command to completion. Raises LabError on a timeout, and with `check` if it fails."""
         variables, command = {**self._environment, **(env or {})}, (*self._within, *command)
         if forks := self._forks_of(command):
             output = await forks.run(self._places, command, variables, timeout)
@@ -156,7 +156,7 @@ class Machine:
             output = await run([*self._enter(), *command], env=variables, timeout=timeout)
         if check and output.code:
             said = " ".join((output.stderr or output.stdout).split())
-            raise LabError(f"{self.name}: {Path(command[0]).name} failed ({output.code}): {said or 'without a word'}")
+            raise LabError(f"{self.name}: {Path(command[0]).name} failed ({output.code}): {said or 'no output'}")
         return output
 
     @property

@@ -76,7 +76,7 @@ if [ -d /oem ]; then mount -t tmpfs tmpfs /oem; fi
 hostname "$name"
 if $is_first_boot; then
     rm -f /etc/hostname /etc/hosts /etc/machine-id /etc/resolv.conf
-    # The host's DNS server is out of reach, and each query would wait 10 s for it. The machine itself refuses at once.
+    # The host's DNS server is out of reach, and each query would wait 10 s for it. The machine itself refuses immediately.
     echo "nameserver $address" >/etc/resolv.conf
     echo "$name" >/etc/hostname
     echo "$machine_id" >/etc/machine-id
@@ -88,7 +88,7 @@ if $is_first_boot; then
     if [ "$kind" = systemd ]; then rm -rf /etc/systemd /var/lib/systemd; fi
 fi
 
-# /sys shows the network devices of whoever mounted it, so it is mounted again, with the cgroups below it.
+# /sys shows the network devices of the namespace that mounted it, so it is mounted again, with the cgroups below it.
 mkdir "$scratch/cgroup"
 if [ "$stage" = first ]; then
     mount --rbind /sys/fs/cgroup "$scratch/cgroup"
@@ -112,8 +112,8 @@ if [ "$stage" = second ] && is_cgroup_v2; then
     delegate /sys/fs/cgroup
 fi
 mount -t proc proc /proc
-# Settings of the kernel itself are the host's: read-only here, but for those that a kubelet sets and insists on. They are
-# files of this machine. What is below net belongs to the machine's own network.
+# Global sysctls are the host's, so they are read-only here. Those that a kubelet must set are replaced by
+# private files. The sysctls below net belong to the machine's own network namespace.
 for tree in vm kernel fs; do
     mount --bind "/proc/sys/$tree" "/proc/sys/$tree"
     mount -o remount,bind,ro "/proc/sys/$tree"
@@ -142,5 +142,5 @@ if [ "$kind" = systemd ]; then
         env -i container=kairos-lab /lib/systemd/systemd --system >/dev/null 2>&1
 fi
 # Ignoring SIGCHLD makes the kernel reap processes that lost their parent. (A shell's trap would not last: dash
-# catches this signal whatever it is told.)
+# catches this signal even if it is ignored.)
 exec env --ignore-signal=CHLD cat >/dev/null 2>&1

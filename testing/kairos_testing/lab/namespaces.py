@@ -1,8 +1,7 @@
-"""Makes namespaces and enters them, with the programs of util-linux. See unshare(1), nsenter(1), namespaces(7).
+"""Creates and enters namespaces with util-linux. See unshare(1), nsenter(1) and namespaces(7).
 
-Every set of namespaces is held by a process that ends when its standard input closes. So nothing of a lab can
-outlive it, even one that is killed with SIGKILL: the kernel closes the pipe, and the end of process 1 of a pid
-namespace ends all others in it.
+Each set of namespaces is held by a process that exits when its stdin closes. So nothing outlives a lab, even after
+SIGKILL: the kernel closes the pipe, and when process 1 of a pid namespace exits, it kills all others in it.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ NO_CGROUPS = "cannot create cgroups in /sys/fs/cgroup. In a container, use: dock
 
 CGROUP_V2 = "/sys/fs/cgroup/init.scope/cgroup.procs"
 CGROUPS_V1 = "/sys/fs/cgroup/*/cgroup.procs"
-"""The files by which a process joins the cgroups of a machine that has its own: the first if it exists, else these."""
+"""The files for joining a machine's cgroups: the v2 file if it exists, else the v1 files."""
 
 _JOIN = f"""
 if [ -e {CGROUP_V2} ]; then echo 0 >{CGROUP_V2}; else for each in {CGROUPS_V1}; do echo 0 >"$each"; done; fi
@@ -47,7 +46,7 @@ namespace, the kernel moves no process that is outside its root. Source: cgroup-
 
 
 class LabError(KairosError):
-    """The lab cannot be made here, or one of its commands failed."""
+    """The lab cannot be created on this host, or one of its commands failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,11 +59,11 @@ class Output:
 
 
 def check_requirements(*, tunnel: bool) -> None:
-    """Raise LabError that names each missing program and its package, or says why there can be no tunnel."""
+    """Raise LabError if a required command is missing, naming its package, or if /dev/net/tun is unusable."""
     missing = {program: package for program, package in _PROGRAMS.items() if shutil.which(program) is None}
     if missing:
         packages = " ".join(sorted(set(missing.values())))
-        raise LabError(f"the lab needs the programs {', '.join(missing)}. Install them: apt-get install {packages}")
+        raise LabError(f"the lab needs the commands {', '.join(missing)}. Install them: apt-get install {packages}")
     if tunnel and not os.access(_TUN, os.R_OK | os.W_OK):
         reason = "is missing" if not os.path.exists(_TUN) else f"may not be opened by user {os.geteuid()}"
         raise LabError(
@@ -95,9 +94,9 @@ class Namespaces:
 
     @classmethod
     async def make(cls, command: Sequence[str], *, rootless: bool) -> Namespaces:
-        """Start a holder: a command line that unshares, then runs a script that prints `ready PID`.
+        """Start the holder process: a command that unshares namespaces and runs a script that prints `ready PID`.
 
-        Raises LabError with the output of a command that ends before that.
+        Raises LabError with the command's output if it exits before that.
         """
         holder = await asyncio.create_subprocess_exec(
             *command, stdin=PIPE, stdout=PIPE, stderr=PIPE, start_new_session=True
@@ -115,11 +114,11 @@ class Namespaces:
         return cls(int(pid), rootless, holder)
 
     def has_own(self, kind: str) -> bool:
-        """Say whether the namespace of this kind (`cgroup` …) differs from the one of the calling process."""
+        """Return True if the namespace of this kind (such as `cgroup`) differs from the caller's."""
         return os.readlink(f"/proc/{self.pid}/ns/{kind}") != os.readlink(f"/proc/self/ns/{kind}")
 
     def enter(self, *kinds: str) -> list[str]:
-        """Return the start of a command line that runs the rest in these namespaces (`net`, `mount`, `pid` …)."""
+        """Return a command prefix that enters these namespaces (`net`, `mount`, `pid` …)."""
         user = ["--user", "--preserve-credentials"] if self.rootless else []
         return ["nsenter", f"--target={self.pid}", *user, *(f"--{kind}" for kind in kinds)]
 
@@ -137,9 +136,9 @@ class Namespaces:
         await self._holder.wait()
 
     async def close(self, *, at_once: bool = False) -> None:
-        """End the holder, and with it every process inside; returns when all are gone. May be called twice.
+        """Stop the holder and all processes inside, and wait until they have exited. May be called twice.
 
-        `at_once` kills it like a power cut, otherwise it ends by itself after the last step of its script.
+        `at_once` kills it like a power cut. Otherwise its script runs to the end.
         """
         if at_once and self._holder.returncode is None:
             with suppress(ProcessLookupError):
@@ -152,12 +151,12 @@ async def _refusal(holder: asyncio.subprocess.Process, rootless: bool) -> str:
     reason = " ".join(stderr.decode(errors="replace").split()) or f"exit code {holder.returncode}"
     if rootless:
         return (
-            f"cannot make a lab as user {os.geteuid()}: {reason}. Run as root, or allow user namespaces: "
+            f"cannot create a lab as user {os.geteuid()}: {reason}. Run as root, or allow user namespaces: "
             "sysctl user.max_user_namespaces=10000, kernel.unprivileged_userns_clone=1 (Debian), "
             "kernel.apparmor_restrict_unprivileged_userns=0 (Ubuntu)"
         )
     return (
-        f"cannot make namespaces: {reason}. Root here lacks what it needs: "
+        f"cannot create namespaces: {reason}. Root lacks the required capabilities: "
         "in a container, start it with CAP_SYS_ADMIN and CAP_NET_ADMIN (docker run --privileged)"
     )
 
@@ -169,7 +168,7 @@ async def run(
     env: Mapping[str, str] | None = None,
     timeout: float = 30.0,
 ) -> Output:
-    """Run a command to its end and return its output. Raises LabError when it takes longer than `timeout`."""
+    """Run a command to completion and return its output. Raises LabError after `timeout` seconds."""
     process = await asyncio.create_subprocess_exec(
         *command,
         stdin=DEVNULL if stdin is None else PIPE,
@@ -182,12 +181,12 @@ async def run(
         async with asyncio.timeout(timeout):
             stdout, stderr = await process.communicate(None if stdin is None else stdin.encode())
     except BaseException as error:
-        # The session is the command's own, so this reaches the program behind nsenter too.
+        # The command has its own session, so this also kills the child of nsenter.
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         await process.communicate()
         if isinstance(error, TimeoutError):
-            raise LabError(f"{_shown(command)} did not end within {timeout:g} s") from None
+            raise LabError(f"{_shown(command)} did not finish within {timeout:g} s") from None
         raise
     return Output(process.returncode or 0, stdout.decode(errors="replace"), stderr.decode(errors="replace"))
 
@@ -196,11 +195,11 @@ async def must_run(command: Sequence[str], *, stdin: str | None = None) -> str:
     """Run a command that has to succeed and return its standard output. Raises LabError with its error output."""
     output = await run(command, stdin=stdin)
     if output.code:
-        raise LabError(f"{_shown(command)} failed ({output.code}): {' '.join(output.stderr.split()) or 'no reason'}")
+        raise LabError(f"{_shown(command)} failed ({output.code}): {' '.join(output.stderr.split()) or 'no output'}")
     return output.stdout
 
 
 def _shown(command: Sequence[str]) -> str:
-    # Arguments may hold a secret; the program and the first word after it say enough.
+    # Arguments may hold a secret, so show only the executable and its first argument.
     programs = [word for word in command if not word.startswith("-") and word not in ("nsenter", *JOIN_CGROUP)]
     return " ".join(Path(word).name for word in programs[:2])

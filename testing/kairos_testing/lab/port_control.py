@@ -1,7 +1,7 @@
-"""A router's server of PCP and NAT-PMP: `python -m kairos_testing.lab.port_control INSIDE OUTSIDE`.
+"""A PCP and NAT-PMP server for a lab router: `python -m kairos_testing.lab.port_control INSIDE OUTSIDE`.
 
-It listens at the router's address INSIDE, and has the kernel forward ports of its address OUTSIDE by nftables. It knows
-mappings of machines that ask for themselves, and no options. Sources: RFC 6887 and RFC 6886.
+It listens on the address INSIDE, and forwards ports of the address OUTSIDE with nftables. Third-party mappings and
+other options are not supported. Sources: RFC 6887 and RFC 6886.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ table ip mapped {{ chain before {{ type nat hook prerouting priority -100; {rule
 
 @dataclass(frozen=True, slots=True)
 class Inside:
-    """Where an external port leads."""
+    """The internal target of a port mapping."""
 
     host: str
     protocol: int
@@ -41,7 +41,7 @@ class Inside:
 
 @dataclass(slots=True)
 class Mapping:
-    """An external port, until when it is forwarded, and the nonce of who may change that."""
+    """An external port, its expiry time, and the nonce required to change it."""
 
     external: int
     until: float
@@ -49,7 +49,7 @@ class Mapping:
 
 
 class PortControl:
-    """The mappings of a router, and its responses. Pure."""
+    """A router's port mappings and responses, without I/O."""
 
     def __init__(self, outside: str, began: float, *, only_nat_pmp: bool = False) -> None:
         self.mappings: dict[Inside, Mapping] = {}
@@ -67,7 +67,7 @@ class PortControl:
         return self._respond_pcp(data, client, epoch, now)
 
     def expire(self, now: float) -> bool:
-        """Forget the mappings that have ended; return whether there were any."""
+        """Delete expired mappings. Return True if there were any."""
         ended = [inside for inside, mapping in self.mappings.items() if mapping.until <= now]
         for inside in ended:
             del self.mappings[inside]
@@ -109,7 +109,7 @@ class PortControl:
         )
 
     def _map(self, inside: Inside, suggested: int, lifetime: int, nonce: bytes, now: float) -> Mapping | None:
-        """Make, renew or delete a mapping; None when it is another's, or of a protocol that is not forwarded."""
+        """Create, renew or delete a mapping. Return None if it has another owner or an unsupported protocol."""
         mapping = self.mappings.get(inside)
         if inside.protocol not in NAMES or (mapping is not None and mapping.nonce != nonce):
             return None
@@ -140,7 +140,7 @@ def serve(inside: str, control: PortControl, changed: Callable[[], None]) -> Non
             except TimeoutError:
                 continue
             response = control.respond(data, client[0], time.monotonic())
-            changed()  # before the client hears of it
+            changed()  # apply the rules before the client gets the response
             if response:
                 udp.sendto(response, client)
 

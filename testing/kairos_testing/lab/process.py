@@ -1,4 +1,4 @@
-"""A program that runs on a machine of the lab."""
+"""A process on a lab machine."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from kairos_testing.lab.namespaces import LabError
 
 
 class Started(Protocol):
-    """A program that was started on a machine, by nsenter or by a fork server."""
+    """A process that nsenter or a fork server started on a machine."""
 
     @property
     def returncode(self) -> int | None:
         """The exit code (negative: killed by that signal), None while it runs."""
 
     async def pid(self) -> int | None:
-        """Return the process id as seen from outside the lab, None when it ended too early to be seen."""
+        """Return the pid as seen from outside the lab, or None if the process exited too early."""
 
     async def wait(self) -> int:
-        """Wait for the end and return the exit code."""
+        """Wait until the process exits, and return its exit code."""
 
 
 class Entered:
-    """A program behind `nsenter`, which forks: its only child is the program."""
+    """A command run through `nsenter`, which forks it as its only child."""
 
     def __init__(self, nsenter: asyncio.subprocess.Process) -> None:
         self._nsenter = nsenter
@@ -49,14 +49,14 @@ class Entered:
 
 
 class Process:
-    """A running program, its log, and the way to signal it. Made by `Machine.start`."""
+    """A running process and its log. Created by `Machine.start`."""
 
     def __init__(self, name: str, log: Path, started: Started) -> None:
         self.name, self.log, self._started = name, log, started
 
     @classmethod
     async def spawn(cls, enter: Sequence[str], command: Sequence[str], log: Path, env: Mapping[str, str]) -> Process:
-        """Start `command` behind the `nsenter` words of `enter`; its output is appended to `log`."""
+        """Start `command` with the nsenter prefix `enter`, and append its output to `log`."""
         with log.open("ab") as file:
             nsenter = await asyncio.create_subprocess_exec(
                 *enter,
@@ -74,25 +74,25 @@ class Process:
         return self._started.returncode is None
 
     async def pid(self) -> int:
-        """Return the program's process id as seen from outside the lab. Raises LabError when it has ended."""
+        """Return the pid as seen from outside the lab. Raises LabError if the process has exited."""
         if self.is_running and (pid := await self._started.pid()):
             return pid
-        raise LabError(f"{self.name} has ended ({self._started.returncode}): {self.last_lines()}")
+        raise LabError(f"{self.name} has exited ({self._started.returncode}): {self.last_lines()}")
 
     async def kill(self, number: signal.Signals = signal.SIGKILL) -> int:
-        """Signal the program itself (not its children), wait for its end and return the exit code."""
+        """Signal the process (not its children), wait until it exits, and return its exit code."""
         if self.is_running:
             with suppress(LabError, ProcessLookupError):
                 os.kill(await self.pid(), number)
         return await self.wait()
 
     async def wait(self, timeout: float | None = None) -> int:
-        """Wait for the end and return the exit code (negative: killed by that signal). Raises TimeoutError."""
+        """Wait for the exit code (negative: killed by that signal). Raises TimeoutError."""
         async with asyncio.timeout(timeout):
             return await self._started.wait()
 
     def last_lines(self, count: int = 15) -> str:
-        """Return the end of the log."""
+        """Return the last lines of the log."""
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return "\n".join(text.splitlines()[-count:])
 

@@ -1,4 +1,4 @@
-"""A site of the lab: machines behind a router that translates addresses, as in a shop or at home.
+"""A lab site: machines behind a NAT router, as in a shop or at home.
 
     async with Lab() as lab:
         one, two = await add_site(lab, "shop"), await add_site(lab, "ship")   # each is 192.168.1.2 behind a NAT
@@ -18,16 +18,16 @@ from kairos_testing.lab.namespaces import must_run
 from kairos_testing.lab.process import Process
 
 INSIDE = "192.168.1.2"
-"""The address of a site's machine: the same in every site, as in life."""
+"""The address of a site's first machine. All sites use the same one, as real LANs often do."""
 
 _BEHIND, _SLOW = "site", "slow"
 
 
 class Router(StrEnum):
-    """The kind of a router. Each drops what comes from hosts that were not sent anything."""
+    """A router's NAT type. All types drop unsolicited incoming packets."""
 
-    USUAL = "usual"  # keeps the port if it can, so that others can be told of it
-    SYMMETRIC = "symmetric"  # another port for each destination: nobody can be told of it
+    USUAL = "usual"  # keeps the source port if possible, so hole punching works
+    SYMMETRIC = "symmetric"  # uses a new port for each destination, so hole punching fails
     NO_UDP = "no-udp"  # lets no UDP through, as in some offices and hotels
 
 
@@ -45,9 +45,9 @@ table ip router {{
 
 
 async def add_site(lab: Lab, name: str, *, delay: float = 0.0, router: Router = Router.USUAL) -> Machine:
-    """Switch on a router and return the machine behind it. Raises LabError.
+    """Start a router and return the machine behind it. Raises LabError.
 
-    `delay` is how many seconds the router holds back what leaves the site: the round trip to what is outside.
+    `delay` is the seconds added to outgoing packets, and so the round-trip time to the outside.
     """
     gateway = await lab.add(name)
     machine = gateway.inside(_BEHIND)
@@ -75,7 +75,7 @@ async def add_site(lab: Lab, name: str, *, delay: float = 0.0, router: Router = 
 
 
 async def add_neighbour(lab: Lab, site: str, name: str, number: int) -> Machine:
-    """Switch on a further machine behind the router of a site; it is 192.168.1.NUMBER, from 3 on. Raises LabError."""
+    """Start another machine behind a site's router, at 192.168.1.NUMBER (3 or higher). Raises LabError."""
     router = next(machine for machine in lab.machines if machine.name == site)
     machine = await lab.add(name)
     await machine.run("ip", "link", "delete", "eth0")
@@ -92,7 +92,7 @@ async def add_neighbour(lab: Lab, site: str, name: str, number: int) -> Machine:
 
 
 async def configure_router(lab: Lab, name: str, kind: Router) -> None:
-    """Make the router of a site one of another kind; it goes on with the connections that it knows. Raises LabError."""
+    """Change the type of a site's router. Tracked connections are kept. Raises LabError."""
     router = next(machine for machine in lab.machines if machine.name == name)
     udp = "iifname eth0 meta l4proto udp drop; oifname eth0 meta l4proto udp drop;" if kind is Router.NO_UDP else ""
     nat = "masquerade random,fully-random" if kind is Router.SYMMETRIC else "masquerade"
@@ -101,9 +101,9 @@ async def configure_router(lab: Lab, name: str, kind: Router) -> None:
 
 
 async def serve_port_control(lab: Lab, name: str, *, only_nat_pmp: bool = False) -> Process:
-    """Let the router of a site forward ports to machines that ask for it, by PCP and NAT-PMP. Raises LabError.
+    """Enable PCP and NAT-PMP on a site's router. Raises LabError.
 
-    The machines of a lab ask no router, unless an agent is started with `KAIROS_PORTMAP=on`.
+    Lab agents request port mappings only if they are started with `KAIROS_PORTMAP=on`.
     """
     router = next(machine for machine in lab.machines if machine.name == name)
     options = ["--only-nat-pmp"] if only_nat_pmp else []
@@ -112,17 +112,17 @@ async def serve_port_control(lab: Lab, name: str, *, only_nat_pmp: bool = False)
 
 
 async def _hold_back(router: Machine, delay: float) -> None:
-    """Route what comes from inside through a device that delivers it later."""
+    """Route outgoing traffic through a device that delays it."""
     await router.start(sys.executable, "-m", "kairos_testing.lab.delay", _SLOW, str(delay), log="delay")
-    for _ in range(200):  # until the program has made the device
+    for _ in range(200):  # wait until the device exists
         if not (await router.run("ip", "link", "set", _SLOW, "up", check=False)).code:
             break
         await asyncio.sleep(0.05)
     for command in (
-        # A packet comes back by another device than its answer will take.
+        # A delayed packet arrives on a different device than its reply leaves by.
         "sysctl -qw net.ipv4.conf.all.rp_filter=0",
         f"sysctl -qw net.ipv4.conf.{_SLOW}.rp_filter=0",
-        # The first time it comes by, it must not be remembered: else it would leave with its inner address.
+        # Skip conntrack on the first pass, or the packet would leave without NAT.
         "nft add table ip slow",
         "nft add chain ip slow first { type filter hook prerouting priority raw; }",
         "nft add rule ip slow first iifname inside notrack",

@@ -1,9 +1,7 @@
-"""The simulator: whole networks of real nodes on virtual time, with all faults drawn from a seed.
+"""The simulator: whole networks of real nodes in virtual time, with all faults derived from a seed.
 
-    world       nodes, time, faults          node      one machine      network  disk  session   its surroundings
-    invariants  promises that must hold      scenarios courses of events  trial  many seeds, and replaying one
-
-`python -m kairos_testing.simulator --help` runs the scenarios.
+Start reading at `world` (nodes, time and faults), `node` (one machine), `invariants` and `scenarios`.
+`python -m kairos_testing.simulator --help` shows how to run the scenarios.
 """
 
 from kairos_testing.simulator.invariants import Violation as Violation

@@ -1,4 +1,4 @@
-"""The command `./run sim`: many seeds of the scenarios, or one seed again with its trace."""
+"""The command `./run sim`: runs the scenarios with many seeds, or replays one seed with its trace."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from kairos_testing.simulator.trial import Failure, Run, TrialReport, play, run_
 
 SEEDS = 20_000
 TOLD = 5
-"""Failures whose trace is printed; all are in the JSON."""
+"""The number of failures whose trace is printed. The JSON report has all of them."""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the seeds that the arguments name; the exit code is 1 when a promise was broken."""
+    """Run the selected seeds. The exit code is 1 if an invariant was violated."""
     options = _parser().parse_args(arguments)
     if options.seed is not None:
         return _replay(options)
@@ -26,7 +26,7 @@ def main(arguments: list[str] | None = None) -> int:
     share = shares([SCENARIOS[name] for name in names], options.seeds)
     work = {name: range(options.first, options.first + count) for name, count in share.items()}
     report = run_trial(work, options.jobs, _Progress(sum(share.values())))
-    _tell(report)
+    _print_report(report)
     _write(options.json, report)
     return 1 if report.failures else 0
 
@@ -36,20 +36,24 @@ def _parser() -> argparse.ArgumentParser:
     lines = "\n".join(f"  {scenario.name:24} {scenario.sentence}" for scenario in SCENARIOS.values())
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = f"scenarios:\n{lines}"
-    parser.add_argument("--scenario", choices=[*SCENARIOS, "all"], default="all", metavar="NAME", help="(all)")
+    parser.add_argument("--scenario", choices=[*SCENARIOS, "all"], default="all", metavar="NAME", help="default: all")
     parser.add_argument(
-        "--seeds", type=int, default=SEEDS, metavar="N", help=f"seeds in all, shared by the scenarios ({SEEDS})"
+        "--seeds",
+        type=int,
+        default=SEEDS,
+        metavar="N",
+        help=f"total number of seeds, divided among the scenarios ({SEEDS})",
     )
     parser.add_argument("--first", type=int, default=0, metavar="SEED", help="the first seed of each scenario (0)")
     parser.add_argument("--seed", type=int, help="run this seed only and print its trace; needs --scenario")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, metavar="N", help="processes (one a core)")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there too")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, metavar="N", help="processes (one per CPU)")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to FILE as JSON")
     return parser
 
 
 def _replay(options: argparse.Namespace) -> int:
     if options.scenario == "all":
-        print("--seed needs --scenario: a seed means something else in each", file=sys.stderr)
+        print("--seed needs --scenario: a seed gives a different run in each scenario", file=sys.stderr)
         return 2
     run = play(SCENARIOS[options.scenario], options.seed, traces=True)
     print("\n".join(run.trace))
@@ -60,7 +64,7 @@ def _replay(options: argparse.Namespace) -> int:
 
 
 class _Progress:
-    """Prints the progress of the trial on a terminal, and each broken promise at once."""
+    """Prints progress on a terminal, and each failure as soon as it happens."""
 
     def __init__(self, total: int) -> None:
         self._total, self._done, self._failed = total, 0, 0
@@ -70,18 +74,18 @@ class _Progress:
         if run.failure is not None:
             self._failed += 1
             if self._failed <= TOLD:
-                _tell_failure(run.failure)
+                _print_failure(run.failure)
         if sys.stderr.isatty() and self._done % 20 == 0:
-            print(f"\r{self._done} of {self._total} seeds, {self._failed} broken ", end="", file=sys.stderr)
+            print(f"\r{self._done} of {self._total} seeds, {self._failed} failed ", end="", file=sys.stderr)
 
 
-def _tell_failure(failure: Failure) -> None:
+def _print_failure(failure: Failure) -> None:
     print(f"\nBROKEN in {failure.scenario}, seed {failure.seed}: {failure.reason}")
     print("\n".join(f"    {line}" for line in failure.trace[-15:]))
     print(f"  replay: {failure.replay}\n", flush=True)
 
 
-def _tell(report: TrialReport) -> None:
+def _print_report(report: TrialReport) -> None:
     print(f"{'scenario':24}{'seeds':>8}{'broken':>8}{'with a cluster':>16}{'CPU ms/seed':>13}{'virtual s':>11}")
     for name, tally in report.tallies.items():
         each = max(1, tally.seeds)

@@ -1,4 +1,4 @@
-"""Scenarios with machines that are off for days: set values stay, deleted ones stay deleted, and no others appear."""
+"""Scenarios with machines that are off for days: values must persist, and deleted values must not return."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ STEP = 5 * HOUR
 KEYS = 6
 
 REUNION = DIAL_AGAIN + 3.0
-"""Virtual seconds in which machines meet again, whose last dials have failed."""
+"""Virtual seconds that machines need to reconnect after their last dial failed."""
 
 SPREAD = 15.0
-"""Virtual seconds until a second machine has a new entry, at most."""
+"""The maximum virtual seconds until a new entry reaches a second machine."""
 
 
 class Notebook:
-    """Sets and deletes values on any machine, and remembers the expected ones: those written last."""
+    """Sets and deletes values on random machines, and records the last write of each key as the expected value."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.content: dict[tuple[str, str], object] = {}
 
     def change(self) -> None:
-        """Set a value on some machine, delete one that it sees, or admit a VPN peer."""
+        """On a random machine, set or delete a value or the entry of its VPN peers."""
         world = self._world
         node = world.random.choice(world.up())
         place = (VALUES, f"key-{world.random.randrange(KEYS)}")
@@ -46,12 +46,12 @@ class Notebook:
             world.note(node, f"{'deletes' if value is None else 'sets'} {place[0]}/{place[1][-8:]}")
             self.content[place] = value
         world.run(until=world.now + world.random.uniform(1.1, 2.0))  # writes within one second have no order
-        self._let_spread(node, place)
+        self._wait_for_replica(node, place)
 
-    def _let_spread(self, writer: SimulatedNode, place: tuple[str, str]) -> None:
-        """Wait until a second machine has the entry: nobody can know what a machine that is lost had told to none.
+    def _wait_for_replica(self, writer: SimulatedNode, place: tuple[str, str]) -> None:
+        """Wait until a second machine has the entry, since an entry that only its writer has is lost with the writer.
 
-        Just after a partition a machine still takes all others for dead. One that is alone is not waited for.
+        Just after a partition, a machine still considers all others dead. The wait ends after SPREAD seconds.
         """
         entry, deadline = writer.ledger.get(*place, writer.unix_now()), self._world.now + SPREAD
         others = [node for node in self._world.up() if node is not writer]
@@ -62,16 +62,16 @@ class Notebook:
 
     def differences(self, world: World) -> Iterator[str]:
         """Yield the differences between the expected values and those that running machines read."""
-        living = world.up()
-        if len({node.ledger.digest for node in living}) > 1:
+        running = world.up()
+        if len({node.ledger.digest for node in running}) > 1:
             yield "the ledgers differ"
-        for node in living:
+        for node in running:
             seen = {(e.bucket, e.key): e.content for e in node.ledger.read(node.unix_now()) if e.bucket in _WATCHED}
             for place, value in self.content.items():
                 if (found := seen.pop(place, None)) != value:
                     yield f"{node.name} reads {found} under {'/'.join(place)}, and {value} was written last"
             if seen:
-                yield f"{node.name} reads {'/'.join(next(iter(seen)))}, which nobody has written"
+                yield f"{node.name} reads {'/'.join(next(iter(seen)))}, which was never written"
 
 
 _WATCHED = (VALUES, VPN_PEERS)
@@ -93,30 +93,30 @@ def let_pass(world: World, seconds: float) -> None:
 
 @scenario
 def long_absences(world: World) -> None:
-    """Machines are off for a day or for a hundred, alone or all at once, while values are set and deleted."""
-    nodes, notebook = _settled(world), Notebook(world)
-    acts = [_one_is_away, _one_is_away, _all_are_off, _nobody_meets, _somebody_joins]
+    """Machines are off for up to 100 days, singly or all together, while values are set and deleted."""
+    nodes, expected = _settled(world), Notebook(world)
+    acts = [_one_is_off, _one_is_off, _all_are_off, _long_partition, _new_machine_joins]
     for _ in range(world.random.randint(2, 4)):
-        notebook.change()
-        world.random.choice(acts)(world, nodes, notebook)
-    _come_together(world, notebook)
+        expected.change()
+        world.random.choice(acts)(world, nodes, expected)
+    _reconnect(world, expected)
 
 
 @scenario
 def false_carriers(world: World) -> None:
-    """A member carries what nobody has written, and what was replaced or deleted long ago."""
-    nodes, notebook = _settled(world), Notebook(world)
+    """A member republishes forged entries, and entries that were replaced or deleted long ago."""
+    nodes, expected = _settled(world), Notebook(world)
     liar = Liar(world, nodes[-1])
     for _ in range(4):
-        notebook.change()
+        expected.change()
     nodes[0].crash()
     let_pass(world, 1.2 * DAY)
     for _ in range(world.random.randint(2, 5)):
-        notebook.change()
+        expected.change()
         world.random.choice((liar.carry_the_old, liar.carry_a_forgery))()
         if world.random.random() < 0.3:
             let_pass(world, 1.2 * DAY)
-    _come_together(world, notebook)
+    _reconnect(world, expected)
 
 
 def _settled(world: World) -> list[SimulatedNode]:
@@ -127,8 +127,8 @@ def _settled(world: World) -> list[SimulatedNode]:
     return nodes
 
 
-def _come_together(world: World, notebook: Notebook) -> None:
-    """Let all running machines meet; those that are off by now may be lost for good."""
+def _reconnect(world: World, expected: Notebook) -> None:
+    """Reconnect the machines and check the values. Some machines that are off stay off permanently."""
     world.heal()
     for node in world.nodes:
         if len(world.up()) < 2 or world.random.random() < 0.5:
@@ -136,19 +136,19 @@ def _come_together(world: World, notebook: Notebook) -> None:
     world.meet_all(within=1.0)
     world.run(until=world.now + 5.0)
     let_pass(world, 1.0)
-    world.settle(2 * AGREE, complaints=notebook.differences)
+    world.settle(2 * AGREE, complaints=expected.differences)
 
 
 def _absence(world: World) -> float:
     return world.random.choice((0.5 * DAY, 26 * HOUR, 26 * HOUR, 2 * DAY))
 
 
-def _one_is_away(world: World, nodes: list[SimulatedNode], notebook: Notebook) -> None:
-    """One is off while the others go on, and perhaps for a hundred days; what it knows is old when it comes back."""
+def _one_is_off(world: World, nodes: list[SimulatedNode], expected: Notebook) -> None:
+    """Turn one machine off, sometimes for 100 days, so that it returns with outdated entries."""
     away = world.random.choice(world.up())
     away.crash()
     for _ in range(world.random.randint(0, 3)):
-        notebook.change()
+        expected.change()
     let_pass(world, _absence(world))
     if world.random.random() < 0.5:
         _switch_all_off(world, 100 * DAY, without=away)
@@ -157,12 +157,12 @@ def _one_is_away(world: World, nodes: list[SimulatedNode], notebook: Notebook) -
         revive(world, away)
         let_pass(world, 60.0)
         world.heal()
-        world.meet_all(within=1.0)  # what it knew of the others has expired
+        world.meet_all(within=1.0)  # its entries about the other nodes have expired
     revive(world, away)
     world.run(until=world.now + REUNION)
 
 
-def _all_are_off(world: World, nodes: list[SimulatedNode], notebook: Notebook) -> None:
+def _all_are_off(world: World, nodes: list[SimulatedNode], expected: Notebook) -> None:
     world.run(until=world.now + 1.0)
     _switch_all_off(world, world.random.choice((LEASE + 2 * HOUR, 100 * DAY)))
 
@@ -178,19 +178,19 @@ def _switch_all_off(world: World, seconds: float, without: SimulatedNode | None 
     world.run(until=world.now + 5.0)
 
 
-def _nobody_meets(world: World, nodes: list[SimulatedNode], notebook: Notebook) -> None:
-    """The network falls apart for days, and values change on all sides."""
+def _long_partition(world: World, nodes: list[SimulatedNode], expected: Notebook) -> None:
+    """Partition the network for days, and change values on all sides."""
     split(world, world.nodes)
     for _ in range(world.random.randint(1, 3)):
-        notebook.change()
+        expected.change()
         let_pass(world, _absence(world) / 2)
     world.heal()
     world.meet_all(within=1.0)
     world.run(until=world.now + REUNION)
 
 
-def _somebody_joins(world: World, nodes: list[SimulatedNode], notebook: Notebook) -> None:
-    """A new machine comes while another is away whose values it must learn from the rest."""
+def _new_machine_joins(world: World, nodes: list[SimulatedNode], expected: Notebook) -> None:
+    """Add a machine while another is off, so that it must get that machine's values from the remaining nodes."""
     away = world.random.choice(nodes)
     away.crash()
     let_pass(world, _absence(world))

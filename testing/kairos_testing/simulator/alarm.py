@@ -28,13 +28,13 @@ class Runner(Protocol):
 
 
 class Alarm:
-    """Calls a part's `handle_timer` when it is due, during one life of its machine."""
+    """Calls a component's `handle_timer` when it is due, until the node's process exits."""
 
     def __init__(self, node: Runner, part: Timed) -> None:
         self._node, self._part, self._due = node, part, NEVER
 
     def set(self) -> None:
-        """Follow the part's timer, which an input may have moved."""
+        """Reschedule the alarm if an input has moved the component's timer forward."""
         due = self._part.next_timer()
         if due < self._due:
             self._due = due
@@ -45,7 +45,7 @@ class Alarm:
         if now < self._due:
             return
         self._due = NEVER
-        if now < self._part.next_timer():  # most timeouts were answered meanwhile
+        if now < self._part.next_timer():  # most timeouts are cancelled by a reply before they fire
             self.set()
         else:
             self._part.handle_timer()

@@ -15,22 +15,22 @@ SOCKET_BUFFER = 166
 """Datagrams that a socket holds: Linux's default buffer has 212,992 bytes, and a small datagram takes about 1,280."""
 
 BATCH = 64
-"""Datagrams that the agent reads before its timers get a turn."""
+"""The number of datagrams that the agent reads before it runs its timers."""
 
 
 @dataclass(slots=True)
 class Cpu:
-    """The `share` of a server's core that one node gets, and the datagrams that wait for it."""
+    """One node's `share` of a server CPU core, and its queue of unread datagrams."""
 
     share: float
     busy_until: float = 0.0
     socket: deque[tuple[bytes, Address]] = field(default_factory=deque)
 
     def spend(self, seconds: float, now: float) -> None:
-        """Do work that takes a server `seconds`."""
+        """Account for work that takes `seconds` on a full server core."""
         self.busy_until = max(self.busy_until, now) + seconds / self.share
 
     def spend_on(self, ready: Ready, now: float) -> None:
-        """Do the work that produced a node's output."""
+        """Account for the work that produced a node's output."""
         sending = DATAGRAM_COST * len(ready.datagrams) + DIAL_COST * len(ready.dials)
         self.spend(INPUT_COST + ENTRY_COST * len(ready.entries) + sending, now)

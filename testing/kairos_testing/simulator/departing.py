@@ -1,4 +1,4 @@
-"""Machines that leave for good, and masters that are lost for good, while the network is at its worst."""
+"""Scenarios in which machines leave and masters are lost permanently, during partitions and crashes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kairos_testing.simulator.world import World
 
 
 def boot_with_ha(world: World, counts: Sequence[int] = (5, 6, 7)) -> list[SimulatedNode]:
-    """Start one of these numbers of machines with three masters, and let them settle."""
+    """Start a cluster with three masters and a size picked from `counts`, and wait until it converges."""
     count = world.random.choice(counts)
     rules = Rules("kairos", quorum=count // 2 + 1, nodes_to_start=count, expected=count, ha_masters=2)
     nodes = [world.add(rules) for _ in range(count)]
@@ -26,7 +26,7 @@ def boot_with_ha(world: World, counts: Sequence[int] = (5, 6, 7)) -> list[Simula
 
 @scenario
 def departures(world: World) -> None:
-    """Machines leave one after the other, masters too, while others crash and the network falls apart."""
+    """Workers and masters leave one by one, while other machines crash and the network is partitioned."""
     nodes = boot_with_ha(world)
     write(world, nodes, 2)
     for _ in range(world.random.randint(1, 3)):
@@ -34,7 +34,7 @@ def departures(world: World) -> None:
         assigning = [node for node in here if node.peer == assigner(node.view(), _decision(node), ())]
         node = world.random.choice(assigning if assigning and world.random.random() < 0.4 else here)
         if node.durable.served and len(_ready_masters(world)) < 3:
-            continue  # with two of three gone the last could not take anybody out while it is away itself
+            continue  # if two of three masters were gone, the last one could not remove a node during its own outage
         node.leave()
         for _ in range(world.random.randint(0, 3)):
             world.run(until=world.now + world.random.choice((0.1, 1.0, 6.0)) * world.random.random())
@@ -53,15 +53,15 @@ def departures(world: World) -> None:
         heal(world)
     if world.random.random() < 0.5:
         for node in nodes:
-            revive(world, node)  # as new ones
+            revive(world, node)  # machines that left return with new identities
         heal(world)
 
 
 @scenario
 def lost_masters(world: World) -> None:
-    """Masters are lost one after the other, the first one perhaps; others take their places, and some return.
+    """Masters, possibly the first one, are lost one by one. Workers replace them, and some return.
 
-    Where there is no other, one that was replaced before becomes a master again.
+    If no other worker is available, a master that was replaced earlier becomes a master again.
     """
     nodes = boot_with_ha(world, (4, 5, 6, 7))
     decision = _decision(nodes[0])
@@ -96,7 +96,7 @@ def _check_masters(world: World, decision: Decision, lost: SimulatedNode, *, is_
         names = [node.name for node in world.nodes if node.peer in world.etcd.voters(decision.cluster_id)]
         raise Violation(f"{lost.name} was lost, {len(serving)} masters serve instead of three, and etcd has {names}")
     if (lost.peer in serving) is not is_master:
-        raise Violation(f"{lost.name} was lost, and whether it is a master again is {lost.peer in serving}")
+        raise Violation(f"{lost.name} was lost, and must {'' if is_master else 'not '}be a master again")
 
 
 def _decision(node: SimulatedNode) -> Decision:
@@ -106,5 +106,4 @@ def _decision(node: SimulatedNode) -> Decision:
 
 
 def _ready_masters(world: World) -> list[SimulatedNode]:
-    """Return the masters that are ready at this moment."""
     return [node for node in world.up() if node.durable.served and node.actions.phase == "ready"]

@@ -1,4 +1,4 @@
-"""A simulated machine's disk: its identity, its promises, its ledger. It survives crashes, and is lost on request."""
+"""A simulated disk with a machine's identity, durable state and ledger. It survives crashes and can be wiped."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from kairos_core.crypto.identity import Identity
 from kairos_core.node.ready import Place
 
 SAVE_LAG = 0.05
-"""Seconds until a change of the ledger is on disk: the store works in a thread of its own. Younger changes survive a
-crash or not, by chance. The election's promises are saved before they take effect, and never lag."""
+"""Seconds until a ledger change is on disk, since the store writes in its own thread. A crash loses newer changes at
+random. The election's durable state is saved before it takes effect, and never lags."""
 
 
 @dataclass
 class SimulatedDisk:
-    """The content of a machine's disk, for its next start."""
+    """The data on a machine's disk, which it reads at its next start."""
 
     identity: Identity
     durable: DurableState
@@ -31,7 +31,7 @@ class SimulatedDisk:
     _young: deque[tuple[float, Place, bytes | None]] = field(default_factory=deque, repr=False)  # with the old bytes
 
     def save(self, durable: DurableState) -> None:
-        """Save the durable state. On return it is on disk (fsync), unless the disk lies."""
+        """Save the durable state, as with fsync. Only `forget_last_save` can undo it."""
         if durable != self.durable:
             self._previous, self.durable = self.durable, durable
 
@@ -57,12 +57,12 @@ class SimulatedDisk:
             self.entries[place] = raw
 
     def forget_last_save(self) -> None:
-        """Lose the last save of the promises, as on a disk that confirms writes too early."""
+        """Undo the last save of the durable state, like a disk that acknowledges writes too early."""
         if self._previous is not None:
             self.durable, self._previous = self._previous, None
 
     def wipe(self, durable: DurableState, identity: Identity | None = None) -> None:
-        """Delete all but the identity, or replace that too by `identity`."""
+        """Delete everything except the identity, which `identity` replaces if it is given."""
         self.identity = identity or self.identity
         self.durable, self._previous, self.entries, self.has_kubernetes = durable, None, {}, False
         self.orders, self.roll = [], None

@@ -1,7 +1,7 @@
-"""The datastores of the simulated clusters, which decide whether a master can join and is ready.
+"""Simulates etcd membership, which decides whether a master can join and is ready.
 
-Like etcd with its strict check of reconfigurations (etcd-io/etcd, server/etcdserver/server.go): a new member is
-added only while all others answer, and no write succeeds without more than half of them.
+It follows etcd's strict reconfiguration check (etcd-io/etcd, server/etcdserver/server.go): a member is added only while
+all others respond, and writes need a majority.
 """
 
 from __future__ import annotations
@@ -32,23 +32,22 @@ class Etcd:
         self._members: defaultdict[str, set[PeerId]] = defaultdict(set)
 
     def join(self, node: Host, cluster_id: str) -> bool:
-        """Add a node to the members; return whether it is one now."""
+        """Try to add a node as a member. Return True if it is a member afterwards."""
         members = self._members[cluster_id]
         if node.peer not in members and len(self._answering(node, members)) == len(members):
             members.add(node.peer)
         return node.peer in members
 
     def remove(self, peer: PeerId, cluster_id: str) -> None:
-        """Remove a member."""
         self._members[cluster_id].discard(peer)
 
     def has_quorum(self, node: Host, cluster_id: str) -> bool:
-        """Say whether a node is a member and sees more than half of all."""
+        """Return True if a node is a member and reaches a majority of the members."""
         members = self._members[cluster_id]
         return node.peer in members and 2 * len(self._answering(node, members)) > len(members)
 
     def voters(self, cluster_id: str) -> frozenset[PeerId]:
-        """Return the members, off or on."""
+        """Return all members, including those that are off."""
         return frozenset(self._members[cluster_id])
 
     def _answering(self, node: Host, members: set[PeerId]) -> list[Host]:

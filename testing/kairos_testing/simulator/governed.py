@@ -1,4 +1,4 @@
-"""A simulated machine in a network that names an operator's key: its disk holds orders and a roll too."""
+"""A simulated machine in a network with an operator key. Its disk also holds signed orders and known members."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OPERATOR_KEY = Identity(bytes(range(32)))
 
 
 class GovernedNode(SimulatedNode):
-    """A node that obeys and carries the operator's orders."""
+    """A node that applies and republishes signed orders."""
 
     @property
     def governance(self) -> SignedOrders:
@@ -35,7 +35,7 @@ class GovernedNode(SimulatedNode):
         return self.governance.book
 
     def flush(self) -> Ready:
-        """Carry out the node's `Ready`, with the saves of orders and roll."""
+        """Apply the node's `Ready`, and also save its signed orders and known members."""
         ready = super().flush()
         if ready.orders is not None:
             self.disk.orders = ready.orders
@@ -48,7 +48,7 @@ class GovernedNode(SimulatedNode):
             self.flush()
         return ready
 
-    def _load_charter(self) -> TrustState:
+    def _load_trust_state(self) -> TrustState:
         book = OrderBook(OPERATOR_KEY.peer_id, self.keyring.network)
         for raw in self.disk.orders:
             book.take(raw)
@@ -56,7 +56,7 @@ class GovernedNode(SimulatedNode):
 
 
 def give(node: SimulatedNode, kind: str, subject: object, body: Mapping[str, Any]) -> None:
-    """Sign an order and give it to a node, as the operator's commands do."""
+    """Sign an order with the operator key and submit it to a node, as the admin commands do."""
     assert isinstance(node, GovernedNode)
     order = Order(kind, str(subject), int(node.world.now * 1000), body)
     node.tick()

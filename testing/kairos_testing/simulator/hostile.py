@@ -1,7 +1,7 @@
-"""A member that lies: absurd rounds and generations, forged votes, old entries again.
+"""Scenarios with a malicious member: absurd rounds and generations, forged votes and replayed entries.
 
-It can do what any holder of the token can: sign any entry under its own name, and send any bytes. Its own votes are
-honest or out of reach: a voter that votes twice can break Paxos, and nothing is promised against that.
+Like any holder of the token, it can sign any entry under its own name and send any bytes. It never votes twice in a
+reachable round: that can break Paxos, and Kairos gives no guarantee against it.
 """
 
 from __future__ import annotations
@@ -33,31 +33,31 @@ from kairos_testing.simulator.world import World
 
 @scenario
 def absurd_claims(world: World) -> None:
-    """A member claims the last rounds and generations there are, before, during and after the election."""
-    world.outage = 0.0  # as in a long failure, the others support whoever asks for a generation
+    """A member claims the highest possible rounds and generations, before, during and after the election."""
+    world.outage = 0.0  # as after a long outage, the other nodes support any request for a generation
     quorum = world.random.choice((2, 3, 3, 4))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
-    nodes = [world.add(rules) for _ in range(2 * quorum - 2)]  # the register of the liar counts as one more voter
-    liar = Liar(world, world.add(rules, wish=Role.NONE))
-    acts = [liar.claim_a_round, liar.claim_a_round, liar.claim_a_generation]
+    nodes = [world.add(rules) for _ in range(2 * quorum - 2)]  # the malicious member counts as one more voter
+    attacker = Liar(world, world.add(rules, wish=Role.NONE))
+    acts = [attacker.claim_a_round, attacker.claim_a_round, attacker.claim_a_generation]
     _disturb(world, nodes, acts)
     write(world, nodes, 2)
     heal(world)
-    if world.random.random() < 0.5:  # and its operators can still ask for the next generation
+    if world.random.random() < 0.5:  # an administrator must still be able to request the next generation
         world.random.choice(nodes).ask_for_generation()
         world.settle(AGREE)
     if any(node.durable.generation > 2 for node in nodes):
-        raise Violation("a generation was taken up that only the liar asked for")
+        raise Violation("nodes adopted a generation that only the malicious member requested")
 
 
 @scenario
 def forged_entries(world: World) -> None:
-    """A member forges votes and introductions of others and sends old entries again, while disks are lost."""
+    """A member forges other nodes' votes and peer entries and replays old entries, while disks are lost."""
     quorum = world.random.choice((2, 3, 3))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
     nodes = [world.add(rules) for _ in range(2 * quorum - 1)]
-    liar = Liar(world, world.add(rules, wish=Role.NONE))
-    acts = [liar.forge, liar.forge, liar.write_under_another_key, liar.replay, liar.replay]
+    attacker = Liar(world, world.add(rules, wish=Role.NONE))
+    acts = [attacker.forge, attacker.forge, attacker.write_under_another_key, attacker.replay, attacker.replay]
     _disturb(world, nodes, acts)
     victim = world.random.choice(nodes)
     victim.wipe()
@@ -67,7 +67,7 @@ def forged_entries(world: World) -> None:
     write(world, nodes, 2)
     heal(world)
     begin_anew_if_lost(world, nodes)
-    liar.check()
+    attacker.check()
 
 
 def _disturb(world: World, nodes: list[SimulatedNode], acts: list[Callable[[], None]]) -> None:
@@ -82,19 +82,19 @@ def _disturb(world: World, nodes: list[SimulatedNode], acts: list[Callable[[], N
 
 
 class Liar:
-    """Makes a node lie. Remembers every entry that has ever reached that node."""
+    """Makes a node send forged and replayed entries. Records every entry that the node receives."""
 
     def __init__(self, world: World, node: SimulatedNode) -> None:
         self._world, self._node = world, node
-        self._heard: list[Entry] = []
+        self._received: list[Entry] = []
         node.ledger.follow(self._note)
 
     def _note(self, entry: Entry, *, stands: bool) -> None:
         if stands:
-            self._heard.append(entry)
+            self._received.append(entry)
 
     def claim_a_round(self) -> None:
-        """Open a round after which no other is possible, or promise, vote or propose in it."""
+        """Prepare, vote or propose in a round so high that it could block all later rounds."""
         random, me = self._world.random, self._node.peer
         seen = max((register.promised.round for register in self._node.view().registers.values()), default=0)
         ballot = Ballot(random.choice((LAST_ROUND, LAST_ROUND - 1, min(LAST_ROUND, seen + 4 * MAX_ROUND_LEAP))), me)
@@ -108,37 +108,37 @@ class Liar:
         self._publish(bucket, f"kairos/{self._node.view().generation}/{me}", claims[bucket])
 
     def claim_a_generation(self) -> None:
-        """Ask for the last generation, or one far away."""
+        """Request the highest possible generation, or another very high one."""
         number = self._world.random.choice(((1 << 32) - 1, 1 << 31, 1 << 20))
         rank = number.to_bytes(GENERATION_BYTES)
         self._publish(buckets.GENERATIONS, f"kairos/{self._node.peer}", [rank, None])
 
     def forge(self) -> None:
-        """Send an entry in another's name, with our signature."""
+        """Send an entry with another node as its author, but with this node's signature."""
         entry = self._of_another()
         if entry is not None:
             self._send(sign_entry(self._falsified(entry), self._node.identity, self._node.ledger.network).raw)
 
     def write_under_another_key(self) -> None:
-        """Send an entry of our own, rightly signed, under the key of another."""
+        """Send a validly signed entry of this node under a key that belongs to another node."""
         entry = self._of_another()
         if entry is not None:
             entry = replace(self._falsified(entry), author=self._node.peer)
             self._send(sign_entry(entry, self._node.identity, self._node.ledger.network).raw)
 
     def replay(self) -> None:
-        """Send an entry again that was true once."""
-        self._send(self._world.random.choice(self._heard).raw)
+        """Resend an old, authentic entry."""
+        self._send(self._world.random.choice(self._received).raw)
 
     def carry_the_old(self) -> None:
-        """Carry an old entry that was replaced or deleted since, as if its author were away."""
-        old = [entry for entry in self._heard if entry.bucket == buckets.VALUES and not entry.is_deleted]
+        """Republish an old value, possibly replaced or deleted since, as if its author were offline."""
+        old = [entry for entry in self._received if entry.bucket == buckets.VALUES and not entry.is_deleted]
         if old:
             self._carry(self._world.random.choice(old).raw)
 
     def carry_a_forgery(self) -> None:
-        """Carry a forged value in the name of another author."""
-        old = [entry for entry in self._heard if entry.bucket == buckets.VALUES and entry.author != self._node.peer]
+        """Republish a forged value in the name of another author."""
+        old = [entry for entry in self._received if entry.bucket == buckets.VALUES and entry.author != self._node.peer]
         if old:
             entry = self._world.random.choice(old)
             value, later = pack("forged"), stamp(self._node.unix_now())
@@ -163,11 +163,11 @@ class Liar:
 
     def _of_another(self) -> Entry | None:
         wanted = (buckets.PEERS, buckets.REGISTERS, buckets.DECISIONS)
-        found = [each for each in self._heard if each.bucket in wanted and each.author != self._node.peer]
+        found = [each for each in self._received if each.bucket in wanted and each.author != self._node.peer]
         return self._world.random.choice(found) if found else None
 
     def _falsified(self, entry: Entry) -> Entry:
-        """Return a forged copy of an entry, with a worse value and a later time."""
+        """Return a forged copy of an entry, with a false value and a later timestamp."""
         value = Decision("forged", self._node.peer, self._node.durable.incarnation)
         if entry.bucket == buckets.PEERS:
             content: object = {**entry.content, "incarnation": "forged"}
@@ -176,13 +176,13 @@ class Liar:
         else:
             ballot = Ballot(VoterRegister.decode(*entry.content).promised.round + 1, self._node.peer)
             content = VoterRegister(ballot, ballot, value).encode()
-        # A new object, without the cached fields of the true entry.
+        # Create a new object, to drop the cached fields of the original entry.
         return Entry(entry.bucket, entry.key, pack(content), entry.author, entry.hlc + (1 << 16))
 
     def _publish(self, bucket: str, key: str, value: object) -> None:
         try:
             self._node.publish(bucket, key, value)
-        except ValueError as error:  # it has claimed more before
+        except ValueError as error:  # it has already claimed a higher value
             self._world.note(self._node, str(error))
 
     def _send(self, raw: bytes) -> None:

@@ -1,9 +1,9 @@
-"""The invariants of every world: while it runs (`Watch`), and once it has healed (`unsettled`).
+"""The invariants of a simulation, checked while it runs and after the network heals (`unsettled`).
 
-At most one node initialises a cluster in each generation. A decision never changes, and is of the generation that the
-node takes part in. No ballot gets votes for two values. No node runs in a role that the decision does not give it. No
-control plane is given up unless an operator says so. Nothing is published or started before it is saved. After healing
-all agree.
+At most one node initialises a cluster in each generation. A decision never changes, and belongs to the node's
+generation. No ballot gets votes for two values. No node runs in a role that the decision does not give it. No control
+plane is discarded unless an administrator requests it. Nothing is published or started before it is saved. After the
+network heals, all nodes agree.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ Generation = tuple[str, int]
 
 
 class Violation(AssertionError):
-    """A promise was broken. The message names the promise, the node and the time."""
+    """An invariant was violated. The message names the invariant, the node and the time."""
 
 
 class Watch:
-    """Checks all decisions of all nodes from outside, and remembers them for good."""
+    """Checks the actions of all nodes against the invariants, and records every decision."""
 
     def __init__(self, world: Environment) -> None:
         self._world = world
@@ -36,18 +36,18 @@ class Watch:
         self.initialisations: dict[Generation, tuple[PeerId, str, str]] = {}
         self.begun: dict[str, Decision] = {}  # every cluster that was initialised, by its id
         self.allows_rivals = False
-        """Whether two clusters may be decided: only where more than 2q - 1 machines vote. Then fencing applies."""
+        """True if two clusters may be decided, which needs more than 2q - 1 voters. Fencing then applies."""
         self._expelled: set[tuple[str, PeerId]] = set()
         self._members: set[tuple[str, PeerId]] = set()
         self._votes: dict[tuple[Generation, Ballot], Decision] = {}
 
     def saving(self, node: SimulatedNode, durable: DurableState, published: Sequence[Entry]) -> None:
-        """Check that the input which has changed a node's durable state has published nothing yet."""
+        """Check that a node publishes nothing before it has saved its changed durable state."""
         if published and durable != node.disk.durable:
             raise self._violation(f"{node.name} publishes in {published[0].bucket} before it has saved")
 
     def looked(self, node: SimulatedNode, before: Actions, after: Actions) -> None:
-        """Check the new actions of a node."""
+        """Check the actions that a node's controller has just returned."""
         if after.local.durable != node.disk.durable:
             raise self._violation(f"{node.name} acts on a state that is not on its disk")
         register, decision = after.local.durable.ballots.register, after.decision
@@ -64,7 +64,7 @@ class Watch:
             self._took_role(node, after, decision)
 
     def started(self, node: SimulatedNode, actions: Actions) -> None:
-        """Check the start of Kubernetes on a node: without an API server to join it initialises a cluster."""
+        """Check the start of Kubernetes on a node. A node with no API server to join initialises a cluster."""
         self.joined(node)
         if actions.plan is None or actions.plan.join is not None or actions.decision is None:
             return
@@ -76,12 +76,12 @@ class Watch:
         self._world.note(node, f"initialises cluster {actions.decision.cluster_id}")
         self._world.initialised.append((self._world.now, node.peer, durable.intent))
         if first != this and not self.allows_rivals:
-            raise self._violation(f"two initialisers in {generation}: {_told(*first)}, then {_told(*this)}")
+            raise self._violation(f"two initialisers in {generation}: {_describe(*first)}, then {_describe(*this)}")
         if durable.intent != actions.decision.cluster_id:
             raise self._violation(f"{node.name} initialises {actions.decision.cluster_id} without a durable intent")
 
     def expelled(self, master: SimulatedNode, who: NodeRemoval) -> None:
-        """Check that a master only expels nodes that have asked for it, were silent for long, or lost their disks."""
+        """Check that a master removes only nodes that asked to leave, were long unreachable, or lost their disks."""
         node = next(node for node in self._world.nodes if node.peer == who.peer)
         is_leaving = bool(node.durable.leaving) or node.view().wish_of(node.peer) is Role.NONE
         is_asked = (
@@ -91,35 +91,35 @@ class Watch:
         decision = self.begun.get(who.cluster_id)
         is_wiped = decision is not None and roles.is_without_disk(master.view(), decision, who.peer)
         if not is_asked and not is_wiped and self._world.now < since + master.spec.patience:
-            raise self._violation(f"{master.name} takes out {node.name}, which does not leave")
+            raise self._violation(f"{master.name} removes {node.name}, which is not leaving")
         self._world.note(master, f"takes {who.node_name} out of {who.cluster_id}")
         self._expelled.add((who.cluster_id, who.peer))
         self._members.discard((who.cluster_id, who.peer))
         node.kubernetes.was_expelled()
 
     def joined(self, node: SimulatedNode) -> None:
-        """Note that a node is in a cluster."""
+        """Record that a node has joined a cluster."""
         if node.durable.runs is not None:
             self._members.add((node.durable.runs, node.peer))
 
     def left(self, node: SimulatedNode, decision: Decision | None) -> None:
-        """Check that the cluster has no member or node of a machine that has left."""
+        """Check that a machine that has left is no longer in the cluster."""
         if decision is not None and (decision.cluster_id, node.peer) in self._members:
             raise self._violation(f"{node.name} has left, and is still in {decision.cluster_id}")
 
     def ended(self, node: SimulatedNode) -> None:
-        """Check that Kubernetes ends only on a node that is out of the cluster."""
+        """Check that a node uninstalls Kubernetes only after it was removed from the cluster."""
         self._world.note(node, "removes Kubernetes")
         runs, decision = node.durable.runs, node.actions.decision
         is_of_it = runs is not None and decision is not None and decision.cluster_id == runs
         if is_of_it and (runs, node.peer) not in self._expelled and node.peer not in node.view().revoked:
-            raise self._violation(f"{node.name} removes Kubernetes, and no master has taken it out of {runs}")
+            raise self._violation(f"{node.name} removes Kubernetes, and no master has removed it from {runs}")
 
     def _kept(self, node: SimulatedNode, before: Actions, after: Actions) -> None:
         served, durable = before.local.durable.served, after.local.durable
         is_out = durable.runs is None and (served, node.peer) in self._expelled
         if served and durable.runs != served and not is_out:
-            raise self._violation(f"{node.name} gives up the control plane of {served} for {durable.runs}, unasked")
+            raise self._violation(f"{node.name} gives up the control plane of {served} for {durable.runs} on its own")
 
     def _voted(self, node: SimulatedNode, ballot: Ballot, value: Decision) -> None:
         place = (_generation(node, value), ballot)
@@ -150,7 +150,7 @@ class Watch:
         return Violation(f"at {self._world.now:.3f} s {what}")
 
 
-def _told(peer: PeerId, incarnation: str, cluster_id: str) -> str:
+def _describe(peer: PeerId, incarnation: str, cluster_id: str) -> str:
     return f"{peer.short} ({incarnation[:8]}) of {cluster_id}"
 
 
@@ -159,35 +159,35 @@ def _generation(node: SimulatedNode, decision: Decision) -> Generation:
 
 
 def unsettled(world: Environment) -> Iterator[str]:
-    """Yield the reasons why a healed world has not settled; none when all agree and each node has its role."""
-    living = [node for node in world.nodes if node.is_up]
-    if len({node.ledger.digest for node in living}) > 1:
+    """Yield the reasons why the nodes have not converged. Yields nothing if all agree and each has its role."""
+    running = [node for node in world.nodes if node.is_up]
+    if len({node.ledger.digest for node in running}) > 1:
         yield "the ledgers differ"
-    peers = {node.peer for node in living}
-    for node in living:
+    peers = {node.peer for node in running}
+    for node in running:
         if lacking := peers - {member.peer for member in node.gossip.membership.alive()} - {node.peer}:
-            yield f"{node.name} does not know that {', '.join(sorted(p.short for p in lacking))} live"
-    for network_id in dict.fromkeys(node.rules.network_id for node in living):
-        yield from _unsettled_roles([node for node in living if node.rules.network_id == network_id])
+            yield f"{node.name} does not see {', '.join(sorted(p.short for p in lacking))} as alive"
+    for network_id in dict.fromkeys(node.rules.network_id for node in running):
+        yield from _unsettled_roles([node for node in running if node.rules.network_id == network_id])
     for author, key, value in world.written:
-        entry = living[0].get("values", key) if living else None
+        entry = running[0].get("values", key) if running else None
         if entry is None or entry.content != value:
-            yield f"what {author} wrote under values/{key} is lost"
+            yield f"the entry values/{key} of {author} is lost"
 
 
 def _unsettled_roles(nodes: list[SimulatedNode]) -> Iterator[str]:
     members = [node for node in nodes if node.kind == "node"]
     decisions = {node.actions.decision for node in members if node.rules.votes}
     if len(decisions) != 1 or None in decisions:
-        yield f"{len(decisions)} opinions on the decision"
+        yield f"the voters have no common decision ({len(decisions)} different states)"
         return
     (decision,) = decisions
     assert decision is not None
     initialiser = (decision.init, decision.incarnation)
     first = [node for node in members if (node.peer, node.durable.incarnation) == initialiser and not held(node)]
     for node in members:
-        # Without its initialiser, or while that one holds another cluster's control plane, the cluster waits for an
-        # operator: no other node may initialise it.
+        # While the initialiser is missing or holds another cluster's control plane, the cluster waits for an
+        # administrator: no other node may initialise it.
         if first or node.actions.plan is not None:
             yield from _unsettled_role(node, decision)
     if len({roles.ha_masters(node.view(), decision) for node in members}) > 1:
@@ -195,7 +195,7 @@ def _unsettled_roles(nodes: list[SimulatedNode]) -> Iterator[str]:
 
 
 def held(node: SimulatedNode) -> bool:
-    """Say whether a node holds a control plane that the network has moved on from, and waits for its operator."""
+    """Return True if a node holds a superseded control plane and waits for `kairos cluster adopt`."""
     decision, served = node.actions.decision, node.durable.served
     is_replaced = node.actions.message.startswith("replaced")
     return decision is not None and bool(served) and (served != decision.cluster_id or is_replaced)
@@ -205,18 +205,18 @@ def _unsettled_role(node: SimulatedNode, decision: Decision) -> Iterator[str]:
     actions = node.actions
     if held(node):
         if actions.plan is not None or "kairos cluster adopt" not in actions.message:
-            yield f"{node.name} holds {node.durable.served} and does not wait for its operator: {actions.phase}"
+            yield f"{node.name} holds {node.durable.served} and does not wait for an administrator: {actions.phase}"
         return
     is_replaced = node.peer in roles.assigned(node.view(), decision).expelled
     if node.peer == decision.init and node.durable.incarnation != decision.incarnation and not is_replaced:
         if actions.plan is not None:
             yield f"{node.name} lost its disk and runs as {actions.role}"
     elif node.durable.leaving:
-        yield f"{node.name} is still on its way out: {actions.phase}, {actions.message}"
+        yield f"{node.name} is still leaving: {actions.phase}, {actions.message}"
     elif node.wish is Role.NONE:
         if actions.role is not Role.NONE:
-            yield f"{node.name} is to take no role and has {actions.role}"
+            yield f"{node.name} has requested no role, but has {actions.role}"
     elif actions.role is None or actions.phase != "ready":
         yield f"{node.name} has no running role: {actions.phase}, {actions.message}"
     elif actions.role is Role.HA and node.peer not in roles.ha_masters(node.view(), decision):
-        yield f"{node.name} runs as an HA master and is assigned none"
+        yield f"{node.name} runs as an HA master but is not assigned as one"

@@ -1,7 +1,4 @@
-"""The network between simulated nodes: late, lossy, out of order, twice, or not at all.
-
-All of it follows from the seed.
-"""
+"""The simulated network: delays, loses, reorders and duplicates datagrams, as determined by the seed."""
 
 from __future__ import annotations
 
@@ -14,14 +11,14 @@ from kairos_core.model import Address
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """The properties of the links, with chances for each datagram. Streams are reliable: TCP repeats lost bytes."""
+    """Link properties, with probabilities per datagram. Streams are reliable, since TCP retransmits."""
 
-    latency: tuple[float, float] = (0.001, 0.02)  # seconds one way: of the shortest link and of the longest
-    jitter: float = 0.5  # of the latency, added by chance; datagrams overtake each other within it
+    latency: tuple[float, float] = (0.001, 0.02)  # one-way seconds of the shortest and the longest link
+    jitter: float = 0.5  # random extra delay as a fraction of the latency; reorders datagrams
     loss: float = 0.0
     duplicates: float = 0.0
-    stragglers: float = 0.0  # datagrams that come much later than those sent after them
-    straggling: float = 0.5  # seconds, at most
+    stragglers: float = 0.0  # the fraction of datagrams that arrive much later than their successors
+    straggling: float = 0.5  # the maximum extra delay of those, in seconds
 
 
 class SimulatedNetwork:
@@ -42,30 +39,30 @@ class SimulatedNetwork:
         self._places[address.host] = self._random.random()
 
     def slow_down(self, address: Address, seconds: float) -> None:
-        """Slow an address down: traffic to and from it takes `seconds` longer."""
+        """Add `seconds` of latency to all traffic to and from an address."""
         self._slowness[address.host] = seconds
 
     def part(self, *sides: Iterable[Address]) -> None:
-        """Partition the network: addresses reach only those on their side; those of no side reach each other."""
+        """Partition the network: addresses reach only their own side. Unlisted addresses form one more side."""
         self._sides = {address.host: number for number, side in enumerate(sides, 1) for address in side}
 
     def block(self, sources: Iterable[Address], destinations: Iterable[Address]) -> None:
-        """Lose all traffic from the sources to the destinations; the other way stays open."""
+        """Drop all traffic from the sources to the destinations, but not in the other direction."""
         others = list(destinations)
         self._blocked.update((source.host, other.host) for source in sources for other in others)
 
     def heal(self) -> None:
-        """Connect all again."""
+        """Remove all partitions and blocks."""
         self._sides, self._blocked = {}, set()
 
     def carries(self, source: Address, destination: Address) -> bool:
-        """Say whether datagrams can go from one address to another."""
+        """Return True if datagrams can travel from one address to another."""
         if self._sides and self._sides.get(source.host, 0) != self._sides.get(destination.host, 0):
             return False
         return not self._blocked or (source.host, destination.host) not in self._blocked
 
     def connects(self, one: Address, other: Address) -> bool:
-        """Say whether a stream between the two is possible: it needs both ways."""
+        """Return True if traffic passes in both directions, as a stream requires."""
         return self.carries(one, other) and self.carries(other, one)
 
     def arrivals(self, source: Address, destination: Address) -> list[float]:
@@ -80,7 +77,7 @@ class SimulatedNetwork:
     def round_trip(self, one: Address, other: Address) -> float:
         """Return the seconds for a request and its answer over a stream."""
         lost = self._random.random() < self.conditions.loss
-        again = 0.2 if lost else 0.0  # TCP's least timeout in Linux
+        again = 0.2 if lost else 0.0  # the minimum TCP retransmission timeout in Linux
         return self._latency(one, other) + self._latency(other, one) + again
 
     def _delay(self, source: Address, destination: Address) -> float:

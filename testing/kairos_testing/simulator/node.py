@@ -1,7 +1,7 @@
-"""One simulated machine: the product's pure node, driven by the world's time, with a disk and a Kubernetes.
+"""One simulated machine: the production state machine in virtual time, with a simulated disk and Kubernetes.
 
-The machine decides nothing. It gives the node its inputs, and carries out each `Ready` on its devices.
-A crash ends the process; the disk stays, as far as it was written.
+This code makes no decisions. It passes inputs to the node and applies each `Ready` to the simulated devices. A crash
+stops the process, and the disk keeps the data that was written.
 """
 
 from __future__ import annotations
@@ -40,26 +40,26 @@ from kairos_testing.simulator.verifier import SharedVerifier, VouchingLedger
 
 UNIX_START = 1_800_000_000.0
 LOOK_COST = 10e-6
-"""Seconds that a run of the controller takes for each entry in the ledger: ten times the value of a server, as on a
-small board. The pause of the reconciler is a multiple of it."""
+"""Seconds per ledger entry for one controller run: ten times a server's cost, as on a small board. The reconciler's
+pause is a multiple of it."""
 
 SLOW_SAVE = 0.3
-"""Seconds that the disk of a fragile machine takes for a slow save, at most."""
+"""The maximum seconds of a slow save, on a machine with `fragility`."""
 
 START, END, EXPULSION = 1.0, 0.5, 0.8
-"""Virtual seconds until Kubernetes is ready, until it is removed, and until a node is expelled."""
+"""Virtual seconds to start Kubernetes, to uninstall it, and to remove a node from the cluster."""
 
 RETURNS = 0.3
-"""The share of expelled nodes that join again by themselves, while their Kubernetes runs."""
+"""The fraction of removed nodes that rejoin on their own while their Kubernetes still runs."""
 
 KUBECONFIG = SecretStr("an administrator")
 READY_WORKER = EngineStatus(EngineState.READY)
 
 REJOINS = 5.0
-"""Virtual seconds from the start of a machine until its server, removed from etcd before, has joined it anew."""
+"""The maximum virtual seconds from boot until a server that was removed from etcd rejoins it."""
 
 JOIN_RETRY = 1.0
-"""Virtual seconds until a master tries again that etcd did not add, or that has lost its majority."""
+"""Virtual seconds between retries of a master that etcd did not add, or that has lost its quorum."""
 
 
 class Observer(Protocol):
@@ -99,9 +99,9 @@ class Environment(Protocol):
 
 
 class SimulatedNode:
-    """One node on virtual time."""
+    """One node in virtual time."""
 
-    def __init__(  # noqa: PLR0913, PLR0917 - a machine is all of these
+    def __init__(  # noqa: PLR0913, PLR0917 - the parameters are released
         self, world: Environment, identity: Identity, rules: Rules, wish: Role | None, kind: str, skew: float
     ) -> None:
         self.world, self.wish, self.kind, self.keyring = world, wish, kind, world.keyring
@@ -109,7 +109,7 @@ class SimulatedNode:
         self.address = Address(f"10.{len(world.nodes) >> 16}.{len(world.nodes) >> 8 & 255}.{len(world.nodes) & 255}", 1)
         self.disk = SimulatedDisk(identity, DurableState(world.random.randbytes(8).hex()))
         self.fragility = 0.0
-        """The chance of a crash in a run of the controller, and of each fault of a save: slow, failed, cut short."""
+        """The probability of a crash in a controller run, and of a slow, failed or interrupted save."""
         self.cpu: Cpu | None = None
         """The CPU budget; without one, work takes no time."""
         self.is_up, self.lives = False, 0
@@ -118,7 +118,7 @@ class SimulatedNode:
         self._wanted_rules, self._attachment = rules, Attachment("eth0", self.address.host)
         self.boot()
 
-    # -- life and death -----------------------------------------------------------------------------------------
+    # -- start and crash ----------------------------------------------------------------------------------------
 
     def boot(self) -> None:
         """Start the node, or restart it from its disk."""
@@ -149,18 +149,20 @@ class SimulatedNode:
         self.rules = replace(self._wanted_rules, incarnation=durable.incarnation, votes=votes)
         spec = Spec(self.name, self.rules, kind=self.kind, wish=self.wish, outage=world.outage)
         spec = replace(spec, make_token=lambda: SecretStr(random.randbytes(8).hex()))
-        charter = self._load_charter()
+        trust_state = self._load_trust_state()
         gossip = Gossip(self.identity, self.keyring, VouchingLedger(self.keyring.network, world.verifier), random)
         self.replica = replica = Replica(gossip, NetworkTime(), carries=self.kind == "node")
         self.tick()
-        return PureNode(replica, spec, durable, Sources(random, lambda: {"addresses": [str(self.address)]}), charter)
+        return PureNode(
+            replica, spec, durable, Sources(random, lambda: {"addresses": [str(self.address)]}), trust_state
+        )
 
-    def _load_charter(self) -> TrustState | None:
-        """Read the orders and the roll from the disk; None in a network that names no key."""
+    def _load_trust_state(self) -> TrustState | None:
+        """Read the signed orders and known members from disk. Return None if the network has no operator key."""
         return None
 
     def crash(self, *, loses_last_save: bool = False) -> None:
-        """Stop at once. Saved state stays on the disk; `loses_last_save` drops the last save, as a lying disk does."""
+        """Stop immediately. Saved state stays on disk, except for the last save with `loses_last_save`."""
         if self.is_up:
             self.is_up = False
             self.disk.power_off(self.world.now, self.world.random)
@@ -176,7 +178,7 @@ class SimulatedNode:
         self.disk.wipe(DurableState.after_loss(incarnation) if keep_identity else DurableState(incarnation), identity)
         self.world.note(self, "loses its disk" + ("" if keep_identity else " and its identity"))
 
-    # -- what scenarios read ------------------------------------------------------------------------------------
+    # -- state for scenarios ------------------------------------------------------------------------------------
 
     @property
     def peer(self) -> PeerId:
@@ -213,11 +215,11 @@ class SimulatedNode:
         return self.replica.get(bucket, key)
 
     def view(self) -> View:
-        """Read the ledger as it is now."""
+        """Return the controller's current view of the ledger."""
         self.tick()
         return self.steering.look()
 
-    # -- what an operator does ----------------------------------------------------------------------------------
+    # -- admin commands -----------------------------------------------------------------------------------------
 
     def publish(self, bucket: str, key: str, value: Any) -> bool:
         """Write an entry of this node, unless the ledger has its value already. None deletes it."""
@@ -227,32 +229,32 @@ class SimulatedNode:
         return is_new
 
     def ask_for_generation(self) -> None:
-        """Do what `kairos cluster new-generation` does, without its checks."""
+        """Simulate `kairos cluster new-generation`, without its checks."""
         self.steering.ask_for_generation(self.view().generation + 1)
         self.flush()
 
     def adopt(self, decision: Decision) -> None:
-        """Do what `kairos cluster adopt` does."""
+        """Simulate `kairos cluster adopt`."""
         self.world.note(self, f"adopts {decision.cluster_id}")
         self._command(partial(self.steering.adopt, decision))
 
     def leave(self) -> None:
-        """Do what `kairos leave` does."""
+        """Simulate `kairos leave`."""
         self.world.note(self, "is to leave")
         self._command(partial(self.steering.leave, Leaving.ORDERLY))
 
     def _command(self, command: Callable[[], None]) -> None:
-        """Give the steering an input whose caller waits for the save."""
+        """Run a reconciler command, and save its durable state before returning."""
         self.tick()
         command()
         if (durable := self.flush().durable) is not None:
             self._save(durable)
         self._watched = self.actions
 
-    # -- what the network brings --------------------------------------------------------------------------------
+    # -- network input ------------------------------------------------------------------------------------------
 
     def receive(self, data: bytes, source: Address) -> None:
-        """Take a datagram."""
+        """Process a datagram, or queue it if the node has a CPU budget."""
         if not self.is_up:
             return
         if self.cpu is None:
@@ -278,13 +280,13 @@ class SimulatedNode:
         return self.cpu.busy_until if self.cpu else 0.0
 
     def take(self, raws: Iterable[bytes], sender: PeerId) -> None:
-        """Take entries that came over a stream."""
+        """Process entries received over a stream."""
         self.tick()
         self.replica.take_entries(raws, sender)
         self.flush()
 
     def found(self, address: Address) -> None:
-        """Take an address from a discovery. Discoveries repeat themselves: one that comes too early comes again."""
+        """Process a discovered address. If it may not be dialed yet, report it again later, as discoveries do."""
         if (again := self.replica.dialler.not_before(address)) > self.world.now:
             self.at(again, partial(self._found, address))
         self._found(address)
@@ -304,16 +306,16 @@ class SimulatedNode:
     # -- time ---------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Tell the node the time. Each input begins with this, and ends with `flush`."""
+        """Update the node's clock. Each input starts with this call and ends with `flush`."""
         now, slept, replica = self.world.now, self.world.slept, self.replica
         replica.tick(now, replica.clock.read(UNIX_START + now + slept + self.skew, now + slept))
 
     def later(self, delay: float, act: Callable[[], None]) -> None:
-        """Call `act` after a delay, unless the process ends before."""
+        """Call `act` after a delay, unless the process exits first."""
         self.at(self.world.now + delay, act)
 
     def at(self, when: float, act: Callable[[], None]) -> None:
-        """Call `act` at a time, exact to the last bit: a timer that comes too early would be lost."""
+        """Call `act` at exactly `when`: a timer that fires early because of rounding would be lost."""
         self.world.at(when, partial(self._resume, self.lives, act))
 
     def _resume(self, life: int, act: Callable[[], None]) -> None:
@@ -341,7 +343,7 @@ class SimulatedNode:
             self.later(pause_after(len(self.ledger) * LOOK_COST), self._look)
 
     def _wake(self, when: float) -> None:
-        """Run the controller again at the time that it asked for last; earlier wishes no longer count."""
+        """Schedule the next controller run, replacing the previously scheduled time."""
         if when == self._wake_at:
             return
         self._wake_at = when
@@ -370,7 +372,7 @@ class SimulatedNode:
         if self._is_unlucky():
             delay = self.world.random.uniform(0.0, SLOW_SAVE)
             self.later(delay, partial(self._try_to_save, durable))
-            self.later(delay, self.look_soon)  # for the changes meanwhile
+            self.later(delay, self.look_soon)  # to process changes made during the save
         else:
             self._try_to_save(durable)
 
@@ -411,7 +413,7 @@ class SimulatedNode:
     # -- the node's output --------------------------------------------------------------------------------------
 
     def flush(self) -> Ready:
-        """Carry out the node's `Ready`, and return it: the save of promises is left to the caller of the steering."""
+        """Apply the node's `Ready` and return it. The caller must save its durable state."""
         world, ready = self.world, self.replica.ready()
         if self.cpu is not None:
             self.cpu.spend_on(ready, world.now)
@@ -440,10 +442,10 @@ class SimulatedNode:
         self.kubernetes.carry_out(actions)
         self._wake(actions.wake_at)
         if actions.phase == "left":
-            self._go()
+            self._exit()
 
-    def _go(self) -> None:
-        """End the process of a machine that has left for good, and erase its disk."""
+    def _exit(self) -> None:
+        """Stop the process of a machine that has left permanently, and erase its disk."""
         self.has_left = True
         self.world.watch.left(self, self.actions.decision)
         self.replica.retire()
@@ -453,7 +455,7 @@ class SimulatedNode:
 
 
 class SimulatedKubernetes:
-    """The Kubernetes of one node, for one life of the node's process."""
+    """A node's simulated Kubernetes, which starts, removes nodes and is uninstalled after fixed delays."""
 
     def __init__(self, node: SimulatedNode) -> None:
         self.is_dismissed = self.is_stopped = False
@@ -478,7 +480,7 @@ class SimulatedKubernetes:
         return EngineStatus(EngineState.STARTING)
 
     def carry_out(self, actions: Actions) -> None:
-        """Carry out the controller's actions for Kubernetes."""
+        """Apply the controller's actions to Kubernetes."""
         durable = actions.local.durable
         if actions.plan is not None and self._runs != (durable.runs, durable.serves):
             self._start(actions)
@@ -518,7 +520,7 @@ class SimulatedKubernetes:
         if not node.world.etcd.has_quorum(node, who.cluster_id):
             node.later(JOIN_RETRY, node.look_soon)
             return
-        if who.is_revoked:  # the controller goes on asking for it
+        if who.is_revoked:  # the controller keeps requesting this removal
             self._expelling.add(who)
         node.world.watch.expelled(node, who)
         node.world.etcd.remove(who.peer, who.cluster_id)
@@ -526,13 +528,13 @@ class SimulatedKubernetes:
         node.flush()
 
     def was_expelled(self) -> None:
-        """Join anew now and then, as if an init system restarted Kubernetes before the node heard of its expulsion."""
+        """Sometimes rejoin, as if the init system restarted Kubernetes before the node learned of its removal."""
         random = self._node.world.random
         if self._runs is not None and random.random() < RETURNS:
             self._node.later(random.uniform(0.0, 2 * END), self._return)
 
     def started_with_machine(self) -> None:
-        """Start with the machine, as an init system does, whatever the cluster has decided meanwhile."""
+        """Start at boot, as under an init system, even if the cluster has removed this node meanwhile."""
         served = self._node.durable.served if self._node.disk.has_kubernetes else None
         if served and self._node.peer not in self._node.world.etcd.voters(served):
             self._node.later(self._node.world.random.uniform(0.0, REJOINS), partial(self._rejoin, served))

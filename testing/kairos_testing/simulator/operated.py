@@ -1,4 +1,4 @@
-"""Scenarios with operators: new generations, and two clusters of one network that meet."""
+"""Scenarios with admin commands: new generations, and two clusters that meet in one network."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_testing.simulator.world import World
 
 
 def new_generations(world: World) -> None:
-    """Masters are given up for a new generation and come back, while the network falls apart; then all adopt."""
+    """Lost masters are replaced by a new generation and return during partitions. Then all adopt the new cluster."""
     nodes = boot_eagerly(world, within=0.5)
     world.settle(AGREE)
     for number in range(2, 2 + world.random.randint(1, 3)):
@@ -25,7 +25,7 @@ def new_generations(world: World) -> None:
             split(world, nodes)
             if world.random.random() < 0.4:
                 revive(world, world.random.choice(nodes))
-            if world.random.random() < 0.2:  # on both sides of the cut
+            if world.random.random() < 0.2:  # on both sides of the partition
                 world.random.choice(world.up()).ask_for_generation()
         world.run(until=world.now + world.random.uniform(0.2, 12.0))
         for node in nodes:
@@ -40,7 +40,7 @@ scenario(new_generations, weight=3)
 
 
 def _insist(world: World, nodes: list[SimulatedNode], number: int) -> None:
-    """Ask again on a master: it came back before enough nodes had missed it. Raises Violation if nodes stay behind."""
+    """Repeat the request on a master that returned before enough nodes noticed its outage. Raises Violation."""
     moved = [node for node in nodes if node.durable.generation >= number]
     if moved:
         raise Violation(f"generation {number} began for {', '.join(node.name for node in moved)} alone")
@@ -54,7 +54,7 @@ def _insist(world: World, nodes: list[SimulatedNode], number: int) -> None:
 
 
 def _lose_masters(world: World, nodes: list[SimulatedNode]) -> None:
-    """Let the masters crash, or be cut off alive from the others."""
+    """Crash the masters, or partition them from the other nodes."""
     masters = [node for node in nodes if node.durable.served] or [world.random.choice(nodes)]
     if world.random.random() < 0.5:
         world.part(masters, [node for node in nodes if node not in masters])
@@ -64,7 +64,7 @@ def _lose_masters(world: World, nodes: list[SimulatedNode]) -> None:
 
 
 def _adopt_all(world: World) -> None:
-    """Let the operator give up the old control planes, machine by machine; then no node may wait any more."""
+    """Run `kairos cluster adopt` on each machine with an old control plane, and check that all nodes are ready."""
     for _ in range(len(world.nodes)):
         waiting = [node for node in world.up() if held(node) and node.actions.decision is not None]
         if not waiting:
@@ -75,12 +75,12 @@ def _adopt_all(world: World) -> None:
         node.adopt(node.actions.decision)
         world.settle(AGREE)
     if stranded := [node.name for node in world.up() if node.actions.phase != "ready"]:
-        raise Violation(f"all that was held is given up, and {', '.join(stranded)} still wait")
+        raise Violation(f"all nodes adopted the new cluster, but {', '.join(stranded)} are not ready")
 
 
 @scenario
 def two_clusters_meet(world: World) -> None:
-    """More machines vote than the quorum covers; two parts decide alone and meet; one cluster is fenced off."""
+    """With too many voters for the quorum, two partitions each form a cluster. After they meet, one is fenced."""
     world.watch.allows_rivals = True
     quorum = world.random.choice((2, 2, 3))
     sizes = [quorum + world.random.randint(0, 2) for _ in range(2)]
@@ -108,7 +108,7 @@ def two_clusters_meet(world: World) -> None:
 
 
 def _restart_one_fenced(world: World) -> None:
-    """A restart must not bring a fenced cluster back."""
+    """Sometimes restart a fenced node, which must stay fenced."""
     fenced = [node for node in world.up() if node.actions.fenced_by is not None]
     if fenced and world.random.random() < 0.5:
         node = world.random.choice(fenced)
@@ -118,20 +118,20 @@ def _restart_one_fenced(world: World) -> None:
 
 
 def unfenced(world: World) -> Iterator[str]:
-    """Yield the reasons why two clusters that have met are not yet one that stays and one that is fenced off."""
-    living = world.up()
-    if len({node.ledger.digest for node in living}) > 1:
+    """Yield the reasons why two clusters that met are not yet one surviving and one fenced cluster."""
+    running = world.up()
+    if len({node.ledger.digest for node in running}) > 1:
         yield "the ledgers differ"
     begun = world.watch.begun.values()
     if not begun:
         yield "no cluster was initialised"
         return
     stays = min(begun, key=lambda each: (-each.seen, each.round, each.cluster_id))
-    for node in living:
+    for node in running:
         yield from _not_fenced(node, stays)
-    offered = {server.cluster_id for server in living[0].view().servers}
+    offered = {server.cluster_id for server in running[0].view().servers}
     if offered != {stays.cluster_id}:
-        yield f"{', '.join(sorted(offered)) or 'nothing'} is offered, and {stays.cluster_id} stays"
+        yield f"{', '.join(sorted(offered)) or 'nothing'} is advertised, but the survivor is {stays.cluster_id}"
 
 
 def _not_fenced(node: SimulatedNode, stays: Decision) -> Iterator[str]:
@@ -139,8 +139,8 @@ def _not_fenced(node: SimulatedNode, stays: Decision) -> Iterator[str]:
     if ours is None:
         yield f"{node.name} knows of no decision"
     elif ours == stays and rival is not None:
-        yield f"{node.name} is of the cluster that stays, and fenced off by {rival.cluster_id}"
+        yield f"{node.name} is in the surviving cluster, but fenced off by {rival.cluster_id}"
     elif ours != stays and (rival != stays or node.actions.phase != "fenced"):
-        yield f"{node.name} is of {ours.cluster_id} and not fenced off by {stays.cluster_id}"
+        yield f"{node.name} is in {ours.cluster_id} and not fenced off by {stays.cluster_id}"
     elif ours != stays and node.actions.share:
         yield f"{node.name} is fenced off and shares the secrets of its cluster"

@@ -1,4 +1,4 @@
-"""Rotations of the network's secret through partitions, absences and crashes, with the product's door and keys."""
+"""Secret rotation during partitions, outages and crashes, using the production enrollment and key code."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ MACHINES, MOST_STOLEN = 4, 2
 
 
 class RotatingNode(GovernedNode):
-    """A node with a keyring of its own, which it may switch."""
+    """A node with its own keyring, so that it can switch to a new secret."""
 
     def boot(self) -> None:
         """Start with the keys of the token."""
@@ -36,7 +36,7 @@ class RotatingNode(GovernedNode):
 
 @scenario
 def rotations(world: World) -> None:
-    """The secret rotates in parts of a split network while machines are off: all members get it, and no thief."""
+    """The secret rotates during partitions and outages. All members must get the new secret, and no attacker."""
     world.node_type, world.outage = RotatingNode, 300.0
     for _ in range(MACHINES):
         world.add(Rules("kairos", quorum=3, nodes_to_start=MACHINES, expected=MACHINES))
@@ -50,7 +50,7 @@ def rotations(world: World) -> None:
         fleet.rotate()
         world.run(until=world.now + world.random.choice((0.0, 0.02, 1.0)))
     world.random.choice(faults)()
-    fleet.forge_an_era()
+    fleet.forge_a_secret_version()
     invented = fleet.invent_a_member()
     world.heal()
     for node in fleet.members:
@@ -60,14 +60,14 @@ def rotations(world: World) -> None:
 
 
 class _Fleet:
-    """The machines of the scenario, and the acts of their operator and of thieves."""
+    """The machines of the scenario, and the actions of their administrator and of attackers."""
 
     def __init__(self, world: World) -> None:
         self._world, self._random = world, world.random
         self.members = [node for node in world.nodes if isinstance(node, RotatingNode)]
         self._before = {node.name: (node.role, node.actions.decision) for node in self.members}
         self._exposed = [node for node in self.members if node.role is Role.WORKER][:MOST_STOLEN]
-        self._thieves = [Identity(world.random.randbytes(32))]  # the first has only the file
+        self._attackers = [Identity(world.random.randbytes(32))]  # the first attacker has only the config file
 
     def split(self) -> None:
         split(self._world, list(self.members))
@@ -81,13 +81,13 @@ class _Fleet:
         revive(self._world, node)
 
     def rotate(self) -> None:
-        """Do what `kairos revoke` or `kairos rotate` does, beside any agent that is not going to be stolen."""
+        """Simulate `kairos revoke` or `kairos rotate` on a node that will not be stolen."""
         agent = self._running([node for node in self.members if node not in self._exposed])
         if self._exposed and self._random.random() < 0.8:
             stolen = self._exposed.pop()
             stolen.crash()
             self.members.remove(stolen)
-            self._thieves.append(stolen.identity)
+            self._attackers.append(stolen.identity)
             give(agent, REVOKE, stolen.peer, {"node": stolen.name})
         roll = agent.gate.roll.members(agent.gossip.membership.alive_peers)
         orders = SecretVersionSigner(OPERATOR_KEY, agent.book, self._random.randbytes).rotate(
@@ -97,10 +97,10 @@ class _Fleet:
         agent.governance.give([order.raw for order in orders])
         agent.flush()
 
-    def forge_an_era(self) -> None:
-        """Let a thief's door hand a member an era that he has made himself."""
+    def forge_a_secret_version(self) -> None:
+        """Send a member a secret version that an attacker signed, using the enrollment protocol."""
         victim, door = self._running(self.members), EnrollmentProtocol(Keyring(TOKEN), self._random, Counter())
-        signer = SecretVersionSigner(self._thieves[0], victim.book, self._random.randbytes)
+        signer = SecretVersionSigner(self._attackers[0], victim.book, self._random.randbytes)
         door.offer(pack([order.raw for order in signer.rotate([node.peer for node in self.members])]))
         door.notify(victim.address, self._world.now)
         for datagram, _ in door.datagrams_to_send():
@@ -110,8 +110,8 @@ class _Fleet:
         victim.flush()
 
     def invent_a_member(self) -> PeerId:
-        """Give a member the entry of an identity from the old token, as a site that heard only the thief would."""
-        victim, identity = self._running(self.members), self._thieves[0]
+        """Give a member the peer entry of an identity created with the old token, as an isolated site might."""
+        victim, identity = self._running(self.members), self._attackers[0]
         model = victim.get(PEERS, str(victim.peer))
         assert model is not None
         peer, content = identity.peer_id, model.content | {"name": "false", "node": "", "addresses": []}
@@ -128,17 +128,17 @@ class _Fleet:
         yield from unsettled(world)
 
     def check(self, invented: PeerId) -> None:
-        """Check that thieves gain nothing by all orders, and that the cluster is as it was. Raises Violation."""
-        for thief in self._thieves:
-            holder = self._holder(thief)
+        """Check that attackers cannot derive the secret, and that the cluster is unchanged. Raises Violation."""
+        for attacker in self._attackers:
+            holder = self._holder(attacker)
             for order in self.members[0].book:
                 holder.book.take(order.raw)
             holder.update()
             if holder.keyring.key(None) == self.members[0].keyring.key(None):
-                raise Violation("a thief has the current secret")
+                raise Violation("an attacker has the current secret")
         for node in self.members:
             if invented in node.view().nodes:
-                raise Violation(f"{node.name} counts an identity that was made with the old token")
+                raise Violation(f"{node.name} accepts an identity that was created with the old token")
             if (node.role, node.actions.decision) != self._before[node.name]:
                 raise Violation(f"{node.name} has another role or cluster than before the rotations")
 

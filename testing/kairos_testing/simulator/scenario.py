@@ -1,7 +1,7 @@
-"""The parts of scenarios: draw sizes, start machines, partition and heal networks.
+"""Building blocks of scenarios: pick sizes, start machines, and partition and heal networks.
 
-Sizes, quorums, latencies and the moments of faults are drawn from the seed, within what the election promises: at most
-2q - 1 machines that may vote.
+Sizes, quorums, latencies and fault times are derived from the seed. They stay within the election's guarantee: at most
+2q - 1 voters for a quorum of q.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from kairos_testing.simulator.node import SimulatedNode
 from kairos_testing.simulator.world import World
 
 AGREE = 60.0
-"""Virtual seconds after the last fault by which all must agree: some rounds of the election and of probing the dead."""
+"""Virtual seconds after the last fault until all nodes must agree: several rounds of election and failure detection."""
 
 Play = Callable[[World], None]
 
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """A named course of events; the name is that of its function."""
+    """A sequence of events, named after the function that plays it."""
 
     name: str
     play: Play
     sentence: str
     weight: int = 1  # duration, as a multiple of an ordinary scenario
-    is_for_all: bool = True  # whether it runs when none is named
+    is_for_all: bool = True  # whether `--scenario all` includes it
 
 
 SCENARIOS: dict[str, Scenario] = {}
@@ -42,12 +42,12 @@ def scenario(play: Play, weight: int = 1, *, is_for_all: bool = True) -> Play:
 
 
 def draw_count(world: World) -> int:
-    """Draw the number of machines."""
+    """Pick a random number of machines."""
     return world.random.choice((2, 3, 3, 4, 5, 5, 6, 7))
 
 
 def draw_rules(world: World, count: int, *, knows_all: bool = True, needs_all: bool = True) -> Rules:
-    """Draw the rules of the election, with a quorum that is safe for `count` voters."""
+    """Pick random election rules, with a quorum that is safe for `count` voters."""
     quorum = count // 2 + 1
     start = count if needs_all and world.random.random() < 0.5 else world.random.randint(quorum, count)
     if not needs_all:
@@ -67,7 +67,7 @@ def boot(world: World, rules: Rules) -> list[SimulatedNode]:
 
 
 def boot_eagerly(world: World, within: float) -> list[SimulatedNode]:
-    """Start as many machines as the promise allows, with rules by which any quorum decides at once."""
+    """Start the maximum safe number of voters, with rules that let any quorum decide immediately."""
     quorum = world.random.choice((2, 2, 3, 3, 4))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
     nodes = [world.add(rules) for _ in range(2 * quorum - 1)]
@@ -76,7 +76,7 @@ def boot_eagerly(world: World, within: float) -> list[SimulatedNode]:
 
 
 def split(world: World, nodes: list[SimulatedNode]) -> None:
-    """Part the nodes in two, or now and then in three."""
+    """Partition the nodes into two random groups, or sometimes three."""
     shuffled = world.random.sample(nodes, len(nodes))
     cuts = sorted(world.random.sample(range(1, len(nodes)), min(len(nodes) - 1, world.random.choice((1, 1, 1, 2)))))
     bounds = [0, *cuts, len(nodes)]
@@ -84,26 +84,28 @@ def split(world: World, nodes: list[SimulatedNode]) -> None:
 
 
 def heal(world: World) -> None:
-    """Connect all again, let discovery find them, and ask for agreement."""
+    """Heal the network, run discovery, and wait until all nodes agree."""
     world.heal()
     world.meet_all(within=2.0)
     world.settle(AGREE)
 
 
 def begin_anew_if_lost(world: World, nodes: list[SimulatedNode]) -> None:
-    """Order a new generation where no node may initialise, and check that it ends with a cluster.
+    """Request a new generation if no cluster was initialised, and wait until the nodes converge.
 
-    `settle` has checked that there is only one reason for it: the elected initialiser has lost its disk, and nobody
-    knows whether it had begun.
+    `settle` has already checked the only valid cause: the elected initialiser lost its disk, so no node can know
+    whether it had started a cluster.
     """
     if not world.watch.initialisations:
         world.random.choice(nodes).ask_for_generation()
-        world.run(until=world.now + world.outage + SETTLE)  # the others heed a worker only after that long
+        world.run(
+            until=world.now + world.outage + SETTLE
+        )  # the other nodes accept a worker's request only after this delay
         world.settle(AGREE)
 
 
 def revive(world: World, node: SimulatedNode) -> None:
-    """Start a machine again, unless it runs, and let discovery find it."""
+    """Start a machine if it is off, and let discovery find it."""
     if not node.is_up:
         node.boot()
         world.meet(node, world.nodes, within=1.0)
@@ -112,15 +114,15 @@ def revive(world: World, node: SimulatedNode) -> None:
 
 
 def first_leader(world: World) -> SimulatedNode:
-    """Run until a node opens a round."""
+    """Run until a node starts an election round, and return that node."""
     while not (leading := [node for node in world.up() if node.actions.local.candidacy.round]):
         if world.now > AGREE:
-            return world.nodes[0]  # nobody leads: `settle` will say so
+            return world.nodes[0]  # no leader: `settle` will report the failure
         world.run(until=world.now + 0.005)
     return leading[0]
 
 
 def write(world: World, nodes: list[SimulatedNode], count: int) -> None:
-    """Let living nodes write values that must all be there in the end."""
+    """Write `count` values on random running nodes. `settle` checks that none is lost."""
     for node in world.random.choices([node for node in nodes if node.is_up], k=count):
         world.write(node, f"written-{len(world.written)}", world.random.randrange(1 << 30))

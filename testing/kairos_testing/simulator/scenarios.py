@@ -1,6 +1,6 @@
-"""Scenarios with honest machines: each builds a world from its seed, adds faults, and lets it heal.
+"""Scenarios without malicious nodes. Each builds a network from its seed, injects faults and then heals it.
 
-`Watch` checks the whole run; `World.settle` checks the agreement at the end.
+`InvariantChecker` checks the whole run; `World.settle` checks the agreement at the end.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ YEAR = 365 * 86_400.0
 
 @scenario
 def boot_together(world: World) -> None:
-    """All machines are switched on at once."""
+    """All machines are switched on at the same time."""
     nodes = boot(world, draw_rules(world, draw_count(world)))
     write(world, nodes, 2)
     world.settle(AGREE)
@@ -47,7 +47,7 @@ def boot_together(world: World) -> None:
 
 @scenario
 def two_islands(world: World) -> None:
-    """Two halves start without knowing of each other, and meet later."""
+    """The machines start in separate partitions, which are connected later."""
     count = draw_count(world)
     nodes = [world.add(draw_rules(world, count, knows_all=False)) for _ in range(count)]
     split(world, nodes)
@@ -59,7 +59,7 @@ def two_islands(world: World) -> None:
 
 @scenario
 def rolling_start(world: World) -> None:
-    """Machines come one after the other, over half a minute."""
+    """Machines start one after the other, over half a minute."""
     count = draw_count(world)
     rules = draw_rules(world, count, knows_all=world.random.random() < 0.5)
     for _ in range(count):
@@ -85,7 +85,7 @@ def leader_crash(world: World) -> None:
 
 @scenario
 def restart_storm(world: World) -> None:
-    """Machines crash again and again, also between saving a promise and telling of it; saves are slow or fail."""
+    """Machines crash repeatedly, also between saving a vote and publishing it. Saves are slow or fail."""
     nodes = (
         boot_eagerly(world, within=0.5)
         if world.random.random() < 0.5
@@ -113,11 +113,11 @@ def restart_storm(world: World) -> None:
 
 @scenario
 def partition_during_start(world: World) -> None:
-    """The network falls apart in new ways while promises and votes are on their way, then heals."""
+    """The network is partitioned in changing ways during the election, and then heals."""
     nodes = boot_eagerly(world, within=0.3)
     first_leader(world)
     for _ in range(world.random.randint(2, 5)):
-        # Within a round, or long enough that those left behind count as dead and another node leads.
+        # Partition within a round, or long enough that unreachable nodes count as dead and another node leads.
         world.run(until=world.now + world.random.uniform(0.0, 0.08))
         split(world, nodes)
         world.run(until=world.now + world.random.choice((0.3, 6.0, 9.0)))
@@ -129,7 +129,7 @@ def partition_during_start(world: World) -> None:
 
 @scenario
 def one_way_partition(world: World) -> None:
-    """Links carry one way only: some are heard and hear nothing."""
+    """Links work in one direction only: some nodes can receive but not send."""
     nodes = boot(world, draw_rules(world, draw_count(world), needs_all=False))
     for _ in range(world.random.randint(1, 4)):
         world.run(until=world.now + world.random.uniform(0.02, 2.0))
@@ -142,7 +142,7 @@ def one_way_partition(world: World) -> None:
 
 @scenario
 def lossy(world: World) -> None:
-    """A fifth to a half of the datagrams is lost, and others come late, twice or after their successors."""
+    """20 to 50 % of the datagrams are lost, and others are delayed, duplicated or reordered."""
     chance = world.random.uniform
     bad = Conditions((0.005, chance(0.02, 0.3)), 2.0, chance(0.2, 0.5), chance(0.0, 0.2), chance(0.0, 0.2), 2.0)
     world.network.conditions = bad
@@ -176,20 +176,21 @@ def skewed_clocks(world: World) -> None:
         jumping.skew = world.random.uniform(-YEAR, YEAR)
         world.note(jumping, f"has its clock set {jumping.skew:+.0f} s off")
     write(world, world.nodes, 2)
-    # A node that trusts its own clock again hears of other clocks only in the next session: by housekeeping or probes.
+    # A node that trusts its own clock again learns the other clocks only in its next session, which housekeeping or a
+    # probe starts.
     world.settle(2 * AGREE)
 
 
 @scenario
 def wiped_disk(world: World) -> None:
-    """Machines lose their disks while the network falls apart in new ways, with their identity or all but it."""
+    """Machines lose their disks, with or without their identity, during changing partitions."""
     quorum = world.random.choice((2, 2, 3, 3, 4))
-    # A machine that comes back under a new identity is one more voter: only where 2q - 1 leave room for it.
+    # A machine that returns with a new identity is one more voter, so the limit of 2q - 1 must leave room for it.
     room = world.random.random() < 0.3 and quorum > 2
     count = 2 * quorum - 1 - room
     nodes = [world.add(Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)) for _ in range(count)]
     world.meet_all(within=0.3)
-    # A quorum must keep its disks: without one, the voters that lost theirs must wait for ever.
+    # A quorum must keep its disks, or the wiped voters could never recover.
     victims = world.random.sample(nodes, count - quorum)
     first_leader(world)
     for _ in range(world.random.randint(1, 4)):
@@ -210,7 +211,7 @@ def wiped_disk(world: World) -> None:
 
 @scenario
 def late_joiners(world: World) -> None:
-    """Nodes, a forced worker, one without a role and an operator join a cluster that runs."""
+    """A node, a forced worker, a node without a role and a bridge join a running cluster."""
     count = world.random.choice((3, 5))
     rules = replace(draw_rules(world, count), quorum=count)  # so that later machines stay within 2q - 1
     boot(world, rules)
@@ -225,7 +226,7 @@ def late_joiners(world: World) -> None:
 
 @scenario
 def ha_control_plane(world: World) -> None:
-    """Several masters are wanted, and the network parts while they are chosen."""
+    """The network is partitioned while several masters are being chosen."""
     count = world.random.choice((3, 5, 7))
     rules = draw_rules(world, count, needs_all=world.random.random() < 0.5)
     nodes = boot(world, replace(rules, ha_masters=world.random.randint(1, count - 1)))
@@ -236,7 +237,7 @@ def ha_control_plane(world: World) -> None:
 
 
 def big_network(world: World, count: int = 200) -> None:
-    """Two hundred machines join through a few that they know, and some are lost; a handful may be masters."""
+    """200 machines join, each knowing two peers, and some crash. Only seven may become masters."""
     world.network.conditions = Conditions((0.001, 0.03), loss=0.01)
     rules = Rules("kairos", quorum=4, nodes_to_start=7, expected=7, ha_masters=2)
     voters = [world.add(rules) for _ in range(7)]
@@ -255,7 +256,7 @@ def big_network(world: World, count: int = 200) -> None:
 
 
 def overloaded_boot(world: World) -> None:
-    """Twenty machines start together, each with a 250th of a server's core."""
+    """20 machines start together, each with 1/250 of a server CPU core."""
     rules = Rules("kairos", quorum=11, nodes_to_start=20, expected=20, ha_masters=world.random.choice((None, 2)))
     for _ in range(20):
         world.add(rules).cpu = Cpu(world.random.uniform(0.003, 0.005))
@@ -264,16 +265,16 @@ def overloaded_boot(world: World) -> None:
 
 
 def unmourned(world: World) -> Iterator[str]:
-    """Yield the reasons why a world with lost machines has not settled: all must know that these are dead."""
+    """Yield the reasons why the nodes have not converged, including crashed machines that still count as alive."""
     gone = {node.peer for node in world.nodes if not node.is_up}
     for node in world.up():
         if unnoticed := gone & node.gossip.membership.alive_peers:
-            yield f"{node.name} does not know that {len(unnoticed)} of {len(gone)} are gone"
+            yield f"{node.name} still sees {len(unnoticed)} of {len(gone)} crashed nodes as alive"
     yield from unsettled(world)
 
 
 def thousand_machines(world: World) -> None:
-    """A thousand machines play `big_network`. Takes twenty minutes; runs only when it is named."""
+    """`big_network` with 1,000 machines. Takes 20 minutes, and runs only if selected by name."""
     big_network(world, 1000)
 
 

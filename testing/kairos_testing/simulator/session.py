@@ -1,7 +1,7 @@
-"""A simulated stream: carries the messages between the conversations of two nodes.
+"""A simulated stream, which delivers the messages of a sync session between two nodes.
 
-Each step comes after the latency of the link, and only while both processes live and both ways are open; else the
-session ends where it is, as a broken connection does.
+Each step runs after the link's latency, and only while both processes run and traffic passes in both directions.
+Otherwise the session stops, like a broken connection.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kairos_testing.simulator.node import Environment, SimulatedNode
 
 
 class Session:
-    """One session, from the dial to its end."""
+    """One sync session, from dial to close."""
 
     def __init__(self, world: Environment, caller: SimulatedNode, listener: SimulatedNode, dial: Dial) -> None:
         self._world, self._caller, self._listener, self._dial = world, caller, listener, dial
@@ -26,15 +26,15 @@ class Session:
 
     def begin(self) -> None:
         """Dial: TCP and TLS take two round trips."""
-        self._after(2.0, self._greet)
+        self._after(2.0, self._handshake)
 
     def _after(self, round_trips: float, step: Callable[[], None]) -> None:
         one, other = self._caller.address, self._listener.address
         delay = round_trips * self._world.network.round_trip(one, other)
         start = max(self._world.now, self._caller.busy_until, self._listener.busy_until)
-        self._world.at(start + delay, lambda: self._go_on(step))
+        self._world.at(start + delay, lambda: self._run_step(step))
 
-    def _go_on(self, step: Callable[[], None]) -> None:
+    def _run_step(self, step: Callable[[], None]) -> None:
         caller, listener = self._caller, self._listener
         lives = caller.is_up and listener.is_up and (caller.lives, listener.lives) == self._lives
         share_keys = caller.keyring is listener.keyring or caller.keyring.key(None) == listener.keyring.key(None)
@@ -51,7 +51,7 @@ class Session:
             listener.flush()
             self._hang_up()
 
-    def _greet(self) -> None:
+    def _handshake(self) -> None:
         caller, listener = self._caller, self._listener
         ours, theirs = SyncSession(caller.replica, listener.peer), SyncSession(listener.replica, caller.peer)
         self._ends = {caller: ours, listener: theirs}
@@ -60,18 +60,20 @@ class Session:
         ours.receive_hello(answer, lambda _: listener.address)
         theirs.receive_hello(hello, lambda _: caller.address)
         listener.flush()
-        self._say(list(ours.begin(ours.choose(self._dial.errand))), caller, listener)
+        self._send(list(ours.begin(ours.choose(self._dial.errand))), caller, listener)
 
-    def _say(self, said: list[Message], speaker: SimulatedNode, hearer: SimulatedNode) -> None:
-        speaker.flush()
-        if said:
-            self._after(0.5, lambda: self._hear(said, speaker, hearer))
+    def _send(self, messages: list[Message], sender: SimulatedNode, receiver: SimulatedNode) -> None:
+        sender.flush()
+        if messages:
+            self._after(0.5, lambda: self._receive(messages, sender, receiver))
         if self._ends[self._caller].is_over:
             self._hang_up()
 
-    def _hear(self, said: list[Message], speaker: SimulatedNode, hearer: SimulatedNode) -> None:
-        answers = [answer for message in said for answer in self._ends[hearer].receive(message) if answer is not None]
-        self._say(answers, hearer, speaker)
+    def _receive(self, messages: list[Message], sender: SimulatedNode, receiver: SimulatedNode) -> None:
+        answers = [
+            answer for message in messages for answer in self._ends[receiver].receive(message) if answer is not None
+        ]
+        self._send(answers, receiver, sender)
 
     def _hang_up(self) -> None:
         caller = self._caller

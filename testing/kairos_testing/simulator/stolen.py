@@ -1,4 +1,4 @@
-"""A worker in the hands of a thief, who uses all that is on it to become a master."""
+"""Scenarios with a stolen worker, whose credentials an attacker uses to try to become a master."""
 
 from __future__ import annotations
 
@@ -25,82 +25,89 @@ from kairos_testing.simulator.world import World
 MASTERS = 2
 
 REPLACE_AFTER = 2.0
-"""Virtual seconds of silence after which a master is replaced, once the scenario loses one."""
+"""Virtual seconds until an unreachable master is replaced, in the variant that loses a master."""
 
 
 @scenario
 def stolen_worker(world: World) -> None:
-    """A worker wishes to be a master, sets roles, asks for a generation, and opens what is sealed to it, in vain.
+    """A stolen worker tries to become a master, set roles, start a generation and read the masters' secrets.
 
-    Half of the networks name an operator's key. There the thief also invents members, and outlasts a master.
+    Half of the networks have an operator key. There the attacker also invents members, and waits for a master to fail.
     """
     has_key = world.random.random() < 0.5
     if has_key:
         world.node_type = GovernedNode
-    world.outage = 300.0  # partitions are shorter: a long failure of all masters is the thief's chance
+    world.outage = 300.0  # longer than the partitions: a long outage of all masters would let the attacker in
     rules = Rules("kairos", quorum=3, nodes_to_start=5, expected=5, ha_masters=MASTERS)
     nodes = [world.add(rules) for _ in range(5)]
     world.meet_all(within=0.5)
     world.settle(AGREE)
-    thief = Thief(world, world.random.choice([node for node in nodes if node.role is Role.WORKER]))
-    acts = [thief.wish_in_its_file, thief.set_its_own_role, thief.take_the_role_of_a_master, thief.ask_for_a_generation]
+    attacker = Thief(world, world.random.choice([node for node in nodes if node.role is Role.WORKER]))
+    acts = [
+        attacker.wish_in_its_file,
+        attacker.set_its_own_role,
+        attacker.take_the_role_of_a_master,
+        attacker.ask_for_a_generation,
+    ]
     if has_key:
-        acts += [thief.sign_an_order, thief.invent_voters]
+        acts += [attacker.sign_an_order, attacker.invent_voters]
     for act in world.random.sample(acts, 2 if has_key else len(acts)):
         act()
         world.run(until=world.now + world.random.choice((0.1, 2.0, 10.0)))
         if world.random.random() < 0.3:
             split(world, nodes)
-        thief.check()
+        attacker.check()
     heal(world)
-    thief.check()
+    attacker.check()
     if has_key:
-        world.random.choice((_false_operator, _false_cluster, _lost_master))(world, thief)
+        world.random.choice((_false_operator, _false_cluster, _lost_master))(world, attacker)
 
 
-def _false_operator(world: World, thief: Thief) -> None:
-    """Let the thief start a bridge."""
-    thief.node.kind = "operator"
-    thief.wish_in_its_file()
+def _false_operator(world: World, attacker: Thief) -> None:
+    """Restart the stolen worker as a bridge, and check that it gains nothing."""
+    attacker.node.kind = "operator"
+    attacker.wish_in_its_file()
     world.run(until=world.now + 3.0)
-    thief.check()
+    attacker.check()
 
 
-def _false_cluster(world: World, thief: Thief) -> None:
-    """Check that a newcomer joins no cluster that the thief claims, and the true one once that is confirmed."""
-    thief.claim_a_larger_cluster()
+def _false_cluster(world: World, attacker: Thief) -> None:
+    """Check that a new node ignores the attacker's fake cluster, and joins the real one once that is confirmed."""
+    attacker.claim_a_larger_cluster()
     world.run(until=world.now + 3.0)
     world.watch.allows_rivals = True  # the newcomer may learn of the false decision, and must not act on it
-    newcomer = world.add(thief.node.rules)
+    newcomer = world.add(attacker.node.rules)
     world.meet(newcomer, world.nodes, within=0.5)
     world.run(until=world.now + 3.0)
-    thief.check()
-    give(world.nodes[0], GENERATION, "kairos/1", thief.decision.encode())
+    attacker.check()
+    give(world.nodes[0], GENERATION, "kairos/1", attacker.decision.encode())
     world.settle(AGREE)
-    thief.check()
+    attacker.check()
 
 
-def _lost_master(world: World, thief: Thief) -> None:
-    """Check that no worker takes the place of a lost master, until the operator names a spare."""
-    [spare] = [node for node in world.nodes if node.role is Role.WORKER and node is not thief.node]
+def _lost_master(world: World, attacker: Thief) -> None:
+    """Check that no worker replaces a lost master until the administrator names a spare."""
+    [spare] = [node for node in world.nodes if node.role is Role.WORKER and node is not attacker.node]
     lost = world.random.choice([node for node in world.nodes if node.role is not Role.WORKER])
     lost.crash()
     for node in world.up():
         node.steering.spec = replace(node.spec, patience=REPLACE_AFTER)
 
     def unnoticed(_: World) -> Iterator[str]:
-        return (f"{node.name} misses no master" for node in world.up() if lost.peer in node.view().alive)
+        return (
+            f"{node.name} still sees the lost master as alive" for node in world.up() if lost.peer in node.view().alive
+        )
 
     world.settle(AGREE, complaints=unnoticed)
     world.run(until=world.now + 2 * REPLACE_AFTER)
-    thief.check()
+    attacker.check()
     give(spare, LEAD, spare.peer, {"may": True})
-    world.settle(AGREE, complaints=lambda _: iter(() if spare.role is Role.HA else ("the spare is no master",)))
+    world.settle(AGREE, complaints=lambda _: iter(() if spare.role is Role.HA else ("the spare is not a master",)))
 
 
 @scenario
 def revoked_voter(world: World) -> None:
-    """Two of four voters decide behind a partition, and one of them is revoked on the other side: one cluster."""
+    """Two of four voters decide in a partition, while the other side revokes one of them. One cluster must result."""
     world.node_type = GovernedNode
     nodes = [world.add(Rules("kairos", quorum=2, nodes_to_start=2, expected=4)) for _ in range(4)]
     world.meet_all(within=0.2)
@@ -116,11 +123,11 @@ def revoked_voter(world: World) -> None:
     heal(world)
     for node in world.up():
         if stolen.peer in node.view().nodes:
-            raise Violation(f"{node.name} takes a revoked machine for a member")
+            raise Violation(f"{node.name} treats a revoked machine as a member")
 
 
 class Thief:
-    """Uses a worker's identity, file and API against its cluster."""
+    """Attacks a cluster with a stolen worker's identity, config file and API."""
 
     def __init__(self, world: World, node: SimulatedNode) -> None:
         decision = node.actions.decision
@@ -135,32 +142,32 @@ class Thief:
         revive(self._world, self.node)
 
     def set_its_own_role(self) -> None:
-        """Do what `kairos role set` does, whatever the agent says to that."""
+        """Publish the entry of `kairos role set`, bypassing the agent's checks."""
         self.node.publish(buckets.ROLES, str(self.node.peer), {"role": Role.HA.value})
 
     def take_the_role_of_a_master(self) -> None:
-        """Set the role of a master to another, so that its place is free."""
+        """Try to demote a master, to free its slot."""
         master = self._world.random.choice(sorted(self._masters))
         role = self._world.random.choice((Role.WORKER, Role.NONE))
         self.node.publish(buckets.ROLES, str(master), {"role": role.value})
 
     def ask_for_a_generation(self) -> None:
-        """Do what `kairos cluster new-generation` does, whatever the agent says to that."""
+        """Simulate `kairos cluster new-generation`, bypassing the agent's checks."""
         self.node.ask_for_generation()
 
     def sign_an_order(self) -> None:
-        """Order itself to be a master, with the only key that it has."""
+        """Sign an order that makes this node a master, with the node's own key."""
         node = self.node
         order = Order(ROLE, str(node.peer), 1 << 60, {"role": Role.HA.value})
         node.publish(buckets.ORDERS, f"role/{node.peer}", sign_order(order, node.identity, node.ledger.network).raw)
 
     def invent_voters(self) -> None:
-        """Ask for a generation under as many new identities as decide an election."""
+        """Request a generation from a quorum of invented identities."""
         for voter in self._invented():
             self._write_as(voter, buckets.GENERATIONS, "kairos", [(2).to_bytes(GENERATION_BYTES), None])
 
     def claim_a_larger_cluster(self) -> None:
-        """Let new identities propose a cluster of a thousand machines, vote for it, and say that it has begun."""
+        """Use invented identities to propose, vote for and decide a cluster of 1,000 machines."""
         voters = self._invented()
         ballot, decision = Ballot(1000, voters[0].peer_id), Decision("kairos-false", voters[0].peer_id, "", seen=1000)
         self._write_as(voters[0], buckets.PROPOSALS, "kairos/1", [ballot.encode(), decision.encode()])
@@ -176,14 +183,14 @@ class Thief:
         node.take([Ledger(node.ledger.network).write(author, entry, node.unix_now()).entry.raw], author.peer_id)
 
     def check(self) -> None:
-        """Check that masters are who they were, and that the thief can open no token of theirs. Raises Violation."""
+        """Check that the masters are unchanged and the attacker cannot decrypt their secrets. Raises Violation."""
         for node in self._world.up():
             if roles.masters(node.view(), self.decision) != self._masters:
-                raise Violation(f"{node.name} takes others for masters, since a worker asked for it")
+                raise Violation(f"{node.name} changed the set of masters at a worker's request")
             if node.durable.generation > self.decision.generation:
-                raise Violation(f"{node.name} gives the cluster up, since a worker asked for it")
+                raise Violation(f"{node.name} abandons the cluster at a worker's request")
             if node.actions.fenced_by or (node.role and node.actions.decision != self.decision):
-                raise Violation(f"{node.name} gives way to a cluster that a worker claims")
+                raise Violation(f"{node.name} yields to a cluster that a worker claims")
         tokens = {each.durable.tokens.masters.get_secret_value() for each in self._world.nodes if each.durable.tokens}
         for entry in self.node.ledger.read(self.node.unix_now()):
             if entry.bucket != buckets.SECRETS:

@@ -1,4 +1,4 @@
-"""Runs many seeds of many scenarios on all processors, and reports broken promises."""
+"""Runs many seeds of many scenarios in parallel, and reports invariant violations."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from kairos_testing.simulator.scenarios import SCENARIOS, Scenario
 from kairos_testing.simulator.world import World
 
 CHUNK = 25
-"""Seeds that a process takes at once. Raising it costs less between processes, and leaves one working at the end."""
+"""Seeds per batch of a worker process. Larger batches have less overhead, but balance the load worse at the end."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A run that broke a promise."""
+    """A run that violated an invariant or raised an exception."""
 
     scenario: str
     seed: int
@@ -39,7 +39,7 @@ class Run:
     scenario: str
     seed: int
     fingerprint: str
-    seconds: float  # of the processor
+    seconds: float  # CPU time
     virtual_seconds: float
     datagrams: int
     initialisations: int
@@ -59,7 +59,6 @@ class Tally:
     datagrams: int = 0
 
     def count(self, run: Run) -> None:
-        """Add a run."""
         self.seeds += 1
         self.violations += run.failure is not None
         self.initialised += run.initialisations > 0
@@ -70,7 +69,7 @@ class Tally:
 
 @dataclass
 class TrialReport:
-    """The outcome of a trial."""
+    """The results of running many seeds."""
 
     tallies: dict[str, Tally] = field(default_factory=dict)
     failures: list[Failure] = field(default_factory=list)
@@ -92,16 +91,16 @@ class TrialReport:
 
 
 def play(scenario: Scenario, seed: int, *, traces: bool = False) -> Run:
-    """Run one seed. Any fault, an error in the code too, is in the run's `failure`.
+    """Run one seed. A violation or any other exception is returned in `Run.failure`.
 
-    `traces` keeps the last events of a good run, too.
+    With `traces`, the last events of a successful run are kept too.
     """
     began, world, failure = time.process_time(), World(seed), None
     try:
         scenario.play(world)
     except Violation as violation:
         failure = Failure(scenario.name, seed, str(violation), tuple(world.trace))
-    except Exception:  # an error in the code that this seed has found
+    except Exception:  # this seed has found a bug
         failure = Failure(scenario.name, seed, traceback.format_exc(limit=-4), tuple(world.trace))
     seconds = time.process_time() - began
     initialised = len(world.watch.initialisations)
@@ -110,7 +109,7 @@ def play(scenario: Scenario, seed: int, *, traces: bool = False) -> Run:
 
 
 def shares(scenarios: Sequence[Scenario], seeds: int) -> dict[str, int]:
-    """Divide seeds over scenarios so that each takes about as long; each gets one at least."""
+    """Divide seeds among scenarios so that each runs for about the same time, with at least one seed."""
     inverse = {scenario.name: 1 / scenario.weight for scenario in scenarios}
     whole = sum(inverse.values())
     share = {name: max(1, int(seeds * part / whole)) for name, part in inverse.items()}
@@ -132,7 +131,7 @@ def run_trial(work: dict[str, range], jobs: int, told: Callable[[Run], None] = l
 
 
 def _runs(work: dict[str, range], jobs: int) -> Iterator[Run]:
-    # The heaviest first, so that no process is left alone with one at the end.
+    # Run the slowest scenarios first, so that all processes finish at about the same time.
     names = sorted(work, key=lambda name: -SCENARIOS[name].weight)
     chunks = [
         (name, work[name][at : at + size])
@@ -144,12 +143,12 @@ def _runs(work: dict[str, range], jobs: int) -> Iterator[Run]:
         for chunk in chunks:
             yield from _play_chunk(chunk)
         return
-    with multiprocessing.get_context("fork").Pool(jobs, _spare_the_collector) as pool:
+    with multiprocessing.get_context("fork").Pool(jobs, _tune_gc) as pool:
         for runs in pool.imap_unordered(_play_chunk, chunks):
             yield from runs
 
 
-def _spare_the_collector() -> None:
+def _tune_gc() -> None:
     gc.freeze()  # these objects stay; the collector need not scan them again
     gc.set_threshold(50_000)
 

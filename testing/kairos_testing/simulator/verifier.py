@@ -8,7 +8,7 @@ from kairos_core.ledger.ledger import Change, Ledger
 
 
 class SharedVerifier(Verifier):
-    """Caches decoded entries and verdicts. Both depend on the bytes alone, so sharing changes no result."""
+    """Caches decoded entries and signature checks. Both depend only on the bytes, so sharing changes no result."""
 
     def __init__(self) -> None:
         self._entries: dict[bytes, Entry] = {}
@@ -23,17 +23,17 @@ class SharedVerifier(Verifier):
         return entry
 
     def vouch(self, entry: Entry) -> None:
-        """Mark an entry as authentic that an honest node of this world has just signed, without verifying it."""
+        """Mark an entry that an honest node has just signed as authentic, without verifying it."""
         self._entries[entry.raw] = entry
         self._verdicts[entry.id, entry.signature] = True
         self._vouched.add(entry.id)
 
     def has_vouched(self, entry: Entry) -> bool:
-        """Say whether an honest node of this world has signed this entry."""
+        """Return True if an honest node of this simulation signed the entry."""
         return entry.id in self._vouched
 
     def is_authentic(self, entry: Entry, network: bytes) -> bool:
-        """Say whether the entry is signed by its author."""
+        """Return True if the entry is signed by its author."""
         place = (entry.id, entry.signature)
         verdict = self._verdicts.get(place)
         if verdict is None:
@@ -42,14 +42,14 @@ class SharedVerifier(Verifier):
 
 
 class VouchingLedger(Ledger):
-    """A ledger that tells the world's verifier of each entry that it signs."""
+    """A ledger that registers each entry that it signs with the shared verifier."""
 
     def __init__(self, network: bytes, verifier: SharedVerifier) -> None:
         super().__init__(network, verifier)
         self._vouch = verifier.vouch
 
     def write(self, identity: Identity, entry: Entry, unix_now: float) -> Change:
-        """Sign and place an entry, and vouch for it. Raises ValueError."""
+        """Sign and store an entry, and mark it as authentic. Raises ValueError."""
         change = super().write(identity, entry, unix_now)
         self._vouch(change.entry)
         return change

@@ -1,4 +1,4 @@
-"""A network of nodes on virtual time: the product's pure node, without sockets or waiting.
+"""A simulated network: production state machines in virtual time, without sockets or sleeps.
 
     world = World(seed=7, loss=0.05)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(3)]
@@ -6,7 +6,7 @@
     world.run(until=30.0)
     assert len(world.initialised) == 1
 
-All events follow from the seed. The world makes latency, loss, partitions, crashes and clock skew; nodes get the time
+The seed determines all events. `World` adds latency, loss, partitions, crashes and clock skew; nodes get the time
 as an argument and read no clock. Streams are reliable while both ends are connected.
 """
 
@@ -38,17 +38,17 @@ KEYRING = Keyring(TOKEN)
 """The keys of every simulated network: deriving them for each would cost more than a short run."""
 
 DISCOVERED_AGAIN = 10.0
-"""Seconds after which discovery reports peers again that a node does not know to be alive."""
+"""Seconds between repeated discoveries while `settle` waits."""
 
 MESH = 50
-"""Nodes up to which every pair discovers each other; in larger networks scenarios choose the pairs."""
+"""Up to this many nodes, every pair discovers each other. In larger networks, scenarios choose the pairs."""
 
 TRACE = 60
-"""The last events that a failing run prints."""
+"""The number of most recent events that a failing run prints."""
 
 
 Complaints = Callable[["World"], Iterator[str]]
-"""Yields the reasons why a world has not settled."""
+"""Yields the reasons why the nodes have not converged."""
 
 
 class World:
@@ -64,7 +64,7 @@ class World:
     ) -> None:
         self.random = Random(seed)
         self.outage = 5.0
-        """Seconds without a ready master after which nodes support a new generation; they are 300 by default."""
+        """Seconds without a ready master until nodes support a new generation. The production default is 300."""
         self.now = 0.0
         self.node_type = SimulatedNode
         self.slept = 0.0
@@ -84,7 +84,7 @@ class World:
         self._by_host: dict[str, SimulatedNode] = {}
 
     def add(self, rules: Rules, *, wish: Role | None = None, kind: str = "node", skew: float = 0.0) -> SimulatedNode:
-        """Start a node. It knows no peer until it meets one. `skew` is the lead of its clock in seconds."""
+        """Start a node with no known peers. `skew` is how many seconds its clock is ahead."""
         node = self.node_type(self, Identity(self.random.randbytes(32)), rules, wish, kind, skew)
         self.nodes.append(node)
         self._by_host[node.address.host] = node
@@ -92,7 +92,7 @@ class World:
         return node
 
     def up(self) -> list[SimulatedNode]:
-        """Return the nodes that run."""
+        """Return the running nodes."""
         return [node for node in self.nodes if node.is_up]
 
     # -- time -----------------------------------------------------------------------------------------------------
@@ -110,14 +110,15 @@ class World:
         self.now = max(self.now, until)
 
     def settle(self, within: float, pause: float = 0.5, complaints: Complaints = unsettled) -> float:
-        """Run until all agree and each node has its role, or until `complaints` yields none; return the duration.
+        """Run until `complaints` yields nothing (by default: all nodes agree and have their roles). Return the
+        duration.
 
-        Raises Violation with the first complaint when that takes too long.
+        Raises Violation with the first complaint after `within` seconds.
         """
         began = found = self.now
         while (complaint := next(complaints(self), None)) is not None:
             if self.now - began >= within:
-                raise Violation(f"{within:g} s after all was well again, {complaint}")
+                raise Violation(f"{within:g} s after the last fault, {complaint}")
             self.run(until=self.now + pause)
             if self.now - found >= DISCOVERED_AGAIN and len(self.nodes) <= MESH:
                 found = self.now
@@ -125,42 +126,42 @@ class World:
         return self.now - began
 
     def sleep(self, seconds: float) -> None:
-        """Advance all wall clocks without events, as if every machine slept: so days cost nothing."""
+        """Advance all wall clocks without running events, as if every machine were suspended."""
         self.slept += seconds
         self.note(None, f"{seconds / 3600:.1f} h pass")
 
     # -- discovery and faults -------------------------------------------------------------------------------------
 
     def meet_all(self, within: float) -> None:
-        """Let every pair discover each other at a random moment from now."""
+        """Let every pair of nodes discover each other at a random time in the next `within` seconds."""
         for node in self.nodes:
             self.meet(node, self.nodes, within)
 
     def meet(self, node: SimulatedNode, others: Iterable[SimulatedNode], within: float) -> None:
-        """Let a node discover others, each at a random moment from now."""
+        """Let a node discover others, each at a random time in the next `within` seconds."""
         for other in others:
             if other is not node:
                 self.at(self.now + self.random.uniform(0.0, within), partial(node.found, other.address))
 
     def part(self, *sides: Iterable[SimulatedNode]) -> None:
-        """Partition the network: nodes reach only those on their side; nodes of no side reach each other."""
+        """Partition the network: nodes reach only their own side. Unlisted nodes form one more side."""
         parts = [list(side) for side in sides]
         self.network.part(*[[node.address for node in side] for side in parts])
         self.note(None, "the network parts: " + " | ".join(_names(side) for side in parts))
 
     def block(self, sources: Iterable[SimulatedNode], destinations: Iterable[SimulatedNode]) -> None:
-        """Lose all traffic from the sources to the destinations, but not the other way."""
+        """Drop all traffic from the sources to the destinations, but not in the other direction."""
         ones, others = list(sources), list(destinations)
         self.network.block([node.address for node in ones], [node.address for node in others])
         self.note(None, f"nothing goes from {_names(ones)} to {_names(others)}")
 
     def heal(self) -> None:
-        """Connect all again."""
+        """Remove all partitions and blocks."""
         self.network.heal()
         self.note(None, "the network heals")
 
     def write(self, node: SimulatedNode, key: str, value: object) -> None:
-        """Write a value on a node that must never be lost. Each key is written once only."""
+        """Write a value on a node; `settle` checks that it is not lost. Use each key only once."""
         node.publish("values", key, value)
         self.written.append((node.name, key, value))
 
@@ -177,10 +178,10 @@ class World:
         digest.update(f"{self.network.sent} {self.now}".encode())
         return digest.hexdigest()
 
-    # -- what goes over the network -------------------------------------------------------------------------------
+    # -- datagrams and streams ------------------------------------------------------------------------------------
 
     def carry(self, sender: SimulatedNode, datagram: bytes, destination: Address) -> None:
-        """Deliver a datagram: late, twice, or never."""
+        """Send a datagram, which the network may delay, duplicate or lose."""
         receiver = self._by_host.get(destination.host)
         if receiver is None:
             return
@@ -194,7 +195,7 @@ class World:
 
     def open_session(self, caller: SimulatedNode, dial: Dial) -> None:
         """Run a session, as long as both ends and the network are up."""
-        listener = self._by_host.get(dial.address.host, caller)  # a dial to nobody fails as one to oneself does
+        listener = self._by_host.get(dial.address.host, caller)  # dialing an unknown address fails like dialing oneself
         Session(self, caller, listener, dial).begin()
 
 

@@ -1,4 +1,4 @@
-"""The agent of a virtual machine: a service of systemd, as on the machines of users."""
+"""The agent of a virtual machine, run as a systemd service like in production."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ STAND_IN = (
 
 
 class VirtualAgent:
-    """The agent of one machine: as `kairos install` makes it a service, or run by `unit`, a systemd unit."""
+    """One machine's agent, installed by `kairos install` or run by the systemd unit `unit`."""
 
     def __init__(self, machine: VirtualMachine, unit: str | None = None) -> None:
         self.machine, self.name = machine, machine.name
         self._unit = unit
 
     async def install(self, cloud_config: str) -> None:
-        """Write the configuration and the unit, and give the machine the stand-in for k3s."""
+        """Write the configuration and the unit, and install the fake k3s."""
         await self.machine.run("python3", "-c", STAND_IN)
         await self.machine.write("/etc/kairos/kairos.yaml", cloud_config, 0o600)
         if self._unit is None:
@@ -40,15 +40,15 @@ class VirtualAgent:
         await self.machine.run("systemctl", "enable", "--now", UNIT)
 
     async def status(self) -> Mapping[str, Any] | None:
-        """Return the status of the agent, None while it does not answer. Raises LabError when it has ended."""
+        """Return the agent's status, or None if it does not respond. Raises LabError if it has exited."""
         return await self.ask("status")
 
     async def ask(self, *path: str) -> Mapping[str, Any] | None:
-        """Return the answer of the agent's API for a path like `"networks", "vpn"`, None while there is none.
+        """Return the API's response for a path like `"networks", "vpn"`, or None if there is none yet.
 
-        Raises LabError when it has ended.
+        Raises LabError if the agent has exited.
         """
-        # Not `kairos status`: starting Python would cost a machine without KVM more than the answer.
+        # Avoid `kairos status`: starting Python is slow on a machine without KVM.
         url = "/".join(("http://kairos/api/v1", *path))
         asked = await self.machine.run("curl", "-s", "-f", "-m", "20", "--unix-socket", SOCKET, url, check=False)
         if asked.code == 0:
@@ -56,5 +56,5 @@ class VirtualAgent:
             return answer
         state = (await self.machine.run("systemctl", "is-failed", UNIT, check=False)).stdout.strip()
         if state == "failed":
-            raise LabError(f"the agent of {self.name} has ended:\n{await self.machine.journal(UNIT)}")
+            raise LabError(f"the agent of {self.name} has exited:\n{await self.machine.journal(UNIT)}")
         return None

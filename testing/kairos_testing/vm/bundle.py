@@ -1,4 +1,4 @@
-"""Kairos and all that it depends on, for the Python of the virtual machines, on a disk that they read only.
+"""Builds a read-only disk with Kairos and its dependencies, for the virtual machines' Python.
 
 The code comes from the given projects, built as for a release. pip or uv finds the dependencies for the Python of the
 machines, not for the one that runs the test.
@@ -35,7 +35,7 @@ def make_bundle(projects: Sequence[Path], system: System, directory: Path) -> Pa
 
 
 def add_kit(tree: Path) -> None:
-    """Copy this kit into a tree of packages that lacks it: machines run its stand-ins, with the core's libraries."""
+    """Copy this kit into a package tree that lacks it, so that the machines can run its fakes."""
     kit = Path(__file__).parents[1]
     if not (tree / kit.name).exists():
         shutil.copytree(kit, tree / kit.name, ignore=shutil.ignore_patterns("__pycache__"))
@@ -44,13 +44,13 @@ def add_kit(tree: Path) -> None:
 def _install(wheels: Sequence[Path], tree: Path, version: str) -> None:
     platforms = [word for platform in PLATFORMS for word in ("--platform", platform)]
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "-q", "--no-compile", *platforms]
-    if find_spec("pip") is None:  # uv makes environments without
+    if find_spec("pip") is None:  # environments created by uv have no pip
         pip = ["uv", "pip", "install", "-q", "--python", sys.executable, "--python-platform", "x86_64-manylinux_2_28"]
     must(*pip, "--target", tree, "--python-version", version, "--only-binary=:all:", *wheels)
 
 
 def _compile(tree: Path, system: System) -> None:
     """Compile the modules with the machines' own Python: a read-only disk cannot keep bytecode that is made later."""
-    # The mount is in a namespace of its own, so it ends with the command.
+    # The mount is in its own namespace, so it disappears when the command exits.
     script = 'mount --bind "$1" "$2" && exec chroot "$3" python3 -m compileall -q "/$4"'
     must("unshare", "--mount", "sh", "-c", script, "compile", tree, system.tree / PLACE, system.tree, PLACE)

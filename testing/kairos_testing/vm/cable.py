@@ -1,4 +1,4 @@
-"""The faults of a virtual machine's cable: delay, jitter and loss, drawn for each frame."""
+"""Delay, jitter and packet loss on a virtual machine's network link."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from kairos_testing.lab import LabError
 
 @dataclass(frozen=True, slots=True)
 class Cable:
-    """The faults of a cable for frames that its machine sends: each is lost or delayed by chance.
+    """The faults that apply at random to each frame that a machine sends.
 
-    The delay of a frame lies anywhere in `delay_ms` plus or minus `jitter_ms`, so with jitter frames overtake each
-    other; `loss` percent are lost. Raises LabError for impossible values.
+    The delay is `delay_ms` plus or minus up to `jitter_ms`, so jitter reorders frames. `loss` is a percentage. Raises
+    LabError for invalid values.
     """
 
     delay_ms: int = 0
@@ -22,12 +22,12 @@ class Cable:
     def __post_init__(self) -> None:
         if not 0 <= self.jitter_ms <= self.delay_ms:
             raise LabError(
-                f"a cable cannot have a delay of {self.delay_ms} ms give or take {self.jitter_ms} ms: no frame arrives "
-                "before it is sent. Let jitter_ms be from 0 to delay_ms"
+                f"a delay of {self.delay_ms} ms with a jitter of {self.jitter_ms} ms is not valid. "
+                "Set jitter_ms between 0 and delay_ms"
             )
         if not 0 <= self.loss <= 100:
-            raise LabError(f"a cable cannot lose {self.loss} % of the frames. Let loss be from 0 to 100")
+            raise LabError(f"a loss of {self.loss} % is not valid. Set loss between 0 and 100")
 
     def words(self) -> str:
-        """Return the words for the kernel's command line, from which `lab-link` in the machine reads the faults."""
+        """Return the kernel parameters from which the machine's `lab-link` script reads the faults."""
         return f"lab.delay={self.delay_ms}ms lab.jitter={self.jitter_ms}ms lab.loss={self.loss}%"

@@ -14,7 +14,7 @@ from typing import Any
 from kairos_testing.lab import LabError
 
 MAX_LINE = 64 << 20
-"""Bytes of one answer: the output of a command comes as a whole."""
+"""The maximum size of a response in bytes. It includes the whole output of a command."""
 
 
 class Channel:
@@ -27,7 +27,7 @@ class Channel:
         self._turn = asyncio.Lock()
 
     async def open(self) -> None:
-        """Connect, anew if there was a connection. Raises LabError while nobody listens."""
+        """Connect, replacing any existing connection. Raises LabError if nothing is listening."""
         self.close()
         try:
             self._reader, self._writer = await asyncio.open_unix_connection(self._path, limit=MAX_LINE)
@@ -60,7 +60,8 @@ class Channel:
             number = secrets.randbits(31)
             try:
                 async with asyncio.timeout(timeout):
-                    # The byte 0xFF ends whatever half of a request the agent has, and begins its answer.
+                    # The byte 0xFF discards any partial request in the guest agent, and marks the start of its
+                    # response.
                     await self._send({"execute": "guest-sync-delimited", "arguments": {"id": number}}, b"\xff")
                     while (await self._receive()).get("return") != number:
                         pass

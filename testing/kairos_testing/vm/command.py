@@ -1,4 +1,4 @@
-"""Runs the host's programs that make disks, and keeps their output for errors."""
+"""Runs the host commands that build disks, and includes their output in errors."""
 
 from __future__ import annotations
 
@@ -18,5 +18,5 @@ def must(*argv: str | Path, cwd: Path | None = None, env: Mapping[str, str] | No
     )
     if done.returncode:
         said = "\n".join((done.stdout + done.stderr).splitlines()[-15:])
-        raise LabError(f"{words[0]} failed ({done.returncode}): {said or 'without a word'}")
+        raise LabError(f"{words[0]} failed ({done.returncode}): {said or 'no output'}")
     return done.stdout

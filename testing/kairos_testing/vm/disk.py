@@ -1,4 +1,4 @@
-"""Disks of virtual machines: file systems made from a directory, and layers over them that a machine writes to."""
+"""Virtual machine disks: file systems built from a directory, and writable overlays."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ def make_disk(tree: Path, disk: Path, megabytes: int) -> None:
     disk.unlink(missing_ok=True)
     with disk.open("wb") as file:
         file.truncate(megabytes << 20)
-    # Lazy: the kernel in the machine would else find 2 GB of zeros written.
+    # Initialise lazily, to avoid writing 2 GB of zeros.
     must("mke2fs", "-q", "-t", "ext4", "-E", "lazy_itable_init=1,lazy_journal_init=1", "-d", tree, disk)
 
 
 def make_layer(below: Path, disk: Path) -> None:
-    """Make a disk layer over another disk: writes go to the layer only."""
+    """Create a copy-on-write overlay of another disk."""
     must("qemu-img", "create", "-q", "-f", "qcow2", "-b", below, "-F", "raw", disk)
 
 

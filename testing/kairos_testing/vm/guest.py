@@ -1,4 +1,4 @@
-"""Programs and files in a virtual machine, by QEMU's guest agent: it needs no network there."""
+"""Runs commands in a virtual machine through QEMU's guest agent, which needs no network."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ ENVIRONMENT = {
 }
 
 LOOK = 0.25
-"""Seconds between two requests whether a program has ended. Lowering it slows down a machine without KVM."""
+"""Seconds between checks whether a command has exited. A lower value slows down a machine without KVM."""
 
 
 class Guest:
-    """The inside of one machine, as soon as it has booted."""
+    """Access to a booted machine through its guest agent."""
 
     def __init__(self, name: str, socket: Path) -> None:
         self.name = name
@@ -35,7 +35,7 @@ class Guest:
         while True:
             try:
                 await self._channel.open()
-                # Not one long wait: what is sent while a machine resets may be lost.
+                # Retry instead of waiting once, since a request sent during a reset may be lost.
                 await self._channel.synchronise(min(10.0, timeout))
                 return
             except LabError:
@@ -49,7 +49,7 @@ class Guest:
     async def run(
         self, command: Sequence[str], *, env: Mapping[str, str], stdin: bytes = b"", timeout: float
     ) -> Output:
-        """Run a program to its end. Raises LabError when it takes longer than `timeout`."""
+        """Run a command to completion. Raises LabError after `timeout` seconds."""
         variables = [f"{name}={value}" for name, value in {**ENVIRONMENT, **env}.items()]
         request: dict[str, Any] = {
             "path": command[0],
@@ -64,16 +64,16 @@ class Guest:
         while True:
             status = await self._channel.ask("guest-exec-status", pid=started["pid"])
             if status["exited"]:
-                # By a signal there is no exit code.
+                # A process killed by a signal has no exit code.
                 code = status["exitcode"] if "exitcode" in status else -status.get("signal", 0)
                 return Output(code, _text(status.get("out-data")), _text(status.get("err-data")))
             if time.monotonic() > deadline:
                 await self._channel.ask("guest-exec", path="kill", arg=["-KILL", str(started["pid"])])
-                raise LabError(f"{self.name}: {command[0]} did not end within {timeout:g} s")
+                raise LabError(f"{self.name}: {command[0]} did not finish within {timeout:g} s")
             await asyncio.sleep(LOOK)
 
     async def reboot(self) -> None:
-        """Ask systemd to reboot; returns at once."""
+        """Ask systemd to reboot, without waiting."""
         await self._channel.ask("guest-exec", path="systemctl", arg=["reboot", "--no-wall"], env=_pairs())
 
 

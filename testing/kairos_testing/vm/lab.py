@@ -22,10 +22,10 @@ _HUB = Path(__file__).parents[1] / "lab/hub.sh"
 
 
 class VirtualLab:
-    """Machines with Kairos and this kit. `projects` are source folders to install: the core and its plugins.
+    """Virtual machines with Kairos and this kit. `projects` are the source directories of the core and plugins.
 
-    Each machine's cable delays each frame that it sends by `delay_ms` give or take `jitter_ms`, so that frames overtake
-    each other, and loses `loss` percent of them. Raises LabError for impossible values.
+    Each outgoing frame is delayed by `delay_ms` plus or minus up to `jitter_ms`, which reorders frames, and `loss`
+    percent are dropped. Raises LabError for invalid values.
     """
 
     def __init__(self, projects: Sequence[Path], *, delay_ms: int = 0, jitter_ms: int = 0, loss: int = 0) -> None:
@@ -38,8 +38,8 @@ class VirtualLab:
         check_requirements()
         self.directory = Path(tempfile.mkdtemp(prefix="kairos-vm-"))
         try:
-            # Process 1 of its own pid namespace: when it ends, however this process ended, the kernel ends every QEMU,
-            # and with them the namespace, the bridge and the taps. It deletes the directory too.
+            # The hub is process 1 of its own pid namespace and exits with this process. The kernel then kills every
+            # QEMU and removes the namespace, the bridge and the taps. The hub also deletes the directory.
             unshare = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--"]
             hub = ["sh", str(_HUB), str(self.directory), f"{PREFIX4}.254", f"{PREFIX6}fe"]
             self._hub = await Namespaces.make([*unshare, *hub], rootless=False)
@@ -56,9 +56,9 @@ class VirtualLab:
         await self._close()
 
     async def boot(self, *names: str, clocks: Sequence[float] = ()) -> list[VirtualMachine]:
-        """Switch on machines of these names at the same time, and wait for all. Raises LabError.
+        """Start the named machines concurrently, and wait until all have booted. Raises LabError.
 
-        `clocks` has the error of each machine's clock in seconds, 0 if left out.
+        `clocks` holds each machine's clock offset in seconds (default 0).
         """
         offsets = [*clocks, *[0.0] * len(names)]
         made = [await self._add(name, offset) for name, offset in zip(names, offsets, strict=False)]
@@ -88,4 +88,4 @@ class VirtualLab:
             await machine.stop()
         if self._hub is not None:
             await self._hub.close()
-        shutil.rmtree(self.directory, ignore_errors=True)  # the hub has done it, if there was one
+        shutil.rmtree(self.directory, ignore_errors=True)  # the hub has already deleted it, if the hub started

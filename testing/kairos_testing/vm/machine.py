@@ -25,12 +25,12 @@ ANSWERED = 15.0
 """Seconds for a short command in a running machine, without KVM and on a busy host."""
 
 TRANSLATED = 64
-"""Megabytes for QEMU's translated code, without KVM. Raising it makes each reset slower, which clears all of it."""
+"""Megabytes of QEMU's translation cache, without KVM. A larger cache slows down each reset, which clears it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hardware:
-    """The hardware of a machine; `clock` is the error of its clock in seconds, `link` are words for its kernel."""
+    """A machine's hardware. `clock` is its clock offset in seconds, and `link` holds kernel parameters for its link."""
 
     number: int
     clock: float
@@ -45,7 +45,7 @@ class Hardware:
 
 
 class VirtualMachine:
-    """A machine that runs programs, reboots, and loses its power. Made by `VirtualLab.boot`."""
+    """A virtual machine that runs commands, reboots and can lose power. Created by `VirtualLab.boot`."""
 
     def __init__(self, name: str, hardware: Hardware, system: System, directory: Path) -> None:
         directory.mkdir()
@@ -59,7 +59,7 @@ class VirtualMachine:
         return f"VirtualMachine({self.name})"
 
     async def start(self, enter: list[str]) -> None:
-        """Switch on behind the `nsenter` words of `enter`, and wait until it has booted. Raises LabError."""
+        """Start QEMU with the nsenter prefix `enter`, and wait until the machine has booted. Raises LabError."""
         make_layer(self._system.disk, self.directory / "disk.qcow2")
         log = self.directory / "qemu.log"
         self._qemu = await Process.spawn(enter, self._argv(), log, {"PATH": os.environ.get("PATH", os.defpath)})
@@ -72,7 +72,7 @@ class VirtualMachine:
         await self._booted()
 
     async def _is_monitored(self) -> bool:
-        """Say whether QEMU listens; its socket exists a moment earlier."""
+        """Return True if QEMU accepts connections. Its socket file appears slightly earlier."""
         try:
             await self._monitor.open()
         except LabError:
@@ -95,11 +95,11 @@ class VirtualMachine:
         stdin: str = "",
         timeout: float = 60.0,
     ) -> Output:
-        """Run a program to its end. Raises LabError when it takes longer, or (`check`) when it fails."""
+        """Run a command to completion. Raises LabError on a timeout, and with `check` if it fails."""
         output = await self.guest.run(command, env=env or {}, stdin=stdin.encode(), timeout=timeout)
         if check and output.code:
             said = " ".join((output.stderr or output.stdout).split())
-            raise LabError(f"{self.name}: {command[0]} failed ({output.code}): {said or 'without a word'}")
+            raise LabError(f"{self.name}: {command[0]} failed ({output.code}): {said or 'no output'}")
         return output
 
     async def write(self, path: str, text: str, mode: int = 0o644) -> None:
@@ -112,7 +112,7 @@ class VirtualMachine:
         return (await self.run("cat", "/proc/sys/kernel/random/boot_id")).stdout.strip()
 
     async def reboot(self) -> None:
-        """Reboot by systemd, which ends all programs in order; return when the machine is back. Raises LabError."""
+        """Reboot cleanly through systemd, and wait until the machine is back. Raises LabError."""
         before = await self._boot_id()
         await self.guest.reboot()
         await self._is_back(before)
@@ -131,7 +131,7 @@ class VirtualMachine:
                 said = f"{self.name} did not boot again within {BOOTED:g} s"
                 raise LabError(f"{said}. The end of its console:\n{self._console()}")
             await asyncio.sleep(0.5)
-            with suppress(LabError, TimeoutError):  # the machine goes down just now, and answers are lost
+            with suppress(LabError, TimeoutError):  # the machine is shutting down, so responses are lost
                 await self.guest.wait(BOOTED)
                 async with asyncio.timeout(ANSWERED):
                     now = await self._boot_id()
@@ -145,7 +145,7 @@ class VirtualMachine:
         return answer.stdout
 
     async def stop(self) -> None:
-        """Cut the power for good."""
+        """Switch the machine off permanently."""
         self.guest.close()
         self._monitor.close()
         if self._qemu is not None:
@@ -165,7 +165,7 @@ class VirtualMachine:
             f"{hardware.link}"
         )
         devices = (
-            # One controller with two disks, since two controllers may change places.
+            # Use one controller with two disks, since the order of two controllers is not stable.
             *("nvme,serial=lab", "nvme-ns,drive=disk,nsid=1", "nvme-ns,drive=bundle,nsid=2"),
             *(f"virtio-net-pci,netdev=lan,mac={hardware.mac}", "virtio-rng-pci"),
             *("virtio-serial-pci", "virtserialport,chardev=guest,name=org.qemu.guest_agent.0"),
@@ -189,5 +189,5 @@ class VirtualMachine:
 def _processor() -> list[str]:
     if has_kvm():
         return ["-accel", "kvm", "-cpu", "host"]
-    # The plainest processor is the fastest to emulate: without it programs choose instructions that cost most here.
+    # The simplest CPU model is the fastest to emulate: with newer ones, software uses expensive instructions.
     return ["-accel", f"tcg,thread=multi,tb-size={TRANSLATED}", "-cpu", "qemu64"]

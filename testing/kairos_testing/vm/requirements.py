@@ -18,15 +18,15 @@ PROGRAMS = {
     "ip": "iproute2",
     "unshare": "util-linux",
 }
-"""Programs, and the packages of Debian that have them."""
+"""The required commands and their Debian packages."""
 
 
 def check_requirements() -> None:
-    """Raise LabError with the missing programs and their packages."""
+    """Raise LabError if this host cannot run the machines, naming any missing commands and their packages."""
     if platform.machine() != "x86_64":
-        raise LabError(f"the virtual machines are x86-64, and this machine is {platform.machine()}. Use another")
+        raise LabError(f"the virtual machines are x86-64, and this machine is {platform.machine()}. Use an x86-64 host")
     if os.geteuid() != 0:
-        raise LabError("virtual machines need root: their disk is made by debootstrap. Run: sudo ./run test vm")
+        raise LabError("virtual machines need root: their disk is built by debootstrap. Run: sudo ./run test vm")
     missing = {program: package for program, package in PROGRAMS.items() if shutil.which(program) is None}
     if missing:
         packages = " ".join(sorted(set(missing.values())))
@@ -34,6 +34,6 @@ def check_requirements() -> None:
 
 
 def has_kvm(cpuinfo: Path = Path("/proc/cpuinfo")) -> bool:
-    """Say whether the processor can run virtual machines itself; /dev/kvm alone may be an emulation without it."""
+    """Return True if the CPU supports virtualization and /dev/kvm is usable. The device alone may be emulated."""
     flags = next((line.split() for line in cpuinfo.read_text().splitlines() if line.startswith("flags")), [])
     return bool({"vmx", "svm"} & set(flags)) and os.access("/dev/kvm", os.R_OK | os.W_OK)

@@ -1,4 +1,4 @@
-"""A TCP connection from one virtual machine to another, every byte of which is checked where it arrives."""
+"""A TCP connection between two virtual machines, whose receiver verifies every byte."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ BLOCK = 4096
 """Bytes of a block. All blocks differ, so the check finds lost, repeated and reordered ones."""
 
 LASTS = 600.0
-"""Seconds for a stream, its beginning and its end included."""
+"""The timeout of a whole stream in seconds, including setup and close."""
 
 GOES_ON = 120.0
-"""Seconds within which a further block has to arrive: TCP doubles its wait after each lost segment."""
+"""The timeout for the next block in seconds. TCP doubles its wait after each lost segment."""
 
 _PROGRAM = """
 import hashlib, os, pathlib, socket, sys, time
@@ -64,9 +64,9 @@ _ports = count(5001)
 
 
 class Stream:
-    """Begins at once to send `blocks` to an address of the receiver, each `pause` seconds after the one before.
+    """Immediately starts sending `blocks` to an address of the receiver, one every `pause` seconds.
 
-    Make it in a running event loop, and wait for its end with `whole` or `end`.
+    Create it in a running event loop, and wait for it with `whole` or `end`.
     """
 
     def __init__(
@@ -90,7 +90,7 @@ class Stream:
         return int(read.stdout or 0)
 
     async def goes_on(self, blocks: int = 1) -> None:
-        """Wait until so many more blocks have arrived. Raises LabError when they do not, or the stream has ended."""
+        """Wait until this many more blocks have arrived. Raises LabError on a timeout, or if the stream has ended."""
         wanted, deadline = await self.arrived() + blocks, time.monotonic() + GOES_ON
         while (arrived := await self.arrived()) < wanted:
             self._require_running()
@@ -103,7 +103,7 @@ class Stream:
         """Wait for the end; return the number of blocks received. Raises LabError unless all sent ones arrived."""
         received, sent = await asyncio.gather(*self._ends)
         if sent != received * 2:
-            raise LabError(f"{self!r}: received {received}, said to be received and sent {sent}")
+            raise LabError(f"{self!r}: received {received}, but the sender reports {sent}")
         return int(received[0])
 
     async def end(self) -> int:

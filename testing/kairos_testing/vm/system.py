@@ -1,4 +1,4 @@
-"""The disk that all virtual machines start from, and Debian's kernel: made once and kept in the cache.
+"""Builds and caches the base disk and the Debian kernel of all virtual machines.
 
 The kernel is the one of Debian's cloud image: NVMe and ext4 are built into it, so it needs no initrd, and the other
 drivers come as modules. Packages come from the archive in this machine's apt configuration. The lab adds the tree
@@ -47,7 +47,7 @@ MASKED = (
 
 @dataclass(frozen=True, slots=True)
 class System:
-    """The files for a boot: the kernel, the disk, and the tree from which the disk was made."""
+    """The boot files: the kernel, the disk, and the directory from which the disk was built."""
 
     directory: Path
 
@@ -70,7 +70,7 @@ class System:
 
 
 def find_system() -> System:
-    """Return the system of this recipe, made now if need be: a minute or two. Raises LabError."""
+    """Return the cached system, building it first if necessary (a minute or two). Raises LabError."""
     home = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kairos-lab"
     home.mkdir(parents=True, exist_ok=True)
     directory = home / f"system-{_recipe()}"
@@ -110,7 +110,7 @@ def _archive() -> tuple[str, str]:
         if (origin, component) == ("Debian", "main") and "-" not in codename:
             return codename, archive
     raise LabError(
-        "apt of this machine has no archive of Debian to make virtual machines from. Run apt-get update; on "
+        "apt has no Debian archive to build virtual machines from. Run apt-get update; on "
         "another distribution, use a machine or a container with Debian"
     )
 
@@ -138,8 +138,8 @@ def _add_settings(tree: Path) -> None:
     must("cp", "--recursive", "--preserve=mode", f"{ADDED}/.", tree)
     for program in (*tree.glob("usr/local/bin/*"), *tree.glob("usr/local/sbin/*")):
         program.chmod(0o755)  # an installation from a wheel may have lost it
-    (tree / "etc/hostname").unlink(missing_ok=True)  # the kernel's command line has it
-    (tree / "etc/machine-id").write_text("")  # so does this
+    (tree / "etc/hostname").unlink(missing_ok=True)  # the kernel command line sets it
+    (tree / "etc/machine-id").write_text("")  # the kernel command line sets this too
     (tree / PLACE).mkdir(parents=True)
     units = tree / "etc/systemd/system"
     links = {units / unit: "/dev/null" for unit in MASKED}
@@ -155,7 +155,7 @@ def _add_settings(tree: Path) -> None:
 
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Let one process at a time make the system; the kernel frees the lock of a dead one, whose files are removed."""
+    """Let only one process at a time build the system, and delete the files of an interrupted build."""
     with path.open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         for unfinished in path.parent.glob("system-*.new"):

@@ -12,7 +12,7 @@ from kairos_testing.k0s.places import K0sPlaces, Refused, read_config
 
 
 @pytest.mark.parametrize("argv", [["--config=/a"], ["--config", "/a"], ["-c", "/a"], ["-c/a"], ["-c=/a"]])
-def test_a_value_is_read_in_every_form(argv: list[str]) -> None:
+def test_a_k0s_flag_value_is_parsed_in_every_syntax(argv: list[str]) -> None:
     assert parse("controller", argv).value("config") == "/a"
 
 
@@ -32,18 +32,18 @@ def test_a_value_is_read_in_every_form(argv: list[str]) -> None:
         ),
     ],
 )
-def test_what_k0s_refuses_is_refused_in_its_words(command: str, argv: list[str], message: str) -> None:
+def test_invalid_arguments_get_the_error_messages_of_k0s(command: str, argv: list[str], message: str) -> None:
     with pytest.raises(K0sUsageError) as caught:
         parse(command, argv)
     assert str(caught.value) == message
 
 
-def test_words_may_stand_between_flags_and_lists_add_up() -> None:
+def test_positional_arguments_may_come_between_flags_and_list_flags_accumulate() -> None:
     options = parse("worker", ["--labels=a=b,c=d", "a-token", "--labels", "e=f"])
     assert (options.words, options.given["labels"]) == (["a-token"], ["a=b", "c=d", "e=f"])
 
 
-def test_the_kubelets_flags_give_their_last_value() -> None:
+def test_the_last_value_of_a_kubelet_flag_wins() -> None:
     options = parse("worker", ["--kubelet-extra-args=--node-ip=1.2.3.4 --v=2 --v=3"])
     assert (options.kubelet("v"), options.kubelet("node-ip"), options.kubelet("port", "1")) == ("3", "1.2.3.4", "1")
 
@@ -69,6 +69,6 @@ def test_a_k0s_yaml_that_k0s_would_refuse_is_refused(tmp_path: Path, text: str, 
 
 
 @given(st.sampled_from(sorted(FLAGS)), st.lists(st.text(max_size=20), max_size=6))
-def test_any_command_line_is_read_or_refused(command: str, argv: list[str]) -> None:
+def test_any_k0s_command_line_parses_or_raises_a_usage_error(command: str, argv: list[str]) -> None:
     with contextlib.suppress(K0sUsageError):
         parse(command, argv)

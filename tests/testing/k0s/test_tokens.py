@@ -1,4 +1,4 @@
-"""The stand-in's tokens, and what is refused of a token, without a process."""
+"""Creating and validating join tokens of the fake k0s, without starting a process."""
 
 from __future__ import annotations
 
@@ -32,34 +32,32 @@ def _created(role: str, capsys: pytest.CaptureFixture[str]) -> str:
     return capsys.readouterr().out.strip()
 
 
-def test_a_token_says_where_to_join_whom_to_believe_and_a_secret(
-    root: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_token_holds_the_server_the_ca_and_a_secret(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     token = open_token(_created("worker", capsys), "worker")
     assert (token.server, token.authority) == ("https://10.1.0.7:6444", "PEM")
     assert token.secret == "K10f00d::server:password"
 
 
-def test_each_token_is_another_text(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_created_token_is_unique(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert _created("worker", capsys) != _created("worker", capsys)
 
 
-def test_a_token_for_the_other_role_and_what_is_none_are_refused(
-    root: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_malformed_token_or_one_for_another_role_is_rejected(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(Refused, match="wrong token type kubelet-bootstrap"):
         open_token(_created("worker", capsys), "controller")
     with pytest.raises(Refused, match="failed to decode"):
         open_token("AAAA", "worker")
 
 
-def test_without_a_controller_there_is_no_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_create_fails_without_a_controller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KAIROS_STAND_IN_ROOT", str(tmp_path))
     with pytest.raises(Refused, match="is the control plane initialized"):
         create_token(parse("token", ["create"]))
 
 
-def test_a_token_comes_from_one_argument_or_file_and_no_variable(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_is_read_from_an_argument_or_a_file_but_not_the_environment(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("K0S_TOKEN", "another")
     (root / "etc/k0s/token").write_text("a-token\n")
     places, file = K0sPlaces.of(parse("worker", [])), "--token-file=/etc/k0s/token"
@@ -68,7 +66,7 @@ def test_a_token_comes_from_one_argument_or_file_and_no_variable(root: Path, mon
         token_text(parse("worker", [file, "another"]), places)
 
 
-def test_a_node_tells_its_name_and_address_to_the_stand_in_behind() -> None:
+def test_node_name_address_and_labels_are_passed_to_the_internal_fake_k3s() -> None:
     options = parse("worker", ["--kubelet-extra-args=--hostname-override=a --node-ip=10.1.0.7", "--labels=b=c"])
     assert inner_arguments(options) == [
         "--node-name=a",

@@ -1,4 +1,4 @@
-"""What the stand-in makes of the files in `server/manifests`: as k3s does, with two servers that look at their own."""
+"""The fake k3s deploys `server/manifests` like the real one, with each server reading its own files."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ times = itertools.count(1)
 
 
 def write(directory: Path, content: str) -> None:
-    """Write a manifest whose time differs from all before."""
+    """Write a manifest with a new modification time."""
     directory.mkdir(exist_ok=True)
     (directory / "vip.yaml").write_text(content)
     os.utime(directory / "vip.yaml", (next(times),) * 2)
@@ -29,7 +29,7 @@ def store(tmp_path: Path) -> Store:
     return Store(tmp_path / "state.json", shared=False)
 
 
-def test_a_file_that_disappears_leaves_its_objects_and_one_that_holds_less_takes_the_rest_out(
+def test_deleting_a_manifest_keeps_its_objects_and_removing_them_from_it_deletes_them(
     store: Store, tmp_path: Path
 ) -> None:
     deployer = Deployer(store, tmp_path / "a")
@@ -48,9 +48,7 @@ def test_a_file_that_disappears_leaves_its_objects_and_one_that_holds_less_takes
     assert store.objects() == []
 
 
-def test_an_old_file_of_another_server_brings_its_objects_back_when_that_one_starts(
-    store: Store, tmp_path: Path
-) -> None:
+def test_a_stale_manifest_restores_its_objects_when_its_server_restarts(store: Store, tmp_path: Path) -> None:
     here, there = Deployer(store, tmp_path / "a"), Deployer(store, tmp_path / "b")
     for directory in ("a", "b"):
         write(tmp_path / directory, VIP)
@@ -64,7 +62,7 @@ def test_an_old_file_of_another_server_brings_its_objects_back_when_that_one_sta
     assert store.objects() == [NAMES[VIP]]
 
 
-def test_what_is_no_manifest_is_left_alone_and_a_broken_one_is_tried_again(store: Store, tmp_path: Path) -> None:
+def test_other_files_are_ignored_and_a_broken_manifest_is_retried(store: Store, tmp_path: Path) -> None:
     deployer = Deployer(store, tmp_path / "a")
     write(tmp_path / "a", "{")
     (tmp_path / "a/vip.yaml.before-kairos").write_text(VIP)
@@ -77,7 +75,7 @@ def test_what_is_no_manifest_is_left_alone_and_a_broken_one_is_tried_again(store
     assert store.objects() == [NAMES[VIP]]
 
 
-def test_servers_agree_on_what_was_deployed_last(tmp_path: Path) -> None:
+def test_servers_agree_on_the_latest_deployment(tmp_path: Path) -> None:
     one, two = (Store(tmp_path / name, shared=False) for name in ("one", "two"))
     one.initialise("etcd", "token", {})
     two.merge(one.copy())

@@ -10,7 +10,7 @@ from kairos_testing.k3s.flags import FLAGS, Options, UsageError
 
 
 @pytest.mark.parametrize("argv", [["--node-ip=1.2.3.4"], ["-i", "1.2.3.4"], ["-node-ip", "1.2.3.4"]])
-def test_a_value_is_read_in_every_form(argv: list[str]) -> None:
+def test_a_k3s_flag_value_is_parsed_in_every_syntax(argv: list[str]) -> None:
     assert Options("server", argv, {}).values("node-ip") == ["1.2.3.4"]
 
 
@@ -29,7 +29,7 @@ def test_a_value_is_read_in_every_form(argv: list[str]) -> None:
         ("server", ["--https-listen-port=x"], 'invalid value "x" for flag -https-listen-port: parse error'),
     ],
 )
-def test_what_k3s_refuses_is_refused_in_its_words(command: str, argv: list[str], message: str) -> None:
+def test_invalid_arguments_get_the_error_messages_of_k3s(command: str, argv: list[str], message: str) -> None:
     with pytest.raises(UsageError) as caught:
         Options(command, argv, {})
     assert str(caught.value) == message
@@ -48,7 +48,7 @@ def test_what_k3s_refuses_is_refused_in_its_words(command: str, argv: list[str],
         ("apiserver-bind-address", "127.0.0.1"),
     ],
 )
-def test_a_server_takes_the_newer_flags_of_k3s(name: str, value: str) -> None:
+def test_a_server_accepts_the_newer_flags_of_k3s(name: str, value: str) -> None:
     assert Options("server", [f"--{name}={value}"], {}).value(name) == value
 
 
@@ -58,18 +58,18 @@ def test_the_command_line_wins_over_the_environment() -> None:
     assert (options.value("token"), options.value("server")) == ("from-argv", "https://a:6443")
 
 
-def test_lists_add_up_and_split_at_commas() -> None:
+def test_list_flags_accumulate_and_split_at_commas() -> None:
     options = Options("server", ["--tls-san=a,b", "--tls-san", "c"], {})
     assert options.values("tls-san") == ["a", "b", "c"]
 
 
-def test_a_component_flag_gives_its_last_value() -> None:
+def test_the_last_value_of_a_component_flag_wins() -> None:
     options = Options("agent", ["--kubelet-arg=healthz-port=1", "--kubelet-arg=healthz-port=2"], {})
     assert options.component("kubelet-arg", "healthz-port", "10248") == "2"
     assert options.component("kubelet-arg", "max-pods", "110") == "110"
 
 
 @given(st.sampled_from(sorted(FLAGS)), st.lists(st.text(max_size=20), max_size=6))
-def test_any_command_line_is_read_or_refused(command: str, argv: list[str]) -> None:
+def test_any_k3s_command_line_parses_or_raises_a_usage_error(command: str, argv: list[str]) -> None:
     with contextlib.suppress(UsageError):
         Options(command, argv, {})

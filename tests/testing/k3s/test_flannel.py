@@ -1,4 +1,4 @@
-"""The stand-in's flannel on two machines, without any agent of Kairos."""
+"""The fake k3s's flannel on two machines, without a Kairos agent."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kairos_testing.lab import Lab, Machine, Process
 pytestmark = pytest.mark.system
 
 INTERFACE = "overlay0"
-"""The interface of `--flannel-iface`. It stands for a VPN's: it can be deleted while the machine keeps its cable."""
+"""The `--flannel-iface`. Like a VPN interface, it can be deleted while the machine stays on the LAN."""
 DEADLINE = 60.0
 
 
@@ -31,7 +31,7 @@ def node(machine: Machine) -> Node:
 
 
 async def connect(machine: Machine, other: Machine) -> None:
-    """Make the machine's end of a tunnel to the other one, with the same hardware address each time."""
+    """Create a machine's end of a tunnel to the other machine, always with the same MAC address."""
     kind = f"type vxlan id 7 remote {other.ipv4} dstport 4789 dev eth0"
     await machine.run("ip", "link", "add", INTERFACE, "address", node(machine).mac, *kind.split())
     await machine.run("ip", "address", "add", f"{node(machine).address}/24", "dev", INTERFACE)
@@ -44,7 +44,7 @@ async def start(lab: Lab, machine: Machine, *arguments: str) -> Process:
 
 
 async def has_answer(one: Machine, other: Machine) -> bool:
-    """Say whether the pod of one machine gets an answer from that of the other."""
+    """Return True if the pod on one machine can ping the pod on the other."""
     return (await one.inside(POD).run("ping", "-nc1", "-W1", node(other).pod(), check=False)).code == 0
 
 
@@ -59,7 +59,7 @@ async def route(one: Machine, other: Machine) -> str:
     return (await one.run("ip", "route", "show", str(node(other).share))).stdout
 
 
-async def test_pods_talk_through_flannel_which_goes_with_its_interface_until_the_next_start(lab: Lab) -> None:
+async def test_deleting_the_flannel_interface_breaks_pod_traffic_until_k3s_restarts(lab: Lab) -> None:
     master, worker = lab.machines
     await asyncio.gather(connect(master, worker), connect(worker, master))
     joining = ("agent", f"--server=https://{node(master).address}:6443")
@@ -72,7 +72,7 @@ async def test_pods_talk_through_flannel_which_goes_with_its_interface_until_the
     await worker.run("ip", "link", "delete", INTERFACE)
     await connect(worker, master)
     await worker.run("ping", "-nc1", f"-w{DEADLINE:g}", node(master).address, timeout=DEADLINE + 5)
-    for _ in range(3):  # a second each, so the stand-in has sent heartbeats meanwhile
+    for _ in range(3):  # a second each, so the fake sends heartbeats meanwhile
         assert not await has_answer(master, worker)
     assert agent.is_running
     assert not worker.path(f"/sys/class/net/{TUNNEL}").exists()

@@ -1,4 +1,4 @@
-"""The stand-in's kubectl: as strict as the real one, and as slow to let a node go."""
+"""The fake kubectl validates flags and blocks drains like the real one."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DRAIN = ("drain", "a", "--ignore-daemonsets", "--delete-emptydir-data", "--force
 
 
 class FakeCluster:
-    """One node, and what was asked of it."""
+    """A cluster with one node, which records the requests that it gets."""
 
     def __init__(self, *, ready: str = "True", **labels: str) -> None:
         self.asked: list[str] = []
@@ -52,24 +52,24 @@ def run(cluster: FakeCluster, *argv: str, monkeypatch: pytest.MonkeyPatch) -> in
         (["drain", "a", "--force=perhaps"], 'error: invalid argument "perhaps" for "--force" flag'),
     ],
 )
-def test_what_kubectl_refuses_is_refused(argv: list[str], message: str) -> None:
+def test_invalid_flags_get_the_error_messages_of_kubectl(argv: list[str], message: str) -> None:
     with pytest.raises(KubectlError) as caught:
         parse(argv)
     assert str(caught.value).startswith(message)
 
 
 @pytest.mark.parametrize("argv", [["-o", "json"], ["-ojson"], ["-o=json"], ["--output=json"], ["--output", "json"]])
-def test_a_value_is_read_in_every_form(argv: list[str]) -> None:
+def test_a_kubectl_flag_value_is_parsed_in_every_syntax(argv: list[str]) -> None:
     line = parse(["--kubeconfig=/a", "get", "nodes", *argv])
     assert (line.words, line.flags) == (["get", "nodes"], {"kubeconfig": "/a", "output": "json"})
 
 
-def test_after_two_dashes_all_are_words() -> None:
+def test_arguments_after_a_double_dash_are_positional() -> None:
     assert parse(["drain", "--force", "--", "--all"]).words == ["drain", "--all"]
 
 
 @pytest.mark.parametrize("missing", DRAIN[2:5])
-def test_a_drain_needs_its_flags_for_the_pods_that_each_node_has(
+def test_drain_needs_the_flags_for_daemonset_emptydir_and_unmanaged_pods(
     missing: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     given = [word for word in DRAIN if word != missing]
@@ -86,7 +86,7 @@ def test_a_drained_node_is_cordoned(monkeypatch: pytest.MonkeyPatch, capsys: pyt
     assert said == ["node/a cordoned", "node/a drained", "node/a already cordoned", "node/a drained"]
 
 
-def test_a_budget_holds_a_drain_up_unless_it_is_bypassed(
+def test_a_disruption_budget_blocks_a_drain_unless_eviction_is_disabled(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = FakeCluster(**{BUDGET: "web"})
@@ -96,7 +96,7 @@ def test_a_budget_holds_a_drain_up_unless_it_is_bypassed(
     assert run(cluster, *DRAIN, "--disable-eviction", monkeypatch=monkeypatch) == 0
 
 
-def test_pods_of_a_silent_node_end_only_for_who_does_not_wait(
+def test_draining_an_unreachable_node_times_out_unless_waiting_is_skipped(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = FakeCluster(ready="Unknown")
@@ -106,7 +106,7 @@ def test_pods_of_a_silent_node_end_only_for_who_does_not_wait(
 
 
 @pytest.mark.parametrize("argv", [("get", "node", "b"), ("delete", "node", "b"), ("delete", "controlnode", "b")])
-def test_what_is_not_there_is_an_error_unless_it_is_ignored(
+def test_a_missing_object_is_an_error_without_ignore_not_found(
     argv: tuple[str, ...], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(FakeCluster(), *argv, monkeypatch=monkeypatch) == 1

@@ -1,4 +1,4 @@
-"""What servers of the stand-in agree on when nodes and members come, go and come back."""
+"""Fake k3s servers converge when nodes and etcd members are added, removed and added again."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ def names(store: Store) -> list[str]:
     return [name for name, _, _ in store.nodes(10.0)]
 
 
-def test_a_deleted_node_does_not_come_back_by_the_heartbeats_of_its_own_server(stores: tuple[Store, Store]) -> None:
+def test_heartbeats_on_its_own_server_do_not_restore_a_deleted_node(stores: tuple[Store, Store]) -> None:
     one, two = stores
     one.forget("b")
     for _ in range(9):
-        two.beat(beat("b"), is_first=False)  # it does not know yet
+        two.beat(beat("b"), is_first=False)  # it has not seen the deletion yet
     one.merge(two.copy())
     assert names(one) == []
     two.merge(one.copy())
@@ -42,7 +42,7 @@ def test_a_deleted_node_does_not_come_back_by_the_heartbeats_of_its_own_server(s
     assert names(two) == []
 
 
-def test_a_process_that_starts_registers_its_node_again_with_any_password(stores: tuple[Store, Store]) -> None:
+def test_a_restarted_process_registers_its_deleted_node_again_with_any_password(stores: tuple[Store, Store]) -> None:
     one, two = stores
     one.forget("b")
     one.beat(beat("b", "another"), is_first=True)
@@ -52,7 +52,7 @@ def test_a_process_that_starts_registers_its_node_again_with_any_password(stores
         two.beat(beat("b"), is_first=True)
 
 
-def test_a_cordon_reaches_all_and_ends_with_the_nodes_life(stores: tuple[Store, Store]) -> None:
+def test_a_cordon_is_replicated_and_is_cleared_when_the_node_is_deleted(stores: tuple[Store, Store]) -> None:
     one, two = stores
     one.cordon("b")
     two.beat(beat("b"), is_first=False)
@@ -64,14 +64,14 @@ def test_a_cordon_reaches_all_and_ends_with_the_nodes_life(stores: tuple[Store, 
     assert [node["unschedulable"] for _, node, _ in two.nodes(10.0)] == [False]
 
 
-def test_a_member_that_was_removed_knows_it_and_can_join_again(stores: tuple[Store, Store]) -> None:
+def test_a_removed_member_learns_of_its_removal_and_can_rejoin(stores: tuple[Store, Store]) -> None:
     one, two = stores
     one.remove_member("b")
     one.merge(two.copy())
     two.merge(one.copy())
     assert one.members() == two.members() == {}
     assert two.was_removed("b")
-    assert not two.was_removed("stranger")
+    assert not two.was_removed("unknown")
     one.add_member("b", "https://b:7443")
     two.merge(one.copy())
     assert two.members() == {"b": "https://b:7443"}

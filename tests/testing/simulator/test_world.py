@@ -1,4 +1,4 @@
-"""Virtual time: what happens, in which order, and what of it follows from the seed."""
+"""The simulator's virtual time, network faults and determinism."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def pair(seed: int = 1) -> tuple[World, SimulatedNode, SimulatedNode]:
     return world, one, other
 
 
-def test_events_happen_in_the_order_of_their_times_and_those_of_one_moment_in_the_order_they_were_planned() -> None:
+def test_events_run_in_time_order_and_ties_in_scheduling_order() -> None:
     world, seen = World(1), []
     for when, name in ((2.0, "late"), (1.0, "first"), (1.0, "second")):
         world.at(when, lambda name=name: seen.append((world.now, name)))
@@ -24,7 +24,7 @@ def test_events_happen_in_the_order_of_their_times_and_those_of_one_moment_in_th
     assert seen[2:] == [(2.0, "late")]
 
 
-def test_what_is_planned_for_the_past_happens_now() -> None:
+def test_an_event_scheduled_in_the_past_runs_now() -> None:
     world, seen = World(1), []
     world.run(until=5.0)
     world.at(1.0, lambda: seen.append(world.now))
@@ -32,7 +32,7 @@ def test_what_is_planned_for_the_past_happens_now() -> None:
     assert seen == [5.0]
 
 
-def test_a_seed_gives_the_same_world_again_and_another_seed_another() -> None:
+def test_the_fingerprint_is_equal_for_one_seed_and_differs_between_seeds() -> None:
     def fingerprint(seed: int) -> str:
         world, *_ = pair(seed)
         world.meet_all(within=1.0)
@@ -42,7 +42,7 @@ def test_a_seed_gives_the_same_world_again_and_another_seed_another() -> None:
     assert fingerprint(1) == fingerprint(1) != fingerprint(2)
 
 
-def test_a_partition_holds_both_ways_until_it_heals_and_a_block_one_way() -> None:
+def test_a_partition_cuts_both_directions_and_a_block_only_one() -> None:
     world, one, other = pair()
     world.part([one], [other])
     assert not world.network.carries(one.address, other.address)
@@ -64,7 +64,7 @@ def test_lost_datagrams_never_arrive_and_doubled_ones_arrive_twice() -> None:
     assert min(delays) > 0.0
 
 
-def test_what_a_crashed_node_had_planned_does_not_happen_in_its_next_life() -> None:
+def test_a_crash_cancels_the_timers_of_a_node() -> None:
     world, one, _ = pair()
     seen: list[str] = []
     one.later(1.0, lambda: seen.append("planned in the first life"))
@@ -77,9 +77,9 @@ def test_what_a_crashed_node_had_planned_does_not_happen_in_its_next_life() -> N
     assert seen == ["planned in the first life", "planned in the second life"]
 
 
-def test_settling_says_what_it_waits_for_and_raises_when_that_takes_too_long() -> None:
+def test_settle_raises_with_the_reason_after_its_timeout() -> None:
     world, *_ = pair()
-    with pytest.raises(Violation, match=r"^3 s after all was well again, the ledgers differ"):
+    with pytest.raises(Violation, match=r"^3 s after the last fault, the ledgers differ"):
         world.settle(3.0)
     world.meet_all(within=0.1)
     assert world.settle(30.0) < 10.0
@@ -95,7 +95,7 @@ def test_a_value_that_is_lost_is_a_violation() -> None:
         world.settle(3.0)
 
 
-def test_a_disk_that_lies_forgets_its_last_save_and_no_other() -> None:
+def test_a_crash_with_loses_last_save_loses_only_one_save() -> None:
     world, one, _ = pair()
     world.meet_all(within=0.1)
     world.settle(30.0)

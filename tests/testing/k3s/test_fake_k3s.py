@@ -1,7 +1,4 @@
-"""The stand-in k3s as a program: what it writes, whom it admits, what it refuses, what it survives.
-
-Longer than other files: all of it runs the same processes, whose fixtures and helpers are here.
-"""
+"""The fake k3s as a process: its files, joins, errors and restarts."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ from kairos_testing.ports import free_port
 pytestmark = pytest.mark.system
 
 JOINED = "Annotations and labels have been set successfully"
-"""An agent says that it is up only to systemd."""
+"""An agent reports readiness only to systemd, so tests wait for this log line."""
 
 
 @dataclass
@@ -53,7 +50,7 @@ class Node:
         return (self.root / "var/lib/rancher/k3s/server/node-token").read_text().strip()
 
     def start(self, command: str, *argv: str, **environment: str) -> None:
-        """Start it in the background; the log goes to a file."""
+        """Start k3s in the background, logging to a file."""
         own = [f"--node-name={self.name}", f"--node-ip={self.address}", f"--kubelet-arg=healthz-port={self.health}"]
         own += [f"--https-listen-port={self.port}"] if command == "server" else []
         with (self.root / "log").open("ab") as log:
@@ -65,14 +62,14 @@ class Node:
             )
 
     def run(self, *argv: str, **environment: str) -> subprocess.CompletedProcess[str]:
-        """Run it to its end."""
+        """Run a k3s command to completion."""
         return subprocess.run(
             [self.root / "bin/k3s", *argv],
             capture_output=True, text=True, timeout=20, check=False, env=os.environ | environment,
         )  # fmt: skip
 
     def wait(self, words: str, times: int = 1) -> None:
-        """Wait for words in the log."""
+        """Wait until the log contains a text."""
         self.until(lambda: (self.root / "log").read_text().count(words) >= times, words)
 
     def until(self, is_so: Callable[[], bool], what: str = "") -> None:
@@ -135,16 +132,16 @@ def _get(node: Node, path: str, login: str = "") -> tuple[int, str]:
     return response.status, text
 
 
-def test_it_says_everywhere_that_it_is_a_stand_in(server: Node) -> None:
+def test_the_fake_identifies_itself_in_its_version_help_log_and_node_list(server: Node) -> None:
     assert server.run("--version").stdout.startswith("k3s version stand-in ")
     (server.root / "k3s.new").symlink_to(server.root / "bin/k3s")
     assert "k3s.new version stand-in " in subprocess.check_output([server.root / "k3s.new", "--version"], text=True)
-    assert "stand-in" in server.run("help").stdout
+    assert "fake" in server.run("help").stdout
     assert "stand-in" in (server.root / "log").read_text().splitlines()[0]
     assert "stand-in" in server.run("kubectl", "get", "nodes").stdout
 
 
-def test_its_files_are_where_k3s_puts_them_and_for_their_owner_only(server: Node) -> None:
+def test_the_token_and_kubeconfig_are_at_the_k3s_paths_with_mode_0600(server: Node) -> None:
     kubeconfig = server.root / "etc/rancher/k3s/k3s.yaml"
     token = server.root / "var/lib/rancher/k3s/server/node-token"
     assert kubeconfig.stat().st_mode & 0o777 == 0o600
@@ -154,7 +151,7 @@ def test_its_files_are_where_k3s_puts_them_and_for_their_owner_only(server: Node
     assert f"server: {server.url}" in kubeconfig.read_text()
 
 
-def test_without_a_certificate_only_ping_and_the_authority_are_open(server: Node) -> None:
+def test_without_a_certificate_only_ping_and_cacerts_are_accessible(server: Node) -> None:
     assert _get(server, "/ping") == (200, "pong")
     assert _get(server, "/cacerts")[1].startswith("-----BEGIN CERTIFICATE-----")
     for path in (
@@ -169,7 +166,7 @@ def test_without_a_certificate_only_ping_and_the_authority_are_open(server: Node
         assert _get(server, path, "Basic not-base64!")[0] == 401, path
 
 
-def test_with_the_administrators_certificate_health_and_nodes_are_open(server: Node) -> None:
+def test_the_admin_certificate_gives_access_to_health_and_nodes(server: Node) -> None:
     assert server.run("kubectl", "get", "--raw", "/readyz").stdout.strip() == "ok"
     server.until(lambda: server.nodes() == {"first": True})
     wide = server.run("kubectl", "get", "nodes", "-o", "wide").stdout
@@ -192,9 +189,7 @@ def test_an_agent_joins_and_is_not_ready_when_it_dies(make: Callable[[str], Node
     first.until(lambda: first.nodes() == {"agent": False, "first": True})
 
 
-def test_three_servers_share_the_cluster_and_go_on_without_one_but_not_without_two(
-    server: Node, make: Callable[[str], Node]
-) -> None:
+def test_three_servers_tolerate_the_loss_of_one_but_not_two(server: Node, make: Callable[[str], Node]) -> None:
     second, third, agent = make("second"), make("third"), make("agent")
     for joining in (second, third):
         joining.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
@@ -230,7 +225,7 @@ def test_without_a_majority_readyz_names_etcd_after_two_seconds(server: Node, se
         assert "[-]etcd failed" in response.read().decode()
 
 
-def test_a_restart_keeps_authority_token_and_nodes(server: Node) -> None:
+def test_a_restart_keeps_the_ca_token_and_nodes(server: Node) -> None:
     before = server.token
     assert server.process
     server.process.send_signal(signal.SIGTERM)
@@ -241,16 +236,16 @@ def test_a_restart_keeps_authority_token_and_nodes(server: Node) -> None:
     assert "etcd" in server.run("kubectl", "get", "nodes").stdout
 
 
-def test_servers_meet_in_an_external_datastore(make: Callable[[str], Node], tmp_path: Path) -> None:
+def test_servers_form_a_cluster_through_an_external_datastore(make: Callable[[str], Node], tmp_path: Path) -> None:
     database = {"K3S_DATASTORE_ENDPOINT": f"sqlite://{tmp_path}/shared/state.db", "K3S_TOKEN": "secret-token"}
-    one, two, stranger = make("one"), make("two"), make("stranger")
+    one, two, other = make("one"), make("two"), make("other")
     one.start("server", **database)
     one.wait("k3s is up and running")
     two.start("server", **database)
     two.wait("k3s is up and running")
     one.until(lambda: one.nodes() == {"one": True, "two": True})
     assert one.token == two.token
-    done = stranger.run("server", **database | {"K3S_TOKEN": "another-token"})
+    done = other.run("server", **database | {"K3S_TOKEN": "another-token"})
     assert "encrypted with different token" in done.stderr
 
 
@@ -278,7 +273,7 @@ def test_servers_meet_in_an_external_datastore(make: Callable[[str], Node], tmp_
         (["server", "--cluster-reset"], {}, "cannot reset"),
     ],
 )
-def test_it_refuses_what_cannot_work(
+def test_invalid_options_exit_with_an_error_that_shows_no_secret(
     make: Callable[[str], Node], argv: list[str], environment: dict[str, str], message: str
 ) -> None:
     done = make("a").run(*argv, **environment)
@@ -295,7 +290,7 @@ def test_a_join_with_a_wrong_token_is_not_authorized(server: Node, make: Callabl
     agent.wait("server is not ready: failed to retrieve configuration from server: not authorized", times=2)
 
 
-def test_a_malformed_token_ends_a_server_and_keeps_an_agent_trying(server: Node, make: Callable[[str], Node]) -> None:
+def test_with_a_malformed_token_a_server_exits_and_an_agent_retries(server: Node, make: Callable[[str], Node]) -> None:
     cut = f"K10{server.token[4:]}"
     done = make("b").run("server", "--node-ip=127.0.0.1", K3S_URL=server.url, K3S_TOKEN=cut)
     assert (done.returncode, "invalid token CA hash length" in done.stderr) == (1, True)
@@ -304,7 +299,7 @@ def test_a_malformed_token_ends_a_server_and_keeps_an_agent_trying(server: Node,
     agent.wait("invalid token CA hash length", times=2)
 
 
-def test_agents_need_the_token_of_agents_where_there_is_one(make: Callable[[str], Node]) -> None:
+def test_agents_need_the_agent_token_if_one_is_set(make: Callable[[str], Node]) -> None:
     first, agent, second = make("first"), make("agent"), make("second")
     first.start("server", "--cluster-init", K3S_TOKEN="secret-token", K3S_AGENT_TOKEN="agents-only")
     first.wait("k3s is up and running")
@@ -353,7 +348,7 @@ def test_a_second_server_with_another_critical_setting_is_refused(server: Node, 
         ("--disable=servicelb", "disable-service-lb"),
     ],
 )
-def test_one_critical_flag_is_enough_for_a_refusal(
+def test_one_mismatched_critical_flag_prevents_a_join(
     server: Node, make: Callable[[str], Node], flag: str, name: str
 ) -> None:
     done = make("b").run("server", "--node-ip=127.0.0.1", flag, K3S_URL=server.url, K3S_TOKEN="secret-token")
@@ -362,7 +357,7 @@ def test_one_critical_flag_is_enough_for_a_refusal(
     assert "critical configuration value mismatch between servers" in done.stderr
 
 
-def test_keys_of_its_configuration_file_are_flags_and_beat_the_environment(make: Callable[[str], Node]) -> None:
+def test_config_file_keys_act_as_flags_and_override_the_environment(make: Callable[[str], Node]) -> None:
     first, agent = make("first"), make("agent")
     settings = first.root / "etc/rancher/k3s"
     (settings / "config.yaml.d").mkdir(parents=True)
@@ -379,13 +374,15 @@ def test_keys_of_its_configuration_file_are_flags_and_beat_the_environment(make:
     assert (done.returncode, "/no/such.yaml" in done.stderr) == (1, True)
 
 
-def test_a_token_of_another_authority_is_not_even_sent(server: Node, make: Callable[[str], Node]) -> None:
+def test_a_token_with_another_ca_hash_is_rejected_by_the_client(server: Node, make: Callable[[str], Node]) -> None:
     foreign = f"K10{'0' * 64}::server:secret-token"
     done = make("b").run("server", "--node-ip=127.0.0.1", K3S_URL=server.url, K3S_TOKEN=foreign)
     assert "token CA hash does not match the Cluster CA certificate hash" in done.stderr
 
 
-def test_a_server_is_joined_only_under_a_name_of_its_certificate(server: Node, make: Callable[[str], Node]) -> None:
+def test_joining_fails_if_the_url_does_not_match_the_server_certificate(
+    server: Node, make: Callable[[str], Node]
+) -> None:
     done = make("b").run(
         "server", "--node-ip=127.0.0.1", K3S_URL=f"https://127.0.0.2:{server.port}", K3S_TOKEN="secret-token"
     )
@@ -404,7 +401,7 @@ def started_again(node: Node, *argv: str, **environment: str) -> None:
     node.wait("k3s is up and running", times + 1)
 
 
-def test_a_rotated_token_is_written_at_once_and_holds_from_the_next_start_on(
+def test_a_rotated_token_is_written_immediately_and_takes_effect_at_the_next_start(
     server: Node, make: Callable[[str], Node]
 ) -> None:
     second, agent, late = make("second"), make("agent"), make("late")
@@ -420,7 +417,7 @@ def test_a_rotated_token_is_written_at_once_and_holds_from_the_next_start_on(
     assert "Token rotated, restart k3s nodes with new token" in done.stdout
     assert server.token == old.replace("secret-token", "new-token")
     assert second.token == old, "the others know nothing of it"
-    # Nobody who runs takes the new one.
+    # Running servers do not accept the new token yet.
     late.start("agent", K3S_URL=server.url, K3S_TOKEN=server.token)
     late.wait("not authorized")
     for node in (server, second):
@@ -436,7 +433,7 @@ def test_a_rotated_token_is_written_at_once_and_holds_from_the_next_start_on(
     agent.wait("not authorized")
 
 
-def test_a_server_needs_no_token_where_its_own_was_rotated_and_the_others_do(server: Node, second: Node) -> None:
+def test_after_a_rotation_only_the_rotating_server_restarts_without_a_token(server: Node, second: Node) -> None:
     server.run("token", "rotate", f"--server={server.url}")
     assert len(server.token.rpartition(":")[2]) == 32
     started_again(server)
@@ -453,7 +450,7 @@ def test_a_token_in_the_form_of_a_bootstrap_token_is_refused(server: Node) -> No
     assert server.token == old
 
 
-def test_a_lone_server_without_etcd_comes_back_with_any_address(make: Callable[[str], Node]) -> None:
+def test_a_single_server_without_etcd_restarts_with_a_new_address(make: Callable[[str], Node]) -> None:
     alone = make("alone")
     alone.start("server", K3S_TOKEN="secret-token")
     alone.wait("k3s is up and running")
@@ -480,7 +477,7 @@ def test_etcd_keeps_a_members_address_until_it_is_reset(server: Node) -> None:
     assert server.nodes() == {"first": True}
 
 
-def test_one_of_several_members_with_a_new_address_is_deleted_and_joins_anew(
+def test_an_etcd_member_with_a_new_address_can_rejoin_after_its_node_is_deleted(
     server: Node, make: Callable[[str], Node]
 ) -> None:
     second, third = make("second"), make("third")
@@ -499,7 +496,7 @@ def test_one_of_several_members_with_a_new_address_is_deleted_and_joins_anew(
     server.until(lambda: server.nodes() == {"first": True, "second": True, "third": True})
 
 
-def test_a_server_whose_node_is_deleted_joins_anew_with_a_server_and_else_begins_another_cluster(
+def test_a_deleted_server_rejoins_with_the_server_flag_and_otherwise_starts_a_new_cluster(
     server: Node, second: Node
 ) -> None:
     for again, everybody in (
@@ -516,7 +513,7 @@ def test_a_server_whose_node_is_deleted_joins_anew_with_a_server_and_else_begins
     assert log.count("please restart k3s to rejoin the cluster") == log.count("tombstone file has been detected") == 2
 
 
-def test_a_removed_server_ends_with_a_shutdown_request_and_no_fatal_line(server: Node, second: Node) -> None:
+def test_a_removed_server_exits_with_a_shutdown_request_and_no_fatal_line(server: Node, second: Node) -> None:
     second.until(lambda: second.run("kubectl", "delete", "node", "first").returncode == 0, "it has a leader")
     assert server.process
     assert server.process.wait(15) == 1
@@ -525,14 +522,14 @@ def test_a_removed_server_ends_with_a_shutdown_request_and_no_fatal_line(server:
     assert "level=fatal" not in log
 
 
-def test_a_name_that_is_taken_is_refused(server: Node, make: Callable[[str], Node]) -> None:
+def test_a_duplicate_node_name_is_rejected(server: Node, make: Callable[[str], Node]) -> None:
     other = make("other")
     other.name = "first"
     other.start("agent", K3S_URL=server.url, K3S_TOKEN=server.token)
     other.wait("Node password rejected, duplicate hostname")
 
 
-def test_a_lone_server_admits_no_second(make: Callable[[str], Node]) -> None:
+def test_a_server_without_etcd_rejects_a_second_server(make: Callable[[str], Node]) -> None:
     alone, second = make("alone"), make("second")
     alone.start("server", K3S_TOKEN="secret-token")
     alone.wait("k3s is up and running")
@@ -540,7 +537,7 @@ def test_a_lone_server_admits_no_second(make: Callable[[str], Node]) -> None:
     assert "etcd disabled" in done.stderr
 
 
-def test_a_port_in_use_ends_a_server(server: Node, make: Callable[[str], Node]) -> None:
+def test_a_server_exits_if_its_port_is_in_use(server: Node, make: Callable[[str], Node]) -> None:
     port = f"--https-listen-port={server.port}"
     done = make("b").run("server", port, "--node-ip=127.0.0.1", K3S_TOKEN="x")
     assert "Address already in use" in done.stderr
@@ -563,13 +560,13 @@ def test_a_node_is_deleted_and_may_come_back_with_another_password(server: Node,
     [b"\x16\x03\x01\x00", b"GET / HTTP/1.1\r\n\r\n", b"\x00" * 5000, b""],
     ids=["half a handshake", "no TLS", "zeros", "silence"],
 )
-def test_clients_that_speak_nonsense_hold_up_nobody(server: Node, data: bytes) -> None:
-    with socket.create_connection(("127.0.0.1", server.port), 5) as stranger:
-        stranger.sendall(data)
+def test_clients_that_send_garbage_do_not_block_other_clients(server: Node, data: bytes) -> None:
+    with socket.create_connection(("127.0.0.1", server.port), 5) as other:
+        other.sendall(data)
         assert _get(server, "/ping") == (200, "pong")
 
 
-def test_a_guest_hears_only_this_host_and_ends_with_who_installed_it(tmp_path: Path) -> None:
+def test_a_fake_with_its_own_root_listens_only_on_loopback_and_exits_with_its_installer(tmp_path: Path) -> None:
     script = """
 import sys
 from pathlib import Path
