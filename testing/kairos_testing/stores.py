@@ -1,6 +1,6 @@
 """For authors of ledger stores: the conformance check, and an in-memory store.
 
-def test_my_store_keeps_its_promises(tmp_path):
+def test_my_store_conforms(tmp_path):
     check_ledger_store(lambda: MyStore(directory=tmp_path))
 """
 

@@ -1,4 +1,4 @@
-"""The client side of a join: reads a join token, checks the server's authority against it, and sends requests.
+"""The client side of a join: parses a join token, verifies the server's CA against it, and sends requests.
 
 Follows k3s-io/k3s pkg/clientaccess/token.go, its order of checks and its wording.
 """
@@ -25,7 +25,7 @@ class JoinRefusal(Exception):
 
 
 class Unauthorized(JoinRefusal):
-    """The server has another token than the request."""
+    """The server rejected the token."""
 
 
 class Unreachable(Exception):
@@ -48,7 +48,7 @@ def parse_join_token(token: str) -> tuple[str, str]:
 
 
 class Access:
-    """The access of a joining node to a server. `user` is node or server."""
+    """A joining node's client for a server. `user` is node or server."""
 
     client: Pair | None = None
     """The certificate that the server has issued for an admitted kubelet."""
@@ -69,7 +69,7 @@ class Access:
 
     @classmethod
     def validated(cls, url: str, token: str, user: str) -> Access:
-        """Fetch the server's authority, check it against the token, and the server against the authority.
+        """Fetch the server's CA, verify it against the token, and verify the server against the CA.
 
         Raises JoinRefusal or Unreachable.
         """
@@ -96,11 +96,11 @@ class Access:
         return access
 
     def certified(self, user: str, password: str) -> Access:
-        """Return access with the credentials from the join instead of the token."""
+        """Return a client that uses the credentials from the join instead of the token."""
         return Access(self.url, password, user, self.authority)
 
     def at(self, url: str) -> Access:
-        """Return access to another server of the same cluster."""
+        """Return a client for another server of the same cluster."""
         return self if url == self.url else Access(url, self._password, self._user, self.authority)
 
     def ask(
@@ -133,7 +133,7 @@ class Access:
         if connection is not None:
             try:
                 return self._exchange_on(connection, request)
-            except (ConnectionError, http.client.HTTPException):  # closed meanwhile, perhaps by the end of the server
+            except (ConnectionError, http.client.HTTPException):  # closed meanwhile, perhaps by a server restart
                 pass
         timeout = HEARTBEAT_TIMEOUT if self.is_frequent else TIMEOUT
         return self._exchange_on(

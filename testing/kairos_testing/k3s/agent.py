@@ -1,4 +1,4 @@
-"""`k3s agent`: joins a server, sends a heartbeat every second, and goes on with another server when one dies."""
+"""`k3s agent`: joins a server, sends a heartbeat every second, and fails over to another server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from kairos_testing.k3s.pair import Pair
 from kairos_testing.k3s.store import Heartbeat
 
 BEAT = 1.0
-"""Seconds between two heartbeats, and before another try to join."""
+"""Seconds between heartbeats, and between join attempts."""
 
 MAX_PAUSE = 10.0
 """Seconds between two heartbeats of a real kubelet. The fake slows down to this when the server answers slowly."""
@@ -65,9 +65,9 @@ def join_token(options: Options) -> str:
 def join(
     server: str, token: str, heartbeat: Heartbeat, stop: threading.Event, reached: Callable[[], None] = lambda: None
 ) -> Access | None:
-    """Try until the server admits this node: with a wrong token an agent logs errors for ever, as in k3s.
+    """Retry until the server admits this node. As in k3s, an agent with a wrong token logs errors forever.
 
-    `reached` is called when the server answers: only then does k3s look at its own settings.
+    `reached` is called when the server responds, since k3s validates its own settings only then.
     """
     while not stop.is_set():
         began = time.monotonic()
@@ -91,9 +91,9 @@ def join(
 
 
 def _beat(access: Access, heartbeat: Heartbeat, *, is_first: bool = False) -> dict[str, Any]:
-    """Send a heartbeat; return the addresses of all servers, and the password in place of a client certificate.
+    """Send a heartbeat. Return all server addresses, and the password that replaces a client certificate.
 
-    The first of a process registers the node.
+    The first heartbeat of a process registers the node.
     """
     body = {"ip": heartbeat.ip, "labels": heartbeat.labels, "first": is_first}
     headers = {"k3s-Node-Name": heartbeat.name, "k3s-Node-Password": heartbeat.password}
@@ -126,8 +126,7 @@ def keep_alive(
                 if not failing:
                     log("error", f"Remote server {url} is unavailable: {error}")
                 continue
-            # The server that answered stays the first choice; the one given on the command line is never
-            # forgotten.
+            # Prefer the server that responded, and always keep the one from the command line as a fallback.
             if url != known[0]:
                 moved(url)
             known = list(dict.fromkeys([url, *answer["servers"], access.url]))

@@ -247,7 +247,7 @@ class Server:
         return self._directory / "db" / "etcd" / "tombstone"
 
     def _end_if_removed(self) -> None:
-        """Shut down if this server was removed from etcd, and leave a tombstone file for the next start. Raises Fatal."""
+        """If this server was removed from etcd, leave a tombstone file and shut down. Raises Fatal."""
         if self._kind == "etcd" and self._store.was_removed(self._me.name):
             if self.MEMBERS_ARE_NODES:
                 write_private(self._tombstone, "")

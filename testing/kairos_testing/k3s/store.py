@@ -1,9 +1,8 @@
-"""The state of a cluster: nodes, members, token, AddOns; in a file, and copied between servers.
+"""A cluster's state (nodes, members, token and AddOns), stored in a file and replicated between servers.
 
-Two servers' copies merge node by node: the record of a later life wins, and within one life that with more heartbeats.
-A node's life ends when it is deleted; only a process that starts begins the next, as a kubelet registers its node once
-and then only updates it (kubernetes#71398). No clock is compared between machines. With an external datastore
-(`sqlite://PATH`, a file that the servers share) the file itself is the one copy.
+Copies merge node by node: the record of the later registration (`life`) wins, and then the one with more heartbeats. A
+deleted node is registered again only by a new process, since a kubelet registers its node once and then only updates it
+(kubernetes#71398). Clocks are never compared. With an external datastore (`sqlite://PATH`), all servers share one file.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ class Store:
 
     @property
     def is_new(self) -> bool:
-        """Say whether no cluster has been started on this state yet."""
+        """Return True if no cluster has been started with this state."""
         return "secrets" not in self._state
 
     def initialise(self, kind: str, token: str, secrets: Mapping[str, str]) -> Mapping[str, str]:
@@ -76,7 +75,7 @@ class Store:
             state |= {"token": _digest(new), "rotations": state.get("rotations", 0) + 1}
 
     def certificate(self, node: str) -> str:
-        """Return the password in place of a node's certificate; without a name, that of etcd's members."""
+        """Return the password that replaces a node's certificate, or without a name that of the etcd members."""
         key = self._state["secrets"]["server-ca.key"].encode()
         return hmac.new(key, node.encode(), "sha256").hexdigest()
 
@@ -91,7 +90,7 @@ class Store:
         return str(self._state.get("kind", ""))
 
     def beat(self, heartbeat: Heartbeat, *, is_first: bool) -> None:
-        """Take a heartbeat; that of a deleted node counts only if it is the first of its process.
+        """Record a heartbeat. For a deleted node, only the first heartbeat of a process counts.
 
         Raises PermissionError when the name belongs to another machine.
         """
@@ -114,7 +113,7 @@ class Store:
             self._advanced[heartbeat.name] = self._clock()
 
     def cordon(self, name: str) -> None:
-        """Cordon a node for the rest of its life."""
+        """Cordon a node until it is deleted."""
         with self._transaction() as state:
             state["cordons"][name] = state["nodes"].get(name, {}).get("life", 0)
 
@@ -133,7 +132,7 @@ class Store:
                 state["members"][name] = {"url": url, "change": old.get("change", 0) + 1}
 
     def remove_member(self, name: str) -> None:
-        """Remove a server from the cluster for good."""
+        """Remove a server from the cluster."""
         with self._transaction() as state:
             old = state["members"].get(name, {})
             if "url" in old:
@@ -153,7 +152,7 @@ class Store:
             return {name: member["url"] for name, member in self._state["members"].items() if "url" in member}
 
     def was_removed(self, name: str) -> bool:
-        """Say whether a server was removed from the cluster, and has not joined again."""
+        """Return True if a server was removed from the cluster and has not rejoined."""
         with self._lock:
             return "url" not in self._state["members"].get(name, {"url": ""})
 
@@ -175,7 +174,7 @@ class Store:
 
     @contextmanager
     def records(self) -> Iterator[dict[str, Any]]:
-        """Yield the records of the objects that were made through the API, to read or change them."""
+        """Yield the records of the objects created through the API, for reading or changing."""
         with self._transaction() as state:
             yield state["records"]
 
@@ -186,7 +185,7 @@ class Store:
             return copied
 
     def merge(self, theirs: Mapping[str, Any]) -> None:
-        """Take over newer records from another server."""
+        """Merge newer records from another server."""
         with self._transaction() as state:
             for key in ("kind", "secrets", "token"):
                 state.setdefault(key, theirs.get(key))

@@ -116,7 +116,7 @@ class Followed:
         return self._fork.wait()
 
     def kill(self) -> None:
-        """Kill the process. If it has just exited, `Fork.kill` reads that message, so the event loop will not see it."""
+        """Kill the process. If it has just exited, `Fork.kill` reads the exit code before the event loop can."""
         descriptor = self._fork.fileno()
         self._fork.kill()
         self._note(descriptor)
