@@ -13,7 +13,7 @@ import time
 import click
 
 from kairos_testing.agents import Network
-from kairos_testing.demo import DemoResult, Wish, run_demo
+from kairos_testing.demo import DemoOptions, DemoResult, run_demo
 from kairos_testing.demo.engines import choose_engine
 from kairos_testing.demo.laptop import KUBECONFIG, LAPTOP
 from kairos_testing.kubernetes import Kubectl, Workload
@@ -66,7 +66,9 @@ async def cut_power(lab: Lab, result: DemoResult, *, follower: bool) -> None:
 def main(engine: str, follower: bool) -> None:
     """Measure how soon a cluster works again after a master loses power."""
     try:
-        wish = Wish(Network.new(4, 2), 4, TIMEOUT, engine=choose_engine(engine, 3, 1, lambda *_: None, click.echo))
+        wish = DemoOptions(
+            Network.new(4, 2), 4, TIMEOUT, engine=choose_engine(engine, 3, 1, lambda *_: None, click.echo)
+        )
         asyncio.run(run_demo(wish, lambda _: None, lambda lab, result: cut_power(lab, result, follower=follower)))
     except LabError as error:
         raise click.ClickException(str(error)) from None

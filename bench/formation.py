@@ -15,7 +15,7 @@ from statistics import median
 import click
 
 from kairos_testing.agents import Network
-from kairos_testing.demo import DemoResult, FakeK3s, Wish, run_demo
+from kairos_testing.demo import DemoOptions, DemoResult, FakeK3s, run_demo
 from kairos_testing.lab import Lab
 
 STAGES = ("discovered", "roles", "vpn", "engine")
@@ -25,7 +25,7 @@ async def one_round(nodes: int, ha_masters: int) -> DemoResult:
     async def present(lab: Lab, result: DemoResult) -> None:
         """Nothing to show."""
 
-    wish = Wish(Network.new(nodes, ha_masters), nodes, engine=FakeK3s())
+    wish = DemoOptions(Network.new(nodes, ha_masters), nodes, engine=FakeK3s())
     return await run_demo(wish, lambda progress: None, present)
 
 

@@ -108,7 +108,7 @@ def demo(  # noqa: PLR0913, PLR0917 - one for each option
     if find_spec("kairos_testing") is None:
         raise PluginError(missing_kit("kairos demo"))
     from kairos_testing.agents import Network
-    from kairos_testing.demo import Wish, run_demo
+    from kairos_testing.demo import DemoOptions, run_demo
     from kairos_testing.demo.access import enter_command
 
     if enter is not None:
@@ -135,7 +135,7 @@ def demo(  # noqa: PLR0913, PLR0917 - one for each option
             click.echo(_NEXT)
 
     network = Network.new(minimum_nodes=nodes, ha_masters=ha, operator=True)
-    wish = Wish(network, nodes, timeout or _TIMEOUTS[chosen.is_real], sites=sites or 0, engine=chosen)
+    wish = DemoOptions(network, nodes, timeout or _TIMEOUTS[chosen.is_real], sites=sites or 0, engine=chosen)
     _run(run_demo(wish, _Screen(is_real=chosen.is_real).show, present))
 
 

@@ -21,7 +21,7 @@ from kairos_core.cli.operator_key import SEED_BYTES, format_phrase
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.errors import ControlError
-from kairos_testing.k3s import install_stand_in
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lab import ForkServer, Lab, LabError, Machine, Process
 
 Status = Mapping[str, Any]
@@ -116,7 +116,7 @@ def install_engine(lab: Lab, *, flannel: bool = False) -> str:
     """
     if shutil.which("k3s"):
         return "k3s"
-    install_stand_in(lab.programs, flannel=flannel)
+    install_fake_k3s(lab.programs, flannel=flannel)
     return "stand-in"
 
 

@@ -56,7 +56,7 @@ class Wire:
                 receive(datagram, source)
 
 
-class FakeBeacon(DiscoveryHost):
+class FakeDiscoveryHost(DiscoveryHost):
     """A fake node for a discovery plugin, with a network, an epoch and a port. Records found addresses and drops.
 
     The port identifies the node in a test. Create it in the event loop that uses it.
@@ -125,7 +125,7 @@ class FakeBeacon(DiscoveryHost):
         """The ports of all addresses found so far."""
         return {address.port for address in self.addresses}
 
-    async def until_found(self, *others: FakeBeacon, within: float = 10.0) -> None:
+    async def until_found(self, *others: FakeDiscoveryHost, within: float = 10.0) -> None:
         """Wait until the given nodes are found. Raises AssertionError after `within` seconds."""
         wanted = {other.port for other in others}
         with suppress(TimeoutError):
@@ -144,7 +144,7 @@ async def check_discovery(make: Callable[[], Discovery], *, within: float = 10.0
     timeout of each step in seconds. Pass `wire` if the discovery uses the node's socket.
     """
     before = asyncio.all_tasks()
-    beacon = partial(FakeBeacon, wire=wire)
+    beacon = partial(FakeDiscoveryHost, wire=wire)
     first, second = ours = beacon("ours", 7001), beacon("ours", 7002)
     theirs = beacon("theirs", 7003), beacon("theirs", 7004)
     async with AsyncExitStack() as stack:
@@ -162,30 +162,32 @@ async def check_discovery(make: Callable[[], Discovery], *, within: float = 10.0
 
 
 async def _check_turn(
-    make: Callable[[], Discovery], nodes: tuple[FakeBeacon, FakeBeacon], within: float, wire: Wire | None
+    make: Callable[[], Discovery], nodes: tuple[FakeDiscoveryHost, FakeDiscoveryHost], within: float, wire: Wire | None
 ) -> None:
     for node in nodes:
         node.turn(2)
-    newcomer = FakeBeacon("ours", 7005, epoch=3, accept=(2,), wire=wire)
+    newcomer = FakeDiscoveryHost("ours", 7005, epoch=3, accept=(2,), wire=wire)
     async with _running(make(), newcomer, within):
         await _meet((*nodes, newcomer), within)
 
 
-async def _check_withdrawn(make: Callable[[], Discovery], gone: FakeBeacon, stays: FakeBeacon, within: float) -> None:
+async def _check_withdrawn(
+    make: Callable[[], Discovery], gone: FakeDiscoveryHost, stays: FakeDiscoveryHost, within: float
+) -> None:
     # If two new nodes find each other and `stays`, they have had enough time to find `gone` too.
-    late = tuple(FakeBeacon("ours", port, epoch=2, wire=stays._wire) for port in (7006, 7007))
+    late = tuple(FakeDiscoveryHost("ours", port, epoch=2, wire=stays._wire) for port in (7006, 7007))
     async with _running(make(), late[0], within), _running(make(), late[1], within):
         await _meet((stays, *late), within)
         for beacon in late:
             assert gone.port not in beacon.ports, "a node that was cancelled is still announced"
 
 
-async def _meet(beacons: tuple[FakeBeacon, ...], within: float) -> None:
+async def _meet(beacons: tuple[FakeDiscoveryHost, ...], within: float) -> None:
     for beacon in beacons:
         await beacon.until_found(*(other for other in beacons if other is not beacon), within=within)
 
 
-def _check_apart(ours: Iterable[FakeBeacon], theirs: Iterable[FakeBeacon]) -> None:
+def _check_apart(ours: Iterable[FakeDiscoveryHost], theirs: Iterable[FakeDiscoveryHost]) -> None:
     for beacon in ours:
         assert not beacon.ports & {other.port for other in theirs}, "a node of another network was reported"
     for beacon in theirs:
@@ -194,7 +196,7 @@ def _check_apart(ours: Iterable[FakeBeacon], theirs: Iterable[FakeBeacon]) -> No
 
 @asynccontextmanager
 async def _running(
-    discovery: Discovery, beacon: FakeBeacon, within: float
+    discovery: Discovery, beacon: FakeDiscoveryHost, within: float
 ) -> AsyncIterator[Callable[[], Awaitable[None]]]:
     task = asyncio.create_task(discovery.run(beacon), name=f"discovery {beacon.port}")
 
@@ -212,3 +214,6 @@ async def _running(
         yield stop
     finally:
         await stop()
+
+
+FakeBeacon = FakeDiscoveryHost  # released name

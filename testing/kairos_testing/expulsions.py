@@ -20,7 +20,7 @@ SILENCE_TIMEOUT = 30.0
 SILENCE = SILENCE_TIMEOUT  # tests of outside plugins import this name
 
 
-async def check_expulsion(make: Callable[[str], EngineMachine]) -> None:
+async def check_node_removal(make: Callable[[str], EngineMachine]) -> None:
     """Check that one of three masters can remove another, and that the removed one can rejoin as a clean node.
 
     The machines need different addresses if the engine identifies members by address.
@@ -43,7 +43,7 @@ async def check_expulsion(make: Callable[[str], EngineMachine]) -> None:
         await knows(engine, "first", "second", "third")
 
 
-async def check_expulsion_of_strangers(machine: EngineMachine) -> None:
+async def check_unknown_node_removal(machine: EngineMachine) -> None:
     """Check that removing an unknown node leaves the cluster unchanged, even if its name looks like an option."""
     engine = machine.engine()
     assert await _refusal(engine, "unknown"), "expel() must be refused where no master runs"
@@ -54,9 +54,7 @@ async def check_expulsion_of_strangers(machine: EngineMachine) -> None:
     await knows(engine, machine.name)
 
 
-async def check_expulsion_of_the_dead(
-    make: Callable[[str], M], kubectl: Callable[[M], Kubectl], *arguments: str
-) -> None:
+async def check_dead_node_removal(make: Callable[[str], M], kubectl: Callable[[M], Kubectl], *arguments: str) -> None:
     """Check that a dead worker can be removed as soon as the cluster detects its failure.
 
     `kubectl` returns a master's kubectl. The master's engine gets `arguments`, which may speed up the detection.
@@ -96,3 +94,9 @@ async def _refusal(engine: Engine, name: str) -> str:
     except EngineError as error:
         return str(error)
     return ""
+
+
+# Released names.
+check_expulsion = check_node_removal
+check_expulsion_of_strangers = check_unknown_node_removal
+check_expulsion_of_the_dead = check_dead_node_removal

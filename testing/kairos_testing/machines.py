@@ -2,7 +2,7 @@
 
     @pytest.fixture
     async def machine(tmp_path):
-        async with machines(in_directories(tmp_path, Machine, install_stand_in)) as make:
+        async with machines(in_directories(tmp_path, Machine, install_fake_k3s)) as make:
             yield make
 
 `Machine` derives from `EngineMachine` and creates an engine supervised by `ChildProcess`. `expulsions` checks node
@@ -208,7 +208,7 @@ async def check_adoption(machine: EngineMachine) -> None:
     assert status.join_token == join.token, "a restarted agent must not start another cluster"
 
 
-async def check_revival(machine: EngineMachine) -> None:
+async def check_crash_recovery(machine: EngineMachine) -> None:
     """Check that a killed Kubernetes is reported, and returns as the same cluster."""
     engine, join = await begun(machine, role=Role.MASTER)
     pid = machine.pid()
@@ -267,3 +267,6 @@ def _check_left(machine: EngineMachine, pid: int, theirs: Mapping[str, str], lef
     assert found == {*theirs, *left}, "remove() must delete exactly the files that the engine created"
     for name, text in theirs.items():
         assert (machine.root / name).read_text() == text, f"{name} must be unchanged"
+
+
+check_revival = check_crash_recovery  # released name

@@ -4,7 +4,7 @@ Such an engine has only the files of its service that another process has left o
 
     @pytest.fixture
     def left(tmp_path):
-        return Left(MyEngine, HOME, tmp_path)
+        return LeftoverMachine(MyEngine, HOME, tmp_path)
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kairos_core.service.installed_files import Disk
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
+class LeftoverMachine:
     """A machine with only leftover service files. `make` returns an engine for a root and a supervisor."""
 
     make: Callable[..., Engine]
@@ -49,12 +49,12 @@ class Left:
         return self.root / f"run/kairos/{service.name}.pid"
 
 
-async def check_no_service(left: Left) -> None:
+async def check_no_service(left: LeftoverMachine) -> None:
     """Check that an engine has no service where no plan was applied."""
     assert await left.engine().service() is None, "before apply() there must be no service"
 
 
-async def check_log(left: Left, service: Service, lines: Mapping[str, str]) -> None:
+async def check_log(left: LeftoverMachine, service: Service, lines: Mapping[str, str]) -> None:
     """Check that the log of a service is shown without secrets; `lines` maps each line to its redacted form."""
     left.leave(service, "".join(f"{line}\n" for line in lines))
     found = await left.engine().service()
@@ -64,7 +64,9 @@ async def check_log(left: Left, service: Service, lines: Mapping[str, str]) -> N
     assert shown == list(lines.values()), "a log must be complete, with secrets redacted"
 
 
-async def check_end_is_told(left: Left, service: Service, log: str, message: str, **record: Any) -> None:
+async def check_exit_is_reported(
+    left: LeftoverMachine, service: Service, log: str, message: str, **record: Any
+) -> None:
     """Check that an exited service is reported as failed, with its last error and without secrets."""
     engine = left.engine()
     state = (await engine.status()).state
@@ -75,7 +77,7 @@ async def check_end_is_told(left: Left, service: Service, log: str, message: str
     assert status.message == message, "the status must show the last error, without secrets"
 
 
-async def check_stop_is_told(left: Left, service: Service, **record: Any) -> None:
+async def check_stop_is_reported(left: LeftoverMachine, service: Service, **record: Any) -> None:
     """Check that a cleanly stopped service is reported as stopped, not failed."""
     left.leave(service, "", **record)
     left.pid_file(service).unlink()
@@ -83,7 +85,7 @@ async def check_stop_is_told(left: Left, service: Service, **record: Any) -> Non
     assert status.state is EngineState.STOPPED, f"a stopped service must not be {status.state}: {status.message}"
 
 
-async def check_damaged_record(left: Left) -> None:
+async def check_damaged_record(left: LeftoverMachine) -> None:
     """Check that a corrupt state file is reported as a failure."""
     record = Disk(left.home, left.root).path(f"{left.home.state}/state.json")
     record.parent.mkdir(parents=True)
@@ -91,3 +93,9 @@ async def check_damaged_record(left: Left) -> None:
     status = await left.engine().status()
     assert status.state is EngineState.FAILED, f"a damaged record must be a failure, not {status.state}"
     assert "cannot be read" in status.message, f"a damaged record must be reported: {status.message}"
+
+
+# Released names.
+Left = LeftoverMachine
+check_end_is_told = check_exit_is_reported
+check_stop_is_told = check_stop_is_reported

@@ -211,7 +211,7 @@ async def check_each_side_knows_the_other(make: MakeTransport) -> None:
         assert far.address.host == left.address.host
 
 
-async def check_a_stranger_is_refused(make: MakeTransport) -> None:
+async def check_a_non_member_is_refused(make: MakeTransport) -> None:
     """A node with another token gets no stream, in either direction, and the called node counts the drop."""
     member, non_member = RecordingHost("member"), RecordingHost("non-member", token_for_test("theirs"))
     async with running(make, member, non_member) as (inside, outside):
@@ -325,7 +325,7 @@ TRANSPORT_CHECKS: tuple[Callable[[MakeTransport], Awaitable[None]], ...] = (
     check_a_cancelled_receive_loses_nothing,
     check_a_sender_waits_for_its_reader,
     check_each_side_knows_the_other,
-    check_a_stranger_is_refused,
+    check_a_non_member_is_refused,
     check_clocks_may_differ,
     check_a_stream_to_oneself_is_refused,
     check_datagrams_arrive,
@@ -340,3 +340,6 @@ async def check_transport(make: MakeTransport) -> None:
     """Run all checks. Raises AssertionError, or TimeoutError, at the first that fails."""
     for check in TRANSPORT_CHECKS:
         await check(make)
+
+
+check_a_stranger_is_refused = check_a_non_member_is_refused  # released name

@@ -4,7 +4,7 @@ import pytest
 
 from kairos_core.cluster.election import Rules
 from kairos_testing.simulator import World
-from kairos_testing.simulator.absent import DAY, let_pass
+from kairos_testing.simulator.absent import DAY, advance_clocks
 from kairos_testing.simulator.scenario import AGREE
 
 pytestmark = pytest.mark.simulation
@@ -19,7 +19,7 @@ def test_corrupt_values_are_restored_from_peers_while_their_author_is_offline() 
         nodes[0].publish("values", f"key {number}", number)
     world.run(until=world.now + 3.0)
     nodes[0].crash()
-    let_pass(world, 3 * DAY)
+    advance_clocks(world, 3 * DAY)
     damaged = nodes[1]
     damaged.crash()
     assert len(damaged.disk.entries) > 30
@@ -27,7 +27,7 @@ def test_corrupt_values_are_restored_from_peers_while_their_author_is_offline() 
     damaged.boot()
     assert damaged.get("values", "key 7") is None
     world.meet_all(within=1.0)
-    let_pass(world, 60.0)
+    advance_clocks(world, 60.0)
     world.settle(AGREE)
     found = [entry.content for number in range(30) if (entry := damaged.get("values", f"key {number}"))]
     assert found == list(range(30))

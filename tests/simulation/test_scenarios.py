@@ -12,7 +12,7 @@ import sys
 import pytest
 
 from kairos_core.cluster.election import Rules
-from kairos_testing.simulator.absent import DAY, let_pass
+from kairos_testing.simulator.absent import DAY, advance_clocks
 from kairos_testing.simulator.scenario import AGREE
 from kairos_testing.simulator.scenarios import SCENARIOS, big_network
 from kairos_testing.simulator.trial import TrialReport, play, run_trial
@@ -73,7 +73,7 @@ def test_the_decision_persists_after_all_its_voters_are_gone(seed: int) -> None:
     for gone in [*sorted(founders, key=lambda node: node.peer != decision.init), None]:
         if gone is not None:
             gone.crash()
-        let_pass(world, 1.1 * DAY)
+        advance_clocks(world, 1.1 * DAY)
         newcomer = world.add(rules)
         world.meet(newcomer, world.up()[:-1], within=1.0)
         world.run(until=world.now + 5.0)

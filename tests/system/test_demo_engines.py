@@ -12,7 +12,7 @@ from kairos_engine_k3s.release import assets_of
 
 from kairos_testing.demo import DemoEngine, choose_engine
 from kairos_testing.demo.engines import check_memory, installed_engine
-from kairos_testing.k3s import install_stand_in
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.kubernetes.system_packages import APPLETS
 from kairos_testing.lab import LabError
 from kairos_testing.releases import Releases, served
@@ -67,7 +67,7 @@ def test_auto_prefers_a_k3s_on_the_path(programs: Path) -> None:
 
 
 def test_a_fake_k3s_on_the_path_does_not_count_as_real(programs: Path) -> None:
-    install_stand_in(programs)
+    install_fake_k3s(programs)
     assert not installed_engine().is_real
 
 

@@ -17,7 +17,7 @@ async def test_k3s(lab: Lab):
 
 
 async def test_k0s(lab: Lab):
-    k0s.install_stand_in(lab.programs)
+    k0s.install_fake_k0s(lab.programs)
     await check_engine_on_machine(await lab.add("node"), "k0s", data_directory="/var/lib/k0s", patience=20)
 
 

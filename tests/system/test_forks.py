@@ -61,7 +61,7 @@ async def test_it_ends_as_a_script_does(machine: Machine) -> None:
     failed = await machine.run("fail", check=False)
     assert failed.code == 1
     assert failed.stderr.endswith("RuntimeError: on purpose\n")
-    with pytest.raises(LabError, match="sleep did not end within"):
+    with pytest.raises(LabError, match="sleep did not finish within"):
         await machine.run("sleep", timeout=0.3)
 
 

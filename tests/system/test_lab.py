@@ -182,7 +182,7 @@ async def test_a_failed_command_is_reported_with_what_it_said_and_without_its_ar
     with pytest.raises(LabError, match=r"one: sh failed \(3\): broken") as caught:
         await one.run("sh", "-c", "echo broken >&2; exit 3", "secret-word")
     assert "secret-word" not in str(caught.value)
-    with pytest.raises(LabError, match="did not end within"):
+    with pytest.raises(LabError, match="did not finish within"):
         await one.run("sleep", "60", timeout=0.2)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kairos_testing.agents import Agent, Network, until
-from kairos_testing.k3s import install_stand_in
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lab import Lab, LabError
 
 pytestmark = pytest.mark.system
@@ -18,7 +18,7 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="systemd needs cgroups
 @needs_root
 async def test_an_installed_agent_returns_after_a_reboot_and_after_a_power_cut() -> None:
     async with Lab(1, systemd=True) as lab:
-        install_stand_in(lab.programs)
+        install_fake_k3s(lab.programs)
         [machine] = lab.machines
         agent = Agent(machine)
         agent.configure(Network.new(1).cloud_config())

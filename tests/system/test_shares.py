@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from kairos_testing.agents import Network, launch, until
-from kairos_testing.k3s import install_stand_in
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lab import Lab, Machine
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(300)]
@@ -40,7 +40,7 @@ async def objects(machine: Machine, kind: str, namespace: str, count: int) -> li
 
 
 async def test_a_labelled_service_answers_in_the_other_cluster_and_goes_with_its_label(lab: Lab) -> None:
-    install_stand_in(lab.programs)
+    install_fake_k3s(lab.programs)
     home, shop, network = await lab.add("home-1"), await lab.add("shop-1"), Network.new(1)
     agents = [*await launch([home], network, network_id="home"), *await launch([shop], network, network_id="shop")]
     await until(agents, lambda seen: all(each["me"]["engine"] == "ready" for each in seen), 120, "two clusters")

@@ -8,7 +8,7 @@ from typing import ClassVar
 import pytest
 
 from kairos_core import Address, Discovery, DiscoveryHost
-from kairos_testing.discoveries import FakeBeacon, check_discovery, rendezvous_name
+from kairos_testing.discoveries import FakeDiscoveryHost, check_discovery, rendezvous_name
 
 
 class Board(Discovery):
@@ -130,7 +130,7 @@ async def test_the_check_catches_a_faulty_discovery(kind: type[Board], message: 
 
 
 async def test_the_fake_discovery_host_signals_an_epoch_change() -> None:
-    beacon = FakeBeacon("ours", 7001)
+    beacon = FakeDiscoveryHost("ours", 7001)
     waiting = asyncio.create_task(beacon.changed())
     await asyncio.sleep(0)
     assert not waiting.done()

@@ -11,9 +11,9 @@ from kairos_core.kubernetes.drain import ClusterNode
 from kairos_core.model import Role
 from kairos_testing.expulsions import (
     check_budget,
-    check_expulsion,
-    check_expulsion_of_strangers,
-    check_expulsion_of_the_dead,
+    check_dead_node_removal,
+    check_node_removal,
+    check_unknown_node_removal,
 )
 
 Make = Callable[..., Any]  # a Machine of conftest.py
@@ -31,16 +31,16 @@ class FakeKubectl:
 
 
 async def test_an_engine_that_removes_the_right_node_passes(make: Make) -> None:
-    await check_expulsion(make)
+    await check_node_removal(make)
 
 
 async def test_an_engine_that_removes_no_node_is_caught(make: Make) -> None:
     with pytest.raises(AssertionError, match=r"'third'., not .'first', 'second'"):
-        await check_expulsion(lambda name: make(name, "removes no node"))
+        await check_node_removal(lambda name: make(name, "removes no node"))
 
 
 async def test_an_engine_that_ignores_unknown_node_names_passes(make: Make) -> None:
-    await check_expulsion_of_strangers(make("a"))
+    await check_unknown_node_removal(make("a"))
 
 
 @pytest.mark.parametrize(
@@ -49,16 +49,16 @@ async def test_an_engine_that_ignores_unknown_node_names_passes(make: Make) -> N
 )
 async def test_an_engine_that_mishandles_unknown_node_names_is_caught(make: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
-        await check_expulsion_of_strangers(make("a", fault))
+        await check_unknown_node_removal(make("a", fault))
 
 
 async def test_an_engine_that_removes_a_dead_node_passes(make: Make) -> None:
-    await check_expulsion_of_the_dead(make, FakeKubectl)
+    await check_dead_node_removal(make, FakeKubectl)
 
 
 async def test_an_engine_that_keeps_a_dead_node_is_caught(make: Make) -> None:
     with pytest.raises(AssertionError, match="a dead node must be removed"):
-        await check_expulsion_of_the_dead(lambda name: make(name, "removes no node"), FakeKubectl)
+        await check_dead_node_removal(lambda name: make(name, "removes no node"), FakeKubectl)
 
 
 @pytest.mark.parametrize("role", [Role.WORKER, Role.HA])

@@ -16,9 +16,9 @@ from kairos_testing.machines import (
     begun,
     check_adoption,
     check_cluster,
+    check_crash_recovery,
     check_kubeconfig,
     check_removal,
-    check_revival,
     check_secrets,
     check_unknown_flag,
     formed,
@@ -38,7 +38,7 @@ async def test_a_correct_engine_passes_all_machine_checks(make: Make) -> None:
     first, second = await check_cluster(make)
     assert first.join_token == second.join_token
     await check_adoption(make("adopts"))
-    await check_revival(make("revives"))
+    await check_crash_recovery(make("revives"))
     await check_kubeconfig(make("writes"))
     await check_unknown_flag(make("says"), "unknown flag")
     await check_removal(make("goes"), {OWN: "theirs"}, meanwhile={"etc/other": "b"}, left=[])
@@ -72,7 +72,7 @@ async def test_an_engine_that_does_not_report_or_recover_from_a_crash_is_caught(
     make: Make, fault: str, what: str
 ) -> None:
     with pytest.raises(AssertionError, match=what):
-        await check_revival(make("a", fault))
+        await check_crash_recovery(make("a", fault))
 
 
 @pytest.mark.parametrize(

@@ -19,19 +19,19 @@ from kairos_core.service.supervisor import Supervisor
 from kairos_core.settings import SecretStr
 from kairos_testing.engines import FakeEngine, FakeService
 from kairos_testing.records import (
-    Left,
+    LeftoverMachine,
     check_damaged_record,
-    check_end_is_told,
+    check_exit_is_reported,
     check_log,
     check_no_service,
-    check_stop_is_told,
+    check_stop_is_reported,
 )
 
 HOME = Home("/var/lib/kairos/engine_fake", "/etc/fake")
 SERVICE = Service("fake", ("run",), {"TOKEN": SecretStr("hush-hush")})
 LINES = {"joining": "joining", "with hush-hush": "with …"}
 
-Make = Callable[..., Left]
+Make = Callable[..., LeftoverMachine]
 
 
 def _redact(line: str, secrets: Sequence[str]) -> str:
@@ -71,8 +71,8 @@ class Reader(FakeEngine):
 
 @pytest.fixture
 def left(tmp_path: Path) -> Make:
-    def make(fault: str = "", name: str = "a") -> Left:
-        return Left(partial(Reader, fault=fault), HOME, tmp_path / name)
+    def make(fault: str = "", name: str = "a") -> LeftoverMachine:
+        return LeftoverMachine(partial(Reader, fault=fault), HOME, tmp_path / name)
 
     return make
 
@@ -80,14 +80,14 @@ def left(tmp_path: Path) -> Make:
 async def test_an_engine_that_reads_its_state_from_disk_passes(left: Make) -> None:
     await check_no_service(left())
     await check_log(left(), SERVICE, LINES)
-    await check_end_is_told(left(name="b"), SERVICE, "no hush-hush", "no …", health_port=10248)
+    await check_exit_is_reported(left(name="b"), SERVICE, "no hush-hush", "no …", health_port=10248)
     await check_damaged_record(left(name="c"))
-    await check_stop_is_told(left(name="d"), SERVICE)
+    await check_stop_is_reported(left(name="d"), SERVICE)
 
 
 async def test_an_engine_that_reports_a_clean_stop_as_a_failure_is_caught(left: Make) -> None:
     with pytest.raises(AssertionError, match="a stopped service must not be failed"):
-        await check_stop_is_told(left("is unforgiving"), SERVICE)
+        await check_stop_is_reported(left("is unforgiving"), SERVICE)
 
 
 async def test_an_engine_that_reports_a_nonexistent_service_is_caught(left: Make) -> None:
@@ -114,7 +114,7 @@ async def test_a_log_that_is_missing_or_shows_secrets_is_caught(left: Make, faul
 )
 async def test_an_exit_that_is_unreported_or_reported_with_secrets_is_caught(left: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
-        await check_end_is_told(left(fault), SERVICE, "no hush-hush", "no …")
+        await check_exit_is_reported(left(fault), SERVICE, "no hush-hush", "no …")
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from kairos_discovery_dht.policy import OWN
 from kairos_discovery_dht.settings import DhtSettings
 
 from kairos_core import Address, NetworkError
-from kairos_testing.discoveries import HOST, FakeBeacon, Wire, check_discovery
+from kairos_testing.discoveries import HOST, FakeDiscoveryHost, Wire, check_discovery
 
 SERVER = f"{HOST}:6881"
 
@@ -32,7 +32,7 @@ async def ended(*tasks) -> None:
 
 async def test_dht_discovery_passes_the_discovery_contract_tests():
     wire = Wire()
-    server = await running(make(SERVER), FakeBeacon("of somebody else", 6881, wire=wire))
+    server = await running(make(SERVER), FakeDiscoveryHost("of somebody else", 6881, wire=wire))
     await check_discovery(lambda: make(SERVER), wire=wire)
     await ended(server)
 
@@ -41,7 +41,7 @@ async def test_a_disabled_dht_is_reported_and_sends_nothing(caplog):
     caplog.set_level("INFO")
     wire = Wire()
     discovery = make()
-    task = await running(discovery, FakeBeacon("ours", 7001, wire=wire))
+    task = await running(discovery, FakeDiscoveryHost("ours", 7001, wire=wire))
     await asyncio.sleep(0.1)
     assert (wire.sent, wire._lanes) == (0, {})
     assert [record.message for record in caplog.records if "is disabled" in record.message]
@@ -53,7 +53,7 @@ async def test_a_disabled_dht_is_reported_and_sends_nothing(caplog):
 async def test_doctor_reports_an_unresponsive_bootstrap_node():
     discovery = make(SERVER)
     assert not discovery.examine(), "there are no findings before the discovery runs"
-    task = await running(discovery, FakeBeacon("ours", 7001, wire=Wire()))
+    task = await running(discovery, FakeDiscoveryHost("ours", 7001, wire=Wire()))
     await asyncio.sleep(0.05)
     [finding] = discovery.examine()
     assert (finding.verdict, SERVER in finding.message) == ("note", True)
@@ -61,15 +61,15 @@ async def test_doctor_reports_an_unresponsive_bootstrap_node():
 
 
 async def test_responding_dht_nodes_are_saved_across_restarts(tmp_path):
-    class Saving(FakeBeacon):
+    class Saving(FakeDiscoveryHost):
         state_directory = tmp_path
 
     wire = Wire()
     both = (SERVER, f"{HOST}:6882")
-    servers = [await running(make(*both), FakeBeacon("dht", port, wire=wire)) for port in (6881, 6882)]
+    servers = [await running(make(*both), FakeDiscoveryHost("dht", port, wire=wire)) for port in (6881, 6882)]
     await asyncio.sleep(0.2)
     for _ in range(2):
-        one, two = Saving("ours", 7001, wire=wire), FakeBeacon("ours", 7002, wire=wire)
+        one, two = Saving("ours", 7001, wire=wire), FakeDiscoveryHost("ours", 7002, wire=wire)
         tasks = [await running(make(SERVER), beacon) for beacon in (one, two)]
         await one.until_found(two)
         await ended(*tasks)
@@ -80,7 +80,7 @@ async def test_responding_dht_nodes_are_saved_across_restarts(tmp_path):
 
 async def test_a_discovery_host_without_a_socket_raises_a_network_error():
     with pytest.raises(NetworkError):
-        await make(SERVER).run(FakeBeacon("ours", 7001))
+        await make(SERVER).run(FakeDiscoveryHost("ours", 7001))
 
 
 async def test_a_bootstrap_host_name_resolves_to_all_its_addresses(monkeypatch):
@@ -91,7 +91,9 @@ async def test_a_bootstrap_host_name_resolves_to_all_its_addresses(monkeypatch):
         return [(type, type, 17, "", (each, port)) for each in ("198.51.100.7", "2001:db8::7")]
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", known)
-    driver = DhtDriver(("nowhere.example:1", "dht.example:6881"), FakeBeacon("ours", 7001, wire=Wire()), OWN, 1.0)
+    driver = DhtDriver(
+        ("nowhere.example:1", "dht.example:6881"), FakeDiscoveryHost("ours", 7001, wire=Wire()), OWN, 1.0
+    )
     task = asyncio.create_task(driver.run())
     async with asyncio.timeout(10):
         while not driver._rendezvous.bootstrap:  # noqa: ASYNC110 - there is no event to wait for

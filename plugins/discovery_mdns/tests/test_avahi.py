@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from kairos_discovery_mdns import MdnsDiscovery
 
-from kairos_testing.discoveries import FakeBeacon, rendezvous_name
+from kairos_testing.discoveries import FakeDiscoveryHost, rendezvous_name
 
 pytestmark = pytest.mark.system
 
@@ -51,7 +51,7 @@ def test_avahi_resolves_the_service_over_ipv4_and_ipv6_and_sees_no_machine_name(
     assert not missing, f"{missing} are missing; install avahi-daemon, avahi-utils and dbus"
 
     async def announce() -> list[list[str]]:
-        task = asyncio.create_task(MdnsDiscovery().run(FakeBeacon("ours", 7373)))
+        task = asyncio.create_task(MdnsDiscovery().run(FakeDiscoveryHost("ours", 7373)))
         seen = await asyncio.to_thread(browse, lan[1].name, tmp_path)
         task.cancel()
         await asyncio.wait([task])

@@ -17,7 +17,7 @@ from kairos_discovery_mdns.responder import Responder
 from zeroconf import ServiceStateChange
 
 from kairos_core import Address, NetworkError, netlink
-from kairos_testing.discoveries import FakeBeacon, check_discovery
+from kairos_testing.discoveries import FakeDiscoveryHost, check_discovery
 
 pytestmark = pytest.mark.system
 
@@ -30,7 +30,7 @@ async def finish(task: "asyncio.Task[None]") -> None:
         await task
 
 
-class Timed(FakeBeacon):
+class Timed(FakeDiscoveryHost):
     """Records after how many seconds each address was found. `enough` is set once there are `wanted` addresses."""
 
     def __init__(self, network: str, port: int, wanted: int) -> None:
@@ -103,13 +103,13 @@ def test_mdns_passes_the_discovery_conformance_check(lan) -> None:
 
 def test_an_old_name_is_withdrawn_after_the_overlap(lan) -> None:
     async def rotate() -> None:
-        beacon = FakeBeacon("ours", 7001)
+        beacon = FakeDiscoveryHost("ours", 7001)
         task = asyncio.create_task(MdnsDiscovery(overlap=0.5).run(beacon))
         await asyncio.sleep(1)
         beacon.turn(5)
         await asyncio.sleep(2.5)
         for epoch, is_announced in ((1, False), (5, True)):
-            late = FakeBeacon("ours", 7002, epoch=9, accept=(epoch,))
+            late = FakeDiscoveryHost("ours", 7002, epoch=9, accept=(epoch,))
             looking = asyncio.create_task(MdnsDiscovery().run(late))
             await (late.until_found(beacon) if is_announced else asyncio.sleep(1.5))
             assert (7001 in late.ports) is is_announced
@@ -171,7 +171,7 @@ def test_port_5353_in_exclusive_use_gives_an_error_with_a_fix(lan) -> None:
         with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as greedy:
             greedy.bind(("::", 5353))
             with pytest.raises(NetworkError) as caught:
-                await MdnsDiscovery().run(FakeBeacon("ours", 7001))
+                await MdnsDiscovery().run(FakeDiscoveryHost("ours", 7001))
             return str(caught.value)
 
     message = lan[0].start(refused).result(20)
@@ -199,7 +199,7 @@ def test_malformed_packets_do_not_stop_discovery(lan) -> None:
 
 def test_forged_instances_cause_a_bounded_number_of_queries(lan) -> None:
     async def flood() -> int:
-        beacon = FakeBeacon("ours", 7001)
+        beacon = FakeDiscoveryHost("ours", 7001)
         responder = Responder(7001, suffix="me", host="host")
         responder.report(lambda: beacon.names().accept, beacon.found)
         await responder.start(lan_of(netlink.interfaces()))

@@ -10,7 +10,7 @@ from kairos_discovery_portmap.gateway import Gateway
 from kairos_discovery_portmap.session import Session
 
 from kairos_core import Address
-from kairos_testing.discoveries import FakeBeacon
+from kairos_testing.discoveries import FakeDiscoveryHost
 from kairos_testing.lab.port_control import PortControl
 
 HERE = Gateway("127.0.0.1", "127.0.0.1")
@@ -19,7 +19,7 @@ HERE = Gateway("127.0.0.1", "127.0.0.1")
 async def test_no_gateway_is_looked_up_if_port_mapping_is_disabled(monkeypatch):
     monkeypatch.setattr(discovery_module, "find_gateway", lambda: pytest.fail("the gateway was looked up"))
     discovery = PortmapDiscovery()
-    task = asyncio.create_task(discovery.run(FakeBeacon("ours", 7373)))
+    task = asyncio.create_task(discovery.run(FakeDiscoveryHost("ours", 7373)))
     await asyncio.sleep(0.05)
     assert not task.done()
     assert discovery.mapped(7373) is None
@@ -54,7 +54,7 @@ async def router(monkeypatch):
 
 
 async def test_a_session_creates_its_mappings_and_deletes_them_on_exit(router):
-    session = Session(HERE, FakeBeacon("ours", 7373))
+    session = Session(HERE, FakeDiscoveryHost("ours", 7373))
     discovery = PortmapDiscovery()
     discovery._session = session
     task = asyncio.create_task(session.run())
@@ -76,7 +76,7 @@ async def test_the_client_backs_off_immediately_if_the_router_port_is_closed(mon
         free.bind((HERE.address, 0))
         monkeypatch.setattr(session_module, "PORT", free.getsockname()[1])
     monkeypatch.setattr(session_module, "find_gateway", lambda: HERE)
-    session = Session(HERE, FakeBeacon("ours", 7373))
+    session = Session(HERE, FakeDiscoveryHost("ours", 7373))
     task = asyncio.create_task(session.run())
     async with asyncio.timeout(30):
         while not session.client.has_rested:  # noqa: ASYNC110 - no event to await

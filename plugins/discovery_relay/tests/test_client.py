@@ -24,7 +24,7 @@ from kairos_discovery_relay.frames import (
 from kairos_discovery_relay.settings import RelaySettings
 
 from kairos_core import Address, NetworkError, Severity
-from kairos_testing.discoveries import FakeBeacon
+from kairos_testing.discoveries import FakeDiscoveryHost
 from kairos_testing.ports import free_port
 
 
@@ -34,7 +34,7 @@ async def until(is_so: Callable[[], Any]) -> None:
             await asyncio.sleep(0.01)
 
 
-class Node(FakeBeacon):
+class Node(FakeDiscoveryHost):
     """A node whose transport is a plain UDP and TCP socket on one port."""
 
     def __init__(self, network: str) -> None:
@@ -207,7 +207,7 @@ async def test_the_client_is_idle_when_no_relay_is_known():
 
 
 async def test_a_discovery_host_without_a_peer_id_raises_a_network_error():
-    class Old(FakeBeacon):
+    class Old(FakeDiscoveryHost):
         me = None
 
     with pytest.raises(NetworkError, match="no peer ID"):

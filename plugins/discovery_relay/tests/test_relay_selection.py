@@ -7,12 +7,12 @@ import pytest
 from kairos_discovery_relay.relay_selection import MAX_RELAYS, TOPIC, relays_to_use
 
 from kairos_core import PeerId
-from kairos_testing.discoveries import FakeBeacon
+from kairos_testing.discoveries import FakeDiscoveryHost
 
 ONE, OTHER = "203.0.113.7:443", "relay.example:443"
 
 
-class Publishing(FakeBeacon):
+class Publishing(FakeDiscoveryHost):
     """A fake discovery host with a shared ledger."""
 
     def __init__(self, ledger: dict[PeerId, Any], port: int) -> None:

@@ -20,7 +20,7 @@ from kairos_discovery_relay.server.listening import load_certificate
 from kairos_discovery_relay.settings import RelaySettings
 
 from kairos_core import ConfigError
-from kairos_testing.discoveries import FakeBeacon
+from kairos_testing.discoveries import FakeDiscoveryHost
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ async def test_the_client_detects_whether_a_relay_uses_tls(
     async with running() as plain, running(tls=load_certificate(*pair)) as secured:
         relays = f"127.0.0.1:{plain.port}", f"127.0.0.1:{secured.port}"
         discovery = RelayDiscovery(RelaySettings(relays=relays))
-        task = asyncio.create_task(discovery.run(FakeBeacon("ours", 7001)))
+        task = asyncio.create_task(discovery.run(FakeDiscoveryHost("ours", 7001)))
         async with asyncio.timeout(60):
             while not (plain.relay.rooms.members and secured.relay.rooms.members):  # noqa: ASYNC110 - there is no event
                 await asyncio.sleep(0.01)

@@ -17,7 +17,7 @@ from kairos_engine_k0s.launch import HOME
 
 from kairos_core import Attachment, Engine, EngineStatus, Join, NodePlan, Role, SecretStr
 from kairos_core.service.child_process import ChildProcess
-from kairos_testing.k0s import install_stand_in
+from kairos_testing.k0s import install_fake_k0s
 from kairos_testing.machines import STATE_TIMEOUT, EngineMachine, in_directories, machines
 
 
@@ -84,5 +84,5 @@ class Machine(EngineMachine):
 @pytest.fixture
 async def machine(tmp_path: Path) -> AsyncIterator[Callable[[str], Machine]]:
     """Create machines, and stop their k0s processes after the test."""
-    async with machines(in_directories(tmp_path, Machine, install_stand_in)) as make:
+    async with machines(in_directories(tmp_path, Machine, install_fake_k0s)) as make:
         yield make

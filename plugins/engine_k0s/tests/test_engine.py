@@ -15,9 +15,9 @@ from kairos_testing.machines import (
     begun,
     check_adoption,
     check_cluster,
+    check_crash_recovery,
     check_kubeconfig,
     check_removal,
-    check_revival,
     check_secrets,
     check_unknown_flag,
     formed,
@@ -72,7 +72,7 @@ async def test_a_restarted_agent_adopts_the_running_k0s(machine: Make) -> None:
 
 
 async def test_k0s_is_restarted_when_it_dies(machine: Make) -> None:
-    await check_revival(machine("a"))
+    await check_crash_recovery(machine("a"))
 
 
 async def test_a_changed_configuration_restarts_and_a_manifest_does_not(machine: Make) -> None:

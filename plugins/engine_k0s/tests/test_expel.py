@@ -17,9 +17,9 @@ from kairos_engine_k0s.members import Member, member_of, members
 from kairos_core import ClusterNode, Disk, EngineError, EngineState, Kubectl, Role
 from kairos_testing.expulsions import (
     check_budget,
-    check_expulsion,
-    check_expulsion_of_strangers,
-    check_expulsion_of_the_dead,
+    check_dead_node_removal,
+    check_node_removal,
+    check_unknown_node_removal,
 )
 from kairos_testing.k3s.kubectl import BUDGET
 from kairos_testing.machines import begun, joined, reached
@@ -157,13 +157,13 @@ async def test_removal_without_the_k0s_binary_fails_and_keeps_the_saved_state(tm
 
 @pytest.mark.system
 async def test_one_of_three_controllers_is_removed_and_rejoins_cleanly(machine: Make) -> None:
-    await check_expulsion(machine)
+    await check_node_removal(machine)
 
 
 @pytest.mark.system
 @pytest.mark.thorough
 async def test_removing_an_unknown_node_succeeds(machine: Make) -> None:
-    await check_expulsion_of_strangers(machine("first"))
+    await check_unknown_node_removal(machine("first"))
 
 
 async def _members(machine: Any) -> list[str]:
@@ -196,7 +196,7 @@ async def test_a_drain_blocked_by_a_disruption_budget_deletes_nothing(machine: M
 @pytest.mark.system
 @pytest.mark.thorough
 async def test_a_dead_worker_is_removed_once_kubernetes_marks_it_not_ready(machine: Make) -> None:
-    await check_expulsion_of_the_dead(machine, _kubectl)
+    await check_dead_node_removal(machine, _kubectl)
 
 
 def _kubectl(machine: Any) -> Kubectl:

@@ -10,25 +10,25 @@ from kairos_engine_k0s.launch import HOME, Launch
 
 from kairos_core import SecretStr
 from kairos_testing.records import (
-    Left,
+    LeftoverMachine,
     check_damaged_record,
-    check_end_is_told,
+    check_exit_is_reported,
     check_log,
     check_no_service,
-    check_stop_is_told,
+    check_stop_is_reported,
 )
 
 
 @pytest.fixture
-def left(tmp_path: Path) -> Left:
-    return Left(K0sEngine, HOME, tmp_path)
+def left(tmp_path: Path) -> LeftoverMachine:
+    return LeftoverMachine(K0sEngine, HOME, tmp_path)
 
 
-async def test_there_is_no_service_before_the_first_apply(left: Left) -> None:
+async def test_there_is_no_service_before_the_first_apply(left: LeftoverMachine) -> None:
     await check_no_service(left)
 
 
-async def test_the_service_log_hides_tokens_and_logins(left: Left) -> None:
+async def test_the_service_log_hides_tokens_and_logins(left: LeftoverMachine) -> None:
     launch = Launch("k0sworker", ("worker",), {"K0S_TOKEN": SecretStr("my-own-secret")})
     lines = {
         "joining with my-own-secret": "joining with …",
@@ -38,17 +38,17 @@ async def test_the_service_log_hides_tokens_and_logins(left: Left) -> None:
     await check_log(left, launch.definition, lines)
 
 
-async def test_the_status_is_read_from_disk_without_a_prior_apply(left: Left) -> None:
+async def test_the_status_is_read_from_disk_without_a_prior_apply(left: LeftoverMachine) -> None:
     launch = Launch("k0scontroller", ("controller",), {"K0S_TOKEN": SecretStr("hush-hush")})
     record = {"data_directory": launch.data_directory, "health_port": 10248}
     log = "Error: cannot start with hush-hush\n"
-    await check_end_is_told(left, launch.definition, log, "k0s has ended; k0s says: cannot start with …", **record)
+    await check_exit_is_reported(left, launch.definition, log, "k0s has ended; k0s says: cannot start with …", **record)
 
 
-async def test_a_manually_stopped_service_is_not_a_failure(left: Left) -> None:
+async def test_a_manually_stopped_service_is_not_a_failure(left: LeftoverMachine) -> None:
     launch = Launch("k0sworker", ("worker",), {})
-    await check_stop_is_told(left, launch.definition, data_directory="/var/lib/k0s", health_port=10248)
+    await check_stop_is_reported(left, launch.definition, data_directory="/var/lib/k0s", health_port=10248)
 
 
-async def test_a_damaged_state_file_is_a_failure(left: Left) -> None:
+async def test_a_damaged_state_file_is_a_failure(left: LeftoverMachine) -> None:
     await check_damaged_record(left)

@@ -12,7 +12,7 @@ from kairos_engine_k3s.launch import HOME
 
 from kairos_core import Attachment, Join, NodePlan, Role, SecretStr
 from kairos_core.service.child_process import ChildProcess
-from kairos_testing.k3s import install_stand_in
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.machines import EngineMachine, in_directories, machines
 
 
@@ -39,5 +39,5 @@ class Machine(EngineMachine):
 @pytest.fixture
 async def machine(tmp_path: Path) -> AsyncIterator[Callable[[str], Machine]]:
     """Create machines, and stop their k3s processes after the test."""
-    async with machines(in_directories(tmp_path, Machine, install_stand_in)) as make:
+    async with machines(in_directories(tmp_path, Machine, install_fake_k3s)) as make:
         yield make

@@ -20,9 +20,9 @@ from kairos_testing.machines import (
     begun,
     check_adoption,
     check_cluster,
+    check_crash_recovery,
     check_kubeconfig,
     check_removal,
-    check_revival,
     check_secrets,
     check_unknown_flag,
     formed,
@@ -163,7 +163,7 @@ async def test_a_restarted_agent_adopts_the_running_k3s(machine: Make) -> None:
 
 
 async def test_k3s_is_restarted_when_it_dies(machine: Make) -> None:
-    await check_revival(machine("a"))
+    await check_crash_recovery(machine("a"))
 
 
 async def test_an_unchanged_plan_does_not_restart_k3s_and_a_changed_argument_does(machine: Make) -> None:

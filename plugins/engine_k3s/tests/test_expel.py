@@ -17,9 +17,9 @@ from kairos_engine_k3s.launch import HOME, KUBECONFIG
 from kairos_core import Disk, Engine, EngineError, EngineState, Kubectl, Role
 from kairos_testing.expulsions import (
     check_budget,
-    check_expulsion,
-    check_expulsion_of_strangers,
-    check_expulsion_of_the_dead,
+    check_dead_node_removal,
+    check_node_removal,
+    check_unknown_node_removal,
 )
 from kairos_testing.k3s.kubectl import BUDGET
 from kairos_testing.machines import begun, joined, knows, reached
@@ -104,12 +104,12 @@ async def test_a_k3s_agent_cannot_remove_a_node(server: Server) -> None:
 
 @pytest.mark.system
 async def test_one_of_three_servers_is_removed_and_rejoins_cleanly(machine: Make) -> None:
-    await check_expulsion(machine)
+    await check_node_removal(machine)
 
 
 @pytest.mark.system
 async def test_removing_an_unknown_node_succeeds(machine: Make) -> None:
-    await check_expulsion_of_strangers(machine("first"))
+    await check_unknown_node_removal(machine("first"))
 
 
 async def _members(machine: Any) -> list[str]:
@@ -202,7 +202,7 @@ async def test_a_drain_blocked_by_a_disruption_budget_deletes_nothing(machine: M
 @pytest.mark.system
 async def test_a_dead_node_is_removed_once_kubernetes_marks_it_not_ready(machine: Make) -> None:
     sooner = "--kube-controller-manager-arg=node-monitor-grace-period=1.5s"
-    await check_expulsion_of_the_dead(machine, _kubectl, sooner)
+    await check_dead_node_removal(machine, _kubectl, sooner)
 
 
 def _kubectl(machine: Any) -> Kubectl:

@@ -10,27 +10,27 @@ from kairos_engine_k3s.launch import HOME, Launch
 
 from kairos_core import SecretStr
 from kairos_testing.records import (
-    Left,
+    LeftoverMachine,
     check_damaged_record,
-    check_end_is_told,
+    check_exit_is_reported,
     check_log,
     check_no_service,
-    check_stop_is_told,
+    check_stop_is_reported,
 )
 
 TOKEN = "the secret of the cluster"
 
 
 @pytest.fixture
-def left(tmp_path: Path) -> Left:
-    return Left(K3sEngine, HOME, tmp_path)
+def left(tmp_path: Path) -> LeftoverMachine:
+    return LeftoverMachine(K3sEngine, HOME, tmp_path)
 
 
-async def test_there_is_no_service_before_the_first_apply(left: Left) -> None:
+async def test_there_is_no_service_before_the_first_apply(left: LeftoverMachine) -> None:
     await check_no_service(left)
 
 
-async def test_the_service_log_hides_tokens_and_logins_but_shows_the_server_address(left: Left) -> None:
+async def test_the_service_log_hides_tokens_and_logins_but_shows_the_server_address(left: LeftoverMachine) -> None:
     environment = {"K3S_TOKEN": SecretStr(TOKEN), "K3S_URL": SecretStr("https://10.1.0.2:6443")}
     lines = {
         f"joining https://10.1.0.2:6443 with {TOKEN}": "joining https://10.1.0.2:6443 with …",
@@ -40,18 +40,18 @@ async def test_the_service_log_hides_tokens_and_logins_but_shows_the_server_addr
     await check_log(left, Launch("k3s", ("server",), environment).definition, lines)
 
 
-async def test_the_status_is_read_from_disk_without_a_prior_apply(left: Left) -> None:
+async def test_the_status_is_read_from_disk_without_a_prior_apply(left: LeftoverMachine) -> None:
     launch = Launch("k3s", ("server", "--data-dir=/var/lib/rancher/k3s"), {"K3S_TOKEN": SecretStr("hush-hush")})
     record = {"data_directory": launch.data_directory, "health_port": 10248}
     log = 'level=fatal msg="starting kubernetes: failed with hush-hush"\n'
     message = "k3s has ended; k3s says: starting kubernetes: failed with …"
-    await check_end_is_told(left, launch.definition, log, message, **record)
+    await check_exit_is_reported(left, launch.definition, log, message, **record)
 
 
-async def test_a_manually_stopped_service_is_not_a_failure(left: Left) -> None:
+async def test_a_manually_stopped_service_is_not_a_failure(left: LeftoverMachine) -> None:
     launch = Launch("k3s-agent", ("agent",), {})
-    await check_stop_is_told(left, launch.definition, data_directory="/var/lib/k3s", health_port=10248)
+    await check_stop_is_reported(left, launch.definition, data_directory="/var/lib/k3s", health_port=10248)
 
 
-async def test_a_damaged_state_file_is_a_failure(left: Left) -> None:
+async def test_a_damaged_state_file_is_a_failure(left: LeftoverMachine) -> None:
     await check_damaged_record(left)

@@ -13,14 +13,14 @@ from kairos_engine_kubeadm.programs import failure_reason
 from kairos_core import Attachment, EngineError, Join, Manifest, Role, SecretStr, Service, Severity
 from kairos_core.service.systemd import Systemd
 from kairos_testing.plans import CLUSTER_TOKEN, NETWORKS, plan_of
-from kairos_testing.records import Left, check_damaged_record, check_log, check_no_service
+from kairos_testing.records import LeftoverMachine, check_damaged_record, check_log, check_no_service
 
 MASTER = plan_of(Role.MASTER, NETWORKS["vpn"])
 
 
 @pytest.fixture
 def left(tmp_path):
-    return Left(KubeadmEngine, paths.HOME, tmp_path)
+    return LeftoverMachine(KubeadmEngine, paths.HOME, tmp_path)
 
 
 async def test_the_status_is_read_from_disk_without_a_prior_apply(left):

@@ -15,7 +15,7 @@ from typing import Any
 from kairos_core.errors import KairosError
 from kairos_core.registry.registry import Kind, load_plugins
 from kairos_testing.k3s import VERSION as FAKE_VERSION
-from kairos_testing.k3s import install_stand_in
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.kubernetes import Distribution, fetch_kubernetes
 from kairos_testing.kubernetes.cache import Progress
 from kairos_testing.kubernetes.images import BASE_IMAGES, PAUSE, busybox_files, image_archive
@@ -52,7 +52,7 @@ class FakeK3s(DemoEngine):
     name, title, is_real = "stand-in", "a fake Kubernetes, which runs no pods", False
 
     async def install(self, lab: Lab, nodes: Sequence[Machine]) -> None:
-        install_stand_in(lab.programs)
+        install_fake_k3s(lab.programs)
         _add_k3s_kubectl(lab)
 
 

@@ -28,7 +28,7 @@ STAGES = ("running", "discovered", "roles", "vpn", "names", "engine", "kubeconfi
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class DemoOptions:
     """The demo's options: its network, its number of machines, and the timeout in seconds.
 
     With `sites`, that many routers each have two machines behind them. The sites share only the token and the addresses
@@ -189,7 +189,7 @@ class Demo:
         return answers
 
 
-async def run_demo(wish: Wish, report: Report, present: Present) -> DemoResult:
+async def run_demo(wish: DemoOptions, report: Report, present: Present) -> DemoResult:
     """Create a lab, form the cluster, call `present` while it runs, and clean up.
 
     Raises KairosError with the reason, the log directory and the last log lines.
@@ -241,3 +241,6 @@ def _node(status: Status) -> DemoNode:
 
 def _in_order(pings: Mapping[Pair, float | None]) -> list[tuple[Pair, float | None]]:
     return sorted(pings.items(), key=lambda item: (item[0][0].link.host, item[0][1].link.host))
+
+
+Wish = DemoOptions  # released name

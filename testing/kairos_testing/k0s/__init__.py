@@ -16,7 +16,7 @@ VERSION = "stand-in v1.0 (kairos_testing)"
 """The version in the output of `k0s version`."""
 
 
-def install_stand_in(directory: Path, root: Path = Path("/")) -> Path:
+def install_fake_k0s(directory: Path, root: Path = Path("/")) -> Path:
     """Write a fake `k0s` executable into a directory, creating it if necessary, and return its path.
 
     `root` is a prefix for the paths /etc/k0s and /var/lib/k0s, so that several fakes can run on one machine. The real
@@ -32,3 +32,6 @@ def install_stand_in(directory: Path, root: Path = Path("/")) -> Path:
     )
     program.chmod(0o755)
     return program
+
+
+install_stand_in = install_fake_k0s  # released name

@@ -18,7 +18,7 @@ VERSION = "stand-in v1.0 (kairos_testing)"
 """The version in `k3s --version`, in the node list and in the log."""
 
 
-def install_stand_in(directory: Path, root: Path = Path("/"), *, flannel: bool = False) -> Path:
+def install_fake_k3s(directory: Path, root: Path = Path("/"), *, flannel: bool = False) -> Path:
     """Write a fake `k3s` executable into a directory, creating it if necessary, and return its path.
 
     `root` is a prefix for the paths /etc/rancher and /var/lib/rancher, so that several fakes can run on one machine.
@@ -37,3 +37,6 @@ def install_stand_in(directory: Path, root: Path = Path("/"), *, flannel: bool =
     )
     program.chmod(0o755)
     return program
+
+
+install_stand_in = install_fake_k3s  # released name

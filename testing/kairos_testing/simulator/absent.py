@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kairos_core.cluster.election import Rules
+from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger.buckets import VALUES, VPN_PEERS
 from kairos_core.ledger.entry import LEASE
 from kairos_core.node.dialer import DIAL_AGAIN
-from kairos_testing.simulator.hostile import Liar
+from kairos_testing.simulator.hostile import MaliciousMember
 from kairos_testing.simulator.node import SimulatedNode
 from kairos_testing.simulator.scenario import AGREE, revive, scenario, split
 from kairos_testing.simulator.world import World
@@ -27,7 +28,7 @@ SPREAD = 15.0
 """The maximum virtual seconds until a new entry reaches a second machine."""
 
 
-class Notebook:
+class ExpectedValues:
     """Sets and deletes values on random machines, and records the last write of each key as the expected value."""
 
     def __init__(self, world: World) -> None:
@@ -77,7 +78,7 @@ class Notebook:
 _WATCHED = (VALUES, VPN_PEERS)
 
 
-def let_pass(world: World, seconds: float) -> None:
+def advance_clocks(world: World, seconds: float) -> None:
     """Advance all clocks by hours; running machines do their housekeeping meanwhile."""
     while seconds > 0.0:
         world.sleep(min(seconds, STEP))
@@ -94,7 +95,7 @@ def let_pass(world: World, seconds: float) -> None:
 @scenario
 def long_absences(world: World) -> None:
     """Machines are off for up to 100 days, singly or all together, while values are set and deleted."""
-    nodes, expected = _settled(world), Notebook(world)
+    nodes, expected = _settled(world), ExpectedValues(world)
     acts = [_one_is_off, _one_is_off, _all_are_off, _long_partition, _new_machine_joins]
     for _ in range(world.random.randint(2, 4)):
         expected.change()
@@ -105,17 +106,17 @@ def long_absences(world: World) -> None:
 @scenario
 def false_carriers(world: World) -> None:
     """A member republishes forged entries, and entries that were replaced or deleted long ago."""
-    nodes, expected = _settled(world), Notebook(world)
-    liar = Liar(world, nodes[-1])
+    nodes, expected = _settled(world), ExpectedValues(world)
+    liar = MaliciousMember(world, nodes[-1])
     for _ in range(4):
         expected.change()
     nodes[0].crash()
-    let_pass(world, 1.2 * DAY)
+    advance_clocks(world, 1.2 * DAY)
     for _ in range(world.random.randint(2, 5)):
         expected.change()
         world.random.choice((liar.carry_the_old, liar.carry_a_forgery))()
         if world.random.random() < 0.3:
-            let_pass(world, 1.2 * DAY)
+            advance_clocks(world, 1.2 * DAY)
     _reconnect(world, expected)
 
 
@@ -127,7 +128,7 @@ def _settled(world: World) -> list[SimulatedNode]:
     return nodes
 
 
-def _reconnect(world: World, expected: Notebook) -> None:
+def _reconnect(world: World, expected: ExpectedValues) -> None:
     """Reconnect the machines and check the values. Some machines that are off stay off permanently."""
     world.heal()
     for node in world.nodes:
@@ -135,7 +136,7 @@ def _reconnect(world: World, expected: Notebook) -> None:
             revive(world, node)
     world.meet_all(within=1.0)
     world.run(until=world.now + 5.0)
-    let_pass(world, 1.0)
+    advance_clocks(world, 1.0)
     world.settle(2 * AGREE, complaints=expected.differences)
 
 
@@ -143,26 +144,26 @@ def _absence(world: World) -> float:
     return world.random.choice((0.5 * DAY, 26 * HOUR, 26 * HOUR, 2 * DAY))
 
 
-def _one_is_off(world: World, nodes: list[SimulatedNode], expected: Notebook) -> None:
+def _one_is_off(world: World, nodes: list[SimulatedNode], expected: ExpectedValues) -> None:
     """Turn one machine off, sometimes for 100 days, so that it returns with outdated entries."""
     away = world.random.choice(world.up())
     away.crash()
     for _ in range(world.random.randint(0, 3)):
         expected.change()
-    let_pass(world, _absence(world))
+    advance_clocks(world, _absence(world))
     if world.random.random() < 0.5:
         _switch_all_off(world, 100 * DAY, without=away)
     if world.random.random() < 0.3:  # it is alone for a while, and renews its entries
         world.part([away], [node for node in world.nodes if node is not away])
         revive(world, away)
-        let_pass(world, 60.0)
+        advance_clocks(world, 60.0)
         world.heal()
         world.meet_all(within=1.0)  # its entries about the other nodes have expired
     revive(world, away)
     world.run(until=world.now + REUNION)
 
 
-def _all_are_off(world: World, nodes: list[SimulatedNode], expected: Notebook) -> None:
+def _all_are_off(world: World, nodes: list[SimulatedNode], expected: ExpectedValues) -> None:
     world.run(until=world.now + 1.0)
     _switch_all_off(world, world.random.choice((LEASE + 2 * HOUR, 100 * DAY)))
 
@@ -171,29 +172,32 @@ def _switch_all_off(world: World, seconds: float, without: SimulatedNode | None 
     running = world.up()
     for node in running:
         node.crash()
-    let_pass(world, seconds)
+    advance_clocks(world, seconds)
     for node in running:
         if node is not without:
             revive(world, node)
     world.run(until=world.now + 5.0)
 
 
-def _long_partition(world: World, nodes: list[SimulatedNode], expected: Notebook) -> None:
+def _long_partition(world: World, nodes: list[SimulatedNode], expected: ExpectedValues) -> None:
     """Partition the network for days, and change values on all sides."""
     split(world, world.nodes)
     for _ in range(world.random.randint(1, 3)):
         expected.change()
-        let_pass(world, _absence(world) / 2)
+        advance_clocks(world, _absence(world) / 2)
     world.heal()
     world.meet_all(within=1.0)
     world.run(until=world.now + REUNION)
 
 
-def _new_machine_joins(world: World, nodes: list[SimulatedNode], expected: Notebook) -> None:
+def _new_machine_joins(world: World, nodes: list[SimulatedNode], expected: ExpectedValues) -> None:
     """Add a machine while another is off, so that it must get that machine's values from the remaining nodes."""
     away = world.random.choice(nodes)
     away.crash()
-    let_pass(world, _absence(world))
+    advance_clocks(world, _absence(world))
     newcomer = world.add(Rules("kairos", quorum=nodes[0].rules.quorum))
     world.meet(newcomer, world.nodes, within=1.0)
     world.run(until=world.now + 3.0)
+
+
+keep_old_names(__name__)

@@ -12,6 +12,7 @@ from dataclasses import replace
 from kairos_core.cluster.election import Rules
 from kairos_core.cluster.paxos import LAST_ROUND, MAX_ROUND_LEAP, Ballot, Decision, VoterRegister
 from kairos_core.cluster.view import GENERATION_BYTES
+from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger import buckets
 from kairos_core.ledger.entry import Entry, pack, sign_entry
 from kairos_core.ledger.hybrid_clock import stamp
@@ -20,9 +21,9 @@ from kairos_testing.simulator.invariants import Violation
 from kairos_testing.simulator.node import SimulatedNode
 from kairos_testing.simulator.scenario import (
     AGREE,
-    begin_anew_if_lost,
     first_leader,
     heal,
+    new_generation_if_lost,
     revive,
     scenario,
     split,
@@ -38,7 +39,7 @@ def absurd_claims(world: World) -> None:
     quorum = world.random.choice((2, 3, 3, 4))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
     nodes = [world.add(rules) for _ in range(2 * quorum - 2)]  # the malicious member counts as one more voter
-    attacker = Liar(world, world.add(rules, wish=Role.NONE))
+    attacker = MaliciousMember(world, world.add(rules, wish=Role.NONE))
     acts = [attacker.claim_a_round, attacker.claim_a_round, attacker.claim_a_generation]
     _disturb(world, nodes, acts)
     write(world, nodes, 2)
@@ -56,7 +57,7 @@ def forged_entries(world: World) -> None:
     quorum = world.random.choice((2, 3, 3))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
     nodes = [world.add(rules) for _ in range(2 * quorum - 1)]
-    attacker = Liar(world, world.add(rules, wish=Role.NONE))
+    attacker = MaliciousMember(world, world.add(rules, wish=Role.NONE))
     acts = [attacker.forge, attacker.forge, attacker.write_under_another_key, attacker.replay, attacker.replay]
     _disturb(world, nodes, acts)
     victim = world.random.choice(nodes)
@@ -66,7 +67,7 @@ def forged_entries(world: World) -> None:
     _disturb(world, nodes, acts)
     write(world, nodes, 2)
     heal(world)
-    begin_anew_if_lost(world, nodes)
+    new_generation_if_lost(world, nodes)
     attacker.check()
 
 
@@ -81,7 +82,7 @@ def _disturb(world: World, nodes: list[SimulatedNode], acts: list[Callable[[], N
             split(world, nodes)
 
 
-class Liar:
+class MaliciousMember:
     """Makes a node send forged and replayed entries. Records every entry that the node receives."""
 
     def __init__(self, world: World, node: SimulatedNode) -> None:
@@ -189,3 +190,6 @@ class Liar:
         victim = self._world.random.choice([node for node in self._world.up() if node is not self._node])
         self._world.note(self._node, f"lies to {victim.name}")
         victim.take([raw], self._node.peer)
+
+
+keep_old_names(__name__)

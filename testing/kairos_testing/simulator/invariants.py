@@ -15,6 +15,7 @@ from kairos_core.cluster.actions import Actions
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Ballot, Decision
+from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import PeerId, Role
 from kairos_testing.simulator.node import Environment, SimulatedNode
@@ -27,7 +28,7 @@ class Violation(AssertionError):
     """An invariant was violated. The message names the invariant, the node and the time."""
 
 
-class Watch:
+class InvariantChecker:
     """Checks the actions of all nodes against the invariants, and records every decision."""
 
     def __init__(self, world: Environment) -> None:
@@ -220,3 +221,6 @@ def _unsettled_role(node: SimulatedNode, decision: Decision) -> Iterator[str]:
         yield f"{node.name} has no running role: {actions.phase}, {actions.message}"
     elif actions.role is Role.HA and node.peer not in roles.ha_masters(node.view(), decision):
         yield f"{node.name} runs as an HA master but is not assigned as one"
+
+
+keep_old_names(__name__)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from kairos_core.cluster.election import SETTLE, Rules
+from kairos_core.deprecation import keep_old_names
 from kairos_testing.simulator.node import SimulatedNode
 from kairos_testing.simulator.world import World
 
@@ -90,7 +91,7 @@ def heal(world: World) -> None:
     world.settle(AGREE)
 
 
-def begin_anew_if_lost(world: World, nodes: list[SimulatedNode]) -> None:
+def new_generation_if_lost(world: World, nodes: list[SimulatedNode]) -> None:
     """Request a new generation if no cluster was initialised, and wait until the nodes converge.
 
     `settle` has already checked the only valid cause: the elected initialiser lost its disk, so no node can know
@@ -126,3 +127,6 @@ def write(world: World, nodes: list[SimulatedNode], count: int) -> None:
     """Write `count` values on random running nodes. `settle` checks that none is lost."""
     for node in world.random.choices([node for node in nodes if node.is_up], k=count):
         world.write(node, f"written-{len(world.written)}", world.random.randrange(1 << 30))
+
+
+keep_old_names(__name__)

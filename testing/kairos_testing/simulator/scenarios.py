@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from kairos_core.cluster.election import Rules
+from kairos_core.deprecation import keep_old_names
 from kairos_core.model import Role
 from kairos_testing.simulator import absent, departing, hostile, operated, rotating, stolen
 from kairos_testing.simulator.cpu import Cpu
@@ -18,13 +19,13 @@ from kairos_testing.simulator.scenario import (
     AGREE,
     SCENARIOS,
     Scenario,
-    begin_anew_if_lost,
     boot,
     boot_eagerly,
     draw_count,
     draw_rules,
     first_leader,
     heal,
+    new_generation_if_lost,
     revive,
     scenario,
     split,
@@ -206,7 +207,7 @@ def wiped_disk(world: World) -> None:
         revive(world, victim)
         world.run(until=world.now + world.random.choice((0.3, 6.0, 9.0)))
     heal(world)
-    begin_anew_if_lost(world, nodes)
+    new_generation_if_lost(world, nodes)
 
 
 @scenario
@@ -252,7 +253,7 @@ def big_network(world: World, count: int = 200) -> None:
     for node in world.random.sample(world.nodes[len(voters) :], count // 20):
         node.crash()
     write(world, world.nodes, 3)
-    world.settle(2 * AGREE, pause=2.0, complaints=unmourned)
+    world.settle(2 * AGREE, pause=2.0, complaints=undetected_failures)
 
 
 def overloaded_boot(world: World) -> None:
@@ -264,7 +265,7 @@ def overloaded_boot(world: World) -> None:
     world.settle(4 * AGREE, pause=2.0)
 
 
-def unmourned(world: World) -> Iterator[str]:
+def undetected_failures(world: World) -> Iterator[str]:
     """Yield the reasons why the nodes have not converged, including crashed machines that still count as alive."""
     gone = {node.peer for node in world.nodes if not node.is_up}
     for node in world.up():
@@ -281,3 +282,6 @@ def thousand_machines(world: World) -> None:
 scenario(overloaded_boot, weight=200)
 scenario(big_network, weight=400)
 scenario(thousand_machines, weight=15_000, is_for_all=False)
+
+
+keep_old_names(__name__)

@@ -12,6 +12,7 @@ from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
 from kairos_core.cluster.secret_distribution import KUBECONFIG
 from kairos_core.cluster.view import GENERATION_BYTES
 from kairos_core.crypto.identity import Identity
+from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger import buckets
 from kairos_core.ledger.ledger import Ledger, draft
 from kairos_core.model import PeerId, Role
@@ -42,7 +43,7 @@ def stolen_worker(world: World) -> None:
     nodes = [world.add(rules) for _ in range(5)]
     world.meet_all(within=0.5)
     world.settle(AGREE)
-    attacker = Thief(world, world.random.choice([node for node in nodes if node.role is Role.WORKER]))
+    attacker = StolenWorker(world, world.random.choice([node for node in nodes if node.role is Role.WORKER]))
     acts = [
         attacker.wish_in_its_file,
         attacker.set_its_own_role,
@@ -63,7 +64,7 @@ def stolen_worker(world: World) -> None:
         world.random.choice((_false_operator, _false_cluster, _lost_master))(world, attacker)
 
 
-def _false_operator(world: World, attacker: Thief) -> None:
+def _false_operator(world: World, attacker: StolenWorker) -> None:
     """Restart the stolen worker as a bridge, and check that it gains nothing."""
     attacker.node.kind = "operator"
     attacker.wish_in_its_file()
@@ -71,7 +72,7 @@ def _false_operator(world: World, attacker: Thief) -> None:
     attacker.check()
 
 
-def _false_cluster(world: World, attacker: Thief) -> None:
+def _false_cluster(world: World, attacker: StolenWorker) -> None:
     """Check that a new node ignores the attacker's fake cluster, and joins the real one once that is confirmed."""
     attacker.claim_a_larger_cluster()
     world.run(until=world.now + 3.0)
@@ -85,7 +86,7 @@ def _false_cluster(world: World, attacker: Thief) -> None:
     attacker.check()
 
 
-def _lost_master(world: World, attacker: Thief) -> None:
+def _lost_master(world: World, attacker: StolenWorker) -> None:
     """Check that no worker replaces a lost master until the administrator names a spare."""
     [spare] = [node for node in world.nodes if node.role is Role.WORKER and node is not attacker.node]
     lost = world.random.choice([node for node in world.nodes if node.role is not Role.WORKER])
@@ -126,7 +127,7 @@ def revoked_voter(world: World) -> None:
             raise Violation(f"{node.name} treats a revoked machine as a member")
 
 
-class Thief:
+class StolenWorker:
     """Attacks a cluster with a stolen worker's identity, config file and API."""
 
     def __init__(self, world: World, node: SimulatedNode) -> None:
@@ -201,3 +202,6 @@ class Thief:
                 raise Violation(f"{self.node.name}, a worker, can open the kubeconfig")
             if text and any(token in text for token in tokens):
                 raise Violation(f"{self.node.name}, a worker, can open the token of masters")
+
+
+keep_old_names(__name__)

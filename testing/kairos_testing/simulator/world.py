@@ -27,7 +27,7 @@ from kairos_core.crypto.token import new_token
 from kairos_core.model import Address, PeerId, Role
 from kairos_core.node.dialer import Dial
 from kairos_testing.simulator.etcd import Etcd
-from kairos_testing.simulator.invariants import Violation, Watch, unsettled
+from kairos_testing.simulator.invariants import InvariantChecker, Violation, unsettled
 from kairos_testing.simulator.network import Conditions, SimulatedNetwork
 from kairos_testing.simulator.node import SimulatedNode
 from kairos_testing.simulator.session import Session
@@ -74,7 +74,7 @@ class World:
         self.written: list[tuple[str, str, object]] = []
         self.keyring, self.verifier = KEYRING, SharedVerifier()
         self.network = SimulatedNetwork(self.random, conditions or Conditions(latency, loss=loss))
-        self.watch = Watch(self)
+        self.watch = InvariantChecker(self)
         self.etcd = Etcd(self.network, self.nodes)
         self.after_crash: Callable[[SimulatedNode], None] = lambda _: None
         self.trace: deque[str] = deque(maxlen=TRACE)

@@ -13,8 +13,8 @@ UNIT = "kairos.service"
 SOCKET = "/run/kairos/api.sock"
 STAND_IN = (
     "from pathlib import Path\n"
-    "from kairos_testing.k3s import install_stand_in\n"
-    "install_stand_in(Path('/usr/local/bin'))\n"
+    "from kairos_testing.k3s import install_fake_k3s\n"
+    "install_fake_k3s(Path('/usr/local/bin'))\n"
 )
 
 

@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-from kairos_testing.k3s import install_stand_in
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.ports import free_port
 
 pytestmark = pytest.mark.system
@@ -97,7 +97,7 @@ def make(tmp_path: Path) -> Iterator[Callable[[str], Node]]:
 
     def node(name: str) -> Node:
         root = tmp_path / name
-        install_stand_in(root / "bin", root)
+        install_fake_k3s(root / "bin", root)
         made.append(Node(name, root))
         return made[-1]
 
@@ -570,8 +570,8 @@ def test_a_fake_with_its_own_root_listens_only_on_loopback_and_exits_with_its_in
     script = """
 import sys
 from pathlib import Path
-from kairos_testing.k3s import install_stand_in
-print(install_stand_in(Path(sys.argv[1], "bin"), Path(sys.argv[1])), flush=True)
+from kairos_testing.k3s import install_fake_k3s
+print(install_fake_k3s(Path(sys.argv[1], "bin"), Path(sys.argv[1])), flush=True)
 sys.stdin.read()
 """
     installer = subprocess.Popen(

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from kairos_testing.k3s import install_stand_in
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.k3s.flannel import POD, TUNNEL, Node
 from kairos_testing.lab import Lab, Machine, Process
 
@@ -22,7 +22,7 @@ DEADLINE = 60.0
 @pytest.fixture
 async def lab() -> AsyncIterator[Lab]:
     async with Lab(2, tunnel=False) as lab:
-        install_stand_in(lab.programs, flannel=True)
+        install_fake_k3s(lab.programs, flannel=True)
         yield lab
 
 
