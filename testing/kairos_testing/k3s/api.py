@@ -159,7 +159,7 @@ def _node(name: str, node: Mapping[str, Any], ready: bool) -> dict[str, Any]:
     information = {
         "kubeletVersion": VERSION,
         "osImage": "stand-in",
-        "containerRuntimeVersion": "none (stand-in)",
+        "containerRuntimeVersion": "none (fake)",
     }
     return {
         "metadata": {"name": name, "labels": labels, "creationTimestamp": node["created"]},

@@ -27,7 +27,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
     authority: ClassVar[str]
     timeout = 10
     protocol_version = "HTTP/1.1"
-    server_version, sys_version = "k3s stand-in", ""
+    server_version, sys_version = "fake k3s", ""
 
     def setup(self) -> None:
         self.request.settimeout(self.timeout)

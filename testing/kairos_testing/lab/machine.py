@@ -96,11 +96,23 @@ class Machine:
         if self.kind is Kind.SYSTEMD:
             if not self.has_cgroups:  # systemd would take over the host's cgroups
                 raise LabError(NO_CGROUPS)
-            systemd.configure(self, self._environment)
+            systemd.configure(self.path("/etc/systemd"), self._environment)
             self._namespaces.proceed()
-            await systemd.until_booted(self)
+            await self._wait_for_systemd()
         for start in self.on_boot:
             await start(self)
+
+    async def _wait_for_systemd(self) -> None:
+        """Wait until systemd accepts commands and journald runs. Other units may still be starting. Raises LabError."""
+        try:
+            async with asyncio.timeout(systemd.BOOT_TIMEOUT):
+                while not self.path("/run/systemd/private").exists():
+                    if not self.path("/run").exists():
+                        raise LabError(f"{self.name}: systemd exited while booting")
+                    await asyncio.sleep(0.02)
+                await self.run("systemctl", "start", "basic.target", timeout=systemd.BOOT_TIMEOUT)
+        except TimeoutError:
+            raise LabError(f"{self.name}: systemd did not boot within {systemd.BOOT_TIMEOUT:g} s") from None
 
     async def power_off(self) -> None:
         """Cut the power: all processes are killed immediately, and the disk is kept."""

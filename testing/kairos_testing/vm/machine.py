@@ -19,7 +19,7 @@ from kairos_testing.vm.requirements import has_kvm
 from kairos_testing.vm.system import System
 
 BOOTED = 180.0
-"""Seconds for a boot. Measured without KVM: 10 s alone; the rest is for three at once on a busy machine."""
+"""The boot timeout in seconds. One boot takes 10 s without KVM; the margin is for three on a busy host."""
 
 ANSWERED = 15.0
 """Seconds for a short command in a running machine, without KVM and on a busy host."""

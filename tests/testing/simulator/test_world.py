@@ -91,7 +91,7 @@ def test_a_value_that_is_lost_is_a_violation() -> None:
     world.write(one, "colour", "blue")
     world.settle(30.0)
     other.publish("values", "colour", "red")
-    with pytest.raises(Violation, match="values/colour is lost"):
+    with pytest.raises(Violation, match=r"values/colour of node-0 is lost"):
         world.settle(3.0)
 
 
