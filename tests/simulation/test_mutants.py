@@ -315,7 +315,7 @@ FIRST_SEEDS = {nothing_is_republished: 78, the_larger_claim_stays: 18, signing_a
 
 
 @pytest.mark.parametrize(
-    ("mutate", "name", "told"),
+    ("mutate", "name", "reason"),
     [
         (publishes_before_it_saves, "restart_storm", "before it has saved"),
         (a_failed_save_counts, "restart_storm", "not on its disk"),

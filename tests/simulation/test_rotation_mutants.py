@@ -65,7 +65,7 @@ def members_need_no_proof(patch: Patch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("mutate", "told"),
+    ("mutate", "reason"),
     [
         (the_newest_secret_version_wins, "an attacker has the current secret"),
         (no_enrollment, "a member is locked out"),
