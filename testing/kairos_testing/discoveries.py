@@ -38,7 +38,6 @@ class Wire:
 
     @contextmanager
     def lane(self, address: Address, receive: Receive) -> Iterator[Send]:
-        """Listen at an address."""
         self._lanes[address] = receive
         try:
             yield partial(self._send, address)
@@ -122,7 +121,6 @@ class FakeDiscoveryHost(DiscoveryHost):
 
     @property
     def ports(self) -> set[int]:
-        """The ports of all addresses found so far."""
         return {address.port for address in self.addresses}
 
     async def until_found(self, *others: FakeDiscoveryHost, within: float = 10.0) -> None:

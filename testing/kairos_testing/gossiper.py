@@ -156,7 +156,6 @@ def say(words: dict[str, Any]) -> None:
 
 
 async def main() -> None:
-    """Run one gossiper on the standard input and output."""
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     await Gossiper(json.loads(await lines.readline())).run(lines)

@@ -37,14 +37,12 @@ class MemoryNetwork:
         self._next_port = 10_000
 
     def join(self, node: MemoryTransport, host: str) -> Address:
-        """Assign an address to a node."""
         self._next_port += 1
         address = Address(host, self._next_port)
         self._nodes[address] = node
         return address
 
     def leave(self, address: Address) -> None:
-        """Free the address of a node."""
         del self._nodes[address]
 
     def find(self, source: Address, destination: Address) -> MemoryTransport | None:

@@ -35,7 +35,6 @@ class Mesh:
         self._turns = asyncio.Semaphore(CONCURRENCY)
 
     def use(self, addresses: Mapping[Machine, str]) -> None:
-        """Set the current addresses of the machines."""
         self._addresses = addresses
 
     async def run(self, pairs: Set[Pair] | None = None) -> None:

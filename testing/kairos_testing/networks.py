@@ -58,7 +58,6 @@ class SharedLedger:
         return hashlib.sha256(f"{self._token}\0{purpose}".encode()).digest()
 
     def notify(self) -> None:
-        """Notify every host of a possible change."""
         for event in self._waiting:
             event.set()
 

@@ -19,7 +19,6 @@ ENVIRONMENT = {"HOME": HOME, "KUBECONFIG": KUBECONFIG}
 
 
 def write_private(machine: Machine, path: str, content: str) -> None:
-    """Write a file that only its owner can read."""
     file = machine.path(path)
     file.parent.mkdir(parents=True, exist_ok=True)
     file.touch(0o600)

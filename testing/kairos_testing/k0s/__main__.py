@@ -26,7 +26,6 @@ OBJECTS = ("controlnode.autopilot.k0sproject.io",)
 
 
 def main(argv: list[str]) -> int:
-    """Run the command line and return the exit code."""
     command, rest = (argv[:1] or ["help"])[0], argv[1:]
     if command == "version":
         print(VERSION)

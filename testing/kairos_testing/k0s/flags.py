@@ -85,11 +85,9 @@ class K0sOptions:
     given: dict[str, list[str]] = field(default_factory=dict)
 
     def value(self, name: str, default: str = "") -> str:
-        """Return the last value of a flag."""
         return self.given.get(name, [default])[-1]
 
     def is_on(self, name: str) -> bool:
-        """Return True if a boolean flag is set."""
         return self.value(name, "false") in _TRUE
 
     def kubelet(self, name: str, default: str = "") -> str:

@@ -48,7 +48,6 @@ class K0sPlaces:
 
     @classmethod
     def of(cls, options: K0sOptions) -> K0sPlaces:
-        """Read the data directory and the root."""
         root = Path(os.environ.get("KAIROS_STAND_IN_ROOT") or "/")
         return cls(root, cls.rooted(root, options.value("data-dir", "/var/lib/k0s")))
 

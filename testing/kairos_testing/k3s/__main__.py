@@ -30,7 +30,6 @@ VERSION:
 
 
 def main() -> int:
-    """Run the command line and return the exit code."""
     command, argv = (sys.argv[1:2] or ["help"])[0], sys.argv[2:]
     if command in ("--version", "-v"):
         print(

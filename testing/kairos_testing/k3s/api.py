@@ -64,7 +64,6 @@ class Api:
         return self.store.kind != "etcd" or 2 * self._answering() > len(self.store.members())
 
     def _answering(self) -> int:
-        """Count the reachable servers, including this one."""
         recent = time.monotonic() - SILENT
         return sum(name == self._name or self.heard.get(name, recent) > recent for name in self.store.members())
 

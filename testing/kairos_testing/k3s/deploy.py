@@ -35,7 +35,6 @@ class Deployer:
         self._is_first = True
 
     def run(self, stop: threading.Event) -> None:
-        """Deploy changed files until `stop`."""
         while not stop.wait(DEPLOY_INTERVAL):
             self.look()
 

@@ -200,7 +200,6 @@ class Options:
         return [part for value in self._values.get(name, []) for part in value.split(",") if part]
 
     def is_set(self, name: str) -> bool:
-        """Return True if a boolean flag is set."""
         return self.value(name) in _TRUE
 
     def component(self, flag: str, key: str, default: str) -> str:

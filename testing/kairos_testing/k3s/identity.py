@@ -44,7 +44,6 @@ class KubeletIdentity:
     data: Path
 
     def save(self, server: str, authority: str, client: Pair) -> None:
-        """Write the kubelet's credentials for a server."""
         write_private(self.data / "agent/server-ca.crt", authority)
         client.save(self.data / "agent", "client-kubelet")
         self.move(server)

@@ -39,7 +39,6 @@ users:
 
 
 def format_kubeconfig(server: str, authority: str, client: Pair) -> str:
-    """Return the kubeconfig text of an administrator."""
     return _TEMPLATE.format(
         server=server,
         authority=_encoded(authority),

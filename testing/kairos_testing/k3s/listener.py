@@ -65,7 +65,6 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         return self._administration(path, body)
 
     def _own_node(self, path: str, name: str) -> str:
-        """Answer the request of a kubelet for its own node."""
         if self.command != "GET" or path != f"/api/v1/nodes/{name}":
             raise ErrorAnswer(HTTPStatus.FORBIDDEN)
         return self._one_node(name, {})

@@ -30,7 +30,6 @@ class Places:
 
     @classmethod
     def of(cls, options: Options, environment: Mapping[str, str]) -> Places:
-        """Read the data directory and the root."""
         root = Path(environment.get("KAIROS_STAND_IN_ROOT") or "/")
         return cls(root, Path(options.value("data-dir") or root / "var/lib/rancher/k3s"))
 
@@ -40,7 +39,6 @@ class Places:
 
 
 def check_interface(options: Options) -> None:
-    """Raise Fatal if the interface of flannel is missing."""
     interface = options.value("flannel-iface")
     if interface and not Path("/sys/class/net", interface).exists():
         raise Fatal(f"Error: unable to find interface {interface}: route ip+net: no such network interface")

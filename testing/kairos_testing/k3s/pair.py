@@ -23,7 +23,6 @@ class Pair:
 
     @classmethod
     def load(cls, directory: Path, name: str) -> Pair:
-        """Read the files that `save` has written."""
         return cls((directory / f"{name}.crt").read_text(), (directory / f"{name}.key").read_text())
 
 

@@ -115,7 +115,6 @@ class Server:
         return password
 
     def _fetch_state(self, token: str) -> None:
-        """Copy the state of the server that this one joins."""
         if not token:
             raise Fatal(f"{_PREPARING}K3S_TOKEN is required to join a cluster")
         try:

@@ -29,7 +29,6 @@ def check(options: Options) -> None:
 
 
 def kind_of(options: Options) -> str:
-    """Return the kind of datastore for a new server."""
     if options.value("datastore-endpoint"):
         return "external"
     return "etcd" if options.is_set("cluster-init") or options.value("server") else "sqlite"

@@ -125,14 +125,12 @@ class Store:
                 state["nodes"][name] = {"life": node["life"] + 1, "beats": 0}
 
     def add_member(self, name: str, url: str) -> None:
-        """Add a server to the cluster."""
         with self._transaction() as state:
             old = state["members"].get(name, {})
             if old.get("url") != url:
                 state["members"][name] = {"url": url, "change": old.get("change", 0) + 1}
 
     def remove_member(self, name: str) -> None:
-        """Remove a server from the cluster."""
         with self._transaction() as state:
             old = state["members"].get(name, {})
             if "url" in old:

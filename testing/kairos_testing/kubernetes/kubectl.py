@@ -67,7 +67,6 @@ class Kubectl:
 
 
 def is_ready(item: Mapping[str, Any]) -> bool:
-    """Return whether a node or pod has the condition Ready."""
     return any(each["type"] == "Ready" and each["status"] == "True" for each in item["status"].get("conditions", ()))
 
 

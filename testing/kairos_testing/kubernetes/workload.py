@@ -32,7 +32,6 @@ class Answers:
     dns: Mapping[str, bool]
 
     def failures(self) -> list[str]:
-        """Return a short description of each check that failed."""
         return [
             *(f"{source} -> pod on {target}" for (source, target), ok in self.pods.items() if not ok),
             *(f"{source} -> Service" for source, ok in self.service.items() if not ok),

@@ -106,7 +106,6 @@ class Lab:
             await asyncio.gather(*[machine.link.block(hosts) for machine in group])
 
     async def heal(self) -> None:
-        """Remove all partitions."""
         await asyncio.gather(*[machine.link.block(()) for machine in self.machines])
 
     @staticmethod

@@ -67,7 +67,6 @@ class Link:
         await self._in_hub(f"link set {self._port} down")
 
     async def up(self) -> None:
-        """Plug the cable in again."""
         await self._in_hub(f"link set {self._port} up")
 
     async def loss(self, percent: int) -> None:

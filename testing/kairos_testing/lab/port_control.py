@@ -127,7 +127,6 @@ class PortControl:
 
 
 def serve(inside: str, control: PortControl, changed: Callable[[], None]) -> None:
-    """Respond to requests until killed."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.bind((inside, PORT))
         udp.settimeout(1.0)

@@ -92,7 +92,6 @@ class Process:
             return await self._started.wait()
 
     def last_lines(self, count: int = 15) -> str:
-        """Return the last lines of the log."""
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return "\n".join(text.splitlines()[-count:])
 

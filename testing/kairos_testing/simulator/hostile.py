@@ -128,7 +128,6 @@ class MaliciousMember:
             self._send(sign_entry(entry, self._node.identity, self._node.ledger.network).raw)
 
     def replay(self) -> None:
-        """Resend an old, authentic entry."""
         self._send(self._world.random.choice(self._received).raw)
 
     def carry_the_old(self) -> None:

@@ -48,7 +48,6 @@ class InvariantChecker:
             raise self._violation(f"{node.name} publishes in {published[0].bucket} before it has saved")
 
     def looked(self, node: SimulatedNode, before: Actions, after: Actions) -> None:
-        """Check the actions that a node's controller has just returned."""
         if after.local.durable != node.disk.durable:
             raise self._violation(f"{node.name} acts on a state that is not on its disk")
         register, decision = after.local.durable.ballots.register, after.decision
@@ -99,7 +98,6 @@ class InvariantChecker:
         node.kubernetes.was_expelled()
 
     def joined(self, node: SimulatedNode) -> None:
-        """Record that a node has joined a cluster."""
         if node.durable.runs is not None:
             self._members.add((node.durable.runs, node.peer))
 

@@ -52,7 +52,6 @@ class SimulatedNetwork:
         self._blocked.update((source.host, other.host) for source in sources for other in others)
 
     def heal(self) -> None:
-        """Remove all partitions and blocks."""
         self._sides, self._blocked = {}, set()
 
     def carries(self, source: Address, destination: Address) -> bool:

@@ -121,7 +121,6 @@ class SimulatedNode:
     # -- start and crash ----------------------------------------------------------------------------------------
 
     def boot(self) -> None:
-        """Start the node, or restart it from its disk."""
         self.is_up, self.has_left, self.identity = True, False, self.disk.identity
         self.lives += 1
         self.cpu = self.cpu and Cpu(self.cpu.share)
@@ -215,7 +214,6 @@ class SimulatedNode:
         return self.replica.get(bucket, key)
 
     def view(self) -> View:
-        """Return the controller's current view of the ledger."""
         self.tick()
         return self.steering.look()
 
@@ -480,7 +478,6 @@ class SimulatedKubernetes:
         return EngineStatus(EngineState.STARTING)
 
     def carry_out(self, actions: Actions) -> None:
-        """Apply the controller's actions to Kubernetes."""
         durable = actions.local.durable
         if actions.plan is not None and self._runs != (durable.runs, durable.serves):
             self._start(actions)

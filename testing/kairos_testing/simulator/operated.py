@@ -108,7 +108,6 @@ def two_clusters_meet(world: World) -> None:
 
 
 def _restart_one_fenced(world: World) -> None:
-    """Sometimes restart a fenced node, which must stay fenced."""
     fenced = [node for node in world.up() if node.actions.fenced_by is not None]
     if fenced and world.random.random() < 0.5:
         node = world.random.choice(fenced)

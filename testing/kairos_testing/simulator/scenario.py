@@ -43,7 +43,6 @@ def scenario(play: Play, weight: int = 1, *, is_for_all: bool = True) -> Play:
 
 
 def draw_count(world: World) -> int:
-    """Pick a random number of machines."""
     return world.random.choice((2, 3, 3, 4, 5, 5, 6, 7))
 
 

@@ -33,7 +33,6 @@ class SharedVerifier(Verifier):
         return entry.id in self._vouched
 
     def is_authentic(self, entry: Entry, network: bytes) -> bool:
-        """Return True if the entry is signed by its author."""
         place = (entry.id, entry.signature)
         verdict = self._verdicts.get(place)
         if verdict is None:

@@ -92,13 +92,11 @@ class World:
         return node
 
     def up(self) -> list[SimulatedNode]:
-        """Return the running nodes."""
         return [node for node in self.nodes if node.is_up]
 
     # -- time -----------------------------------------------------------------------------------------------------
 
     def at(self, when: float, action: Callable[[], None]) -> None:
-        """Call `action` at a virtual time."""
         heapq.heappush(self._queue, (max(when, self.now), next(self._order), action))
 
     def run(self, until: float) -> None:
@@ -156,7 +154,6 @@ class World:
         self.note(None, f"nothing goes from {_names(ones)} to {_names(others)}")
 
     def heal(self) -> None:
-        """Remove all partitions and blocks."""
         self.network.heal()
         self.note(None, "the network heals")
 
@@ -190,7 +187,6 @@ class World:
             heapq.heappush(self._queue, (max(self.now, sender.busy_until) + delay, next(self._order), arrive))
 
     def reconcile(self, node: SimulatedNode, address: Address) -> None:
-        """Let a node open a session to an address."""
         node.reconcile(address)
 
     def open_session(self, caller: SimulatedNode, dial: Dial) -> None:

@@ -17,7 +17,6 @@ def make_disk(tree: Path, disk: Path, megabytes: int) -> None:
 
 
 def make_layer(below: Path, disk: Path) -> None:
-    """Create a copy-on-write overlay of another disk."""
     must("qemu-img", "create", "-q", "-f", "qcow2", "-b", below, "-F", "raw", disk)
 
 

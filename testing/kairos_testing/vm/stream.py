@@ -85,7 +85,6 @@ class Stream:
         return (await machine.run("python3", "-c", _PROGRAM, role, *self._words, timeout=LASTS)).stdout.split()
 
     async def arrived(self) -> int:
-        """Return the number of blocks that have arrived."""
         read = await self._receiver.run("cat", f"/run/progress-{self._port}", check=False)
         return int(read.stdout or 0)
 
