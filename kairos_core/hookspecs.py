@@ -1,7 +1,7 @@
-"""The hooks of Kairos, all of them. Each is a plain function, called once while a node is assembled.
+"""All plugin hooks of Kairos. Each is a plain function, called once when the plugin is loaded.
 
-A plugin is a module (or object) found through the entry point group `kairos.plugins`. It implements one or more
-of these functions and lends out providers by calling `register`:
+A plugin is a module (or object) in the entry point group `kairos.plugins`. It implements one or more of these
+functions, and calls `register` for each of its providers:
 
     from kairos_core import hookimpl
 
@@ -9,13 +9,12 @@ of these functions and lends out providers by calling `register`:
     def register_discovery(register):
         register("file", FileDiscovery, settings=FileSettings, section="p2p.file_discovery")
 
-`register(name, factory, settings=Model, section="p2p.x")` offers a provider under a name. The factory is called
-with the settings, made by that model from that section of the configuration and checked: a class derived from
-`kairos_core.Settings`, or from pydantic's BaseModel, which costs the agent more memory (a model without a
-section, and a factory without a model, are fine: the factory is then called without arguments). A provider that
-reads several sections gives `settings={"k3s": Server, "k3s-agent": Agent}` and no section; its factory gets one
-validated model for each, in that order. Nothing is opened or started before the node calls the provider. Which
-offer is used is configuration, never call order.
+`register(name, factory, settings=Model, section="p2p.x")` registers a provider under a name. The factory is called with
+that section of the configuration, validated by the model. The model is a subclass of `kairos_core.Settings`, or of
+pydantic's BaseModel, which costs the agent more memory. Without a model or a section, the factory is called without
+arguments. A provider that reads several sections passes `settings={"k3s": Server, "k3s-agent": Agent}` and no section;
+its factory gets one validated model for each, in that order. Nothing is opened or started before the node calls the
+provider. The configuration selects the providers, never the order of the calls.
 """
 
 from __future__ import annotations
@@ -41,26 +40,26 @@ hookspec = pluggy.HookspecMarker(PROJECT)
 hookimpl = pluggy.HookimplMarker(PROJECT)
 
 Feature: TypeAlias = Literal["overlay", "elastic-ip", "global-discovery", "relaying", "port-mapping", "dns"]
-"""The job of an offer that the node must treat apart from others of its kind.
+"""The purpose of a provider that the node must treat differently from others of its kind.
 
-    overlay           network    entered first, if `p2p.vpn.create`; Kubernetes uses it if `p2p.vpn.use`
-    elastic-ip        network    entered second, if `kubevip.eip` is in force; never by a bridge
+    overlay           network    attached first, if `p2p.vpn.create`; Kubernetes uses it if `p2p.vpn.use`
+    elastic-ip        network    attached second, if `kubevip.eip` is enabled; never by a bridge
     global-discovery  discovery  left out if `p2p.disable_dht`
     relaying          discovery  always runs, but counts as a way to find peers only with `p2p.relays`
-    port-mapping      discovery  only lets others in, so it never counts as a way to find peers
+    port-mapping      discovery  only accepts incoming peers, so it never counts as a way to find peers
     dns               job        serves the names that `p2p.dns` asks for
 
-A node enters one network of each feature. A list in `p2p.plugins` overrides which offers run, and in which order.
+A node attaches one network of each feature. A list in `p2p.plugins` overrides which providers run, and in which order.
 """
 
 Provider_contra = TypeVar("Provider_contra", contravariant=True)
 
 
 class Traits(TypedDict, total=False):
-    """The optional keywords with which an offer describes itself.
+    """The optional keyword arguments of `register`.
 
-    `feature` puts the offer under a switch of the configuration (see `Feature`). `services` names the services of the
-    machine that the provider may run: their logs go into the support bundle.
+    `feature` puts the provider under a switch of the configuration (see `Feature`). `services` names the system
+    services that the provider may run; their logs go into the support bundle.
     """
 
     feature: Feature | None
@@ -68,7 +67,7 @@ class Traits(TypedDict, total=False):
 
 
 class Register(Protocol[Provider_contra]):
-    """Offers a provider under a name."""
+    """Registers a provider under a name."""
 
     def __call__(
         self,
@@ -83,17 +82,17 @@ class Register(Protocol[Provider_contra]):
 
 @hookspec
 def register_discovery(register: Register[Discovery]) -> None:
-    """Offer ways to find peers. A node runs any number of them; `p2p.plugins.discovery` narrows the choice."""
+    """Register ways to find peers. A node runs any number of them; `p2p.plugins.discovery` narrows the choice."""
 
 
 @hookspec
 def register_transport(register: Register[Transport]) -> None:
-    """Offer ways to carry bytes between peers. A node uses one: `p2p.plugins.transport`."""
+    """Register transports, which send bytes between peers. A node uses one: `p2p.plugins.transport`."""
 
 
 @hookspec
 def register_ledger_store(register: Register[LedgerStore]) -> None:
-    """Offer places to keep the ledger. A node uses one: `p2p.plugins.store`; without any, it forgets at restart.
+    """Register stores for the ledger. A node uses one: `p2p.plugins.store`; without any, a restart loses its copy.
 
     The factory is called with the keyword `directory` (a pathlib.Path that exists, 0700) and the settings, if any.
     """
@@ -101,17 +100,17 @@ def register_ledger_store(register: Register[LedgerStore]) -> None:
 
 @hookspec
 def register_network(register: Register[Network]) -> None:
-    """Offer networks for Kubernetes. A node enters an ordered list of them: `p2p.plugins.networks`."""
+    """Register networks for Kubernetes. A node attaches an ordered list of them: `p2p.plugins.networks`."""
 
 
 @hookspec
 def register_engine(register: Register[Engine]) -> None:
-    """Offer Kubernetes engines. A node uses one: `p2p.plugins.engine`."""
+    """Register Kubernetes engines. A node uses one: `p2p.plugins.engine`."""
 
 
 @hookspec
 def register_job(register: Register[Job]) -> None:
-    """Offer work to do beside the node. Agents and bridges run any number; `p2p.plugins.jobs` narrows the choice."""
+    """Register background jobs. Agents and bridges run any number; `p2p.plugins.jobs` narrows the choice."""
 
 
 @hookspec
@@ -126,4 +125,4 @@ def register_routes(register: Register[Sequence[Any]]) -> None:
 
 @hookspec
 def register_commands(register: Register[click.Command]) -> None:
-    """Offer commands of the `kairos` command line; the factory returns the click command."""
+    """Register subcommands of `kairos`; the factory returns the click command."""

@@ -1,4 +1,4 @@
-"""Every hook is documented and used: a hook nobody needs is a promise nobody tests."""
+"""Every hook is documented, and used by a built-in plugin so that it is tested."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_there_is_one_hook_for_each_kind() -> None:
 
 
 @pytest.mark.parametrize("name", HOOKS)
-def test_a_hook_says_what_it_is_for_and_takes_only_register(name: str) -> None:
+def test_each_hook_has_a_docstring_and_only_the_argument_register(name: str) -> None:
     assert inspect.getdoc(HOOKS[name])
     assert list(inspect.signature(HOOKS[name]).parameters) == ["register"]
     assert not inspect.iscoroutinefunction(HOOKS[name])

@@ -1,4 +1,4 @@
-"""What a process that runs for months must not have loaded: it would be there for nothing."""
+"""Long-running processes and quick commands do not import large modules that they do not need."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_core.crypto.token import format_token, new_token
 
 TOKEN = format_token(new_token(random.Random(1).choice))
 
-FORGONE = ("pydantic", "pydantic_core", "cryptography.x509", "prometheus_client", "urllib.request", "dns")
+NOT_IMPORTED = ("pydantic", "pydantic_core", "cryptography.x509", "prometheus_client", "urllib.request", "dns")
 
 GOSSIP = "import kairos_testing.gossiper, kairos_transport_tls"
 
@@ -39,30 +39,30 @@ def loaded(code: str) -> set[str]:
     return set(done.stdout.split())
 
 
-def test_the_gossip_alone_needs_no_pydantic_and_no_x509() -> None:
+def test_gossip_imports_neither_pydantic_nor_x509() -> None:
     modules = loaded(GOSSIP)
     assert "kairos_core.gossip.state_machine" in modules
-    assert not modules & {*FORGONE, "click", "starlette", "uvicorn", "sqlite3", "zeroconf"}
+    assert not modules & {*NOT_IMPORTED, "click", "starlette", "uvicorn", "sqlite3", "zeroconf"}
 
 
-def test_an_agent_that_has_read_its_configuration_and_made_its_parts_holds_no_pydantic(
+def test_a_configured_agent_has_not_imported_pydantic(
     tmp_path: Path,
 ) -> None:
     file = tmp_path / "a.yaml"
     file.write_text(f"p2p:\n  network_token: {TOKEN}\n  transport: {{port: 4711}}\n")
     modules = loaded(AGENT.format(file=str(file), state=str(tmp_path / "state"), token=TOKEN))
     assert {"kairos_core.agent.agent", "kairos_transport_tls", "kairos_engine_k3s", "uvicorn"} <= modules
-    assert not modules & set(FORGONE)
+    assert not modules & set(NOT_IMPORTED)
     assert not modules & {"kairos_core.builtin.forward.server", "kairos_shares.sync"}
     assert not modules & {"kairos_net_vpn.records.sealing", "kairos_net_wireguard.node", "kairos_engine_k0s.engine"}
 
 
-def test_a_command_that_asks_the_agent_does_not_look_for_plugins() -> None:
+def test_the_status_command_does_not_search_for_plugins() -> None:
     modules = loaded("from kairos_core.cli import kairos; kairos(['status', '--help'], standalone_mode=False)")
     assert "kairos_core.api.client" in modules
     assert not modules & {"kairos_core.cli.plugin_commands", "asyncio", "cryptography", "pyroute2"}
 
 
 @pytest.mark.parametrize("module", ["kairos_core.model", "kairos_core.settings", "kairos_core.crypto.token"])
-def test_the_values_that_all_share_need_no_pydantic(module: str) -> None:
+def test_the_shared_value_modules_do_not_import_pydantic(module: str) -> None:
     assert not loaded(f"import {module}") & {"pydantic", "pydantic_core"}

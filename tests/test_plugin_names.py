@@ -1,4 +1,4 @@
-"""The core decides by what an offer declares, and holds a plugin's name only where a format forces it."""
+"""The core decides by what a provider declares, and contains a plugin's name only where a format requires it."""
 
 from __future__ import annotations
 
@@ -22,11 +22,10 @@ from kairos_testing.transports import token_for_test
 CORE = Path(__file__).parent.parent / "kairos_core"
 
 HOMES = ("builtin/", "config/", "registry/builtin_names.py")
-"""The parser of the Kairos file, and the runtime's one list."""
+"""The places that may name plugins: the built-in plugins, the configuration parser, and the core's list of names."""
 
 SAME_WORD = {
     "cli/bridge.py": {"dht", "vpn"},  # EdgeVPN's flags, written as a Kairos file
-    "cli/demo.py": {"k3s", "kubeadm", "names", "vpn"},  # the demo's checks and its choice of Kubernetes
     "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
     "cli/version.py": {"sqlite"},  # the library
     "overlay/entries.py": {"vpn"},  # a topic of the ledger
@@ -47,8 +46,8 @@ def offers() -> list[Provider]:
 
 
 def words_in(source: str, names: set[str]) -> set[str]:
-    """Return the names that a module holds as a whole string or as a section, or reads as an attribute."""
-    if not re.search(rf"""["'.]({"|".join(names)})""", source):  # spares most modules the parser
+    """Return the names that a module contains as a whole string or section, or reads as an attribute."""
+    if not re.search(rf"""["'.]({"|".join(names)})""", source):  # avoids parsing most modules
         return set()
     nodes = list(ast.walk(ast.parse(source)))
     texts = {str(node.value).removeprefix("p2p.") for node in nodes if isinstance(node, ast.Constant)}
@@ -56,15 +55,17 @@ def words_in(source: str, names: set[str]) -> set[str]:
     return names & (texts | (attributes - {"names", "relay", "shares"}))  # as attributes these are plain English
 
 
-def test_no_other_module_of_the_core_holds_the_name_of_a_plugin(offers: list[Provider]) -> None:
+def test_plugin_names_appear_in_the_core_only_in_the_allowed_modules(offers: list[Provider]) -> None:
     names = {name for offer in offers for name in (offer.name, *offer.services)} - {"files", "forward"}  # common words
     assert words_in('a.name == "dht" or p2p.vpn.use or get("p2p.mdns")', names) == {"dht", "vpn", "mdns"}
     files = (file for path in CORE.rglob("*.py") if not (file := str(path.relative_to(CORE))).startswith(HOMES))
     found = {file: words_in((CORE / file).read_text(), names) - SAME_WORD.get(file, set()) for file in files}
-    assert {file: words for file, words in found.items() if words} == {}, "let the offer declare it: see hookspecs.py"
+    assert {file: words for file, words in found.items() if words} == {}, (
+        "let the provider declare it: see hookspecs.py"
+    )
 
 
-def test_built_in_plugins_declare_what_their_names_reserve(offers: list[Provider]) -> None:
+def test_built_in_plugins_declare_the_features_that_their_names_imply(offers: list[Provider]) -> None:
     assert {(offer.kind, offer.name): offer.feature for offer in offers if offer.feature} == RESERVED
     assert {name for offer in offers for name in offer.services} == set(IMAGE_SERVICES)
 
@@ -87,7 +88,7 @@ def assemble(offers: Iterable[Provider], more: str, kind: str, directory: Path) 
         ("  disable_dht: true\n  relays: ['127.0.0.1:443']", "node", [("vpn", True)], False),
     ],
 )
-def test_a_feature_under_any_name_acts_like_a_reserved_name_without_one(
+def test_a_declared_feature_and_a_reserved_name_select_the_same_providers(
     offers, tmp_path, *, known_by, more, kind, networks, is_alone
 ):
     def disguised(offer: Provider) -> Provider:
@@ -115,6 +116,8 @@ def test_installing_another_overlay_does_not_replace_the_built_in_one(offers: li
         ({"services": ["../acme"]}, "must be a list of names"),
     ],
 )
-def test_a_wrong_declaration_is_refused_with_the_reason(declared: dict[str, Any], reason: str) -> None:
+def test_an_invalid_feature_or_service_declaration_is_refused_with_the_reason(
+    declared: dict[str, Any], reason: str
+) -> None:
     with pytest.raises(Misuse, match=reason):
         Registrar("acme", "1").for_kind(Kind.NETWORK)("acme", int, **declared)

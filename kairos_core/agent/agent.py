@@ -1,12 +1,12 @@
-"""One node: made from its configuration and plugins, and run until it is told to stop.
+"""Builds one node from its configuration and plugins, and runs it until it is stopped.
 
-The decisions are those of the pure node (`kairos_core.node`). Each of its parts has a driver here:
+The state machines in `kairos_core.node` make the decisions. Each has an asyncio driver here:
 
-    Transport ──datagrams──> GossipDriver ── Replica ──────────────> LedgerStore
-    discoveries ──found────> Sessions ────── Dialler, Conversation ─> streams
-    networks ──attachment──> Reconciler ──── Steering ─────────────> ElectionFile, EngineRunner
-    the operator ──orders──> Trust ───────── Governance ───────────> OrderFile
-                             Doorkeeper ──── Gate ─────────────────> the file of the roll
+    transport ───datagrams───> GossipDriver ──────── Replica ─────────────> LedgerStore
+    discoveries ─addresses───> Sessions ──────────── Dialer, SyncSession ─> streams
+    networks ────attachment──> ReconcilerDriver ──── Reconciler ──────────> ElectionFile, EngineRunner
+    commands ────orders──────> SignedOrdersDriver ── SignedOrders ────────> OrderFile
+                               EnrollmentDriver ──── Enrollment ──────────> the file of known members
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ logger = logging.getLogger(__name__)
 Work: TypeAlias = Coroutine[Any, Any, None]
 
 DISCOVER_AGAIN = 5.0
-"""Seconds until a discovery that failed is started again, and between looks at the static seeds."""
+"""Seconds before a failed discovery is restarted, and between two dials of the addresses in `p2p.peers`."""
 
 
 class Node:
@@ -80,11 +80,11 @@ class Node:
     def __init__(
         self, config: Config, plugins: PluginRegistry, state: Path, kind: str = "node", keys: Sequence[Identity] = ()
     ) -> None:
-        """Open the state directory and make the parts. Raises KairosError. `kind` is node or operator.
+        """Open the state directory and create the parts. Raises KairosError. `kind` is "node" or "operator" (a bridge).
 
-        `keys` are the operator's, on a bridge: with the right one it opens every secret of the network.
+        `keys` are the operator keys on a bridge: with the right one it can decrypt every secret of the network.
         """
-        assembly.network_block(with_network(config, plugins))  # before anything is made on the disk
+        assembly.network_block(with_network(config, plugins))  # validate before anything is written to disk
         self._state = StateDirectory(state)
         identity = self._state.identity()
         config = with_network(config, plugins, identity.exchange_key("alone").private_bytes_raw())
@@ -107,17 +107,19 @@ class Node:
         self._outside: Address | None = None
         engine = assembly.engine_offer(config, plugins) if kind == "node" else None
         spec = assembly.make_spec(config, keyring, durable, kind, engine)
-        charter = None if orders is None else self._load_charter(orders, token.kairos or Terms(), (identity, *keys))
-        sources = Sources(random.SystemRandom(), self._marks)
+        trust_state = (
+            None if orders is None else self._load_trust_state(orders, token.kairos or Terms(), (identity, *keys))
+        )
+        sources = Sources(random.SystemRandom(), self._metadata)
         self.driver = self._make_driver(identity)
-        self._pure = PureNode(self.driver.replica, spec, durable, sources, charter)
+        self._pure = PureNode(self.driver.replica, spec, durable, sources, trust_state)
         self._flush: asyncio.Handle | None = None
         self.sessions = Sessions(self.driver, self.parts.transport, self._serve_stream)
         self._host = NodeTransportHost(self.driver, keyring, self._receive, self.sessions.accept)
-        self.trust, self.doorkeeper = self._govern(orders, guards_routes=guards_routes)
+        self.trust, self.doorkeeper = self._make_trust_drivers(orders, guards_routes=guards_routes)
         self.leases = self._make_leases()
-        self._around = self._make_surroundings()
-        self._networks = NetworkRunner(self.driver, keyring, self.parts.networks, self._state.path, self._around)
+        self._callbacks = self._make_callbacks()
+        self._networks = NetworkRunner(self.driver, keyring, self.parts.networks, self._state.path, self._callbacks)
         self.reconciler: ReconcilerDriver = ReconcilerDriver(
             self.driver, self._pure.steering, election.save, self._networks.attachments, self.parts.engine
         )
@@ -127,7 +129,7 @@ class Node:
             self.driver,
             self.reconciler,
             self._state.path,
-            self._kubernetes_goes_on,
+            self._kubernetes_keeps_running,
             book=book,
             leases=self.leases,
             sessions=self.sessions,
@@ -141,25 +143,28 @@ class Node:
         )
 
     def _make_driver(self, identity: Identity) -> GossipDriver:
-        def find_detour(peer: PeerId) -> Address | None:
+        def find_relayed_address(peer: PeerId) -> Address | None:
             return self.detours.find(GOSSIP, self.port, peer)
 
-        gossip = Gossip(identity, self._keyring, Ledger(self._keyring.network), random.SystemRandom(), find_detour)
+        gossip = Gossip(
+            identity, self._keyring, Ledger(self._keyring.network), random.SystemRandom(), find_relayed_address
+        )
         return GossipDriver(gossip, self.parts.transport, self.parts.store, SystemClock(), carries=self.kind == "node")
 
-    def _load_charter(self, orders: OrderFile, terms: Terms, identities: Sequence[Identity]) -> TrustState:
+    def _load_trust_state(self, orders: OrderFile, terms: Terms, identities: Sequence[Identity]) -> TrustState:
         from kairos_core.runtime.enrollment_driver import load_trust_state  # noqa: PLC0415
-        from kairos_core.trust.secret_rotation import SecretRotation  # noqa: PLC0415 - only networks with a key pay for it
+        from kairos_core.trust.secret_rotation import SecretRotation  # noqa: PLC0415 - needs an operator key
+
 
         return load_trust_state(SecretRotation(self._keyring, orders.book, terms, *identities), self._state.path)
 
-    def _govern(
+    def _make_trust_drivers(
         self, orders: OrderFile | None, *, guards_routes: bool
     ) -> tuple[SignedOrdersDriver | None, EnrollmentDriver | None]:
         governance, gate = self._pure.governance, self._pure.gate
         if orders is None or governance is None or gate is None:
             return None, None
-        from kairos_core.runtime.enrollment_driver import EnrollmentDriver  # noqa: PLC0415 - only networks with a key pay for it
+        from kairos_core.runtime.enrollment_driver import EnrollmentDriver  # noqa: PLC0415 - needs an operator key
         from kairos_core.runtime.signed_orders_driver import SignedOrdersDriver  # noqa: PLC0415
 
         trust = SignedOrdersDriver(governance, orders, self.driver, guards_routes=guards_routes)
@@ -176,15 +181,15 @@ class Node:
         )
 
     def _masters(self) -> set[PeerId]:
-        """Return the masters of the cluster; of two clusters that were decided apart, those of the one that stays."""
+        """Return the masters of the cluster; if two clusters were elected separately, those of the one that wins."""
         actions = self.reconciler.actions
         decision = actions.fenced_by or actions.decision or actions.local.durable.ballots.decided
         return roles.masters(self.reconciler.look(), decision) if decision else set()
 
-    def _make_surroundings(self) -> NodeCallbacks:
+    def _make_callbacks(self) -> NodeCallbacks:
         return NodeCallbacks(
             waits=lambda: self.reconciler.is_waiting,
-            goes_on=self._kubernetes_goes_on,
+            goes_on=self._kubernetes_keeps_running,
             pods=lambda: engine.pods if (engine := self.reconciler.engine) else PodNetworks(),
             detour=self.detours.find,
             mapped=self.detours.mapped,
@@ -195,7 +200,7 @@ class Node:
         )
 
     async def run(self, serve: Callable[[Node], Work]) -> None:
-        """Run the node for as long as `serve` lasts. Raises KairosError when it cannot start."""
+        """Run the node until `serve` returns. Raises KairosError if it cannot start."""
         sessions = self.sessions
         self.port = await sessions.start(self._host)
         try:
@@ -216,11 +221,11 @@ class Node:
                 self._state.release()
 
     async def _run_tasks(self, sessions: Sessions, serve: Callable[[Node], Work]) -> None:
-        """Run all tasks. The gossip driver ends last, so that last entries of the others are sent and saved."""
+        """Run all tasks. The gossip driver stops last, so that the final entries of the others are sent and saved."""
         driver = asyncio.create_task(self.driver.run(sessions))
         try:
             async with asyncio.TaskGroup() as tasks:
-                background = [tasks.create_task(work) for work in self._works(sessions)]
+                background = [tasks.create_task(work) for work in self._background_tasks(sessions)]
                 server = tasks.create_task(serve(self))
                 ends = [tasks.create_task(event.wait()) for event in (self.reconciler.left, self.twins.is_copy)]
                 await asyncio.wait({server, *ends, driver}, return_when=asyncio.FIRST_COMPLETED)
@@ -234,34 +239,42 @@ class Node:
         finally:
             if self.kind == "operator":
                 self.driver.retire()
-                await asyncio.sleep(0.05)  # lets the last datagrams leave
+                await asyncio.sleep(0.05)  # time to send the last datagrams
             driver.cancel()
             await asyncio.gather(driver, return_exceptions=True)
         if driver.done() and not driver.cancelled() and (error := driver.exception()):
             raise error
 
-    def _works(self, sessions: Sessions) -> list[Work]:
-        works: list[Work] = [self._act(self.reconciler.run), self._act(self._networks.run), self._follow_addresses()]
-        works += [self.twins.run(self._has_kubernetes), keep_small(), self._act(self.jobs.run)]
-        works.append(self._act(self.leases.run))
+    def _background_tasks(self, sessions: Sessions) -> list[Work]:
+        works: list[Work] = [
+            self._run_if_not_clone(self.reconciler.run),
+            self._run_if_not_clone(self._networks.run),
+            self._follow_addresses(),
+        ]
+        works += [self.twins.run(self._has_kubernetes), keep_small(), self._run_if_not_clone(self.jobs.run)]
+        works.append(self._run_if_not_clone(self.leases.run))
         if self.trust is not None:
             works.append(self.trust.sweep(self.reconciler))
             works.append(self.trust.run())
-        elif self.kind == "node":  # a request to leave is not signed
-            works.append(self._act(lambda: obey_leave_requests(self.driver, self.reconciler)))
+        elif self.kind == "node":  # leave requests are unsigned, so they apply only without an operator key
+            works.append(self._run_if_not_clone(lambda: obey_leave_requests(self.driver, self.reconciler)))
         if self.doorkeeper is not None:
             works.append(self.doorkeeper.run())
         if self.kind == "node":
             works.append(publish_reach(self.driver, [each for each, _ in self.parts.networks], self.reconciler.look))
         works += [each.run() for each in (self.reconciler.engine, self.reconciler.expeller) if each is not None]
-        loan = SharedResources(self._host, self.parts.transport.send, sessions.knock, self._state.path, self._be_seen)
-        beacon = NodeDiscoveryHost(self._keyring, self.driver, self.port, sessions.found, loan, around=self._around)
+        shared = SharedResources(
+            self._host, self.parts.transport.send, sessions.knock, self._state.path, self._set_external_address
+        )
+        beacon = NodeDiscoveryHost(
+            self._keyring, self.driver, self.port, sessions.found, shared, around=self._callbacks
+        )
         works += [self._discover(name, found, beacon) for name, found in self.parts.discoveries.items()]
         seeds = assembly.network_block(self.config).peers
         return [*works, self._dial_seeds(seeds, sessions)]
 
-    async def _act(self, work: Callable[[], Work]) -> None:
-        """Run a task that acts under this machine's identity, once it is certain that the identity is no copy."""
+    async def _run_if_not_clone(self, work: Callable[[], Work]) -> None:
+        """Run a task that acts under this machine's identity, after clone detection has confirmed that identity."""
         await self.twins.is_certain.wait()
         await work()
 
@@ -270,7 +283,7 @@ class Node:
         self._pure.receive_datagram(data, source)
         if self.trust is not None and self.driver.replica.output.orders is not None:  # only this flush saves them
             self.trust.flush()
-        elif self._flush is None:  # once for all datagrams of this turn of the event loop
+        elif self._flush is None:  # one flush for all datagrams of this event loop iteration
             self._flush = asyncio.get_running_loop().call_soon(self._flush_received)
 
     def _flush_received(self) -> None:
@@ -281,7 +294,7 @@ class Node:
         await self._services.serve(service, stream)
 
     def _find_forward(self, server: ApiServer) -> Forward | None:
-        """Return a forward to an API server that is in the VPN, if this is a bridge without a tunnel; else None."""
+        """Return a port forward to an API server in the VPN, if this is a bridge without a tunnel; else None."""
         run_client = getattr(self.parts.peer_services.get(FORWARD_SERVICE), "run_client", None)
         if self.kind != "operator" or self.parts.networks or run_client is None:
             return None
@@ -290,15 +303,15 @@ class Node:
         return partial(run_client, self.job_host, Address(server.endpoint, server.port))
 
     async def _has_kubernetes(self) -> bool:
-        """Say whether a new identity would lose a Kubernetes here; True for an operator, and where unknown."""
+        """Return True if a new identity would orphan a Kubernetes node here; also for a bridge, and if unknown."""
         try:
             engine = self.parts.engine
             return self.kind == "operator" or (engine is not None and await engine.service() is not None)
-        except KairosError:  # it cannot be told
+        except KairosError:
             return True
 
     async def _discover(self, name: str, discovery: Discovery, beacon: NodeDiscoveryHost) -> None:
-        """Run one discovery; should it fail, say so and try again. The others go on."""
+        """Run one discovery. If it fails, log the error and retry; other discoveries are not affected."""
         while True:
             try:
                 await discovery.run(beacon)
@@ -320,13 +333,13 @@ class Node:
             await asyncio.sleep(DISCOVER_AGAIN)
 
     async def _follow_addresses(self) -> None:
-        await asyncio.sleep(LOOK_AT_ADDRESSES / 10)  # by then a router has told what it forwards
+        await asyncio.sleep(LOOK_AT_ADDRESSES / 10)  # by then the router has reported its port mapping
         while True:
             self._introduce()
             await asyncio.sleep(LOOK_AT_ADDRESSES)
 
-    def _be_seen(self, outside: Address | None) -> None:
-        """Take the address at which others see this node's socket, and tell the members."""
+    def _set_external_address(self, outside: Address | None) -> None:
+        """Record the external address of this node's socket, and announce it to the members."""
         self._outside = outside
         self._introduce()
 
@@ -335,10 +348,10 @@ class Node:
         self._pure.steering.introduce()
         self.driver.flush()
 
-    def _marks(self) -> dict[str, Any]:
-        """Describe this machine for its `peers` entry: its system and its addresses, the external ones last.
+    def _metadata(self) -> dict[str, Any]:
+        """Return the metadata for this machine's `peers` entry: its system and its addresses, external ones last.
 
-        Peers in the same LAN must not try the router's address first: if that works, all they say goes by the router.
+        Peers in the same LAN must not try the router's address first: all their traffic would then cross the router.
         """
         known = dict.fromkeys((self.detours.mapped(self.port), self._outside))
         outside = [address for address in known if address is not None]
@@ -354,19 +367,19 @@ class Node:
             value |= {"nat": str(nat)}
         return value | self.twins.marks
 
-    def _kubernetes_goes_on(self) -> bool:
-        """Say whether there is a Kubernetes on this machine that goes on when the agent ends."""
+    def _kubernetes_keeps_running(self) -> bool:
+        """Return True if Kubernetes keeps running on this machine after the agent exits."""
         engine = self.reconciler.engine
         return engine is not None and engine.outlives_agent and not self.has_left
 
     @property
     def has_left(self) -> bool:
-        """Whether this machine has left the network for good: its state is to be forgotten."""
+        """Whether this machine has left the network permanently, so that its state must be deleted."""
         return self.reconciler.left.is_set()
 
     @property
     def is_copy(self) -> bool:
-        """Whether this machine has another's identity, from a copied disk: the next start makes one of its own."""
+        """Whether this machine has another machine's identity, from a cloned disk. The next start creates a new one."""
         return self.twins.is_copy.is_set()
 
     def started_at(self) -> float:
@@ -375,9 +388,9 @@ class Node:
 
 
 def _load_orders(state: Path, network: bytes, operator: PeerId | None, terms: Terms) -> OrderFile | None:
-    """Load the operator's orders; None in a network that names no key. Raises StoreError."""
+    """Load the signed orders; None if the network has no operator key. Raises StoreError."""
     if operator is None:
         return None
-    from kairos_core.runtime.signed_orders_driver import OrderFile, record_operator  # noqa: PLC0415 - only networks with a key
+    from kairos_core.runtime.signed_orders_driver import OrderFile, record_operator  # noqa: PLC0415 - rarely needed
 
     return OrderFile(state, network, operator, record_operator(state, network, operator, terms.operator))

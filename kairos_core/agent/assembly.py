@@ -1,4 +1,4 @@
-"""Makes the parts of one node from its configuration and the installed plugins. Opens and starts nothing."""
+"""Creates the providers of one node from its configuration and the installed plugins. Opens and starts nothing."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ from kairos_core.settings import SecretStr
 logger = logging.getLogger(__name__)
 
 TOKEN_BYTES = 32
-"""Random bytes of a join token; k3s' own have 16."""
+"""Random bytes in a join token; the tokens that k3s generates have 16."""
 
 
 @dataclass
 class Parts:
-    """The providers of one node, made but not started; what is missing turns its feature off."""
+    """The providers of one node, created but not started. A missing provider turns its feature off."""
 
     transport: Transport
     store: LedgerStore | None
@@ -59,7 +59,7 @@ class Parts:
 
 
 def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, kind: str) -> Parts:
-    """Make the providers that a configuration chooses. Raises PluginError, ConfigError."""
+    """Create the providers that the configuration selects. Raises PluginError, ConfigError."""
     p2p = network_block(config)
     names = _names(config, plugins, kind)
 
@@ -69,7 +69,7 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
     transport = one(Kind.TRANSPORT)
     if transport is None:
         raise PluginError(
-            "no transport is installed, so this node could reach no peer. Install kairos-transport-tls, or "
+            "no transport is installed, so this node cannot reach any peer. Install kairos-transport-tls, or "
             "everything: pip install 'kairos-core[default]'"
         )
     discoveries, skipped = _discoveries(config, plugins, names[Kind.DISCOVERY])
@@ -97,13 +97,13 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
 
 
 def make_networks(config: Config | None, plugins: PluginRegistry) -> tuple[Network, ...]:
-    """Make all installed networks, to remove interfaces and files that agents have left. Raises PluginError."""
+    """Create all installed networks, to remove the interfaces and files that agents left behind. Raises PluginError."""
     settings = config.settings if config is not None else None
     return tuple(offer.create(settings) for offer in plugins.offers(Kind.NETWORK).values())
 
 
 def remove_jobs(config: Config | None, plugins: PluginRegistry) -> list[str]:
-    """Let all installed jobs undo what they have left on this machine; return the steps done. Raises KairosError."""
+    """Let all installed jobs undo their changes to this machine; return the steps done. Raises KairosError."""
     done: list[str] = []
     for offer in plugins.offers(Kind.JOB).values():
         with contextlib.suppress(ConfigError):  # a job that lacks a setting has not run
@@ -112,7 +112,7 @@ def remove_jobs(config: Config | None, plugins: PluginRegistry) -> list[str]:
 
 
 def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None:
-    """Make the engine alone, for a command that acts beside the agent; None when none is installed.
+    """Create only the engine, for a command that runs outside the agent; None if no engine is installed.
 
     Without a configuration it is the default engine, which finds its own files on the disk. Raises PluginError,
     ConfigError.
@@ -124,7 +124,7 @@ def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None
 
 
 def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str]) -> list[str]:
-    """Return warnings for enabled blocks of engines that are not used: the reference would run those engines."""
+    """Return a warning for each enabled section of an unused engine, because upstream Kairos would run that engine."""
     return [
         f"{section}.enabled is true, but the engine is {', '.join(names)}. Set p2p.plugins.engine: {offer.name}"
         for offer in plugins.offers(Kind.ENGINE).values()
@@ -137,7 +137,7 @@ def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str
 def _discoveries(
     config: Config, plugins: PluginRegistry, names: Sequence[str]
 ) -> tuple[dict[str, Discovery], list[str]]:
-    """Make the discoveries. One that nobody asked for and that lacks a setting is left out, with a warning."""
+    """Create the discoveries. If one lacks a setting and was not explicitly selected, skip it with a warning."""
     made: dict[str, Discovery] = {}
     skipped: list[str] = []
     for offer in plugins.select(Kind.DISCOVERY, names):
@@ -155,7 +155,7 @@ def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tup
     kinds: list[Kind] = [each for each in Kind if each not in (Kind.ENGINE, Kind.COMMANDS)]
     if kind == "node":
         return {each: selected_names(each, config, p2p, plugins) for each in (*kinds, Kind.ENGINE)}
-    # An operator takes part in the network, and runs no Kubernetes.
+    # A bridge joins the network, but runs no Kubernetes.
     names = {each: selected_names(each, config, p2p, plugins) for each in kinds}
     networks = plugins.select(Kind.NETWORK, names[Kind.NETWORK])
     attached = tuple(offer.name for offer in networks if feature_of(offer) != "elastic-ip")
@@ -163,26 +163,26 @@ def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tup
 
 
 def _lacking_features(config: Config, offers: Sequence[Provider], kind: str) -> Iterator[str]:
-    """Yield a warning for each feature that the configuration wants and that none of the chosen offers has."""
+    """Yield a warning for each enabled feature that no selected provider implements."""
     p2p = network_block(config)
     is_on = switches(config, p2p)
     lacking = {feature for feature in is_on if is_on[feature]}.difference(map(feature_of, offers))
     if "overlay" in lacking and p2p.plugins.networks is None:
-        yield "the VPN is wanted (p2p.vpn.create), but no plugin offers it; nodes use their LAN addresses"
+        yield "the VPN is enabled (p2p.vpn.create), but no plugin offers it; nodes use their LAN addresses"
     if "elastic-ip" in lacking and kind == "node":
         yield "kubevip.eip is set, but no plugin offers kubevip; the elastic IP is not used"
     if "dns" in lacking:
-        yield "names are wanted (p2p.dns), but the job 'names' is not installed or not in p2p.plugins.jobs"
+        yield "DNS names are enabled (p2p.dns), but the job 'names' is not installed or not in p2p.plugins.jobs"
     passive = {"port-mapping"} if is_on["relaying"] else {"port-mapping", "relaying"}
     can_find = any(offer.kind is Kind.DISCOVERY and feature_of(offer) not in passive for offer in offers)
-    if not can_find and not p2p.peers and p2p.plugins.discovery != ():  # an empty list is a wish
-        yield "no discovery can find anybody and p2p.peers is empty: this node waits until others dial it"
+    if not can_find and not p2p.peers and p2p.plugins.discovery != ():  # an empty list is intentional
+        yield "no discovery can find peers, and p2p.peers is empty: this node waits until others dial it"
 
 
 def _warnings(config: Config, parts: Parts, kind: str) -> Sequence[str]:
     found = []
     if parts.store is None:
-        found.append("no ledger store is installed: the ledger is forgotten at restart and fetched from peers")
+        found.append("no ledger store is installed: the ledger is lost at restart and fetched from peers again")
     if parts.engine is None and kind == "node":
         found.append("no Kubernetes engine is installed: this node only coordinates")
     system = socket.gethostname().partition(".")[0]
@@ -199,7 +199,7 @@ def network_block(config: Config) -> P2P:
     if config.p2p is None:
         raise ConfigError(
             "the configuration has no p2p block, so this machine belongs to no network. Set p2p.network_token; "
-            "a file to begin with comes from: kairos create-config"
+            "to generate a file, run: kairos create-config"
         )
     return config.p2p
 
@@ -213,18 +213,18 @@ def operator_of(p2p: P2P) -> PeerId | None:
 
 
 def guards_routes(config: Config) -> bool:
-    """Say whether this node accepts only the routes that the operator has approved. Raises ConfigError."""
+    """Return True if this node accepts only routes approved with the operator key. Raises ConfigError."""
     is_guarded = wants_approved_routes(config)
     if is_guarded and operator_of(network_block(config)) is None:
         raise ConfigError(
-            "p2p.vpn.accept_routes is 'approved', but the network names no operator's key that could approve any. "
+            "p2p.vpn.accept_routes is 'approved', but the network has no operator key to approve routes with. "
             "Add one (kairos operator create), or list the networks to accept"
         )
     return is_guarded
 
 
 def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str, engine: Provider | None) -> Spec:
-    """Return the controller's input for this node. Without an engine it takes no role, and no other waits for it."""
+    """Return the controller's input for this node. Without an engine it takes no role, and no node waits for it."""
     p2p = network_block(config)
     token = parse_token(p2p.network_token.get_secret_value())
     automatic = p2p.auto.enabled
@@ -260,10 +260,10 @@ def engine_offer(config: Config, plugins: PluginRegistry) -> Provider | None:
 
 
 def forced_role(config: Config, engine: Provider | None) -> Role | None:
-    """Return the role that the configuration forces.
+    """Return the role that the configuration forces, or None.
 
-    Where all of the engine's blocks are disabled (k3s and k3s-agent, say), that is none: no Kubernetes here. Without
-    automatic roles it is the role of the first that is enabled.
+    If all of the engine's sections are disabled (for example k3s and k3s-agent), the role is `none`. Without automatic
+    roles it is the role of the first enabled section.
     """
     p2p = network_block(config)
     if p2p.role is not None or engine is None:
@@ -287,8 +287,8 @@ def _rules(p2p: P2P, token: Token, durable: DurableState, votes: bool) -> Rules:
         votes=votes,
         quorum=quorum,
         nodes_to_start=p2p.nodes_to_start,
-        # Only a quorum in the token makes it safe to hurry: with a small default one, two pairs of machines
-        # that have not met yet could each believe to be complete.
+        # Deciding early is safe only with a quorum in the token: with the small default quorum, two pairs of machines
+        # that have not met yet could each elect a cluster.
         expected=(p2p.minimum_nodes or expected) if fixed else None,
         ha_masters=p2p.auto.ha_masters if p2p.auto.is_ha else None,
     )
@@ -299,6 +299,6 @@ def host_name(config: Config) -> str:
     if config.hostname is None:
         return plain_hostname(socket.gethostname())
     identifier = machine_id()
-    # "Random" stays the same on one machine: a name that changed at each start would be another node each time.
+    # The "random" part is stable on one machine: a name that changed at each start would create a new node each time.
     chance = hashlib.sha256(b"hostname " + identifier.encode()).hexdigest()
     return render_hostname(config.hostname, identifier, lambda length: chance[:length])

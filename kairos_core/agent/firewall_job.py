@@ -56,9 +56,9 @@ def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[t
 
 
 class PortFilterJob(Job):
-    """Keeps Kubernetes' ports closed, for every role that this node may get, so that they are closed before it starts.
+    """Keeps Kubernetes' ports closed. The rules cover every possible role, so they apply before Kubernetes starts.
 
-    The table stays when the agent ends and Kubernetes goes on.
+    The nftables table stays if the agent exits while Kubernetes keeps running.
     """
 
     def __init__(self, config: Config, plugins: PluginRegistry) -> None:
@@ -77,7 +77,7 @@ class PortFilterJob(Job):
             raise
 
     async def _maintain(self, host: JobHost) -> None:
-        while host.me.role is None and await _is_loaded():  # the last agent's table may cover a role set by hand
+        while host.me.role is None and await _is_loaded():  # the previous agent's table may cover a manually set role
             await _wait_for_role_change(host, None)
         while True:
             role = host.me.role
@@ -97,7 +97,7 @@ class PortFilterJob(Job):
             self._loaded = script
 
     def _wanted(self, role: Role | None) -> PortFilter:
-        """Return the filter for the possible roles and the current one, which an operator may have set by hand."""
+        """Return the filter for the possible roles and the current role, which may have been set manually."""
         roles = dict.fromkeys((*possible_roles(self._config, self._plugins), *([role] if role else [])))
         return port_filter_of(self._config, self._plugins, preview_roles(self._config, self._plugins, roles))
 
@@ -108,10 +108,10 @@ async def remove_port_filter(state: Path) -> list[str]:
     Raises KairosError.
     """
     marker = state / MARKER
-    if not os.access(marker, os.F_OK):  # also False where this user may not look
+    if not os.access(marker, os.F_OK):  # also False if this user cannot read the directory
         return []
     if find_nft() is None:
-        logger.warning("nft is gone, so the table %s stays until the next reboot", TABLE)
+        logger.warning("nft is no longer installed, so the table %s stays until the next reboot", TABLE)
     elif reason := await _nft(DELETE_TABLE):
         raise NetworkError(f"cannot open Kubernetes' ports again: {reason}. As root, run: nft delete table {TABLE}")
     marker.unlink(missing_ok=True)
@@ -145,7 +145,7 @@ async def _is_loaded() -> bool:
 
 
 async def _nft(script: str) -> str:
-    """Run commands of nft; return why they failed, or "". Raises KairosError."""
+    """Run nft commands; return the error message, or "" on success. Raises KairosError."""
     code, _, errors = await Command((find_nft() or "nft", script), timeout=NFT_TIMEOUT).complete()
     reason = errors.strip().partition("\n")[0]
     return f"nft failed ({reason})" if code else ""

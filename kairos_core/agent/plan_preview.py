@@ -22,7 +22,7 @@ _SECRET = SecretStr("(not known yet)")
 
 
 def possible_roles(config: Config, plugins: PluginRegistry) -> tuple[Role, ...]:
-    """Return the roles that the network may give this machine: the forced one, else all that the mode has.
+    """Return the roles that this machine can get: the forced role, else all roles of the HA or single-master mode.
 
     Raises PluginError.
     """

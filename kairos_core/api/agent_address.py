@@ -1,4 +1,4 @@
-"""Finds the endpoint of the agent for a command, for all commands alike."""
+"""Finds the agent's API endpoint. All commands use the same search order."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DEFAULT_ENDPOINTS = ("unix:///run/kairos/api.sock", "http://127.0.0.1:8080")
 """The endpoints tried in this order when none is named: an agent's socket, then the port of `kairos bridge`."""
 
 VARIABLES = ("KAIROS_API", "EDGEVPN_API")
-"""Environment variables that name an endpoint; the second is the reference's."""
+"""Environment variables that name an endpoint; the second is EdgeVPN's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class Endpoint:
 
     @classmethod
     def parse(cls, text: str) -> Endpoint:
-        """Read `unix:///PATH`, `/PATH`, `http://HOST:PORT` or `HOST:PORT`. Raises ConfigError."""
+        """Parse `unix:///PATH`, `/PATH`, `http://HOST:PORT` or `HOST:PORT`. Raises ConfigError."""
         if text.startswith(("unix://", "/")):
             path = text.removeprefix("unix://")
             if path.startswith("/") and "\0" not in path:
@@ -39,11 +39,11 @@ class Endpoint:
                 return cls(None, _address(text))
             except ValueError:
                 pass
-        raise ConfigError(f"{text!r} is not an endpoint of the API: write unix:///PATH or http://HOST:PORT.")
+        raise ConfigError(f"{text!r} is not a valid API endpoint: write unix:///PATH or http://HOST:PORT.")
 
     @property
     def is_loopback(self) -> bool:
-        """Say whether the endpoint is on this machine."""
+        """Whether the endpoint is on this machine."""
         return self.address is None or self.address.is_loopback
 
     def connection(self, timeout: float) -> HTTPConnection:

@@ -1,4 +1,4 @@
-"""The ASGI application: from the route table to answers, with every failure as a typed error."""
+"""The ASGI application: dispatches requests to the routes, and turns every failure into a typed error response."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 
 async def _metrics(call: Call) -> Response:
-    from kairos_core.api.metrics import scrape  # noqa: PLC0415 - 1.5 MB, which a node that is not scraped goes without
+    from kairos_core.api.metrics import scrape  # noqa: PLC0415 - 1.5 MB, loaded only if the node is scraped
 
     return scrape(call.control)
 
@@ -76,12 +76,12 @@ def build_app(
         for path, methods in by_path.items()
     ]
     app = Starlette(routes=routes, exception_handlers={HTTPException: _no_route})
-    app.router.redirect_slashes = False  # it would send clients to whatever the Host header says
+    app.router.redirect_slashes = False  # a redirect would trust the client's Host header
     return AuthMiddleware(app, guard)
 
 
 class _Endpoint:
-    """The operations of one path, as an ASGI app."""
+    """An ASGI app that serves all methods of one path."""
 
     def __init__(
         self,
@@ -105,8 +105,8 @@ class _Endpoint:
         except KairosError as error:
             response = error_response(_refusal(error))
         except Exception:
-            log.exception("%s %s failed: a defect in Kairos", request.method, scope["path"])
-            response = error_response(Refusal(500, "defect", "the agent failed to answer; its log says why"))
+            log.exception("%s %s failed because of a bug in Kairos or a plugin", request.method, scope["path"])
+            response = error_response(Refusal(500, "defect", "internal error in the agent; see its log"))
         try:
             async with self._limit.slot(response, is_local=is_local(scope)):
                 await response(scope, receive, send)
@@ -129,7 +129,7 @@ class _Endpoint:
 
 
 def _refusal(error: KairosError) -> Refusal:
-    """Map an error of the node to a status: a refusal is a conflict (409), a temporary failure is 503."""
+    """Map a node's error to an HTTP status: 409 for a refused request, 503 for a temporary failure."""
     if isinstance(error, ControlError):
         return Refusal(409, "refused", str(error))
     return Refusal(503, type(error).__name__.removesuffix("Error").lower(), str(error))
@@ -143,7 +143,7 @@ def _unquote(segment: str) -> str:
 
 
 async def _read(request: Request) -> bytes:
-    """Read the body. Raises Refusal when it is too large (before reading it, where that is announced) or slow."""
+    """Read the request body. Raises Refusal if it is too slow or too large; Content-Length is checked first."""
     announced = request.headers.get("content-length", "0")
     if len(announced) > 9 or int(announced) > MAX_REQUEST_BODY:
         _refuse_size()
@@ -169,8 +169,8 @@ async def _no_route(request: Request, error: Exception) -> Response:
     path = request.scope["path"]
     if error.status_code == 405:
         allowed = (error.headers or {}).get("Allow", "")
-        response = error_response(Refusal(405, "bad_method", f"{request.method} is not possible on {path}"))
+        response = error_response(Refusal(405, "bad_method", f"{request.method} is not allowed on {path}"))
         response.headers["Allow"] = allowed
         return response
     advice = "GET /api/v1/openapi.json lists all paths"
-    return error_response(Refusal(error.status_code, "no_path", f"there is nothing at {path}", advice))
+    return error_response(Refusal(error.status_code, "no_path", f"the path {path} does not exist", advice))

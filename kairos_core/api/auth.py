@@ -1,10 +1,9 @@
-"""Access control of the API. A client of the unix socket may do everything; over TCP there are three attackers.
+"""Access control of the API. A client of the unix socket may do everything; over TCP there are three threats.
 
-A web page that the operator visits can reach 127.0.0.1: by DNS rebinding (its own name resolves to 127.0.0.1; the Host
-header shows it) and by plain cross-site requests (Origin and Sec-Fetch-Site show them). Another user of this machine
-can connect too: so writes, and reads of secrets, need the bearer token, which is in a file that only the agent's user
-can read. A neighbour on the LAN can connect where the operator listens beyond loopback: then all reads need the token
-too.
+A web page that the administrator visits can reach 127.0.0.1, by DNS rebinding (detected by the Host header) or by
+cross-site requests (detected by Origin and Sec-Fetch-Site). Another user of this machine can connect too, so writes and
+reads of secrets need the bearer token, which only the agent's user can read. If the API listens beyond loopback, other
+machines can connect, so all reads need the token too.
 """
 
 from __future__ import annotations
@@ -28,17 +27,18 @@ from kairos_core.api.route import Refusal, Route, error_response
 from kairos_core.model import Address
 
 MAX_REQUEST_BODY = 64 * 1024
-"""Bytes in a request body: a ledger value is far smaller. Raising it lets each connection hold more memory."""
+"""Maximum bytes in a request body; a ledger value is far smaller. A higher value lets each connection use more memory.
+"""
 
 MAX_HEAD = 16 * 1024
-"""Bytes in a request line with its headers. Raising it lets each connection hold more memory."""
+"""Maximum bytes in a request line and its headers. A higher value lets each connection use more memory."""
 
 LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "[::1]"})
 
 
 @dataclass(frozen=True, slots=True)
 class Authenticator:
-    """Admits or refuses requests. `hosts` are the accepted names in a Host header, without port."""
+    """Accepts or refuses TCP requests. `hosts` are the accepted names in a Host header, without port."""
 
     token: str = field(repr=False)
     token_file: Path
@@ -49,7 +49,7 @@ class Authenticator:
     def check_origin(self, headers: Headers, *, is_visit: bool = False) -> None:
         """Refuse requests from web pages of other sites. Raises Refusal (403).
 
-        A visit, to which a link on another site may lead, only opens our own page.
+        `is_visit` allows a link on another site to open the dashboard.
         """
         names = [host_name(value) for value in headers.getlist("host")]
         if not names or not all(map(self._is_ours, names)):
@@ -62,7 +62,7 @@ class Authenticator:
             raise Refusal(403, "cross_site", "requests from a page of another site are refused")
 
     def _is_ours(self, name: str) -> bool:
-        """Say whether a name in a Host header means this machine. Only a name can be rebound, not an address."""
+        """Return True if a name in a Host header means this machine. DNS rebinding cannot use an IP address."""
         if self.any_address:
             with suppress(ValueError):
                 ip_address(name.removeprefix("[").removesuffix("]"))
@@ -70,11 +70,11 @@ class Authenticator:
         return name in self.hosts
 
     def check_token(self, operation: Route, headers: Headers) -> None:
-        """Demand the bearer token where the operation needs it. Raises Refusal (401)."""
+        """Require the bearer token if the route needs it. Raises Refusal (401)."""
         if (self.open_reads or operation.is_static) and not operation.needs_token:
             return
         scheme, _, token = headers.get("authorization", "").partition(" ")
-        # compare_digest takes no longer for a better guess, and wants bytes for what is not ASCII
+        # compare_digest takes constant time, and accepts non-ASCII text only as bytes
         if scheme.lower() == "bearer" and hmac.compare_digest(token.strip().encode(), self.token.encode()):
             return
         what = "this is a secret" if operation.is_secret else f"{operation.method} may change the cluster"
@@ -83,25 +83,25 @@ class Authenticator:
         raise Refusal(401, "token_needed", message, advice, command=self._token_command())
 
     def _token_command(self) -> str:
-        """Return the command that prints the token. Any client may see it: the file's mode guards it, not its path."""
+        """Return the shell command that prints the token. The path is not secret: the file mode protects the token."""
         return f"{'sudo ' if os.geteuid() == 0 else ''}cat {shlex.quote(str(self.token_file.absolute()))}"
 
 
 class AuthMiddleware:
-    """ASGI middleware around the app: the origin check, the headers of every response, and paths by segment."""
+    """ASGI middleware that checks the origin and header size of each request, and adds the common response headers."""
 
     def __init__(self, app: ASGIApp, guard: Authenticator) -> None:
         self._app, self._guard = app, guard
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Let a request pass, or answer it with an error."""
+        """Pass the request on, or answer it with an error."""
 
-        async def send_marked(message: Message) -> None:
+        async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                message = {**message, "headers": [*message["headers"], *_marks()]}
+                message = {**message, "headers": [*message["headers"], *_common_headers()]}
             await send(message)
 
-        # Routes match on the path as sent, so that %2F inside a ledger key is not taken for a separator.
+        # Routes match the undecoded path, so that %2F inside a ledger key is not treated as a separator.
         scope["path"] = scope["raw_path"].decode("ascii")
         try:
             _check_size(scope)
@@ -110,19 +110,19 @@ class AuthMiddleware:
                 is_visit = scope["path"] == "/" and headers.get("sec-fetch-dest") == "document"
                 self._guard.check_origin(headers, is_visit=is_visit and scope["method"] == "GET")
         except Refusal as refusal:
-            await error_response(refusal)(scope, receive, send_marked)
+            await error_response(refusal)(scope, receive, send_with_headers)
             return
-        await self._app(scope, receive, send_marked)
+        await self._app(scope, receive, send_with_headers)
 
 
 def _check_size(scope: Scope) -> None:
-    """Refuse a long head; for incomplete heads the parser has a limit of its own. Raises Refusal (431)."""
+    """Refuse oversized request headers; the parser limits incomplete ones itself. Raises Refusal (431)."""
     lines = sum(len(name) + len(value) + 4 for name, value in scope["headers"])
     if len(scope["raw_path"]) + len(scope["query_string"]) + lines > MAX_HEAD:
-        raise Refusal(431, "too_large", f"the address and the headers are longer than {MAX_HEAD} bytes")
+        raise Refusal(431, "too_large", f"the URL and the headers are longer than {MAX_HEAD} bytes")
 
 
-def _marks() -> list[tuple[bytes, bytes]]:
+def _common_headers() -> list[tuple[bytes, bytes]]:
     return [
         (b"date", formatdate(usegmt=True).encode()),
         (b"cache-control", b"no-store"),
@@ -131,7 +131,7 @@ def _marks() -> list[tuple[bytes, bytes]]:
 
 
 def is_local(scope: Mapping[str, object]) -> bool:
-    """Say whether the request came through the unix socket. Only `connection.py` sets this, never a header."""
+    """Return True if the request came through the unix socket. Only `connection.py` sets this, never a header."""
     state = scope.get("state")
     return isinstance(state, dict) and state.get("local") is True
 
@@ -155,7 +155,7 @@ def host_name(header: str) -> str:
 
 
 def make_guard(token_file: Path, bound_to: str | None, names: tuple[str, ...]) -> Authenticator:
-    """Make a guard with a fresh token, for a TCP listener bound to an address (None: there is none)."""
+    """Create an authenticator with a new token, for a TCP listener bound to an address (None: no TCP listener)."""
     hosts = LOCAL_NAMES | {name.lower() for name in names}
     loopback = bound_to is None or bound_to == "localhost"
     everywhere = False

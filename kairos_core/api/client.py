@@ -1,4 +1,4 @@
-"""The HTTP client of the commands for a running agent. Standard library only, so that commands start fast."""
+"""The HTTP client with which commands call a running agent. Standard library only, so that commands start fast."""
 
 from __future__ import annotations
 
@@ -17,24 +17,23 @@ from kairos_core.errors import ConfigError, ControlError
 TOKEN_FILE = "/run/kairos/api.token"  # noqa: S105 - a path
 
 LEFT_MARK = "/var/lib/kairos/left"
-"""The mark of a machine that has left its network for good; see `runtime.state`."""
+"""The marker file of a machine that has permanently left its network; see `agent.state_directory`."""
 
 ANSWER_TIMEOUT = 10.0
-"""Seconds to wait for an answer. It takes milliseconds, so raising it only makes a hung agent show later."""
+"""Seconds to wait for the response to a read, which normally takes milliseconds."""
 
 SAVE_TIMEOUT = 30.0
-"""Seconds to wait for the answer to a write: the agent gives it when the entry is saved."""
+"""Seconds to wait for the response to a write: the agent responds when the entry is saved."""
 
 CONNECT_TIMEOUT = 3.0
-"""Seconds to connect. Raising it waits longer where a firewall swallows what goes to the agent; lowering it gives up an
-agent at the far end of a bad line."""
+"""Seconds to connect. A higher value waits longer if a firewall drops the packets; a lower one fails on slow links."""
 
 EVENTS_TIMEOUT = 60.0
-"""Seconds of silence after which an event stream counts as broken; the agent sends a sign of life every 15 s."""
+"""Seconds without data after which an event stream counts as broken; the agent sends a keepalive every 15 s."""
 
 
 class AgentError(ControlError):
-    """No agent can be asked. `remedy` is the command that mends it."""
+    """The agent is not available. `remedy` is the command that fixes this."""
 
     def __init__(self, message: str, remedy: str) -> None:
         super().__init__(message)
@@ -42,34 +41,34 @@ class AgentError(ControlError):
 
 
 class HungAgentError(AgentError):
-    """An agent takes a request and does not answer."""
+    """The agent accepted a request but did not respond."""
 
 
 class LeftError(AgentError):
-    """No agent answers, since this machine has left its network."""
+    """No agent is running, because this machine has left its network."""
 
 
 class NotFoundError(ControlError):
-    """The agent has nothing at a path."""
+    """The agent responded with 404."""
 
 
 def left_error(mark: Path) -> LeftError:
-    """Say from its mark why a machine has left its network, and how it comes back."""
+    """Return an error that explains, from the marker file, why the machine left and how it can rejoin."""
     with suppress(OSError):
         if b"revoked" in mark.read_bytes():
             return LeftError(
-                "the operator has revoked this machine, and it has left its network. To use it again, remove Kairos "
-                "(kairos uninstall --purge), install it afresh, and have the operator admit it (kairos admit).",
+                "this machine was revoked, and has left its network. To use it again, remove Kairos "
+                "(kairos uninstall --purge), install it again, and have the administrator approve it (kairos admit).",
                 "kairos uninstall --purge",
             )
-    return LeftError("this machine has left its network. To let it take part again: kairos join.", "kairos join")
+    return LeftError("this machine has left its network. To rejoin, run: kairos join.", "kairos join")
 
 
 class ApiClient:
     """A client of the first endpoint that answers; `find_endpoints` lists the candidates."""
 
     def __init__(self, api: str | None = None, environment: Mapping[str, str] = os.environ) -> None:
-        """Take the value of --api, if given. Raises ConfigError when an endpoint cannot be read."""
+        """`api` is the value of --api, if given. Raises ConfigError for an invalid endpoint."""
         self._endpoints = find_endpoints(api, environment)
         self._environment = environment
 
@@ -105,14 +104,16 @@ class ApiClient:
                     if line.startswith(b"data: "):
                         yield json.loads(line.removeprefix(b"data: "))
             except (OSError, HTTPException, ValueError) as error:
-                raise ControlError(f"the agent at {endpoint} went silent: {_reason(error)}. Try again.") from None
-        raise ControlError(f"the agent at {endpoint} ended the stream: it stops, or this reader was too slow.")
+                raise ControlError(
+                    f"the agent at {endpoint} stopped sending events: {_reason(error)}. Try again."
+                ) from None
+        raise ControlError(f"the agent at {endpoint} ended the stream: it is stopping, or this client was too slow.")
 
     def _request(
         self, method: str, segments: tuple[str, ...], body: bytes | None = None, query: str = ""
     ) -> tuple[bytes, Endpoint]:
-        path, patience = _path(segments) + query, ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT
-        connection, endpoint = self._open(patience)
+        path, timeout = _path(segments) + query, ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT
+        connection, endpoint = self._open(timeout)
         with closing(connection):
             try:
                 response = self._send(connection, endpoint, method, path, body)
@@ -120,12 +121,12 @@ class ApiClient:
                 return response.read(), endpoint
             except TimeoutError:
                 raise HungAgentError(
-                    f"the agent at {endpoint} runs, and has not answered for {patience:.0f} s: it hangs, or is busy. "
-                    "Start it again, say with: systemctl restart kairos. Kubernetes and the VPN go on meanwhile.",
+                    f"the agent at {endpoint} has not answered for {timeout:.0f} s: it is hung or busy. "
+                    "Restart it, for example with: systemctl restart kairos. Kubernetes and the VPN keep running.",
                     "systemctl restart kairos",
                 ) from None
             except (OSError, HTTPException) as error:
-                advice = "Is it an agent of Kairos, and does it still run?"
+                advice = "Check that it is a Kairos agent, and still running."
                 raise ControlError(f"the agent at {endpoint} did not answer: {_reason(error)}. {advice}") from None
 
     def _open(self, timeout: float) -> tuple[HTTPConnection, Endpoint]:
@@ -139,9 +140,11 @@ class ApiClient:
                 failures.append(f"{endpoint} ({_reason(error)})")
             else:
                 return connection, endpoint
-        if len(self._endpoints) > 1 and os.path.exists(LEFT_MARK):  # no endpoint of another machine was named
+        if len(self._endpoints) > 1 and os.path.exists(
+            LEFT_MARK
+        ):  # the default endpoints are in use, so the agent would be on this machine
             raise left_error(Path(LEFT_MARK))
-        advice = "Is `kairos start` or `kairos bridge` running here? Say where it listens with --api or $KAIROS_API."
+        advice = "Is `kairos start` or `kairos bridge` running here? Set its endpoint with --api or $KAIROS_API."
         raise AgentError(f"no agent answers at {' or '.join(failures)}. {advice}", "kairos start")
 
     def _send(
@@ -162,7 +165,7 @@ class ApiClient:
         try:
             return Path(TOKEN_FILE).read_text().strip()
         except OSError:
-            return None  # reads need no token; otherwise the agent says that it is missing
+            return None  # reads need no token; for a write, the agent reports that it is missing
 
     def _expect_success(self, response: HTTPResponse, endpoint: Endpoint) -> None:
         if response.status < 300:
@@ -171,7 +174,7 @@ class ApiClient:
             error = json.loads(response.read(1 << 20))["error"]
             sentence = ". ".join(part.rstrip(".") for part in (error["message"], error.get("advice")) if part)
         except (ValueError, LookupError, TypeError, AttributeError):
-            _refuse_stranger(endpoint, f"status {response.status}")
+            _raise_not_an_agent(endpoint, f"status {response.status}")
         raise (NotFoundError if response.status == 404 else ControlError)(f"{sentence}.")
 
 
@@ -179,7 +182,7 @@ def _json(body: bytes, endpoint: Endpoint) -> Any:
     try:
         return json.loads(body)
     except ValueError:
-        _refuse_stranger(endpoint, "no JSON")
+        _raise_not_an_agent(endpoint, "invalid JSON")
 
 
 def _path(segments: tuple[str, ...]) -> str:
@@ -191,8 +194,8 @@ def _path(segments: tuple[str, ...]) -> str:
     raise ConfigError("a bucket, key or node on the command line is empty; give its name.")
 
 
-def _refuse_stranger(endpoint: Endpoint, what: str) -> NoReturn:
-    raise ControlError(f"what answers at {endpoint} is no agent of Kairos ({what}). Say where it listens with --api.")
+def _raise_not_an_agent(endpoint: Endpoint, what: str) -> NoReturn:
+    raise ControlError(f"the server at {endpoint} is not a Kairos agent ({what}). Set the endpoint with --api.")
 
 
 def _reason(error: Exception) -> str:

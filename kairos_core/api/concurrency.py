@@ -1,4 +1,4 @@
-"""Limits the number of concurrent long answers: whole ledgers, and event streams."""
+"""Limits the number of concurrent long responses: whole ledgers, and event streams."""
 
 from __future__ import annotations
 
@@ -14,19 +14,18 @@ from kairos_core.api.route import Refusal
 from kairos_core.api.sse import EventStream
 
 LARGE_ANSWERS = 4
-"""Streamed JSON answers at a time over TCP, and as many on the unix socket, so that root always gets one. Each costs
-memory and a share of the processor."""
+"""Concurrent streamed JSON responses over TCP. The unix socket has as many again, so TCP clients cannot lock root out.
+"""
 
 WAIT = 10.0
-"""Seconds that a request waits for a free slot. Raising it refuses fewer requests and keeps more waiting."""
+"""Seconds that a request waits for a free slot. A higher value refuses fewer requests and keeps more waiting."""
 
 STREAMS = MAX_CONNECTIONS // 2
-"""Event streams at a time over TCP (the attack: streams that nobody reads, in which nothing happens, take all
-connections). Raising it leaves fewer for other requests."""
+"""Concurrent event streams over TCP. Prevents idle streams from using all connections."""
 
 
 class ConcurrencyLimit:
-    """Slots for long answers; other answers need none."""
+    """Slots for long responses; short responses need no slot."""
 
     def __init__(self) -> None:
         self._large = {is_local: asyncio.Semaphore(LARGE_ANSWERS) for is_local in (False, True)}
@@ -34,13 +33,13 @@ class ConcurrencyLimit:
 
     @asynccontextmanager
     async def slot(self, answer: ASGIApp, *, is_local: bool) -> AsyncIterator[None]:
-        """Wait for a slot for an answer, and hold it while the context lasts. Raises Refusal (503)."""
+        """Wait for a slot for a response, and hold it until the context exits. Raises Refusal (503)."""
         if isinstance(answer, JsonStream):
             async with _held(self._large[is_local]):
                 yield
         elif isinstance(answer, EventStream) and not is_local:
             if self._streams >= STREAMS:
-                raise _busy(f"{STREAMS} others watch the events already", "use the unix socket, or end one of them")
+                raise _busy(f"{STREAMS} event streams are already open", "use the unix socket, or close one of them")
             self._streams += 1
             try:
                 yield
@@ -56,7 +55,7 @@ async def _held(free: asyncio.Semaphore) -> AsyncIterator[None]:
         async with asyncio.timeout(WAIT):
             await free.acquire()
     except TimeoutError:
-        raise _busy("others are reading large answers, and take their time", "try again in some seconds") from None
+        raise _busy("too many large responses are in progress", "try again in a few seconds") from None
     try:
         yield
     finally:

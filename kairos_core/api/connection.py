@@ -1,4 +1,4 @@
-"""An HTTP connection: uvicorn's, with a time limit for requests, and a flag for those from the unix socket."""
+"""Extends uvicorn's HTTP connection with time limits, and with a flag for requests from the unix socket."""
 
 from __future__ import annotations
 
@@ -12,51 +12,44 @@ import h11
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 SLOW_REQUEST = 15.0
-"""Seconds in which a whole request must arrive (the attack: Slowloris, connections that never finish a request).
-
-Raising it lets slow clients hold connections for longer; a request from a node's own machine takes milliseconds.
-"""
+"""Seconds in which a whole request must arrive. Prevents Slowloris attacks, which never finish a request."""
 
 SLOW_READER = 20.0
-"""Seconds in which a client must read the bytes that wait for it, 64 KiB at most (the attack: clients that read nothing
-hold memory and connections). Raising it lets each of them hold these for longer."""
+"""Seconds in which a client must read pending output (at most 64 KiB). Stalled clients hold memory and connections."""
 
 MAX_CONNECTIONS = 128
-"""TCP connections at a time; more are closed at once (the attack: another user of this machine takes them all).
-
-Raising it costs file descriptors that the node needs too. The unix socket, which is root's, has no limit, so that
-the commands always come through.
-"""
+"""Concurrent TCP connections; further ones are closed immediately, so that other users cannot use up the node's file
+descriptors. The unix socket has no limit, so root's commands always get through."""
 
 
 class Connection(H11Protocol):
     """An HTTP/1.1 connection with a deadline. `scope["state"]["local"]` is True on a unix socket."""
 
     _deadline: asyncio.TimerHandle | None = None
-    _patience: asyncio.TimerHandle | None = None  # for a client that does not read our answer
+    _read_deadline: asyncio.TimerHandle | None = None  # the deadline of a client that has stopped reading
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Note the kind of socket, and give the first request its time."""
-        transport = cast("asyncio.Transport", transport)  # of a stream, as the server makes it
+        """Record the kind of socket, and start the deadline of the first request."""
+        transport = cast("asyncio.Transport", transport)  # always a stream transport in this server
         sock = transport.get_extra_info("socket")
         self.app_state = {"local": sock is not None and sock.family == socket.AF_UNIX}
         super().connection_made(transport)
-        transport.set_write_buffer_limits(high=0)  # writing pauses as soon as the kernel takes no more
+        transport.set_write_buffer_limits(high=0)  # pause writing as soon as the kernel's buffer is full
         if sock is not None and not self.is_local:
-            # The kernel takes megabytes for a client that reads nothing: a stream of events would pause after days.
+            # The kernel buffers megabytes for a stalled client, so a quiet event stream would only pause after days.
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(SLOW_READER * 1000))  # tcp(7)
         self._watch_request()
         if not self.is_local and sum(not each.is_local for each in self._others()) >= MAX_CONNECTIONS:
             transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget the deadlines."""
+        """Cancel the deadlines."""
         self._finish_request()
-        self._be_patient()
+        self._cancel_read_deadline()
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        """Take bytes. An incomplete request has a deadline, which further bytes do not move."""
+        """Process received bytes. More bytes do not extend the deadline of an incomplete request."""
         super().data_received(data)
         if self.conn.their_state in (h11.IDLE, h11.SEND_BODY):
             self._watch_request()
@@ -64,18 +57,18 @@ class Connection(H11Protocol):
             self._finish_request()
 
     def pause_writing(self) -> None:
-        """Start the deadline of a client that has stopped reading. Closing would wait for it for ever."""
+        """Start the deadline of a client that has stopped reading. Abort then, because close() would wait forever."""
         super().pause_writing()
-        if self._patience is None:
-            self._patience = self.loop.call_later(SLOW_READER, self.transport.abort)
+        if self._read_deadline is None:
+            self._read_deadline = self.loop.call_later(SLOW_READER, self.transport.abort)
 
     def resume_writing(self) -> None:
         """Stop the deadline: the client has read all bytes."""
         super().resume_writing()
-        self._be_patient()
+        self._cancel_read_deadline()
 
     def send_400_response(self, msg: str) -> None:
-        """Answer bytes that are no HTTP; if a response is already on its way, cut it off instead."""
+        """Answer invalid HTTP with 400; if a response has already started, abort the connection instead."""
         if self.conn.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
             self.transport.abort()
             return
@@ -95,7 +88,7 @@ class Connection(H11Protocol):
 
     @property
     def is_local(self) -> bool:
-        """Say whether this connection came through the unix socket."""
+        """Whether this connection came through the unix socket."""
         return self.app_state["local"] is True
 
     def _others(self) -> Iterator[Connection]:
@@ -105,10 +98,10 @@ class Connection(H11Protocol):
         if self._deadline is None:
             self._deadline = self.loop.call_later(SLOW_REQUEST, self.transport.abort)
 
-    def _be_patient(self) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+    def _cancel_read_deadline(self) -> None:
+        if self._read_deadline is not None:
+            self._read_deadline.cancel()
+            self._read_deadline = None
 
     def _finish_request(self) -> None:
         if self._deadline is not None:

@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from typing import Any, NoReturn
 
 MAX_DEPTH = 32
-"""Nested lists and objects in one value. Raising it lets one small body cost more stack in every reader."""
+"""Maximum nesting of lists and objects in one value. Limits the stack that every reader of the value needs."""
 
 _INTEGERS = range(-(2**63), 2**64)
 """The integers that the ledger's encoding (MessagePack) can hold."""
 
 
 def parse_json(text: str | bytes) -> Any:
-    """Read a JSON value that the ledger can hold. Raises ValueError with a sentence.
+    """Parse a JSON value that the ledger can store. Raises ValueError with a message for the user.
 
     Refused although Python would read them: NaN and Infinity (not JSON, RFC 8259 section 6), integers over 64
     bits, lone surrogates, and values nested deeper than `MAX_DEPTH`.
@@ -31,10 +31,10 @@ def parse_json(text: str | bytes) -> Any:
 
 
 def format_json(value: Any) -> str:
-    """Write a value as compact JSON, in ASCII so that any string survives; NaN and Infinity become null."""
+    """Format a value as compact ASCII JSON, which can represent any string. NaN and Infinity become null."""
     try:
         return json.dumps(value, separators=(",", ":"), allow_nan=False)
-    except ValueError:  # a peer may write any float that MessagePack holds
+    except ValueError:  # a peer may write any float that MessagePack supports
         return json.dumps(_finite(value), separators=(",", ":"), allow_nan=False)
 
 
@@ -67,7 +67,7 @@ def _check_text(text: str) -> None:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise ValueError("a string has half of a surrogate pair, which is no character") from None
+        raise ValueError("a string contains an unpaired surrogate, which is not valid Unicode") from None
 
 
 def _finite(value: Any) -> Any:

@@ -1,7 +1,7 @@
-"""Streams large JSON answers in chunks: the next chunk is only made when the client has read the last one.
+"""Streams large JSON responses in chunks: the next chunk is formatted only when the client has read the last one.
 
-The attack: a few dozen requests for the whole ledger whose answers nobody reads. Each answer would fill our memory, and
-formatting it would keep the event loop from answering peers.
+Otherwise a few dozen unread requests for the whole ledger would fill the memory, and formatting the responses would
+keep the event loop from answering peers.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kairos_core.api.json_codec import format_json
 from kairos_core.deprecation import keep_old_names
 
 CHUNK_SIZE = 64 * 1024
-"""Characters in a chunk, formatted in about a millisecond. Raising it makes other requests, and peers, wait."""
+"""Characters in a chunk, formatted in about a millisecond. A higher value delays other requests and peers."""
 
 Row = tuple[str, str, Any]
 """Bucket, key and value."""
@@ -33,13 +33,13 @@ class JsonStream:
         self._parts = parts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer the request. `Connection` cuts off a client that reads nothing."""
-        left = asyncio.create_task(_left(receive))
+        """Send the response. `Connection` disconnects a client that stops reading."""
+        left = asyncio.create_task(_wait_for_disconnect(receive))
         try:
             await send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
             for piece in _pieces(self._parts) if scope["method"] != "HEAD" else ():
                 await send({"type": "http.response.body", "body": piece, "more_body": True})
-                await asyncio.sleep(0)  # `send` does not wait while the client keeps up
+                await asyncio.sleep(0)  # `send` does not yield to the event loop while the client keeps up
                 if left.done():
                     return
             await send({"type": "http.response.body", "body": b"", "more_body": False})
@@ -50,7 +50,7 @@ class JsonStream:
 
 
 def json_tables(rows: Iterable[Row], write: Callable[[Any], str] = format_json) -> Iterator[str]:
-    """Yield the JSON text of `{bucket: {key: value}}`; rows of one bucket follow each other."""
+    """Yield the JSON text of `{bucket: {key: value}}`. The rows of each bucket must be consecutive."""
     yield "{"
     for number, (bucket, group) in enumerate(groupby(rows, key=lambda row: row[0])):
         yield f"{',' if number else ''}{format_json(bucket)}:"
@@ -78,7 +78,7 @@ def _pieces(parts: Iterable[str]) -> Iterator[bytes]:
     yield "".join(waiting).encode()
 
 
-async def _left(receive: Receive) -> None:
+async def _wait_for_disconnect(receive: Receive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
 

@@ -16,7 +16,7 @@ _SYSTEMD_FIRST = 3  # sd_listen_fds(3): passed sockets begin at descriptor 3
 
 
 def unix_listener(path: Path) -> socket.socket:
-    """Listen on a unix socket of mode 0600; a missing directory is made with mode 0700. Removes a stale socket.
+    """Listen on a unix socket with mode 0600, replacing a stale one. Creates a missing directory with mode 0700.
 
     Raises ControlError when another process serves it, or when it is not a socket.
     """
@@ -25,7 +25,7 @@ def unix_listener(path: Path) -> socket.socket:
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         sock.bind(str(path))
-        path.chmod(0o600)  # before listen(): until then nobody can connect
+        path.chmod(0o600)  # before listen(), so that no client can connect earlier
         sock.listen(_BACKLOG)
     except OSError as error:
         sock.close()
@@ -39,15 +39,15 @@ def tcp_listener(host: str, port: int) -> socket.socket:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         return socket.create_server((host, port), family=family, backlog=_BACKLOG)
     except (OSError, OverflowError) as error:
-        advice = "Stop what holds the port, or give the API another address."
+        advice = "Stop the process that uses the port, or give the API another address."
         raise ControlError(f"cannot listen on {host}:{port}: {_reason(error)}. {advice}") from None
 
 
 def inherited_listener(environment: MutableMapping[str, str]) -> socket.socket | None:
-    """Take the socket that systemd's socket activation passed us, or None (sd_listen_fds(3)).
+    """Return the socket from systemd's socket activation, or None (sd_listen_fds(3)).
 
-    The variables are removed, so that no child takes the socket for its own. Raises ControlError when more than
-    one socket, or one that does not listen, was passed.
+    Removes the environment variables, so that child processes do not use the socket. Raises ControlError if more than
+    one socket was passed, or one that is not listening.
     """
     if environment.get("LISTEN_PID") != str(os.getpid()):
         return None
@@ -74,7 +74,7 @@ def _remove_stale(path: Path) -> None:
     try:
         mode = path.lstat().st_mode
     except OSError:
-        return  # nothing there; if its directory is at fault, bind says so
+        return  # no file; bind() will report any problem with the directory
     if not stat.S_ISSOCK(mode):
         raise ControlError(f"cannot listen on {path}: it is not a socket. Move it away, or give another path.")
     if _is_served(path):
@@ -90,7 +90,7 @@ def _is_served(path: Path) -> bool:
         except (ConnectionRefusedError, FileNotFoundError):
             return False
         except OSError:
-            return True  # full backlog or no permission: somebody is there
+            return True  # full backlog or no permission: assume that a server is running
     return True
 
 

@@ -1,4 +1,4 @@
-"""The route that lists the members of the whole network, and the machines that wait at this node's door."""
+"""The route that lists the members of the whole network, and the machines that are pending approval on this node."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kairos_core.api.schema import shape
 
 @shape(title="Member")
 class MemberShape:
-    """A member to which the next secret would be sealed. `is_new`: no rotation or admission has named it yet."""
+    """A member that would receive the next secret. `is_new`: not included in any rotation or approval yet."""
 
     peer: str
     name: str
@@ -23,7 +23,7 @@ class MemberShape:
 
 @shape(title="Visitor")
 class VisitorShape:
-    """A machine that waits at the door; the name is its own claim."""
+    """A machine that is pending approval. Its name is self-reported."""
 
     peer: str
     name: str
@@ -32,7 +32,7 @@ class VisitorShape:
 
 @shape(title="Members")
 class MembersShape:
-    """This node's eras, and all that it knows of members. `is_introduced`: it has compared ledgers with a peer."""
+    """This node's secret versions (`eras`) and known members. `is_introduced`: it has synced its ledger with a peer."""
 
     me: str
     eras: list[str]
@@ -47,4 +47,4 @@ async def _members(call: Call) -> Response:
     return json_response(call.control.members())
 
 
-OPERATIONS = (Route("GET", "/api/v1/members", _members, "Members, and machines at the door", MembersShape),)
+OPERATIONS = (Route("GET", "/api/v1/members", _members, "Members, and machines pending approval", MembersShape),)

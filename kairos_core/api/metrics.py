@@ -1,4 +1,4 @@
-"""Prometheus metrics at /metrics, made from the node's status at each scrape; no global registry."""
+"""Prometheus metrics at /metrics, computed from the node's status at each scrape, without a global registry."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class NodeCollector(Collector):
         self._control = control
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the present metric families."""
+        """Yield the current metric families."""
         status = self._control.status()
         yield from _network(status)
         yield from _node(status)
@@ -32,7 +32,7 @@ class NodeCollector(Collector):
 
 
 def _node(status: NodeStatus) -> Iterator[Metric]:
-    info = InfoMetricFamily("kairos_node", "Who this node is")
+    info = InfoMetricFamily("kairos_node", "Identity, version and role of this node")
     role = status.me.role or "undecided"
     info.add_metric([], {"peer": str(status.me.peer), "version": status.me.version, "role": str(role)})
     yield info
@@ -47,12 +47,14 @@ def _node(status: NodeStatus) -> Iterator[Metric]:
     for name, when in status.milestones.items():
         milestones.add_metric([name], when)
     yield milestones
-    networks = GaugeMetricFamily("kairos_network", "What a network counts", labels=["network", "figure"])
+    networks = GaugeMetricFamily(
+        "kairos_network", "Counters and gauges of each network plugin", labels=["network", "figure"]
+    )
     for network, figures in status.networks.items():
         for figure, value in figures.items():
             networks.add_metric([network, figure], value)
     yield networks
-    yield GaugeMetricFamily("kairos_warnings", "Warnings that status shows", value=len(status.warnings))
+    yield GaugeMetricFamily("kairos_warnings", "Warnings in kairos status", value=len(status.warnings))
 
 
 def _network(status: NodeStatus) -> Iterator[Metric]:
@@ -65,21 +67,25 @@ def _network(status: NodeStatus) -> Iterator[Metric]:
         engines.add_metric([state], count)
     yield engines
     yield GaugeMetricFamily("kairos_ledger_entries", "Entries in the ledger", value=status.entries)
-    drops = CounterMetricFamily("kairos_drops", "What was not taken from peers, by reason", labels=["reason"])
+    drops = CounterMetricFamily(
+        "kairos_drops", "Packets and messages from peers that were dropped, by reason", labels=["reason"]
+    )
     for reason, count in status.drops.items():
         drops.add_metric([reason], count)
     yield drops
 
 
 def _traffic(traffic: Traffic) -> Metric:
-    family = CounterMetricFamily("kairos_transport_bytes", "Bytes carried by the transport", labels=["direction"])
+    family = CounterMetricFamily(
+        "kairos_transport_bytes", "Bytes sent and received by the transport", labels=["direction"]
+    )
     family.add_metric(["received"], traffic.received)
     family.add_metric(["sent"], traffic.sent)
     return family
 
 
 def scrape(control: Control) -> Response:
-    """Return the present metrics."""
+    """Return the current metrics as an HTTP response."""
     registry = CollectorRegistry()
     registry.register(NodeCollector(control))
     ProcessCollector(registry=registry)

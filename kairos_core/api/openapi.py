@@ -1,4 +1,4 @@
-"""openapi.json (OpenAPI 3.1), made from the route table and the types in it."""
+"""Generates openapi.json (OpenAPI 3.1) from the route table and its types."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _REF = "#/components/schemas/{model}"
 
 
 def describe(operations: Sequence[Route]) -> dict[str, Any]:
-    """Return the OpenAPI document of the operations."""
+    """Return the OpenAPI document of the routes."""
     schemas: dict[str, Any] = {}
     error = _schema(ErrorShape, schemas)
     paths: dict[str, dict[str, Any]] = {}
@@ -47,7 +47,7 @@ def _describe(operation: Route, schemas: dict[str, Any], error: dict[str, Any]) 
         content = {"application/json": {"schema": _schema(operation.body, schemas)}}
         described["requestBody"] = {"required": True, "content": content}
     if operation.needs_token:
-        described["security"] = [{"token": []}, {}]  # none is needed over the unix socket
+        described["security"] = [{"token": []}, {}]  # the unix socket needs no token
     return described
 
 
@@ -64,7 +64,7 @@ def _parameters(path: str) -> list[dict[str, Any]]:
 
 
 def _schema(type_: Any, schemas: dict[str, Any]) -> dict[str, Any]:
-    from pydantic import TypeAdapter  # noqa: PLC0415 - 15 MB, for a document that is hardly ever asked for
+    from pydantic import TypeAdapter  # noqa: PLC0415 - 15 MB, and the document is rarely requested
 
     schema = TypeAdapter(type_).json_schema(ref_template=_REF, mode="serialization")
     schemas.update(schema.pop("$defs", {}))
@@ -76,7 +76,7 @@ def _name(operation: Route) -> str:
 
 
 def openapi_operation(operations: Sequence[Route]) -> Route:
-    """Return the route of openapi.json. It describes itself, and what `operations` contains at each request."""
+    """Return the route of openapi.json. It describes itself and the routes that are in `operations` at request time."""
 
     async def serve(_call: Call) -> Response:
         return json_response(describe([*(each for each in operations if not each.is_static), itself]))

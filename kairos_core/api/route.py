@@ -1,6 +1,6 @@
-"""An entry of the route table, with the input and the answers of its handler.
+"""A route of the HTTP API, with the request and response helpers for its handler.
 
-The table is the source of three things: the server's routes, openapi.json, and a test of docs/reference/api.md.
+The route table is the source of the server's routes, of openapi.json, and of a test of docs/reference/api.md.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from kairos_core.control.interface import Control
 
 
 class Refusal(Exception):
-    """A request that is answered with an error: an HTTP status, a word for programs, a sentence for people.
+    """An error response that a handler raises: an HTTP status, a machine-readable code, and a message for the user.
 
-    `command` is a line for a shell on this machine, with its arguments quoted.
+    `command` is a quoted shell command to run on this machine.
     """
 
     def __init__(
@@ -32,13 +32,13 @@ class Refusal(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A request as a handler sees it: the node, the parameters of path and query, and the body, read already."""
+    """A request as a handler receives it: the node, the path and query parameters, and the complete body."""
 
     control: Control
     parameters: Mapping[str, str]
     query: Mapping[str, str]
     body: bytes
-    stopping: asyncio.Event  # set when the server goes down, so that streams end
+    stopping: asyncio.Event  # set when the server stops, so that streams end
     is_remote: bool = field(default=False, kw_only=True)  # the client may be on another machine
 
 
@@ -47,16 +47,17 @@ Handler = Callable[[Call], Awaitable[ASGIApp]]
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A method and a path template, its handler, and the types of body and answer (for openapi.json).
+    """A method, a path template, a handler, and the types of the request body and the response (for openapi.json).
 
-    `is_secret`: reading it over TCP needs the bearer token too. `media` is the type of a 200 answer.
+    Over TCP, every method except GET needs the bearer token; with `is_secret`, GET needs it too. The request body is
+    read only if `body` is set. `media` is the content type of a 200 response.
     """
 
     method: str
     path: str
     handler: Handler
     summary: str
-    answer: Any = None  # whatever pydantic's TypeAdapter takes; None for "no content" or text
+    answer: Any = None  # any type that pydantic's TypeAdapter accepts; None for "no content" or text
     body: Any = None
     is_secret: bool = False
     media: str = "application/json"
@@ -72,7 +73,7 @@ class Route:
 
 
 def read_body(call: Call) -> Any:
-    """Return the body as JSON. Raises Refusal."""
+    """Parse the request body as JSON. Raises Refusal (400)."""
     try:
         return parse_json(call.body)
     except ValueError as error:
@@ -80,12 +81,12 @@ def read_body(call: Call) -> Any:
 
 
 def json_response(value: Any, status: int = 200) -> Response:
-    """Answer with JSON."""
+    """Return a JSON response."""
     return Response(format_json(value), status, media_type="application/json")
 
 
 def error_response(refusal: Refusal) -> Response:
-    """Answer with a typed error: `{"error": {"code", "message", "advice"?, "command"?}}`."""
+    """Return a typed error response: `{"error": {"code", "message", "advice"?, "command"?}}`."""
     error = {"code": refusal.code, "message": refusal.message}
     if refusal.advice:
         error["advice"] = refusal.advice
@@ -94,6 +95,6 @@ def error_response(refusal: Refusal) -> Response:
     response = json_response({"error": error}, refusal.status)
     if refusal.status == 401:  # RFC 9110, section 15.5.2: must say how to authenticate
         response.headers["WWW-Authenticate"] = 'Bearer realm="kairos"'
-    if refusal.code == "busy":  # else refused clients hold the connections that the limit keeps free
+    if refusal.code == "busy":  # otherwise refused clients would hold the connections that the limit keeps free
         response.headers["Connection"] = "close"
     return response

@@ -15,10 +15,10 @@ Shape = TypeVar("Shape")
 
 @dataclass_transform(frozen_default=True)
 def shape(**rules: str) -> Callable[[type[Shape]], type[Shape]]:
-    """Make a class the shape of an answer. `rules` are what openapi.json says of it, in pydantic's words."""
+    """Turn a class into a frozen dataclass that describes JSON. `rules` is its pydantic config, for openapi.json."""
 
     def make(described: type[Shape]) -> type[Shape]:
-        cast("Any", described).__pydantic_config__ = rules  # read by pydantic alone
+        cast("Any", described).__pydantic_config__ = rules  # only pydantic reads this
         return dataclass(frozen=True)(described)
 
     return make
@@ -110,14 +110,14 @@ class RoleWish:
 
 @shape(extra="forbid")
 class GenerationWish:
-    """Whether to give up a cluster that lives."""
+    """`force`: replace the cluster even if it is still running."""
 
     force: bool = False
 
 
 @shape(extra="forbid")
 class LeaveWish:
-    """Whether to leave at once, without being taken out of the cluster."""
+    """`force`: leave immediately, without waiting to be drained and removed from the cluster."""
 
     force: bool = False
 
@@ -131,7 +131,7 @@ class ClusterWish:
 
 @shape()
 class ErrorDetail:
-    """The error of a failed request: a code for programs, a message for people, advice, and a shell command."""
+    """The error of a failed request: a machine-readable code, a message, advice, and a shell command."""
 
     code: str
     message: str

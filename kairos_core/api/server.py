@@ -25,15 +25,15 @@ from kairos_core.control.interface import Control
 from kairos_core.errors import ControlError
 
 GOODBYE = 2
-"""Seconds that running requests may still take when the server stops. Raising it makes a stop take longer."""
+"""Seconds that running requests may take to finish when the server stops."""
 
 
 @dataclass(frozen=True, slots=True)
 class Listen:
     """The addresses to serve: a unix socket, a TCP address (port 0: any), or both.
 
-    `token_file` gets the bearer token for TCP, mode 0600. `names` are further host names that clients use over TCP.
-    `activation` takes the socket that systemd passed, if it did, in place of the unix socket.
+    The bearer token for TCP is written to `token_file`, with mode 0600. `names` are further host names that TCP clients
+    use. With `activation`, a socket passed by systemd replaces the unix socket.
     """
 
     socket: Path | None = Path("/run/kairos/api.sock")
@@ -45,7 +45,7 @@ class Listen:
 
 @dataclass(frozen=True, slots=True)
 class Served:
-    """The addresses on which the API is served, as `kairos --api` takes them, and the TCP port."""
+    """The endpoints of the running API, in the format of `--api`, and the TCP port."""
 
     endpoints: tuple[str, ...]
     port: int | None
@@ -53,9 +53,9 @@ class Served:
 
 @asynccontextmanager
 async def serving(control: Control, listen: Listen, table: Sequence[Route] | None = None) -> AsyncIterator[Served]:
-    """Serve the API while the context lasts. Raises ControlError when it cannot listen.
+    """Serve the API until the context exits. `table` comes from `route_table`. Raises ControlError if listening fails.
 
-    On the way out event streams end, running requests get `GOODBYE` seconds, and socket and token file are removed.
+    On exit, event streams end, running requests get `GOODBYE` seconds, and the socket and token file are removed.
     """
     with ExitStack() as stack:
         sockets = _open(listen, stack)
@@ -66,7 +66,7 @@ async def serving(control: Control, listen: Listen, table: Sequence[Route] | Non
             stack.callback(listen.token_file.unlink, missing_ok=True)
         stopping = asyncio.Event()
         server = _Server(build_app(control, guard, stopping, table), stopping)
-        # A task of its own: the server must not end when the body of the context is cancelled.
+        # A separate task, so that cancelling the body of the context does not cancel the server.
         running = asyncio.create_task(server.serve(sockets=sockets), name="api")
         try:
             await server.wait_started(running)
@@ -88,9 +88,9 @@ class _Server(uvicorn.Server):
             lifespan="off",
             log_config=None,
             access_log=False,
-            proxy_headers=False,  # a header must not say who the client is
+            proxy_headers=False,  # never trust a header for the client's address
             server_header=False,
-            date_header=False,  # set by GuardMiddleware: uvicorn's needs a wake-up each second
+            date_header=False,  # set by AuthMiddleware: uvicorn's version needs a wake-up each second
             workers=1,
             h11_max_incomplete_event_size=MAX_HEAD,
             timeout_graceful_shutdown=GOODBYE,
@@ -105,16 +105,16 @@ class _Server(uvicorn.Server):
         yield
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        """Start to listen, and say so."""
+        """Start listening, and signal readiness."""
         await super().startup(sockets=sockets)
         self._ready.set()
 
     async def main_loop(self) -> None:
-        """Wait for the end."""
+        """Wait until the server is asked to stop."""
         await self._stopping.wait()
 
     async def wait_started(self, running: asyncio.Task[None]) -> None:
-        """Wait until the server takes requests. Raises the error of a server that failed."""
+        """Wait until the server accepts requests. Raises the server's error if it failed to start."""
         ready = asyncio.create_task(self._ready.wait())
         try:
             await asyncio.wait({ready, running}, return_when=asyncio.FIRST_COMPLETED)
@@ -149,7 +149,7 @@ def _open(listen: Listen, stack: ExitStack) -> list[socket.socket]:
 
 
 def _write_token(path: Path, token: str) -> None:
-    """Write the token into a file that only our user can read, and never half of it."""
+    """Write the token atomically to a file that only the current user can read."""
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""The routes by which the operator's signed orders are read and given."""
+"""The routes that read, draft and submit orders signed with the operator key."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kairos_core.api.v1 import find_peer
 
 @shape(title="Order")
 class OrderShape:
-    """One order; `signed` is base64 of its bytes."""
+    """A signed order; `signed` is its bytes in base64."""
 
     kind: str
     subject: str
@@ -24,9 +24,9 @@ class OrderShape:
 
 @shape(title="Orders")
 class OrdersShape:
-    """The network's id in hexadecimal, its operator's public key and the orders; null and none without a key.
+    """The network id in hexadecimal, the public operator key, and the signed orders; null or empty without a key.
 
-    `inherited` are the orders that hold on this node from the keys in `former`.
+    `inherited` are the orders signed by the keys in `former` that still apply on this node.
     """
 
     network: str | None
@@ -38,7 +38,7 @@ class OrdersShape:
 
 @shape(title="SignedOrders", extra="forbid")
 class SignedOrders:
-    """Orders to give, each as base64 of its bytes."""
+    """Signed orders to submit, each in base64."""
 
     orders: list[str]
 
@@ -56,7 +56,7 @@ class ClusterDraft:
 
 @shape(title="Subject")
 class SubjectShape:
-    """A node that an order is to name; `node` is its name in Kubernetes, `values` the keys that it wrote last.
+    """A node that a signed order will refer to. `node` is its Kubernetes name; `values` are the keys it wrote last.
 
     `time` is the agent's network time in Unix seconds.
     """
@@ -116,9 +116,11 @@ async def _give(call: Call) -> Response:
 
 
 OPERATIONS = (
-    Route("GET", "/api/v1/orders", _orders, "The operator's key and orders", OrdersShape),
-    Route("PUT", "/api/v1/orders", _give, "Give orders that the operator signed", dict[str, int], SignedOrders),
-    Route("GET", "/api/v1/drafts/nodes/{node}", _subject, "A node that an order is to name", SubjectShape),
+    Route("GET", "/api/v1/orders", _orders, "The operator key and the signed orders", OrdersShape),
+    Route("PUT", "/api/v1/orders", _give, "Submit signed orders", dict[str, int], SignedOrders),
+    Route(
+        "GET", "/api/v1/drafts/nodes/{node}", _subject, "The facts needed to sign an order about a node", SubjectShape
+    ),
     Route("GET", "/api/v1/drafts/cluster", _undisputed, "The cluster to confirm", ClusterDraft | None),
     Route("POST", "/api/v1/drafts/cluster", _next_generation, "Draft a new cluster", ClusterDraft, GenerationWish),
 )

@@ -13,28 +13,28 @@ from kairos_core.api.json_codec import format_json
 Change = tuple[str, str, Any]
 
 KEEPALIVE = 15.0
-"""Seconds without a change after which a comment is sent. Raising it makes a dead connection show later."""
+"""Seconds without an event after which a keepalive comment is sent. A higher value detects dead connections later."""
 
 _HEADERS = [(b"content-type", b"text/event-stream; charset=utf-8")]
 
 
 class EventStream:
-    """An ASGI response that sends events until the reader leaves, or is cut off as too slow, or the server stops.
+    """An ASGI response that sends events until the client disconnects or is too slow, or the server stops.
 
-    Every change made after the response's head was sent is in the stream.
+    The stream contains every change made after the response headers were sent.
     """
 
     def __init__(self, events: AsyncIterator[bytes], stopping: asyncio.Event) -> None:
         self._events, self._stopping = events, stopping
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer the request."""
+        """Send the response."""
         tasks: list[asyncio.Task[bytes | None]] = [
-            asyncio.create_task(_left(receive)),
+            asyncio.create_task(_wait_for_disconnect(receive)),
             asyncio.create_task(_set(self._stopping)),
         ]
         try:
-            # Subscribe before the head goes out: a generator does so only at its first `anext`.
+            # Subscribe before sending the headers: a generator only starts at its first `anext`.
             tasks.append(asyncio.create_task(self._next()))
             await asyncio.sleep(0)
             await send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
@@ -77,7 +77,7 @@ async def ledger_events(changes: AsyncIterator[Change], only: str | None) -> Asy
 
 
 def encode_event(name: str, document: Any) -> bytes:
-    """Encode a document as one event. JSON in ASCII has no line break, so a value cannot forge a second event."""
+    """Encode a document as one server-sent event. The JSON has no line break, so a value cannot forge another."""
     return f"event: {name}\ndata: {format_json(document)}\n\n".encode()
 
 
@@ -85,7 +85,7 @@ async def _send(send: Send, body: bytes, more: bool = True) -> None:
     await send({"type": "http.response.body", "body": body, "more_body": more})
 
 
-async def _left(receive: Receive) -> None:
+async def _wait_for_disconnect(receive: Receive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
 

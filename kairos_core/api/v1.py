@@ -1,4 +1,4 @@
-"""Kairos' own API, /api/v1: typed answers, typed errors, writes that report their failure."""
+"""The routes of /api/v1, the native API of Kairos."""
 
 from __future__ import annotations
 
@@ -69,7 +69,9 @@ async def _entry(call: Call) -> Response:
 async def _put(call: Call) -> Response:
     bucket, key, value = call.parameters["bucket"], call.parameters["key"], read_body(call)
     if value is None:
-        raise Refusal(400, "bad_body", "null is not a value: in the ledger it means a delete", "use DELETE")
+        raise Refusal(
+            400, "bad_body", "null cannot be stored: the ledger uses it to mark deleted entries", "use DELETE"
+        )
     await call.control.put(bucket, key, value)
     return json_response({"bucket": bucket, "key": key, "value": value})
 
@@ -127,7 +129,7 @@ async def _order(call: Call) -> Response:
     order = read_body(call)
     if isinstance(order, dict):
         return json_response(dict(await call.control.order(call.parameters["network"], order)))
-    raise Refusal(400, "bad_body", "the body must be an object: what the network shall do")
+    raise Refusal(400, "bad_body", "the body must be a JSON object with the request for the network plugin")
 
 
 async def _doctor(call: Call) -> Response:
@@ -164,7 +166,7 @@ async def _leave(call: Call) -> Response:
 
 
 def find_peer(machines: Sequence[MachineStatus], text: str) -> PeerId:
-    """Find the node that an operator names: by peer id, by its short form (the last eight characters), or by name.
+    """Find a node by its peer id, the last eight characters of that, or its name.
 
     A peer id is accepted also for a node that was never seen, so that its role can be set before it joins.
     Raises Refusal when no node, or more than one, matches.
@@ -195,7 +197,7 @@ OPERATIONS = (
     Route("GET", "/api/v1/ledger", _ledger, "All buckets", dict[str, dict[str, Any]]),
     Route("GET", "/api/v1/ledger/{bucket}", _bucket, "The entries of a bucket", dict[str, Any]),
     Route("GET", _ENTRY, _entry, "One entry", EntryShape),
-    Route("PUT", _ENTRY, _put, "Write an entry; answers when it is saved", EntryShape, Any),
+    Route("PUT", _ENTRY, _put, "Write an entry; responds when it is saved", EntryShape, Any),
     Route("DELETE", _ENTRY, _delete, "Delete an entry"),
     Route("GET", "/api/v1/events", _events, "Changes of the ledger", EntryShape, media="text/event-stream"),
     Route(
@@ -207,17 +209,17 @@ OPERATIONS = (
         media="application/yaml",
     ),
     Route("PUT", "/api/v1/roles/{node}", _set_role, "Set a node's role", dict[str, str], RoleWish),
-    Route("GET", _NETWORK, _network, "How a network of this node does", dict[str, Any]),
-    Route("POST", _NETWORK, _order, "Let a network do something", dict[str, Any], dict[str, Any]),
-    Route("GET", "/api/v1/doctor", _doctor, "What is right and wrong here, and what mends it", list[FindingShape]),
+    Route("GET", _NETWORK, _network, "The state of a network plugin", dict[str, Any]),
+    Route("POST", _NETWORK, _order, "Send a request to a network plugin", dict[str, Any], dict[str, Any]),
+    Route("GET", "/api/v1/doctor", _doctor, "Health checks, with suggested fixes", list[FindingShape]),
     Route(
         "POST",
         "/api/v1/cluster/new-generation",
         _new_generation,
-        "Give up the cluster and decide anew",
+        "Abandon the cluster and elect a new one",
         dict[str, int],
         GenerationWish,
     ),
-    Route("POST", "/api/v1/leave", _leave, "Let this machine leave for good", dict[str, str], LeaveWish),
-    Route("POST", "/api/v1/cluster/adopt", _adopt, "Let this node join a cluster", dict[str, str], ClusterWish),
+    Route("POST", "/api/v1/leave", _leave, "Remove this machine permanently", dict[str, str], LeaveWish),
+    Route("POST", "/api/v1/cluster/adopt", _adopt, "Move this node to another cluster", dict[str, str], ClusterWish),
 )

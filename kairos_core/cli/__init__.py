@@ -1,4 +1,4 @@
-"""The command line. It exits with 1 and one sentence on failure, with 2 for a wrong flag or argument."""
+"""The command line. It exits with 1 and a one-line error on failure, and with 2 for an invalid flag or argument."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kairos_core.version import __version__
 
 
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("-v", "--verbose", is_flag=True, help="Show where an error came from.")
+@click.option("-v", "--verbose", is_flag=True, help="Print a traceback for errors.")
 @click.version_option(__version__, prog_name="kairos")
 def kairos(verbose: bool) -> None:
     """One shared token on every machine, and a Kubernetes cluster grows by itself."""

@@ -1,4 +1,4 @@
-"""`kairos bridge` joins the network as an operator."""
+"""`kairos bridge` joins the network as an administrator's machine, which runs no Kubernetes."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
     from kairos_core.registry.registry import PluginRegistry
 
 LEAST_MTU = 1280
-"""The smallest MTU of a link with IPv6 (RFC 8200, section 5). People's scripts have EdgeVPN's default, 1200."""
+"""The minimum MTU for IPv6 (RFC 8200, section 5). Existing scripts often pass EdgeVPN's default, 1200."""
 
 _WITHOUT_ROOT = (
-    "Without root this bridge has no tunnel. Page, status and orders work; "
+    "Without root this bridge has no tunnel. The dashboard and admin commands work; "
     "to reach a node's port, run: kairos forward NODE:PORT"
 )
 
 _switch: dict[str, Any] = {"type": click.BOOL, "is_flag": False, "flag_value": "true", "default": None}
-"""A switch, given alone or with a value, as programs in Go take it: `--dht=false`."""
+"""A boolean flag that can be given alone or with a value, as in Go: `--dht=false`."""
 
 _JOINING = (
     click.option(
@@ -37,7 +37,7 @@ _JOINING = (
         "--network-token",
         "token",
         envvar=["KAIROS_TOKEN", "EDGEVPNTOKEN"],
-        help="The network token; better kept out of the command line: set KAIROS_TOKEN, or --config.",
+        help="The network token. To keep it out of the process list, use KAIROS_TOKEN or --config instead.",
     ),
     config_option(
         "Cloud-config file of the nodes, or EdgeVPN's token file, instead of --token.  [default: $EDGEVPNCONFIG]",
@@ -53,7 +53,7 @@ _JOINING = (
 
 
 def joining_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options by which an operator finds and joins the network."""
+    """Add the options that a command needs to find and join the network, such as --token, --config and --peer."""
     for option in reversed(_JOINING):
         command = option(command)
     return command
@@ -63,14 +63,14 @@ def joining_options(command: Callable[..., None]) -> Callable[..., None]:
 @joining_options
 @click.option("--network-id", default=None, help="Which cluster, where several share the token.  [default: kairos]")
 @click.option("--address", default=None, help="A fixed VPN address such as 10.1.0.254/24.  [default: a free one]")
-@click.option("--dhcp", **_switch, help="With --address: take another one where that is taken.")
+@click.option("--dhcp", **_switch, help="With --address: use another address if that one is taken.")
 @click.option(
     "--lease-dir",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Keep this bridge's identity there, and so its address.  [default: new ones each time]",
+    help="Directory in which to keep this bridge's identity, and so its address.  [default: new ones each time]",
 )
 @click.option("--interface", default=None, help="Name of the tunnel interface.  [default: kairos0]")
-@click.option("--mtu", type=int, default=None, help="Bytes in a packet of the VPN.  [default: what the LAN allows]")
+@click.option("--mtu", type=int, default=None, help="MTU of the VPN.  [default: what the LAN allows]")
 @click.option("--api", default="127.0.0.1:8080", show_default=True, help="Where to serve the API.")
 @click.option(
     "--run-dir",
@@ -80,14 +80,12 @@ def joining_options(command: Callable[..., None]) -> Callable[..., None]:
 @click.option("--log-level", default="info", show_default=True)
 @click.argument("others", nargs=-1, type=click.UNPROCESSED, metavar="")
 def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any) -> None:
-    """Join the network as an operator: reach every node, and get the kubeconfig."""
+    """Join the network as an administrator, to reach the nodes and the kubeconfig."""
     from kairos_core.registry.registry import load_plugins
 
     ignored = pass_over(given["others"])
     if ignored:
-        click.echo(
-            f"Warning: flags of EdgeVPN that have no meaning here: {', '.join(dict.fromkeys(ignored))}", err=True
-        )
+        click.echo(f"Warning: ignoring these EdgeVPN flags: {', '.join(dict.fromkeys(ignored))}", err=True)
     plugins = load_plugins()
     config = read_operator_config("bridge", given, {"p2p": dict(_p2p(given))}, plugins)
     run_dir = make_run_directory(run_dir)
@@ -95,8 +93,8 @@ def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any)
         click.echo(_WITHOUT_ROOT, err=True)
         config = unprivileged(config)
     with ExitStack() as stack:
-        # An operator leaves nothing behind: a new identity each time, so that no two laptops ever share one. It
-        # lies in memory (/run), so that not even a power cut leaves a key on the disk.
+        # By default each run gets a new identity, so that two laptops never share one. It is kept in memory (/run), so
+        # that not even a power cut leaves a key on the disk.
         state = (
             lease_dir / "bridge"
             if lease_dir
@@ -106,7 +104,7 @@ def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any)
 
 
 def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, Any], plugins: PluginRegistry) -> Config:
-    """Read the files of `joining_options`, and over them the settings that flags give. Raises ConfigError."""
+    """Read the files named by `joining_options`, then apply the settings in `flags`. Raises ConfigError."""
     from kairos_core.errors import ConfigError
 
     paths = given["paths"]
@@ -148,7 +146,7 @@ def _p2p(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _documents(paths: tuple[Path, ...]) -> Documents:
-    """Read the files. One of EdgeVPN, or one with a token alone, becomes a cloud-config with that token."""
+    """Read the files. An EdgeVPN config, or a file with only a token, becomes a cloud-config with that token."""
     from kairos_core.crypto.token import token_in
     from kairos_core.host.files import read_documents
 

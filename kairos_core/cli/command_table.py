@@ -36,7 +36,7 @@ COMMANDS: dict[str, Builtin] = {
     "install": Builtin("kairos_core.cli.install:install", "Install the agent as a service that starts at boot."),
     "uninstall": Builtin("kairos_core.cli.uninstall:uninstall", "Remove the agent's service from this machine."),
     "bridge": Builtin(
-        "kairos_core.cli.bridge:bridge", "Join the network as an operator: reach every node, and get the kubeconfig."
+        "kairos_core.cli.bridge:bridge", "Join the network as an administrator, to reach the nodes and the kubeconfig."
     ),
     "status": Builtin("kairos_core.cli.status:status", "Show the status of this node and its network."),
     "doctor": Builtin("kairos_core.cli.doctor:doctor", "Check this node and its network, and suggest fixes."),
@@ -52,8 +52,8 @@ COMMANDS: dict[str, Builtin] = {
     "uuid": Builtin("kairos_core.cli.status:uuid", "Print the peer id of this machine."),
     "engine": Builtin("kairos_core.cli.engine:engine", "Manage the Kubernetes service on this machine."),
     "ledger": Builtin("kairos_core.cli.ledger:ledger", "Read, write and watch the ledger."),
-    "plugins": Builtin("kairos_core.cli.plugins:plugins", "List the installed plugins, or begin a new one."),
-    "demo": Builtin("kairos_core.cli.demo:demo", "Grow a cluster of namespaces on this machine."),
+    "plugins": Builtin("kairos_core.cli.plugins:plugins", "List the installed plugins, or create a new one."),
+    "demo": Builtin("kairos_core.cli.demo:demo", "Run a demo cluster in namespaces on this machine."),
     "version": Builtin(
         "kairos_core.cli.version:version", "Print the versions of Kairos, its plugins and the platform."
     ),

@@ -1,4 +1,4 @@
-"""The command `demo`: a whole cluster on this machine, to look at and to measure."""
+"""The command `kairos demo`: runs a whole cluster on this machine, to explore and to measure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kairos_testing.demo import DemoEngine, DemoResult, Progress
     from kairos_testing.lab import Lab
 
-_SAYINGS = {
+_STAGE_TEXTS = {
     "running": "all agents run",
     "discovered": "every node sees every other",
     "roles": "every node has a role",
@@ -40,14 +40,14 @@ _TIMEOUTS = {False: 90.0, True: 300.0}
 _NEXT = """
 Next:
   kairos demo --keep          leaves a cluster running, to look around in it
-  kairos demo --json FILE     writes these figures and the kubeconfig, with its private key, into a file
-  kairos create-config        makes the file that real machines share; then run kairos install on each of them
-The tutorial goes through it: docs/tutorial/first-cluster.md"""
+  kairos demo --json FILE     writes these measurements and the kubeconfig, with its private key, into a file
+  kairos create-config        creates the file that real machines share; then run kairos install on each of them
+Tutorial: docs/tutorial/first-cluster.md"""
 
 
 _ROUTERS = {
-    "home": "a usual NAT router",
-    "shop": "a usual NAT router",
+    "home": "a typical NAT router",
+    "shop": "a typical NAT router",
     "office": "a router that blocks UDP",
     "carrier": "a symmetric NAT, as in mobile networks",
     "punched": "a direct path through both routers (UDP hole punching)",
@@ -66,7 +66,7 @@ The cluster runs until you press Enter."""
 @click.option(
     "--sites",
     type=click.IntRange(2, 20),
-    help="Instead of --nodes: so many sites, each with two machines behind a router. Needs root.",
+    help="Instead of --nodes: the number of sites, each with two machines behind a router. Needs root.",
 )
 @click.option(
     "--engine",
@@ -75,17 +75,15 @@ The cluster runs until you press Enter."""
     type=click.Choice(["auto", "k3s", "kubeadm", "fake"]),
     help="The Kubernetes to run. auto: a k3s on the PATH, else upstream Kubernetes (kubeadm), else the fake.",
 )
-@click.option("--ha", default=0, type=click.IntRange(0, 99), help="Masters besides the first.")
+@click.option("--ha", default=0, type=click.IntRange(0, 99), help="Number of additional masters.")
 @click.option(
     "--json",
     "file",
     type=click.File("w", lazy=False),
-    help="Write the figures and the kubeconfig here (- for standard output).",
+    help="Write the measurements and the kubeconfig here (- for standard output).",
 )
 @click.option("--keep", is_flag=True, help="Leave the cluster running until Enter is pressed.")
-@click.option(
-    "--timeout", type=click.FloatRange(1), help="Seconds to give up after.  [default: 300; with the fake: 90]"
-)
+@click.option("--timeout", type=click.FloatRange(1), help="Timeout in seconds.  [default: 300; with the fake: 90]")
 @click.option("--enter", metavar="MACHINE", help="Open a shell, or run COMMAND, on a machine of a demo with --keep.")
 @click.argument("command", nargs=-1, metavar="[-- COMMAND]")
 def demo(  # noqa: PLR0913, PLR0917 - one for each option
@@ -99,11 +97,11 @@ def demo(  # noqa: PLR0913, PLR0917 - one for each option
     enter: str | None,
     command: tuple[str, ...],
 ) -> None:
-    """Grow a cluster of namespaces on this machine.
+    """Run a demo cluster in namespaces on this machine.
 
-    Starts real agents on machines made of Linux namespaces that share nothing but a new token, and shows how
-    they find each other, elect, connect, start Kubernetes and run pods. Needs kairos-testing. A real Kubernetes needs
-    root, and is downloaded once into ~/.cache/kairos. Everything else is removed at the end.
+    Starts real agents in Linux namespaces that share only a new token, and shows how they find each other, elect a
+    master, connect, start Kubernetes and run pods. Needs kairos-testing. A real Kubernetes needs root, and is
+    downloaded once into ~/.cache/kairos. Everything else is removed at the end.
     """
     if find_spec("kairos_testing") is None:
         raise PluginError(missing_kit("kairos demo"))
@@ -123,7 +121,7 @@ def demo(  # noqa: PLR0913, PLR0917 - one for each option
     chosen = _choose(engine, ha + 1, nodes - ha - 1)
 
     async def present(lab: Lab, result: DemoResult) -> None:
-        if file is None or file.name != "<stdout>":  # the figures alone, for a program to read
+        if file is None or file.name != "<stdout>":  # with `--json -`, print only the JSON
             _print_result(result, chosen.name if chosen.is_real else "fake")
         if file is not None:
             json.dump(result.document(), file, indent=2)
@@ -184,9 +182,9 @@ class _DownloadBar:
 
 
 def _run(work: Coroutine[Any, Any, object]) -> None:
-    """Run to the end, also on SIGTERM and Ctrl-C: they cancel, so that the lab is taken down.
+    """Run a coroutine to completion. SIGTERM and Ctrl-C cancel it, so that it can remove the lab.
 
-    Both are handled here: whoever starts us in the background may have had SIGINT ignored for us.
+    SIGINT needs its own handler too: a process that is started in the background may inherit it as ignored.
     """
     received: list[signal.Signals] = []
 
@@ -208,10 +206,10 @@ def _run(work: Coroutine[Any, Any, object]) -> None:
 
 
 class _Screen:
-    """One line for each stage: live on a terminal, once it is done elsewhere. On standard error."""
+    """Prints one line per stage to standard error: live on a terminal, otherwise when the stage is done."""
 
     def __init__(self, *, is_real: bool) -> None:
-        self._sayings = _SAYINGS if is_real else _SAYINGS | {"engine": _FAKE_IS_READY}
+        self._texts = _STAGE_TEXTS if is_real else _STAGE_TEXTS | {"engine": _FAKE_IS_READY}
         self._is_live = sys.stderr.isatty()
         self._stages: dict[str, str] = {}
         self._done: set[str] = set()
@@ -219,7 +217,7 @@ class _Screen:
     def show(self, progress: Progress) -> None:
         if progress.stage in self._done:
             return
-        line = f"{progress.seconds:6.1f} s  {self._sayings[progress.stage]}"
+        line = f"{progress.seconds:6.1f} s  {self._texts[progress.stage]}"
         if progress.done == progress.total:
             self._done.add(progress.stage)
             self._print(line)
@@ -257,7 +255,7 @@ def _print_result(result: DemoResult, engine: str) -> None:
 
 
 def _way(result: DemoResult, one: str, other: str) -> str:
-    """Return how the VPN goes from one machine to another. There is one relay that is no member."""
+    """Return the VPN path between two machines. The demo has only one relay server, so its name is omitted."""
     return result.ways.get((one, other), "-").removesuffix(" p2p.relays")
 
 
@@ -272,8 +270,8 @@ async def _keep(lab: Lab, result: DemoResult) -> None:
     """Print how to reach the cluster, and wait."""
     from kairos_testing.demo.access import open_access
 
-    program = sys.argv[0] if os.path.basename(sys.argv[0]) == "kairos" else "kairos"
-    enter = shlex.join([*(["sudo"] if "SUDO_USER" in os.environ else []), program, "demo", "--enter"])
+    executable = sys.argv[0] if os.path.basename(sys.argv[0]) == "kairos" else "kairos"
+    enter = shlex.join([*(["sudo"] if "SUDO_USER" in os.environ else []), executable, "demo", "--enter"])
     machines = ", ".join(["laptop", *(node.name for node in result.nodes)])
     async with open_access(lab) as link:
         # As for `kairos bridge`, the API token is shown only on a terminal, so that it gets into no log.

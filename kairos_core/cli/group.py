@@ -18,7 +18,7 @@ from kairos_core.errors import KairosError
 
 
 class LazyGroup(click.Group):
-    """Finds built-in commands in a table and further ones in plugins, and imports only the called one."""
+    """Finds built-in commands in a table and other commands in plugins, and imports only the command that runs."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         from kairos_core.cli.plugin_commands import plugin_command_names

@@ -1,4 +1,4 @@
-"""Commands about plugins: list the installed ones, and begin a new one."""
+"""The commands `kairos plugins list` and `kairos plugins new`."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ KINDS = ("discovery", "transport", "ledger_store", "network", "engine", "job", "
 
 @click.group()
 def plugins() -> None:
-    """List the installed plugins, or begin a new one."""
+    """List the installed plugins, or create a new one."""
 
 
 @plugins.command("list")
-@config_option("Cloud-config file or directory that decides what is chosen; may be repeated.  [default: none]")
+@config_option("Cloud-config file or directory that selects the providers; may be repeated.  [default: none]")
 @json_option
 def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
-    """List what the installed plugins offer, and which of it a node would use.
+    """List the providers of the installed plugins, and which of them a node would use.
 
     STATE is loaded, failed, refused (by the plugin itself) or disabled (by the configuration); REASON says why.
     """
@@ -104,10 +104,10 @@ def _rank(kind: str) -> int:
 @click.argument("name")
 @click.argument("directory", type=click.Path(path_type=Path))
 def new_plugin(kind: str, name: str, directory: Path) -> None:
-    """Write a plugin project into DIRECTORY that offers a KIND under NAME.
+    """Create a plugin project in DIRECTORY with a provider of this KIND and NAME.
 
-    It installs and is listed at once; its test runs the conformance check of its kind, and passes when the
-    plugin does what the check asks for.
+    The project can be installed as it is. Its test runs the conformance check for its kind, and passes once you have
+    implemented the provider.
     """
     from kairos_core.cli.scaffold import write_project
 

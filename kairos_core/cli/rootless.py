@@ -1,4 +1,4 @@
-"""Members that run without root: the directory of their socket, and their configuration."""
+"""The socket directory and the configuration of members that run without root."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _CAP_NET_ADMIN = 12  # linux/capability.h
 
 
 def needs_root(config: Config) -> bool:
-    """Say whether the configuration asks for a tunnel that this process, as an ordinary user's, may not make."""
+    """Return True if the configuration needs a tunnel that this process lacks the privileges to create."""
     from kairos_core.agent.assembly import network_block
     from kairos_core.registry.builtin_names import switches
 
@@ -25,7 +25,7 @@ def needs_root(config: Config) -> bool:
 
 
 def unprivileged(config: Config) -> Config:
-    """Return the configuration without networks and jobs: they change the machine, which takes root."""
+    """Return the configuration without networks and jobs, which change the machine and so need root."""
     from kairos_core.agent.assembly import network_block
 
     p2p = network_block(config)
@@ -33,7 +33,7 @@ def unprivileged(config: Config) -> Config:
 
 
 def make_run_directory(named: Path | None) -> Path:
-    """Make and return the directory for a bridge's socket: the named one, else the machine's, else the user's own.
+    """Create and return the directory for a bridge's socket: the given one, else /run/kairos, else the user's own.
 
     Raises ConfigError.
     """
@@ -48,12 +48,12 @@ def make_run_directory(named: Path | None) -> Path:
     except OSError as error:
         why = error.strerror or str(error)
     if why:
-        raise ConfigError(f"cannot put the API's socket into {directory}: {why}. Name your own directory by --run-dir")
+        raise ConfigError(f"cannot create the API socket in {directory}: {why}. Choose a directory with --run-dir")
     return directory
 
 
 def _may_configure_networks() -> bool:
-    """Say whether this process has CAP_NET_ADMIN. Source: proc_pid_status(5)."""
+    """Return True if this process has CAP_NET_ADMIN. Source: proc_pid_status(5)."""
     try:
         fields = dict(line.partition(":")[::2] for line in Path("/proc/self/status").read_text().splitlines())
         return bool(int(fields["CapEff"], 16) >> _CAP_NET_ADMIN & 1)

@@ -30,7 +30,7 @@ Documents: TypeAlias = Sequence[tuple[str, str]]
 DEFAULT_RUN = Path("/run/kairos")
 
 LOOK_FOR_RETURN = 2.0
-"""Seconds between two looks for the mark of a machine that has left: without it the machine takes part again."""
+"""Seconds between two checks of the marker file of a machine that has left. When it is deleted, the machine rejoins."""
 
 run_dir_option = click.option(
     "--run-dir",
@@ -60,7 +60,7 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
 
 
 def read_config(documents: Callable[[], Documents], plugins: PluginRegistry) -> Config:
-    """Read the configuration in a child process that ends, since its checks take 15 MB that are not needed again.
+    """Parse the configuration in a short-lived child process, because validation needs 15 MB only once.
 
     Meanwhile this process imports the modules of a node. Raises ConfigError.
     """
@@ -82,13 +82,13 @@ class Listening:
     """The addresses on which the API of this process listens."""
 
     def __init__(self, run_dir: Path, tcp: str | None) -> None:
-        """`:PORT` stands for all IPv4 addresses, as scripts for the reference have it. Raises ConfigError."""
+        """`:PORT` means all IPv4 addresses, as in scripts written for EdgeVPN. Raises ConfigError."""
         from kairos_core.errors import ConfigError
         from kairos_core.model import Address
 
         self.run_dir = run_dir
         if tcp and tcp.startswith(":") and tcp[1:].isdecimal():
-            tcp = f"0.0.0.0{tcp}"  # noqa: S104 - asked for; beyond loopback each request needs the token
+            tcp = f"0.0.0.0{tcp}"  # noqa: S104 - requested; beyond loopback each request needs the token
         try:
             self.tcp = Address.parse(tcp) if tcp else None
         except ValueError as error:
@@ -96,7 +96,7 @@ class Listening:
 
 
 def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, listening: Listening) -> None:
-    """Run a node or an operator until it is told to end. Raises KairosError."""
+    """Run a node or a bridge until it gets SIGINT or SIGTERM. Raises KairosError."""
     from kairos_core.agent.agent import Node
     from kairos_core.api.app import route_table
     from kairos_core.api.server import Listen, serving
@@ -108,7 +108,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         plugins = load_plugins(config.p2p.plugins.disabled)
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
-    _stay_away(state, notifier)
+    _wait_for_rejoin(state, notifier)
     for warning in config.warnings:
         logging.getLogger("kairos").warning("%s", warning)
     routes = route_table(plugins, config.settings)
@@ -123,7 +123,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         async with serving(AgentControl(running), listen, routes) as served, asyncio.TaskGroup() as tasks:
             failover = tasks.create_task(running.failover.run())  # not part of `Node.run`: `kairos forward` needs none
             if any(route.path == "/" for route in routes):
-                _show_page(served.endpoints[-1], listen.token_file)
+                _print_dashboard_link(served.endpoints[-1], listen.token_file)
             logging.getLogger("kairos").info("%s is running as %s", kind, running.driver.me)
             notifier.ready(f"{kind} {running.driver.me}; see: kairos status")
             await stop.wait()
@@ -136,15 +136,15 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         raise first_error(group) from group
     if node.is_copy:
         logging.getLogger("kairos").warning(
-            "this machine's disk is a copy of another machine's, whose identity it had: it takes one of its own"
+            "this machine's disk is a copy of another machine's, including its identity; creating a new identity"
         )
         run_node(config, plugins, state, kind, listening)
     if node.has_left:
-        _stay_away(state, notifier)
+        _wait_for_rejoin(state, notifier)
 
 
 def operator_keys(config: Config) -> list[Identity]:
-    """Return the operator's keys on this machine, by which a bridge with an old file gets in. Raises ConfigError."""
+    """Return the operator keys on this machine, which let a bridge join with an outdated token. Raises ConfigError."""
     from kairos_core.agent.assembly import network_block, operator_of
     from kairos_core.cli.operator_key import read_keys
 
@@ -152,14 +152,14 @@ def operator_keys(config: Config) -> list[Identity]:
     return [key for key in read_keys().values() if key.peer_id == operator] if operator else []
 
 
-def _show_page(endpoint: str, token_file: Path) -> None:
-    """Print the link to the page, if the API has a TCP address. Only on a terminal: the token must get into no log."""
+def _print_dashboard_link(endpoint: str, token_file: Path) -> None:
+    """Print the dashboard's link, if the API has a TCP address. Only on a terminal, so that the token is not logged."""
     if endpoint.startswith("http") and sys.stderr.isatty():
         print(f"Open {endpoint}/#token={token_file.read_text().strip()}", file=sys.stderr)
 
 
-def _stay_away(state: Path, notifier: Notifier) -> None:
-    """Wait while the machine has left for good: if this process ended, the init system would start it again."""
+def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
+    """Sleep while the machine is marked as having left. If this process exited, the init system would restart it."""
     from kairos_core.agent.state_directory import has_left, left_mark
 
     if not has_left(state):
@@ -171,12 +171,12 @@ def _stay_away(state: Path, notifier: Notifier) -> None:
     notifier.ready(why)
     while has_left(state):
         time.sleep(LOOK_FOR_RETURN)
-    # As a new process: the configuration may be another one by now, perhaps of another network.
-    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - the program that runs now
+    # Start a new process, because the configuration may have changed, possibly to another network.
+    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - restarts the current command
 
 
 def first_error(group: ExceptionGroup[Exception]) -> Exception:
-    """Return the first error of a group: the one that made the others stop."""
+    """Return the first error of a group, which is the one that cancelled the other tasks."""
     error: Exception = group
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
@@ -184,7 +184,7 @@ def first_error(group: ExceptionGroup[Exception]) -> Exception:
 
 
 def set_up_logging(level: str, stream: object = None) -> None:
-    """Log to stderr, one line a message; under systemd without the time, which the journal adds."""
+    """Log to stderr, one line per message. Under systemd the time is omitted, because the journal adds it."""
     stamp = "" if os.environ.get("JOURNAL_STREAM") else "%(asctime)s "
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(OneLineFormatter(f"{stamp}%(levelname).1s %(message)s"))

@@ -1,4 +1,4 @@
-"""Tells how to add the test kit, `kairos-testing`, to this installation. No package index has it."""
+"""Explains how to install the test kit, `kairos-testing`, which is not on any package index."""
 
 from __future__ import annotations
 
@@ -12,17 +12,19 @@ from importlib.util import find_spec
 def missing_kit(needed_by: str) -> str:
     """Return the text of the error for a missing kit, with a command that installs it into this environment."""
     installer = [sys.executable, "-m", "pip", "install"]
-    if find_spec("pip") is None:  # uv makes environments without; its sources would replace the core by a link
+    if find_spec("pip") is None:  # uv creates environments without pip; --no-sources keeps it from replacing the core
         installer = ["uv", "pip", "install", "--no-sources", "--python", sys.executable]
     if source := _git_source():
-        action, wish = "Run", f"kairos-testing @ {source}#subdirectory=testing"
+        action, requirement = "Run", f"kairos-testing @ {source}#subdirectory=testing"
     else:
-        action, wish = "In a clone of this version of Kairos, run", "./testing"
-    return f"{needed_by} needs kairos-testing, which is not installed. {action}: {shlex.join([*installer, wish])}"
+        action, requirement = "In a clone of this version of Kairos, run", "./testing"
+    return (
+        f"{needed_by} needs kairos-testing, which is not installed. {action}: {shlex.join([*installer, requirement])}"
+    )
 
 
 def _git_source() -> str | None:
-    """Return the URL and commit that the core was installed from, if git had it. The record (PEP 610) has no secret."""
+    """Return the git URL and commit that the core was installed from, or None. The record (PEP 610) has no secret."""
     for core in distributions(name="kairos-core"):
         match json.loads(core.read_text("direct_url.json") or "{}"):
             case {"url": url, "vcs_info": {"vcs": "git", "commit_id": commit}}:

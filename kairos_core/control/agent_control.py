@@ -1,4 +1,4 @@
-"""Implements `Control` for the running node: status, the ledger in JSON, and the orders of an operator."""
+"""Implements `Control` for the running node: the status, the ledger as JSON, and admin requests."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _NAT = "NAT"
-"""The check of a discovery whose message the status shows."""
+"""The name of the discovery check whose message appears in the status."""
 
 
 class AgentControl(Control):
@@ -61,9 +61,9 @@ class AgentControl(Control):
 
     def status(self) -> NodeStatus:
         view, actions = self._reconciler.look(), self._reconciler.actions
-        decision, examination = actions.decision, self._examination()
+        decision, facts = actions.decision, self._cluster_facts()
         states, of_machines = {name: self._state(name) for name in self._networks}, self._of_machines()
-        table = MachineTable(self._node, examination.situation, find_paths(self._node, states.values()))
+        table = MachineTable(self._node, facts.situation, find_paths(self._node, states.values()))
         return NodeStatus(
             me=table.row(view.me),
             network_id=self._reconciler.spec.rules.network_id,
@@ -79,7 +79,7 @@ class AgentControl(Control):
             generation=view.generation,
             digest=self._driver.ledger.digest.hex(),
             networks={name: figures(state) for name, state in states.items()},
-            verdict=self._at_the_door or judge(examination.situation, self._findings(examination, of_machines)),
+            verdict=self._pending_approval or judge(facts.situation, self._findings(facts, of_machines)),
             quorum=self._reconciler.spec.rules.quorum,
             expected=self._reconciler.spec.rules.expected or 0,
             nat=next((finding.message for finding in self._of_discoveries() if finding.check == _NAT), ""),
@@ -97,8 +97,8 @@ class AgentControl(Control):
     def _state(self, name: str) -> Mapping[str, Any]:
         try:
             return self._networks[name].state()
-        except Exception as error:  # a plugin's mistake must not hide the rest of the status
-            logger.exception("the network %s cannot say how it does", name)
+        except Exception as error:  # a bug in a plugin must not hide the rest of the status
+            logger.exception("the network %s failed to report its state", name)
             return {"failed": 1, "error": f"the network {name} failed with {error!r}; see the agent's log"}
 
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -144,21 +144,21 @@ class AgentControl(Control):
 
     def _warnings(self, of_machines: Sequence[Finding]) -> list[str]:
         clock = self._driver.clock.warning
-        found = (f"{each.message}. To mend it: {each.remedy}" for each in of_machines)
+        found = (f"{each.message}. To fix it: {each.remedy}" for each in of_machines)
         return [*self._node.parts.warnings, *([clock] if clock else []), *found, *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
-        """Return the findings on copied machines, far masters, host networks, a full ledger and a full pool."""
+        """Return the findings on clones, distant masters, network conflicts, a full ledger and a full address pool."""
         view, node, quota = self._reconciler.look(), self._node, self._quota_warning()
         around = examine_host_networks(node.config, node.plugins) if node.kind == "node" else ()
         members, decision = self._driver.gossip.membership.members.values(), self._reconciler.actions.decision
         round_trips = {member.peer: member.round_trip for member in members if member.round_trip is not None}
         among = (*examine_copies(view), *examine_addresses(view), *examine_distance(view, decision, round_trips))
-        eras = node.doorkeeper.examine() if node.doorkeeper else ()
-        return (*eras, *among, *around, *([quota] if quota else ()), *node.leases.examine())
+        rotation = node.doorkeeper.examine() if node.doorkeeper else ()
+        return (*rotation, *among, *around, *([quota] if quota else ()), *node.leases.examine())
 
     def _of_discoveries(self) -> Iterator[Finding]:
-        return (each for name, way in self._node.parts.discoveries.items() for each in _examined(name, way))
+        return (each for name, way in self._node.parts.discoveries.items() for each in _findings_of(name, way))
 
     def _quota_warning(self) -> Finding | None:
         nodes = self._reconciler.look().nodes
@@ -181,31 +181,31 @@ class AgentControl(Control):
         return [sentence for sentence in (*errors, *self._node.discovery_errors.values()) if sentence]
 
     def doctor(self) -> tuple[Finding, ...]:
-        if waiting := self._at_the_door:
+        if waiting := self._pending_approval:
             return (waiting, *self._of_discoveries())
-        examination = self._examination()
-        findings = self._findings(examination, self._of_machines())
-        verdict = judge(examination.situation, findings)
-        # A network that is not attached examines the machine instead, which takes longer.
-        rest = () if self._is_attached else (each for name in self._networks for each in self._examined(name))
+        facts = self._cluster_facts()
+        findings = self._findings(facts, self._of_machines())
+        verdict = judge(facts.situation, findings)
+        # A network that is not attached runs its slower preflight checks instead.
+        rest = () if self._is_attached else (each for name in self._networks for each in self._findings_of(name))
         paths = find_paths(self._node, map(self._state, self._networks))
-        named = ((examination.view.nodes[peer].name, path) for peer, path in paths.items())
+        named = ((facts.view.nodes[peer].name, path) for peer, path in paths.items())
         ways = (*self._of_discoveries(), *examine_paths(named))
         return (verdict, *findings, *rest, *ways)
 
-    def _findings(self, examination: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
-        """Return the findings on the network. Cheap."""
+    def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
+        """Return the findings on the network. Fast enough for every status request."""
         names = self._networks if self._is_attached else ()
-        of_jobs = (each for name, job in self._node.parts.jobs.items() for each in _examined(name, job))
-        found = (*examine(examination), *of_machines, *of_jobs)
-        of_others = examine_reach(examination.situation, read_reaches(self._driver, examination.view))
-        return (*found, *(finding for name in names for finding in self._examined(name)), *of_others)
+        of_jobs = (each for name, job in self._node.parts.jobs.items() for each in _findings_of(name, job))
+        found = (*examine(facts), *of_machines, *of_jobs)
+        of_others = examine_reach(facts.situation, read_reaches(self._driver, facts.view))
+        return (*found, *(finding for name in names for finding in self._findings_of(name)), *of_others)
 
     @property
     def _is_attached(self) -> bool:
         return self._reconciler.attachments.used is not None
 
-    def _examination(self) -> ClusterFacts:
+    def _cluster_facts(self) -> ClusterFacts:
         reconciler, members = self._reconciler, self._driver.gossip.membership.members
         view = reconciler.look()
         unheard = (peer for peer in view.nodes if peer not in members or members[peer].life is Life.UNKNOWN)
@@ -221,8 +221,8 @@ class AgentControl(Control):
             is_linked=is_linked(),
         )
 
-    def _examined(self, name: str) -> Sequence[Finding]:
-        return _examined(name, self._networks[name])
+    def _findings_of(self, name: str) -> Sequence[Finding]:
+        return _findings_of(name, self._networks[name])
 
     def traffic(self) -> Traffic:
         return self._node.meter.whole()
@@ -248,7 +248,7 @@ class AgentControl(Control):
     def entries(self, bucket: str | None = None) -> Iterator[tuple[str, str, Any]]:
         found: dict[str, list[Entry]] = {}
         for entry in self._driver.entries(bucket):
-            if bucket is not None or entry.bucket != CARRIED:  # its originals are there too
+            if bucket is not None or entry.bucket != CARRIED:  # republished entries also appear in their own buckets
                 found.setdefault(entry.bucket, []).append(entry)
         for name, entries in found.items():
             for entry in entries:
@@ -261,8 +261,8 @@ class AgentControl(Control):
     async def put(self, bucket: str, key: str, value: Any) -> None:
         if policy_of(bucket) is not Policy.LWW:
             raise ControlError(
-                f"the bucket {bucket!r} is not open to writing: each entry of it belongs to the node that its key "
-                "names. Programs keep their own values in the bucket 'values'"
+                f"the bucket {bucket!r} is not writable: each of its entries belongs to the node that its key "
+                "names. Store your own data in the bucket 'values'"
             )
         try:
             self._driver.publish(bucket, key, value)
@@ -289,14 +289,14 @@ class AgentControl(Control):
         await self.put(ROLES, str(peer), {"role": role.value} if role else None)
 
     def _check_may_set(self, peer: PeerId, role: Role | None) -> None:
-        """Refuse to set a role that no node would heed. Raises ControlError."""
+        """Refuse a role change that the other nodes would ignore. Raises ControlError."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
         if role is None or decision is None or view.mandate is not None:
             return
         if not may_set(view, roles.masters(view, decision), self._driver.me, peer, role):
             raise ControlError(
-                "this machine is a worker, and no worker makes a master or takes that role away. Run the command on a "
-                "master, or beside: kairos bridge"
+                "this machine is a worker, and a worker cannot promote or demote a master. Run the command on a "
+                "master, or on a machine that runs: kairos bridge"
             )
 
     def order_book(self) -> OrderBook | None:
@@ -309,8 +309,8 @@ class AgentControl(Control):
         return self._node.doorkeeper.describe() if self._node.doorkeeper else super().members()
 
     @property
-    def _at_the_door(self) -> Finding | None:
-        """The reason why this machine is kept out. It replaces the verdict, since all else follows from it."""
+    def _pending_approval(self) -> Finding | None:
+        """The finding that explains why this machine is not enrolled. It replaces the summary, as the root cause."""
         return self._node.doorkeeper.waiting if self._node.doorkeeper else None
 
     def give_orders(self, raws: Sequence[bytes]) -> None:
@@ -332,7 +332,9 @@ class AgentControl(Control):
             await self.leave()
             return
         if self._node.trust is not None:
-            raise ControlError(f"only signed orders count. On that machine: kairos leave. Or: kairos revoke {peer}")
+            raise ControlError(
+                f"this network accepts only signed orders. On that machine: kairos leave. Or: kairos revoke {peer}"
+            )
         check_leave_request(self._reconciler.look(), self._reconciler.actions.decision, peer)
         await self.put(ROLES, str(peer), LEAVE_REQUEST)
 
@@ -353,7 +355,7 @@ class AgentControl(Control):
         order = sorted(masters, key=lambda peer: (peer not in view.alive, peer != decision.init, peer))
         text = self._reconciler.vault.open(decision.cluster_id, "kubeconfig", order)
         if text is None:
-            raise ControlError(self._why_none(view))
+            raise ControlError(self._why_no_kubeconfig(view))
         servers = ranked_servers(view, decision)
         local = None if is_direct else self._node.failover.local_address(view, decision)
         endpoint, port = (servers[0].endpoint, servers[0].port) if servers else (None, API_PORT)
@@ -364,26 +366,26 @@ class AgentControl(Control):
         except KairosError as error:
             raise ControlError(str(error)) from error
 
-    def _why_none(self, view: View) -> str:
+    def _why_no_kubeconfig(self, view: View) -> str:
         role = self._reconciler.actions.role
         if role is Role.WORKER:
             return (
-                "this node is a worker, and the kubeconfig is sealed to masters and operators. Run the command on a "
-                "master, or beside: kairos bridge"
+                "this node is a worker, and only masters and bridges can decrypt the kubeconfig. Run the command on a "
+                "master, or on a machine that runs: kairos bridge"
             )
         if view.mandate is not None and self._node.kind == "operator" and view.me not in view.mandate.operators:
             return f"the kubeconfig of a bridge {NEEDS_ORDER} kairos get-kubeconfig"
         ready = [report for report in view.reports.values() if report.engine == "ready"]
         if not ready:
             return "no master is ready yet, so there is no kubeconfig. Watch: kairos status"
-        return "no master has sealed the kubeconfig to this node yet; try again in a few seconds"
+        return "no master has shared the kubeconfig with this node yet; try again in a few seconds"
 
 
-def _examined(name: str, provider: Network | Discovery | Job) -> Sequence[Finding]:
+def _findings_of(name: str, provider: Network | Discovery | Job) -> Sequence[Finding]:
     try:
         return provider.examine()
-    except Exception as error:  # a plugin's mistake must not hide the rest
-        logger.exception("the plugin %s cannot say what is wrong", name)
+    except Exception as error:  # a bug in a plugin must not hide the other findings
+        logger.exception("the health checks of the plugin %s failed", name)
         return [Finding(name, Severity.WRONG, f"it failed with {error!r}", "see the agent's log")]
 
 
@@ -394,7 +396,7 @@ def figures(state: Mapping[str, Any]) -> dict[str, float]:
 
 
 def as_json(value: Any) -> Any:
-    """Return a ledger value with JSON types: bytes become base64 text."""
+    """Convert a ledger value to JSON types: bytes become base64 text."""
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
     if isinstance(value, dict):

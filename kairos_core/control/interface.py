@@ -1,4 +1,4 @@
-"""The requests that the HTTP interface and the commands may make to a running node."""
+"""The requests that the HTTP API and plugin routes can make to a running node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kairos_core.runtime.order_preview import OrderPreview
     from kairos_core.trust.signed_orders import OrderBook
 
-NO_KEY = "this network names no operator's key, so it takes no orders. To add one: kairos operator create"
+NO_KEY = "this network has no operator key, so it accepts no signed orders. To add one: kairos operator create"
 
 CORE_BUCKETS = frozenset(
     {"claims", *(text for name, text in vars(buckets).items() if name.isupper() and isinstance(text, str))}
@@ -28,12 +28,12 @@ CORE_BUCKETS = frozenset(
 """The names of the ledger buckets that the core defines, whether or not they have entries."""
 
 NO_VERDICT = Finding("network", Severity.OK, "")
-"""The verdict of a node that makes none."""
+"""The default summary finding, with an empty message."""
 
 
 @dataclass(frozen=True, slots=True)
 class MachineStatus:
-    """One node of the network as the ledger and the liveness check show it."""
+    """The status of one node, from the ledger and the failure detector."""
 
     peer: PeerId
     name: str
@@ -42,16 +42,16 @@ class MachineStatus:
     address: str | None  # in the VPN, or in the LAN without one
     underlay: str | None  # HOST:PORT where the gossip network reaches it
     alive: bool
-    engine: str  # an EngineState value, "" before any
+    engine: str  # an EngineState value; "" until the engine reports one
     message: str  # one sentence: what it is doing or waiting for
     os: str = ""
     arch: str = ""
     version: str = ""
-    path: str = ""  # how this node reaches it: direct, punched or relayed; empty where it does not
+    path: str = ""  # how this node reaches it: direct, punched or relayed; empty if unreachable
     relayed_by: str = ""  # the name of a member, or the address of a relay
     path_reason: str = ""
     state: MachineState = MachineState.WAITING
-    silent_since: float | None = None  # unix time; None also where it fell silent before this agent started
+    silent_since: float | None = None  # Unix time; None also if it became unreachable before this agent started
     has_voted: bool = False
     reach: Connectivity = field(default_factory=Connectivity)
 
@@ -64,24 +64,24 @@ class NodeStatus:
     network_id: str
     phase: str  # discovering, deciding, attaching, starting, ready, waiting, failed, fenced, leaving, left
     cluster_id: str | None
-    guarantee: str  # one sentence: what is promised about "never two clusters" with this configuration
-    machines: tuple[MachineStatus, ...]  # this one too, by name
+    guarantee: str  # one sentence: how far this configuration prevents two clusters from forming
+    machines: tuple[MachineStatus, ...]  # including this one, sorted by name
     entries: int
     drops: Mapping[str, int]
     plugins: tuple[Mapping[str, str], ...]
     warnings: tuple[str, ...]
     milestones: Mapping[str, float]  # unix time at which: started, discovered, role, attached, engine
-    generation: int = 1  # of the cluster: an operator asks for the next one when a cluster is lost
-    digest: str = ""  # of the ledger, in hexadecimal: nodes that show the same one hold the same entries
-    networks: Mapping[str, Mapping[str, float]] = field(default_factory=dict)  # what each network counts
-    verdict: Finding = NO_VERDICT  # how the network does: what the doctor begins with
-    quorum: int = 0  # votes that decide which cluster it is
-    expected: int = 0  # nodes that the token was made for; 0: it does not say
-    nat: str = ""  # one sentence: how peers in other networks reach this node; empty where no discovery knows
+    generation: int = 1  # increases when an administrator replaces a lost cluster
+    digest: str = ""  # of the ledger, in hexadecimal: nodes with the same digest have the same entries
+    networks: Mapping[str, Mapping[str, float]] = field(default_factory=dict)  # the metrics of each network plugin
+    verdict: Finding = NO_VERDICT  # the health summary: the first finding of `kairos doctor`
+    quorum: int = 0  # votes needed to elect a cluster
+    expected: int = 0  # the node count in the token; 0 if it has none
+    nat: str = ""  # one sentence: how peers in other networks reach this node; empty if unknown
 
 
 class Control(ABC):
-    """The running node, as its HTTP interface sees it. All calls are made in the event loop's thread."""
+    """The running node, as the routes of the HTTP API see it. Call it only from the event loop's thread."""
 
     @abstractmethod
     def status(self) -> NodeStatus:
@@ -89,12 +89,12 @@ class Control(ABC):
 
     @abstractmethod
     def ledger(self, bucket: str | None = None) -> Mapping[str, Mapping[str, Any]]:
-        """Return the values that readers see, as JSON types, by bucket and key (bytes appear as base64)."""
+        """Return the visible values as JSON types, by bucket and key. Bytes appear as base64."""
 
     def entries(self, bucket: str | None = None) -> Iterator[tuple[str, str, Any]]:
-        """Yield the entries that readers see, as (bucket, key, value), those of one bucket together.
+        """Yield the visible entries as (bucket, key, value), grouped by bucket.
 
-        They are those of the ledger at the first one, however long the caller takes.
+        They are a snapshot taken no later than the first item, however slowly the caller iterates.
         """
         tables = [(name, list(table.items())) for name, table in self.ledger(bucket).items()]
         return ((name, key, value) for name, rows in tables for key, value in rows)
@@ -107,8 +107,8 @@ class Control(ABC):
     async def put(self, bucket: str, key: str, value: Any) -> None:
         """Write an entry and return when it is saved.
 
-        Raises ControlError where policy or limits forbid it, StoreError when it is written and cannot be saved (a full
-        disk): the node tries again by itself.
+        Raises ControlError if a policy or limit forbids it. Raises StoreError if it is written but cannot be saved (a
+        full disk); the node then retries by itself.
         """
 
     @abstractmethod
@@ -125,24 +125,24 @@ class Control(ABC):
 
     @abstractmethod
     async def new_generation(self, *, force: bool = False) -> int:
-        """Let the network give up its cluster and decide anew; return the new generation once the order is saved.
+        """Abandon the cluster and start a new election. Return the new generation once the request is saved.
 
-        Raises ControlError while a master of the cluster lives and is ready, unless `force`.
+        Without `force`, raises ControlError while a master of the cluster is alive and ready.
         """
 
     @abstractmethod
     async def adopt(self, cluster_id: str) -> None:
-        """Let this node give up the cluster it has and join that one; return when saved. Raises ControlError."""
+        """Move this node from its cluster to the given one; return when saved. Raises ControlError."""
 
     @abstractmethod
     async def leave(self, *, at_once: bool = False) -> None:
-        """Let this machine leave the cluster and the network for good; return when saved. Raises ControlError.
+        """Remove this machine from the cluster and the network permanently; return when saved. Raises ControlError.
 
-        It waits until a master has taken it out of the cluster, unless `at_once`.
+        Unless `at_once` is set, the machine first waits until a master has drained and removed it.
         """
 
     async def ask_to_leave(self, peer: PeerId) -> None:
-        """Ask a machine to leave the cluster and the network for good; return when saved. Raises ControlError."""
+        """Ask a machine to leave the cluster and the network permanently; return when saved. Raises ControlError."""
         raise ControlError(f"this node cannot ask {peer} to leave. On that machine: kairos leave")
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
@@ -163,10 +163,8 @@ class Control(ABC):
 
     @abstractmethod
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Give a network an operator's order; return its answer once all that it wrote is saved.
-
-        Raises ControlError.
-        """
+        """Send an admin request to a network plugin; return its response once its writes are saved. Raises
+        ControlError."""
 
     @abstractmethod
     def kubeconfig(self) -> str:
@@ -177,19 +175,19 @@ class Control(ABC):
         return self.kubeconfig()
 
     def order_book(self) -> OrderBook | None:
-        """Return the operator's orders, None where the network names no key."""
+        """Return the signed orders; None if the network has no operator key."""
         return None
 
     def drafts(self) -> OrderPreview:
-        """Return what commands ask before they sign an order. Raises ControlError."""
+        """Return the facts that commands need before they sign an order. Raises ControlError."""
         raise ControlError(NO_KEY)
 
     def members(self) -> Mapping[str, Any]:
-        """Return the eras, all members and the machines at the door, in JSON types. Raises ControlError."""
+        """Return the secret versions, the members and the machines pending approval, as JSON. Raises ControlError."""
         raise ControlError(NO_KEY)
 
     def give_orders(self, raws: Sequence[bytes]) -> None:
-        """Take signed orders, all or none, and return when they are saved. Raises ControlError, StoreError."""
+        """Accept signed orders, all or none, and return when they are saved. Raises ControlError, StoreError."""
         raise ControlError(NO_KEY)
 
     def traffic(self) -> Traffic | None:
@@ -201,5 +199,5 @@ class Control(ABC):
         return None
 
     def traffic_by_lane(self) -> Mapping[str, Traffic] | None:
-        """Return the traffic of each lane of the transport and of each network, or None where it is not counted."""
+        """Return the traffic of each transport traffic class and each network, or None where it is not counted."""
         return None

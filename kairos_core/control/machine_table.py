@@ -1,4 +1,4 @@
-"""Builds the rows of the status' table of machines, from the view, the membership table and the history."""
+"""Builds the table of machines in the status, from the cluster view, the membership table and the event history."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ class MachineTable:
         self._states, self._reaches = machine_states(situation), read_reaches(driver, situation.view)
 
     def rows(self) -> tuple[MachineStatus, ...]:
-        """Return all machines, by name."""
+        """Return all machines, sorted by name."""
         return tuple(sorted(map(self.row, self._view.nodes), key=lambda machine: (machine.name, machine.peer)))
 
     def row(self, peer: PeerId) -> MachineStatus:
-        """Return one machine, which need not have introduced itself yet."""
+        """Return the status of one machine, even if it has no `peers` entry yet."""
         view, path = self._view, self._paths.get(peer, PeerPath())
         node, member, vote = view.nodes.get(peer) or NodeEntry(peer), self._members.get(peer), view.registers.get(peer)
         report = self._reconciler.report if peer == view.me else view.reports.get(peer, Report())

@@ -1,4 +1,4 @@
-"""Gathers the facts on the path to each peer: the VPN's path where it has one, else the gossip's."""
+"""Collects the facts about the path to each peer: the VPN's path if there is one, otherwise the gossip's."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from kairos_core.host.lan_addresses import lan_addresses
 from kairos_core.ledger.buckets import PEERS
 from kairos_core.model import Address, PeerId
 
-_BY_DETOUR = "relay p2p.relays"
-"""The path that a network reports for a detour: it does not know which relay is behind one."""
+_VIA_RELAY_SERVER = "relay p2p.relays"
+"""The path that a network reports for a relayed address, since it does not know which relay is used."""
 
 
 def find_paths(node: Node, states: Iterable[Mapping[str, Any]]) -> dict[PeerId, PeerPath]:
-    """Return the path to each living peer. `states` are those of the node's networks."""
+    """Return the path to each live peer. `states` are the states of the node's networks."""
     tunnels, entries, lan = dict(_tunnels(states)), node.reconciler.look().nodes, lan_addresses()
     ours, paths = node.detours.reachability(node.port) or "", {}
     for member in node.driver.gossip.membership.alive():
@@ -33,7 +33,7 @@ def find_paths(node: Node, states: Iterable[Mapping[str, Any]]) -> dict[PeerId, 
 
 
 def _tunnels(states: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield the rows under `members` of those networks that have such a list, each with its peer id."""
+    """Yield (peer id, row) for each row in the `members` lists of the networks' states."""
     for state in states:
         rows = state.get("members")
         for row in rows if isinstance(rows, list) else ():
@@ -47,10 +47,10 @@ def _next_hop(node: Node, member: MemberState, tunnel: Mapping[str, Any]) -> tup
     if path == "direct":
         with suppress(ValueError):
             return Address.parse(str(tunnel.get("endpoint"))), ""
-    if path.startswith("relay ") and path != _BY_DETOUR:
+    if path.startswith("relay ") and path != _VIA_RELAY_SERVER:
         return None, path.removeprefix("relay ")
-    if path == _BY_DETOUR or (address is not None and address.is_detour):
-        return None, node.detours.relay_to(member.peer) or "a relay that is gone"
+    if path == _VIA_RELAY_SERVER or (address is not None and address.is_detour):
+        return None, node.detours.relay_to(member.peer) or "a disconnected relay"
     if member.witness is not None and (witness := node.reconciler.look().nodes.get(member.witness.peer)):
         return None, witness.name
     return address if member.direct_at > 0 else None, ""  # an address that has never answered is only a candidate

@@ -1,8 +1,8 @@
-"""The names and settings of plugins that the runtime must know, each with its reason. Pure.
+"""The plugin names and settings that the core must know, each with the reason. Pure.
 
-Elsewhere the runtime decides by what an offer declares, never by its name. The keys of the Kairos file (`p2p.vpn`,
-`kubevip`, `k3s`) are parsed in `config/`, since a file is valid without the plugins. `tests/test_plugin_names.py`
-lists the other formats that hold such a word.
+Elsewhere the core decides by what a provider declares, never by its name. The cloud-config keys `p2p.vpn`, `kubevip`
+and `k3s` are parsed in `config/`, because a file is valid without the plugins. `tests/test_plugin_names.py` lists the
+other formats that contain such a name.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from kairos_core.hookspecs import Feature
 from kairos_core.registry.providers import Kind, Provider
 
 DEFAULT_OFFERS = {Kind.TRANSPORT: "tls", Kind.LEDGER_STORE: "sqlite", Kind.ENGINE: "k3s"}
-"""The offers that a file means where it names none. If one is not installed, the only other offer is used.
+"""The providers used if the configuration names none. If a default is not installed, the only installed one is used.
 
-No offer can declare itself the default: installing a plugin must not change a node's transport or Kubernetes.
+A provider cannot declare itself the default: installing a plugin must not change a node's transport or Kubernetes.
 """
 
 RESERVED: Mapping[tuple[Kind, str], Feature] = {
@@ -28,9 +28,9 @@ RESERVED: Mapping[tuple[Kind, str], Feature] = {
     (Kind.DISCOVERY, "portmap"): "port-mapping",
     (Kind.JOB, "names"): "dns",
 }
-"""The features of offers that have one of these names and declare none: such plugins are installed on machines.
+"""The feature implied by each of these provider names, for released plugins that declare no feature.
 
-Among the networks of one feature these names come first, for the reason given at DEFAULT_OFFERS.
+Among the networks of one feature these names are preferred, for the reason given at DEFAULT_OFFERS.
 """
 
 IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker", "kubelet")
@@ -40,16 +40,16 @@ STATE_FILES = ("dht-nodes*", "kubevip-manifest-*", "names-used", "shares-in-use"
 """The files of built-in plugins in a state directory. A purge removes them also after the plugin is uninstalled."""
 
 RELAY_COMMAND, RELAY_DISTRIBUTION = "relay", "kairos-discovery-relay"
-"""The command that `kairos install --relay` makes a service of, and the distribution to name where it is missing."""
+"""The command that `kairos install --relay` installs as a service, and the distribution that provides it."""
 
 
 def feature_of(offer: Provider) -> Feature | None:
-    """Return the feature that an offer declares, else that of its reserved name."""
+    """Return the feature that a provider declares, else the one that its name implies."""
     return offer.feature or RESERVED.get((offer.kind, offer.name))
 
 
 def switches(config: Config, p2p: P2P) -> Mapping[Feature, bool]:
-    """Say for each feature that has a switch in the Kairos file whether it is on."""
+    """Return, for each feature that has a switch in the configuration, whether it is enabled."""
     return {
         "overlay": p2p.vpn.create,
         "elastic-ip": config.kubevip.enabled,
@@ -60,27 +60,27 @@ def switches(config: Config, p2p: P2P) -> Mapping[Feature, bool]:
 
 
 def is_used_by_kubernetes(network: Provider, p2p: P2P) -> bool:
-    """Say whether Kubernetes gets the attachment of a network: the Kairos file can keep it off the overlay."""
+    """Return True if Kubernetes uses this network. `p2p.vpn.use: false` keeps it off the overlay."""
     return feature_of(network) != "overlay" or p2p.vpn.use
 
 
 def core_blocks(config: Config) -> Mapping[str, object]:
-    """Return the blocks of the Kairos file that are parsed without any plugin, by their keys."""
+    """Return the configuration sections that are parsed without any plugin, by key."""
     return {"p2p": config.p2p, "kubevip": config.kubevip, "k3s": config.k3s, "k3s-agent": config.k3s_agent}
 
 
 def has_ranges_in_plugin(config: Config) -> bool:
-    """Say whether the networks of pods and services stand in a block of the Kairos file that only a plugin parses."""
+    """Return True if the pod and service CIDRs are in a configuration section that only a plugin parses."""
     return config.p2p is not None and config.p2p.plugins.engine not in (None, "k3s")
 
 
 def elastic_ips(config: Config) -> list[str]:
-    """Return the elastic IPs of the Kairos file: none, one, or one of each IP version."""
+    """Return the configured elastic IPs: none, one, or one of each IP version."""
     return (config.kubevip.eip or "").split(",") if config.kubevip.enabled else []
 
 
 def neighbour_elastic_ips(config: Config) -> list[str]:
-    """Return the elastic IPs of the Kairos file that neighbours must resolve; routers learn the others by BGP."""
+    """Return the elastic IPs that neighbours on the LAN must resolve; empty if they are announced by BGP."""
     return [] if getattr(config.settings.get("kubevip"), "is_routed", False) else elastic_ips(config)
 
 
@@ -96,5 +96,5 @@ def wants_firewall(config: Config) -> bool:
 
 
 def wants_approved_routes(config: Config) -> bool:
-    """Say whether `VpnSettings` accept only approved routes. The node filters them, so that every overlay obeys."""
+    """Return True if only approved routes are accepted. The node filters them, so this applies to every overlay."""
     return getattr(config.settings.get("p2p.vpn"), "accept_routes", None) == "approved"

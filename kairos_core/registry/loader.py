@@ -1,6 +1,6 @@
-"""Loads plugins one by one: import, check of the hooks, call of the hooks. A fault of one plugin affects no other.
+"""Loads plugins one by one: imports each, checks its hooks, and calls them. One plugin's error affects no other.
 
-Any fault becomes the reason in the plugin's record, and the plugin offers nothing.
+An error becomes the reason in the plugin's record, and none of that plugin's providers is registered.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ _MARK = f"{hookspecs.PROJECT}_impl"
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One line of `kairos plugins list`: an offer, or a plugin without any (then `name` is the plugin's).
+    """One row of `kairos plugins list`: a provider, or a plugin without providers (then `name` is the plugin's).
 
-    `state` is loaded, failed, refused (by the plugin itself) or disabled (by the configuration), and `reason`
-    says why. `kind` is the kind of the offer, empty where the plugin failed before it named one.
+    `state` is loaded, failed, refused (by the plugin itself) or disabled (by the configuration), and `reason` explains
+    it. `kind` is the kind of the provider; it is empty if the plugin failed before its hooks were found.
     """
 
     kind: str
@@ -42,7 +42,7 @@ class Record:
 
 
 class Loader:
-    """Loads plugins and collects their records and offers."""
+    """Loads plugins and collects their records and providers."""
 
     def __init__(self, disabled: Collection[str]) -> None:
         self._disabled = {plain(name) for name in disabled}
@@ -105,7 +105,7 @@ def _outcome(error: BaseException) -> tuple[str, str]:
 
 
 def checked_hooks(plugin: object) -> list[Kind]:
-    """Return the kinds whose hooks a plugin implements. Raises Misuse for a hook that could not work."""
+    """Return the provider kinds whose hooks a plugin implements. Raises Misuse for an invalid hook."""
     kinds = set()
     for name in dir(plugin):
         # Static look-up, so that no property of the plugin runs.
@@ -127,7 +127,7 @@ def _checked_hook(name: str, function: object) -> Kind:
         advice = f"did you mean {near[0]}?" if near else f"the hooks are {', '.join(_HOOKS)}"
         raise Misuse(f"no hook is called {name}: {advice}")
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
-        raise Misuse(f"{name} is async, but hooks are plain functions: they offer, and providers do the work")
+        raise Misuse(f"{name} is async, but hooks are plain functions: they only register providers")
     if inspect.isgeneratorfunction(function):
         raise Misuse(f"{name} yields, but hooks are plain functions that call register")
     assert callable(function)
@@ -146,12 +146,12 @@ def origin(point: EntryPoint) -> tuple[str, str, str]:
 
 @lru_cache(maxsize=64)
 def _name_and_version(distribution: Distribution) -> tuple[str, str]:
-    """Read the head of a distribution's metadata once: `Distribution.metadata` parses the README below it too."""
+    """Parse only the headers of a distribution's metadata; `Distribution.metadata` would parse the README too."""
     text = distribution.read_text("METADATA")
     fields = HeaderParser().parsestr(text.partition("\n\n")[0]) if text else distribution.metadata.json
     return str(fields.get("name") or "?"), str(fields.get("version") or "?")
 
 
 def plain(name: str) -> str:
-    """Spell a name as package indexes compare them: kairos-net-vpn and kairos_net_vpn are one (PEP 503)."""
+    """Normalize a name as package indexes do: kairos-net-vpn equals kairos_net_vpn (PEP 503)."""
     return name.lower().replace("_", "-").replace(".", "-")

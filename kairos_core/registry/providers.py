@@ -1,4 +1,4 @@
-"""The offers of plugins: kinds of providers, a single offer, and the `register` that collects offers."""
+"""The providers that plugins register: their kinds, a single provider, and the `register` function."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 Model: TypeAlias = "type[Settings] | type[BaseModel]"
-"""The class of a configuration section: from our Settings, or from pydantic, which costs an agent 15 MB."""
+"""The class of a configuration section: derived from Settings, or from pydantic, which costs an agent 15 MB."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
 _SERVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*")
@@ -30,7 +30,7 @@ _SECTION = re.compile(r"[a-z0-9][a-z0-9_-]*(\.[a-z0-9][a-z0-9_-]*)*")
 
 
 class Kind(StrEnum):
-    """The kinds of providers that a plugin can offer. Each has one hook: `register_` and the name of the kind."""
+    """The kinds of providers that a plugin can register. The hook of each is `register_KIND`."""
 
     DISCOVERY = "discovery"
     TRANSPORT = "transport"
@@ -53,13 +53,13 @@ class Kind(StrEnum):
 
     @property
     def setting(self) -> str:
-        """The setting that names the offers of this kind that a node uses."""
+        """The setting that controls which providers of this kind a node uses."""
         keys = {"ledger_store": "store", "network": "networks", "job": "jobs"}
         keys |= {"peer_service": "disabled", "routes": "disabled"}
         return "p2p.plugins." + keys.get(self.value, self.value)
 
 
-_MADE: Mapping[Kind, type] = {
+_TYPES: Mapping[Kind, type] = {
     Kind.DISCOVERY: Discovery,
     Kind.TRANSPORT: Transport,
     Kind.LEDGER_STORE: LedgerStore,
@@ -80,7 +80,7 @@ _FEATURES: Mapping[Kind, tuple[Feature, ...]] = {
 
 @dataclass(frozen=True, slots=True)
 class Provider:
-    """A provider that a plugin offers under a name."""
+    """A provider that a plugin has registered under a name."""
 
     kind: Kind
     name: str
@@ -92,10 +92,10 @@ class Provider:
     services: tuple[str, ...] = ()
 
     def create(self, settings: Mapping[str, object] | None = None, **extra: Any) -> Any:
-        """Make the provider from its section of `settings`, and `extra` as keywords (a store: `directory`).
+        """Create the provider from its sections of `settings`, with `extra` as keywords (for a store: `directory`).
 
-        A section that the configuration leaves out has the defaults of its model. Raises ConfigError when a
-        setting without default is missing, PluginError when the plugin fails or makes an object of another type.
+        A section that is not configured gets the defaults of its model. Raises ConfigError if a required setting is
+        missing, PluginError if the factory fails or returns the wrong type.
         """
         arguments = [self._section_of(section, settings or {}) for section in self.sections]
         try:
@@ -104,13 +104,13 @@ class Provider:
             raise
         except (Exception, SystemExit) as error:
             raise PluginError(
-                f"the {self.kind.noun} {self.name!r} cannot be made: {sentence(error)}. "
+                f"the {self.kind.noun} {self.name!r} cannot be created: {sentence(error)}. "
                 f"Report it to the authors of {self.distribution} {self.version}."
             ) from error
-        if not isinstance(provider, _MADE[self.kind]):
+        if not isinstance(provider, _TYPES[self.kind]):
             raise PluginError(
-                f"the {self.kind.noun} {self.name!r} of {self.distribution} {self.version} made a "
-                f"{type(provider).__name__}, expected a kairos_core {_MADE[self.kind].__name__}. "
+                f"the {self.kind.noun} {self.name!r} of {self.distribution} {self.version} returned a "
+                f"{type(provider).__name__}, expected a kairos_core {_TYPES[self.kind].__name__}. "
                 f"Report it to its authors."
             )
         return provider
@@ -129,13 +129,13 @@ class Provider:
             return model()
         except ValueError as error:
             raise ConfigError(
-                f"the {self.kind.noun} {self.name!r} cannot do without {section}: {sentence(error)}. "
+                f"the {self.kind.noun} {self.name!r} needs the section {section}: {sentence(error)}. "
                 f"Set it, or turn the provider off in {self.kind.setting}."
             ) from None
 
 
 def can_join(section: str, models: Sequence[Model]) -> bool:
-    """Say whether several plugins may read a section: only the core's own `p2p`, and each other keys of it."""
+    """Return True if several plugins may share a section: only `p2p`, and only if they read different keys."""
     if section != "p2p" or not all(issubclass(model, Settings) for model in models):
         return False
     names = [field.name for model in models for field in settings_fields(cast("type[Settings]", model))]
@@ -143,7 +143,7 @@ def can_join(section: str, models: Sequence[Model]) -> bool:
 
 
 def joined_model(models: Sequence[Model]) -> Model:
-    """Return the model of a section that some plugins read (see `can_join`)."""
+    """Return the combined model of a section that one or more plugins read (see `can_join`)."""
     return models[0] if len(models) == 1 else joined(tuple(cast("Sequence[type[Settings]]", models)))
 
 
@@ -154,7 +154,7 @@ def _required(model: Model) -> list[str]:
 
 
 class Registrar:
-    """Collects the offers of one plugin; `for_kind` gives the `register` that a hook of it receives."""
+    """Collects the providers of one plugin. `for_kind` returns the `register` argument of each hook."""
 
     def __init__(self, distribution: str, version: str) -> None:
         self._origin = distribution, version
@@ -206,7 +206,7 @@ def _checked_traits(kind: Kind, traits: Traits) -> tuple[Feature | None, tuple[s
 def _sections(settings: Model | Mapping[str, Model] | None, section: str | None) -> Mapping[str, Model]:
     if isinstance(settings, Mapping):
         if section is not None:
-            raise Misuse(f"section {section!r} is given beside settings that name their sections")
+            raise Misuse(f"section {section!r} cannot be combined with settings that name their sections")
         named = dict(settings)
     else:
         named = {section: settings} if section is not None and settings is not None else {}
@@ -226,7 +226,7 @@ def _check_model(model: object) -> None:
 
 
 def _is_pydantic(model: type) -> bool:
-    """Say whether a class is a model of pydantic's, without being the first to load it."""
+    """Return True if a class is a pydantic model, without importing pydantic."""
     pydantic = sys.modules.get("pydantic")
     return pydantic is not None and issubclass(model, pydantic.BaseModel)
 

@@ -1,4 +1,4 @@
-"""The registry of installed plugins and their offers. The configuration selects offers, never call order."""
+"""The registry of installed plugins and their providers. The configuration selects providers, never load order."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ __all__ = ["GROUP", "Kind", "PluginRegistry", "Provider", "Record", "load_plugin
 
 
 class PluginRegistry:
-    """The installed plugins and their offers.
+    """The installed plugins and their providers.
 
-    A name that two plugins offer is set aside: `offers` leaves it out, and asking for it is an error that
-    names both, so a plugin cannot take another's place by being installed.
+    If two plugins register the same name, neither is used: `offers` omits the name, and `get` raises an error that
+    names both. So installing a plugin cannot silently replace another.
     """
 
     def __init__(self, records: Iterable[Record], offers: Iterable[Provider], warnings: Sequence[str] = ()) -> None:
@@ -28,7 +28,7 @@ class PluginRegistry:
         self.warnings = tuple(warnings)
 
     def offers(self, kind: str) -> dict[str, Provider]:
-        """Return the offers of a kind by name, in the order of their names."""
+        """Return the providers of a kind, keyed and sorted by name."""
         named = {name: offers for (of, name), offers in self._offers.items() if of == kind}
         return {name: offers[0] for name, offers in sorted(named.items()) if len(offers) == 1}
 
@@ -42,7 +42,7 @@ class PluginRegistry:
         return {section: joined_model(models) for section, models in found.items()}
 
     def get(self, kind: str, name: str) -> Provider:
-        """Return the offer of this name. Raises PluginError that lists what is installed."""
+        """Return the provider with this name. Raises PluginError that lists the installed ones."""
         offers, of = self._offers.get((kind, name), []), Kind(kind)
         if len(offers) == 1:
             return offers[0]
@@ -58,10 +58,10 @@ class PluginRegistry:
         )
 
     def choose(self, kind: str, wanted: str | None, default: str | None) -> Provider | None:
-        """Return the offer that the configuration names, else the default if installed, else the only one.
+        """Return the provider that the configuration names, else the default if it is installed, else the only one.
 
-        None when no offer of this kind is installed and none is named. Raises PluginError for an unknown name, for a
-        name that two plugins offer, and where several offers are installed and none is named.
+        Returns None if none is installed or named. Raises PluginError for an unknown or duplicate name, and if several
+        are installed but none is named.
         """
         if wanted is not None:
             return self.get(kind, wanted)
@@ -70,12 +70,13 @@ class PluginRegistry:
         offers, of = self.offers(kind), Kind(kind)
         if len(offers) > 1:
             raise PluginError(
-                f"nothing says which {of.noun} to use; installed: {', '.join(offers)}. Set {of.setting} to one of them."
+                f"the configuration does not say which {of.noun} to use; installed: {', '.join(offers)}. "
+                f"Set {of.setting} to one of them."
             )
         return next(iter(offers.values()), None)
 
     def select(self, kind: str, wanted: Sequence[str] | None) -> tuple[Provider, ...]:
-        """Return the named offers in the order given, or all of them for None. Raises as `get`."""
+        """Return the named providers in the given order, or all of them for None. Raises like `get`."""
         if wanted is None:
             return tuple(self.offers(kind).values())
         return tuple(self.get(kind, name) for name in dict.fromkeys(wanted))
@@ -88,15 +89,15 @@ class PluginRegistry:
         return replace(record, state="failed", reason=reason)
 
     def _why_missing(self, name: str) -> str:
-        """Return a hint at an installed plugin that was not loaded and probably offers the name."""
+        """Return a hint about an installed plugin that was not loaded and probably provides the name."""
         for record in self.records:
             if record.state != "loaded" and name in (record.name, record.name.partition("_")[2]):
-                return f" The plugin {record.plugin!r} is {record.state}: {record.reason.rstrip('.')}."
+                return f" The plugin {record.plugin!r} has the state {record.state}: {record.reason.rstrip('.')}."
         return ""
 
 
 def load_plugins(disabled: Sequence[str] = (), found: Iterable[EntryPoint] | None = None) -> PluginRegistry:
-    """Load every installed plugin but the disabled ones, each in isolation. A broken one raises nothing here.
+    """Load all installed plugins except the disabled ones. A broken plugin is recorded, and raises nothing.
 
     `disabled` has names of plugins (as in their entry points) or of distributions. `found` narrows what is
     loaded; by default it is every entry point of the group `kairos.plugins`.

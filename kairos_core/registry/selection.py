@@ -1,4 +1,4 @@
-"""Selects the offers that a node uses: those that the configuration names, else those whose feature is on."""
+"""Selects the providers that a node uses: those named in the configuration, else those whose feature is enabled."""
 
 from __future__ import annotations
 
@@ -9,14 +9,13 @@ from kairos_core.registry.providers import Kind, Provider
 from kairos_core.registry.registry import PluginRegistry
 
 _NETWORK_ORDER: tuple[Feature, ...] = ("overlay", "elastic-ip")
-"""The overlay gives the address, the elastic IP only an endpoint and manifests. Networks without a feature follow."""
+"""The overlay comes first, because it provides the node's address. Networks without a feature come last."""
 
 
 def selected_names(kind: Kind, config: Config, p2p: P2P, plugins: PluginRegistry) -> tuple[str, ...]:
-    """Return the names of the offers of a kind that a node uses, in the order of use; empty: the kind is off.
+    """Return the names of the providers of a kind that a node uses, in order of use.
 
-    Raises PluginError when a wanted offer is missing, or several are installed and none is named (see
-    PluginRegistry.choose).
+    Raises PluginError if a named provider is missing, or if several are installed and none is named.
     """
     if kind is Kind.DISCOVERY:
         return _discoveries(config, p2p, plugins)

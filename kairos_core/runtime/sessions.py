@@ -1,4 +1,4 @@
-"""Carries the pure node's conversations over streams, within limits on sockets, time and bulk."""
+"""Runs the node's sync sessions over streams, with limits on sockets, time and data volume."""
 
 from __future__ import annotations
 
@@ -27,35 +27,34 @@ SESSION_TIME = 30.0
 """Seconds that one session may take. Stops a peer that reads slowly from holding streams open."""
 
 MAX_SESSIONS = 32
-"""Sessions that peers may have open with us at once. Stops a member from exhausting our sockets."""
+"""Maximum concurrent incoming sessions. Stops a member from exhausting our sockets."""
 
 MAX_DIALS = 8
-"""Dials under way at once. Raising it meets a large network sooner, at a burst of handshakes."""
+"""Maximum concurrent dials. A higher value connects to a large network sooner, with a larger burst of handshakes."""
 
 DIAL_DELAY = 0.25
 """Seconds between the dials of addresses that were discovered together, as in RFC 8305. The first answer usually brings
 the whole ledger, and makes the other handshakes unnecessary."""
 
 KNOCKS = (0.2, 0.3, 0.5, 1.0, 1.0, 1.5, 1.5, 2.0, 2.0)
-"""Seconds between the datagrams that are sent to an address which may be a peer's: both sides of two NATs must have
-sent before either hears the other, and either may begin late. Each has 400 bytes or so."""
+"""Seconds between hole-punching datagrams (about 400 bytes each) to a possible peer. Behind two NATs, both sides must
+have sent before either receives anything, and either side may start late."""
 
 KNOCKS_AGAIN = (5.0,)
-"""Further moments, for an address that was knocked at before: they keep the mapping in our NAT open."""
+"""The pauses for an address that was punched before: they keep the mapping in our NAT open."""
 
 MAX_KNOCKED = 64
-"""Addresses that are knocked at at once. Stops a list of invented ones from making us flood others."""
+"""Maximum concurrent hole punches. Stops a list of forged addresses from making this node flood others."""
 
 MUCH = 256
-"""Entries wanted from one peer that make others wait: a node that joins is sent the ledger once and not by all at
-the same time."""
+"""A request for more entries than this goes to only one peer at a time, so a joining node gets the ledger only once."""
 
 OFFER_QUEUE_TIMEOUT = 5.0
-"""Seconds that an offer waits for another to be over."""
+"""Seconds that a full ledger comparison waits for the previous one to finish."""
 
 
 class Sessions:
-    """Opens streams to addresses that discovery or gossip names, and answers those that peers open."""
+    """Opens streams to addresses from discovery or gossip, and answers the streams that peers open."""
 
     def __init__(
         self,
@@ -65,16 +64,16 @@ class Sessions:
     ) -> None:
         """`serve` gets the name of a requested peer service and the stream, and serves it until it ends."""
         self._driver, self._transport, self._serve = driver, transport, serve
-        self._dialler, self._port = driver.replica.dialler, 0
+        self._dialer, self._port = driver.replica.dialler, 0
         self._is_running = False
         self._tasks: set[asyncio.Task[None]] = set()
-        self._knocking: set[Address] = set()
-        self._knocked: dict[Address, bool] = {}
+        self._punching: set[Address] = set()
+        self._punched: dict[Address, bool] = {}
         self._slots = {is_heard: asyncio.Semaphore(MAX_DIALS) for is_heard in (False, True)}
         self._inbound, self._next_dial = 0, 0.0
         self._open: set[Stream] = set()
         self._offering = asyncio.Lock()
-        self._joining: Stream | None = None  # the one that brings us most of the ledger, if any
+        self._joining: Stream | None = None  # the stream that is sending us most of the ledger, if any
 
     async def start(self, host: TransportHost) -> int:
         """Start the transport, and return its port. Raises TransportError."""
@@ -83,36 +82,36 @@ class Sessions:
         return self._port
 
     def found(self, address: Address) -> None:
-        """Dial an address that a discovery found, unless it leads to a peer that we know, or will know without."""
+        """Dial a discovered address, unless its peer is already known or will become known through gossip."""
         self._driver.tick()
         self._driver.replica.found(address)
         self._driver.flush()
 
     def knock(self, address: Address) -> None:
-        """Send datagrams to an address for a while, and dial it only when a peer answers from there."""
-        if address in self._knocking or self._dialler.lives(address):
+        """Send hole-punching datagrams to an address for a while, and dial it only if a peer answers from there."""
+        if address in self._punching or self._dialer.lives(address):
             return
-        if len(self._knocking) >= MAX_KNOCKED:
+        if len(self._punching) >= MAX_KNOCKED:
             self._driver.gossip.drops[Drop.TOO_MANY_SESSIONS] += 1
             return
-        self._knocking.add(address)
-        self._spawn(self._knock(address, KNOCKS_AGAIN if address in self._knocked else KNOCKS))
+        self._punching.add(address)
+        self._spawn(self._punch(address, KNOCKS_AGAIN if address in self._punched else KNOCKS))
 
-    async def _knock(self, address: Address, pauses: Sequence[float]) -> None:
-        remember(self._knocked, address, True)
+    async def _punch(self, address: Address, pauses: Sequence[float]) -> None:
+        remember(self._punched, address, True)
         try:
             for pause in (*pauses, 0.0):
                 self._driver.hail(address)
                 await asyncio.sleep(pause)
-                if self._dialler.lives(address):
+                if self._dialer.lives(address):
                     self.found(address)
                     return
         finally:
-            self._knocking.discard(address)
+            self._punching.discard(address)
 
     def reconcile(self, address: Address, errand: SyncRequest = WHOLE) -> None:
-        """Open a session to an address; see `Dialler.reconcile`."""
-        self._dialler.reconcile(address, errand)
+        """Open a sync session to an address; see `Dialer.reconcile`."""
+        self._dialer.reconcile(address, errand)
         self._driver.flush()
 
     def dial(self, dial: Dial) -> None:
@@ -133,20 +132,20 @@ class Sessions:
         self._spawn(self._answer(stream))
 
     def hang_up(self, but: Collection[PeerId]) -> None:
-        """End the sessions with all other peers: the secret that has authenticated them is replaced."""
+        """Close the sessions with all peers except `but`, because the secret that authenticated them was replaced."""
         for stream in self._open:
             if stream.peer not in but:
                 self._spawn(stream.close())
 
     async def open(self, peer: PeerId) -> Stream:
-        """Open and greet a stream to a member, for the caller to close. Raises TransportError, ProtocolError."""
+        """Open a stream to a member and exchange HELLOs; the caller closes it. Raises TransportError, ProtocolError."""
         member = self._driver.gossip.membership.members.get(peer)
         if member is None or member.address is None:
             raise TransportError(f"no address of {peer.short} is known")
         stream = await self._transport.connect(member.address)
         try:
             if stream.peer != peer:
-                raise TransportError(f"another machine than {peer.short} answers at {stream.address}")
+                raise TransportError(f"the machine at {stream.address} is not {peer.short}")
             await self._greet(stream)
         except BaseException:
             await stream.close()
@@ -184,15 +183,15 @@ class Sessions:
             if dial.errand is None:
                 await self._stagger()
             async with self._slots[dial.is_heard]:
-                if self._dialler.is_wanted(dial):
+                if self._dialer.is_wanted(dial):
                     stream = await self._transport.connect(dial.address)
-                    self._dialler.connected(dial, stream.peer)
+                    self._dialer.connected(dial, stream.peer)
                     await self._run(stream, self._initiate(stream, dial.errand))
         except TransportError as error:
-            self._dialler.failed(dial, time.monotonic())
+            self._dialer.failed(dial, time.monotonic())
             logger.debug("no session with %s: %s", dial.address, error)
         finally:
-            self._dialler.ended(dial)
+            self._dialer.ended(dial)
             self._driver.flush()
 
     async def _stagger(self) -> None:
@@ -235,82 +234,82 @@ class Sessions:
 
     async def _greet(self, stream: Stream) -> SyncSession:
         self._driver.tick()
-        conversation = SyncSession(self._driver.replica, stream.peer)
-        await stream.send(encode_message(conversation.hello(self._port)))
+        session = SyncSession(self._driver.replica, stream.peer)
+        await stream.send(encode_message(session.hello(self._port)))
         answer = decode_message(await stream.receive())
         self._driver.tick()
-        conversation.receive_hello(answer, lambda port: _address_for_datagrams(stream, port))
+        session.receive_hello(answer, lambda port: _address_for_datagrams(stream, port))
         self._driver.flush()
-        return conversation
+        return session
 
     async def _initiate(self, stream: Stream, errand: SyncRequest | None) -> None:
-        conversation = await self._greet(stream)
-        errand = conversation.choose(errand)
+        session = await self._greet(stream)
+        errand = session.choose(errand)
         if errand == WHOLE:
-            await self._offer(stream, conversation)
+            await self._offer(stream, session)
         else:
-            await self._begin(stream, conversation, errand)
+            await self._begin(stream, session, errand)
 
-    async def _begin(self, stream: Stream, conversation: SyncSession, errand: SyncRequest | None) -> None:
-        for said in conversation.begin(errand):
-            await stream.send(encode_message(said))
-        await self._converse(stream, conversation)
+    async def _begin(self, stream: Stream, session: SyncSession, errand: SyncRequest | None) -> None:
+        for outgoing in session.begin(errand):
+            await stream.send(encode_message(outgoing))
+        await self._exchange(stream, session)
 
-    async def _offer(self, stream: Stream, conversation: SyncSession) -> None:
-        """Compare the whole ledgers, one peer at a time: what the first brings, the next need not."""
+    async def _offer(self, stream: Stream, session: SyncSession) -> None:
+        """Compare whole ledgers with one peer at a time, so that the same entries are not received twice."""
         try:
             async with asyncio.timeout(OFFER_QUEUE_TIMEOUT):
                 await self._offering.acquire()
         except TimeoutError:
-            await self._begin(stream, conversation, None)
+            await self._begin(stream, session, None)
             return
         try:
-            await self._begin(stream, conversation, WHOLE)
+            await self._begin(stream, session, WHOLE)
         finally:
             self._offering.release()
 
     async def _respond(self, stream: Stream) -> str | None:
         """Answer a session; if the peer requests a service instead, return its name."""
-        conversation = await self._greet(stream)
+        session = await self._greet(stream)
         first = await stream.receive()
         if (service := requested_service(first)) is not None:
             return service
         try:
-            await self._converse(stream, conversation, first)
+            await self._exchange(stream, session, first)
         finally:
             if self._joining is stream:
                 self._joining = None
         return None
 
-    def _bounded(self, said: Message, stream: Stream) -> Message:
-        """Want much from one peer at a time; the digests will tell what is missing then."""
-        if not isinstance(said, Want) or len(said.ids) <= MUCH * SHORT_ID:
-            return said
+    def _bounded(self, outgoing: Message, stream: Stream) -> Message:
+        """Allow a large request to only one peer at a time; later digests reveal any entries that are still missing."""
+        if not isinstance(outgoing, Want) or len(outgoing.ids) <= MUCH * SHORT_ID:
+            return outgoing
         if self._joining is not None or self._offering.locked():
             return Want(b"")
         self._joining = stream
-        return said
+        return outgoing
 
-    async def _converse(self, stream: Stream, conversation: SyncSession, first: bytes | None = None) -> None:
+    async def _exchange(self, stream: Stream, session: SyncSession, first: bytes | None = None) -> None:
         """Answer the peer's messages until either side is done; `first` is one that was read already."""
-        while not conversation.is_over:
+        while not session.is_over:
             message, first = decode_message(await stream.receive() if first is None else first), None
             try:
                 self._driver.tick()
-                for said in conversation.receive(message):
-                    if said is None:
+                for outgoing in session.receive(message):
+                    if outgoing is None:
                         self._driver.flush()
                         await asyncio.sleep(0)
                     else:
-                        await stream.send(encode_message(self._bounded(said, stream)))
+                        await stream.send(encode_message(self._bounded(outgoing, stream)))
                     self._driver.tick()
             finally:
                 self._driver.flush()
 
 
 def _address_for_datagrams(stream: Stream, port: int) -> Address | None:
-    """Return where a peer receives datagrams, given its own word for the port; None if its stream does not tell."""
-    if stream.address.is_detour:  # there each port belongs to another peer or service
+    """Return the address for a peer's datagrams, given the port it reported; None if the stream does not reveal it."""
+    if stream.address.is_detour:  # on a relayed address, each port belongs to a different peer or service
         return None
-    # Behind a NAT the port that a peer knows is not the one that others reach it by.
+    # Behind a NAT, the port that a peer reports differs from its external port.
     return stream.address if stream.takes_datagrams else Address(stream.address.host, port)

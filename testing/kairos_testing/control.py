@@ -34,7 +34,7 @@ def fake_machine(number: int, role: Role | None = Role.WORKER, *, name: str = ""
 
 
 class FakeControl(Control):
-    """Three machines and a ledger in memory. Change its attributes to change what the node says."""
+    """A fake node with three machines and an in-memory ledger. Set its attributes to change its responses."""
 
     def __init__(self) -> None:
         me = fake_machine(1, Role.MASTER)
@@ -90,7 +90,7 @@ class FakeControl(Control):
         """Write, or raise `refusal`."""
         self._check()
         self.buckets.setdefault(bucket, {})[key] = value
-        self._tell(bucket, key, value)
+        self._notify(bucket, key, value)
 
     async def delete(self, bucket: str, key: str) -> None:
         """Delete, or raise `refusal`."""
@@ -99,10 +99,10 @@ class FakeControl(Control):
         entries.pop(key, None)
         if not entries:
             self.buckets.pop(bucket, None)
-        self._tell(bucket, key, None)
+        self._notify(bucket, key, None)
 
     async def watch(self) -> AsyncIterator[tuple[str, str, Any]]:
-        """Yield the changes by `put` and `delete`."""
+        """Yield the changes made by `put` and `delete`."""
         queue: asyncio.Queue[tuple[str, str, Any]] = asyncio.Queue()
         self._watchers.add(queue)
         try:
@@ -112,24 +112,24 @@ class FakeControl(Control):
             self._watchers.discard(queue)
 
     async def set_role(self, peer: PeerId, role: Role | None) -> None:
-        """Remember the role in `roles`, or raise `refusal`."""
+        """Record the role in `roles`, or raise `refusal`."""
         self._check()
         self.roles[peer] = role
 
     async def new_generation(self, *, force: bool = False) -> int:
-        """Count the generation up, or raise `refusal` unless forced."""
+        """Increment the generation, or raise `refusal` unless forced."""
         if not force:
             self._check()
         self.change(generation=self.node.generation + 1)
         return self.node.generation
 
     async def adopt(self, cluster_id: str) -> None:
-        """Remember the cluster in `adopted`, or raise `refusal`."""
+        """Record the cluster in `adopted`, or raise `refusal`."""
         self._check()
         self.adopted.append(cluster_id)
 
     async def leave(self, *, at_once: bool = False) -> None:
-        """Remember whether at once in `left`, and have left; or raise `refusal`."""
+        """Record `at_once` in `left` and set the phase to "left", or raise `refusal`."""
         self._check()
         self.left.append(at_once)
         self.change(phase="left")
@@ -145,7 +145,7 @@ class FakeControl(Control):
         return self.states[name]
 
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Remember the order in `orders` and answer `answer`, or raise `refusal`."""
+        """Record the request in `orders` and return `answer`, or raise `refusal`."""
         self._check()
         self.orders.append((network, dict(order)))
         return self.answer
@@ -176,6 +176,6 @@ class FakeControl(Control):
         if self.refusal:
             raise self.refusal
 
-    def _tell(self, bucket: str, key: str, value: Any) -> None:
+    def _notify(self, bucket: str, key: str, value: Any) -> None:
         for queue in self._watchers:
             queue.put_nowait((bucket, key, value))

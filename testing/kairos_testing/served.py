@@ -18,7 +18,7 @@ from kairos_testing.control import FakeControl
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """An answer of the server."""
+    """An HTTP response of the server."""
 
     status: int
     headers: Mapping[str, str]
@@ -46,7 +46,7 @@ class ServedNode:
 
     @property
     def unix(self) -> str:
-        """The endpoint of the unix socket, as --api takes it."""
+        """The endpoint of the unix socket, in the format of --api."""
         return f"unix://{self.listen.socket}"
 
     @property
@@ -83,7 +83,7 @@ class ServedNode:
             )
 
     def get(self, path: str) -> Any:
-        """Return the JSON at a path, which must be there."""
+        """Return the JSON at a path; fails unless the status is 200."""
         answer = self.ask("GET", path)
         assert answer.status == 200, answer.body
         return answer.json
@@ -91,7 +91,7 @@ class ServedNode:
 
 @contextmanager
 def served_node(directory: Path) -> Iterator[ServedNode]:
-    """Serve a fresh `FakeControl` in a thread, with socket and token file in a directory, while the context lasts."""
+    """Serve a new `FakeControl`, with the routes of all installed plugins, in a thread until the context exits."""
     listen = Listen(directory / "run" / "api.sock", ("127.0.0.1", 0), directory / "run" / "api.token")
     control, ready, stop = FakeControl(), threading.Event(), threading.Event()
     outcome: list[Served | BaseException] = []

@@ -1,7 +1,7 @@
-"""What a node leaves in the ledger when it goes for good."""
+"""The ledger entries that remain after a node leaves permanently."""
 
 
-async def test_what_a_node_has_set_stays_and_its_own_traces_go(world):
+async def test_a_leaving_node_deletes_its_own_entries_but_keeps_the_values_it_set(world):
     peer = await world.peer("one")
     peer.driver.publish("values", "site", "north")
     peer.write("reports", {"phase": "ready"})

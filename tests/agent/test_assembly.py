@@ -22,7 +22,7 @@ def without(*distributions: str) -> PluginRegistry:
     return load_plugins([f"kairos-{name}" for name in distributions])
 
 
-def test_with_everything_installed_nothing_is_missing(tmp_path):
+def test_a_full_installation_has_all_providers_and_no_warnings(tmp_path):
     made = parts(tmp_path, load_plugins())
     assert (made.store, made.engine) != (None, None)
     assert "mdns" in made.discoveries
@@ -40,7 +40,7 @@ def test_with_everything_installed_nothing_is_missing(tmp_path):
         (("net-vpn",), "  vpn: {create: false}\n", ()),
     ],
 )
-def test_a_node_enters_one_vpn_and_the_kernels_only_if_asked_or_alone(tmp_path, missing, more, networks):
+def test_kernel_wireguard_is_used_only_if_selected_or_the_only_vpn(tmp_path, missing, more, networks):
     made = parts(tmp_path, without(*missing), more=more)
     assert made.chosen["network"] == networks
     assert made.warnings == []
@@ -52,11 +52,11 @@ def test_a_node_enters_one_vpn_and_the_kernels_only_if_asked_or_alone(tmp_path, 
         (("net-vpn", "net-wireguard"), "", "no plugin offers it; nodes use their LAN addresses"),
         (("net-kubevip",), "kubevip:\n  eip: 192.0.2.99\n", "the elastic IP is not used"),
         (("discovery-mdns", "discovery-dht", "discovery-relay", "discovery-portmap"), "", "waits until others dial it"),
-        (("store-sqlite", "store-files"), "", "forgotten at restart"),
+        (("store-sqlite", "store-files"), "", "lost at restart"),
         (("engine-k3s", "engine-k0s", "engine-kubeadm"), "", "only coordinates"),
     ],
 )
-def test_what_is_missing_turns_its_feature_off_and_is_said(tmp_path, missing, more, warning):
+def test_a_missing_plugin_turns_its_feature_off_with_a_warning(tmp_path, missing, more, warning):
     made = parts(tmp_path, without(*missing), more=more)
     assert [each for each in made.warnings if warning in each]
     assert len(made.warnings) == 1
@@ -81,7 +81,7 @@ def test_what_is_missing_turns_its_feature_off_and_is_said(tmp_path, missing, mo
         ("", "node"),
     ],
 )
-def test_the_name_that_the_system_gives_itself_can_be_shown_sent_and_used(tmp_path, monkeypatch, system, name):
+def test_an_invalid_system_hostname_is_sanitized_with_a_warning(tmp_path, monkeypatch, system, name):
     monkeypatch.setattr(assembly.socket, "gethostname", lambda: system)
     config = parse_config([("test", f"p2p: {{network_token: {TOKEN}}}")])
     assert assembly.host_name(config) == name
@@ -92,19 +92,19 @@ def test_the_name_that_the_system_gives_itself_can_be_shown_sent_and_used(tmp_pa
     assert len(assembly.machine_id()) == 32
 
 
-def test_without_a_transport_there_is_no_node(tmp_path):
+def test_a_missing_transport_is_an_error(tmp_path):
     with pytest.raises(PluginError, match=r"no transport is installed.*Install kairos-transport-tls"):
         parts(tmp_path, without("transport-tls"))
 
 
-def test_what_is_switched_off_is_not_missed(tmp_path):
+def test_a_missing_plugin_causes_no_warning_if_its_feature_is_not_needed(tmp_path):
     off = "  vpn:\n    create: false\n"
     assert parts(tmp_path, without("net-vpn"), off).warnings == []
     seeds = "  peers: ['192.0.2.1:7373']\n"
     assert parts(tmp_path, without("discovery-mdns", "discovery-dht"), seeds).warnings == []
 
 
-def test_the_dht_is_left_out_when_it_is_disabled_and_it_and_relays_find_nobody_unless_named(tmp_path):
+def test_a_node_without_mdns_warns_only_if_it_has_neither_the_dht_nor_relays(tmp_path):
     dht = "  bootstrap: ['192.0.2.1:7373']\n"
     assert set(parts(tmp_path, load_plugins(), dht).discoveries) == {"mdns", "dht", "portmap", "relay"}
     assert "dht" not in parts(tmp_path, load_plugins(), dht + "  disable_dht: true\n").discoveries
@@ -115,19 +115,19 @@ def test_the_dht_is_left_out_when_it_is_disabled_and_it_and_relays_find_nobody_u
     assert "waits until others dial it" in warning
 
 
-def test_an_operator_runs_no_kubernetes_and_announces_no_elastic_ip(tmp_path):
+def test_a_bridge_runs_no_kubernetes_and_announces_no_elastic_ip(tmp_path):
     made = parts(tmp_path, load_plugins(), more="kubevip:\n  eip: 192.0.2.99\n", kind="operator")
     assert made.engine is None
     assert made.chosen["network"] == ("vpn",)
     assert made.warnings == []
 
 
-def test_a_vpn_that_kubernetes_does_not_use_is_made_and_marked(tmp_path):
+def test_a_vpn_that_kubernetes_does_not_use_is_created_and_marked_unused(tmp_path):
     [(_, is_used)] = parts(tmp_path, load_plugins(), "  vpn:\n    use: false\n").networks
     assert is_used is False
 
 
-def test_a_name_that_nobody_offers_is_refused(tmp_path):
+def test_an_unknown_engine_name_is_refused(tmp_path):
     with pytest.raises(PluginError, match="no engine is called 'k8s'; installed: k0s, k3s"):
         parts(tmp_path, load_plugins(), "  plugins:\n    engine: k8s\n")
 
@@ -137,7 +137,7 @@ def test_of_two_engines_k3s_is_used_unless_the_other_is_named(tmp_path):
     assert parts(tmp_path, load_plugins(), "  plugins:\n    engine: k0s\n").chosen["engine"] == ("k0s",)
 
 
-def test_a_block_of_an_engine_that_is_enabled_and_not_used_is_a_warning(tmp_path):
+def test_an_enabled_section_of_an_unused_engine_is_a_warning(tmp_path):
     [warning] = parts(tmp_path, load_plugins(), more="k0s:\n  enabled: true\n").warnings
     named = "  plugins:\n    engine: k0s\n"
     assert warning == "k0s.enabled is true, but the engine is k3s. Set p2p.plugins.engine: k0s"
@@ -146,7 +146,7 @@ def test_a_block_of_an_engine_that_is_enabled_and_not_used_is_a_warning(tmp_path
 
 @pytest.mark.parametrize(("engine", "master", "worker"), [("k3s", "k3s", "k3s-agent"), ("k0s", "k0s", "k0s-worker")])
 @pytest.mark.parametrize("how", ["blocks", "both", "role", "automatic", "disabled"])
-def test_without_automatic_roles_the_blocks_of_the_engine_in_use_give_the_role(engine, master, worker, how):
+def test_without_automatic_roles_the_enabled_engine_section_sets_the_role(engine, master, worker, how):
     plugins = load_plugins()
 
     def role_of(blocks: str, p2p: str = "", *, auto: bool = False) -> Role | None:
@@ -159,7 +159,7 @@ def test_without_automatic_roles_the_blocks_of_the_engine_in_use_give_the_role(e
     if how == "blocks":
         assert (role_of(serves), role_of(works), role_of("")) == (Role.MASTER, Role.WORKER, None)
     if how == "both":
-        assert role_of(works + serves) is Role.MASTER, "the order in the file says nothing"
+        assert role_of(works + serves) is Role.MASTER, "the order in the file does not matter"
     if how == "role":
         assert role_of(serves, "  role: worker\n") is Role.WORKER
     if how == "automatic":
@@ -168,7 +168,7 @@ def test_without_automatic_roles_the_blocks_of_the_engine_in_use_give_the_role(e
         assert role_of(serves.replace("true", "false") + works) is Role.WORKER
 
 
-def test_a_block_of_an_engine_that_is_not_used_gives_no_role():
+def test_a_section_of_an_unused_engine_sets_no_role():
     plugins = load_plugins()
     text = (
         f"p2p: {{network_token: {TOKEN}, plugins: {{engine: k0s}}, auto: {{enable: false}}}}\nk3s: {{enabled: true}}\n"
@@ -177,7 +177,7 @@ def test_a_block_of_an_engine_that_is_not_used_gives_no_role():
     assert assembly.forced_role(config, assembly.engine_offer(config, plugins)) is None
 
 
-def test_the_role_is_known_too_where_the_configuration_was_read_in_another_process():
+def test_the_forced_role_survives_pickling_the_configuration():
     plugins = load_plugins()
     text = f"p2p: {{network_token: {TOKEN}, auto: {{enable: false}}}}\nk3s-agent: {{enabled: true}}\n"
     config = pickle.loads(pickle.dumps(parse_config([("test", text)], plugins.sections())))

@@ -14,6 +14,6 @@ def agent(tmp_path: Path) -> Iterator[ServedNode]:
 
 @pytest.fixture(scope="module")
 def shared_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
-    """One agent for many requests: for tests that leave it as they found it."""
+    """One agent for many requests, for tests that do not change it."""
     with served_node(tmp_path_factory.mktemp("agent")) as node:
         yield node

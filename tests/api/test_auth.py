@@ -1,4 +1,4 @@
-"""Over TCP: web pages, other users of the machine, neighbours, and clients that are too slow or too large."""
+"""Access control over TCP: other web sites, other users, other machines, and slow or oversized requests."""
 
 import json
 import os
@@ -21,13 +21,13 @@ from kairos_testing.served import ServedNode, served_node
 @pytest.mark.parametrize(
     "host", ["evil.example", "evil.example:8080", "127.0.0.1.evil.example", "", "localhost.", "[::2]"]
 )
-def test_a_rebound_name_is_refused_over_tcp(shared_agent: ServedNode, host: str) -> None:
+def test_a_foreign_host_header_is_refused_over_tcp(shared_agent: ServedNode, host: str) -> None:
     answer = shared_agent.ask("GET", "/api/v1/status", tcp=True, headers={"Host": host})
     assert (answer.status, answer.code) == (403, "bad_host")
 
 
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST:8080", "127.0.0.1", "127.0.0.1:1", "[::1]", "[::1]:8080"])
-def test_the_names_of_this_machine_are_taken(shared_agent: ServedNode, host: str) -> None:
+def test_loopback_host_headers_are_accepted(shared_agent: ServedNode, host: str) -> None:
     assert shared_agent.ask("GET", "/api/v1/status", tcp=True, headers={"Host": host}).status == 200
 
 
@@ -35,7 +35,7 @@ def test_a_request_without_a_host_is_refused_over_tcp(shared_agent: ServedNode) 
     assert b"403" in _exchange(shared_agent, b"GET /api/v1/status HTTP/1.0\r\n\r\n").splitlines()[0]
 
 
-def test_over_the_unix_socket_any_host_will_do(shared_agent: ServedNode) -> None:
+def test_any_host_header_is_accepted_over_the_unix_socket(shared_agent: ServedNode) -> None:
     assert shared_agent.ask("GET", "/api/v1/status", headers={"Host": "x"}).status == 200
 
 
@@ -49,12 +49,12 @@ def test_over_the_unix_socket_any_host_will_do(shared_agent: ServedNode) -> None
         {"Sec-Fetch-Site": "same-site"},
     ],
 )
-def test_a_page_of_another_site_is_refused(shared_agent: ServedNode, headers: dict[str, str]) -> None:
+def test_a_cross_site_request_is_refused(shared_agent: ServedNode, headers: dict[str, str]) -> None:
     answer = shared_agent.ask("GET", "/api/v1/status", tcp=True, headers={"Host": "localhost", **headers})
     assert (answer.status, answer.code) == (403, "cross_site")
 
 
-def test_a_page_of_our_own_is_taken(shared_agent: ServedNode) -> None:
+def test_a_same_origin_request_is_accepted(shared_agent: ServedNode) -> None:
     headers = {"Host": "localhost:8080", "Origin": "http://localhost:8080", "Sec-Fetch-Site": "same-origin"}
     assert shared_agent.ask("GET", "/api/v1/status", tcp=True, headers=headers).status == 200
 
@@ -77,7 +77,7 @@ def test_a_write_or_a_secret_needs_the_token_over_tcp(agent: ServedNode, method:
     assert agent.control.roles == {}
 
 
-def test_with_the_token_a_write_goes_through_over_tcp(agent: ServedNode) -> None:
+def test_a_write_with_the_token_succeeds_over_tcp(agent: ServedNode) -> None:
     headers = {"Authorization": f"Bearer {agent.token}"}
     assert agent.ask("PUT", "/api/v1/ledger/b/k", b"1", headers=headers, tcp=True).status == 200
     assert agent.control.buckets["b"] == {"k": 1}
@@ -97,12 +97,12 @@ def test_the_refusal_has_a_command_that_prints_the_token_from_any_directory(
         assert printed.strip() == agent.token
 
 
-def test_no_header_makes_a_tcp_client_local(shared_agent: ServedNode) -> None:
+def test_proxy_headers_do_not_bypass_the_token_check(shared_agent: ServedNode) -> None:
     for name in ("X-Forwarded-For", "X-Real-IP", "Forwarded", "X-Forwarded-Host"):
         assert shared_agent.ask("GET", "/api/v1/kubeconfig", headers={name: "127.0.0.1"}, tcp=True).status == 401
 
 
-def test_the_token_is_new_at_each_start_and_in_no_repr(tmp_path: Path) -> None:
+def test_the_token_is_new_at_each_start_and_hidden_in_repr(tmp_path: Path) -> None:
     first, second = make_guard(tmp_path, "127.0.0.1", ()), make_guard(tmp_path, "127.0.0.1", ())
     assert first.token != second.token
     assert len(first.token) >= 43
@@ -120,7 +120,7 @@ def test_beyond_loopback_reading_needs_the_token_too() -> None:
             guard.check_token(operation, Headers({"authorization": f"bearer {guard.token}"}))
 
 
-def test_configured_names_and_the_bound_address_are_taken_for_hosts() -> None:
+def test_configured_names_and_the_bound_address_are_accepted_as_hosts() -> None:
     guard = make_guard(Path("t"), "192.0.2.1", ("Edge.Example",))
     for host in ("edge.example", "EDGE.example:80", "192.0.2.1:8080"):
         guard.check_origin(Headers({"host": host}))
@@ -128,7 +128,7 @@ def test_configured_names_and_the_bound_address_are_taken_for_hosts() -> None:
 
 
 @pytest.mark.parametrize("bound_to", ["0.0.0.0", "::"])
-def test_who_listens_on_all_addresses_is_asked_by_any_of_them_and_by_no_other_name(bound_to: str) -> None:
+def test_a_wildcard_listener_accepts_any_ip_address_as_host_but_no_foreign_name(bound_to: str) -> None:
     guard = make_guard(Path("t"), bound_to, ())
     for host in ("192.0.2.1:8080", "[fd00::1]:8080", "localhost"):
         guard.check_origin(Headers({"host": host}))
@@ -141,17 +141,17 @@ def test_who_listens_on_all_addresses_is_asked_by_any_of_them_and_by_no_other_na
     ("header", "name"),
     [("a:80", "a"), ("A", "a"), ("[::1]:80", "[::1]"), ("[::1]", "[::1]"), ("a:", "a"), ("a:b", "a:b"), ("", "")],
 )
-def test_the_name_in_a_host_header_is_what_stands_before_the_port(header: str, name: str) -> None:
+def test_host_name_strips_the_port_from_a_host_header(header: str, name: str) -> None:
     assert host_name(header) == name
 
 
-def test_two_hosts_in_one_request_must_both_be_ours() -> None:
+def test_a_second_host_header_with_a_foreign_name_is_refused() -> None:
     headers = Headers(raw=[(b"host", b"localhost"), (b"host", b"evil")])
     with pytest.raises(Refusal):
         Authenticator("t", Path("f")).check_origin(headers)
 
 
-def test_a_body_over_the_limit_is_refused_announced_or_not(agent: ServedNode) -> None:
+def test_an_oversized_body_is_refused_with_or_without_content_length(agent: ServedNode) -> None:
     announced = agent.ask("PUT", "/api/v1/ledger/b/k", b'"' + b"x" * MAX_REQUEST_BODY + b'"')
     assert (announced.status, announced.code) == (413, "too_large")
     chunks = b"".join(b"4000\r\n" + b"x" * 0x4000 + b"\r\n" for _ in range(5)) + b"0\r\n\r\n"
@@ -160,24 +160,28 @@ def test_a_body_over_the_limit_is_refused_announced_or_not(agent: ServedNode) ->
     assert "b" not in agent.control.buckets
 
 
-def test_a_body_at_the_limit_is_taken(agent: ServedNode) -> None:
+def test_a_body_at_the_size_limit_is_accepted(agent: ServedNode) -> None:
     assert agent.ask("PUT", "/api/v1/ledger/b/k", b'"' + b"x" * (MAX_REQUEST_BODY - 2) + b'"').status == 200
 
 
-def test_a_body_length_that_is_absurd_is_refused_without_reading(agent: ServedNode) -> None:
+def test_a_huge_content_length_is_refused_without_reading_the_body(agent: ServedNode) -> None:
     head = b"PUT /api/v1/ledger/b/k HTTP/1.1\r\nHost: x\r\nContent-Length: 99999999999999\r\n\r\n"
     assert b" 413 " in _exchange(agent, head, tcp=False).splitlines()[0]
 
 
 @pytest.mark.parametrize("start", [b"", b"GET /api/v1/sta", b"PUT /api/v1/ledger/b/k HTTP/1.1\r\nHost: localhost\r\n"])
-def test_a_request_that_never_ends_is_cut_off(agent: ServedNode, monkeypatch: pytest.MonkeyPatch, start: bytes) -> None:
+def test_an_incomplete_request_is_disconnected_after_the_timeout(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch, start: bytes
+) -> None:
     monkeypatch.setattr(connection, "SLOW_REQUEST", 0.2)
     began = time.monotonic()
     assert _exchange(agent, start) == b""
     assert time.monotonic() - began < 5
 
 
-def test_bytes_that_trickle_in_do_not_move_the_deadline(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slowly_arriving_bytes_do_not_extend_the_request_deadline(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(connection, "SLOW_REQUEST", 0.3)
     with socket.create_connection(("127.0.0.1", agent.port)) as client:
         client.settimeout(0.02)
@@ -202,19 +206,19 @@ def test_a_body_that_trickles_in_is_answered_with_408(agent: ServedNode, monkeyp
     assert b" 408 " in _exchange(agent, head, tcp=False).splitlines()[0]
 
 
-def test_what_is_not_http_gets_a_typed_error(shared_agent: ServedNode) -> None:
+def test_invalid_http_gets_a_typed_error(shared_agent: ServedNode) -> None:
     answer = _exchange(shared_agent, b"\x16\x03\x01 nonsense\r\n\r\n")
     assert b" 400 " in answer.splitlines()[0]
     assert json.loads(answer.split(b"\r\n\r\n", 1)[1])["error"]["code"] == "bad_request"
 
 
-def test_headers_without_end_are_refused(shared_agent: ServedNode) -> None:
+def test_oversized_incomplete_headers_are_refused(shared_agent: ServedNode) -> None:
     flood = b"GET / HTTP/1.1\r\nHost: localhost\r\n" + b"X: " + b"y" * 40000
     assert b" 400 " in _exchange(shared_agent, flood).splitlines()[0]
 
 
 @pytest.mark.parametrize("tcp", [False, True])
-def test_long_headers_are_refused_though_they_come_at_once(shared_agent: ServedNode, tcp: bool) -> None:
+def test_oversized_complete_headers_are_refused_with_431(shared_agent: ServedNode, tcp: bool) -> None:
     for headers in ({"X": "y" * 20_000}, {f"X-{number}": "y" * 190 for number in range(90)}):
         answer = shared_agent.ask("GET", "/api/v1/status", headers=headers, tcp=tcp)
         assert (answer.status, answer.code) == (431, "too_large")
@@ -227,7 +231,7 @@ def test_a_keep_alive_connection_serves_many_requests(shared_agent: ServedNode) 
     assert _exchange(shared_agent, request * 5 + last).count(b"HTTP/1.1 200") == 6
 
 
-def test_whoever_takes_all_tcp_connections_does_not_lock_the_commands_out(
+def test_the_unix_socket_still_works_when_all_tcp_connections_are_in_use(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "MAX_CONNECTIONS", 3)
@@ -244,7 +248,7 @@ def test_whoever_takes_all_tcp_connections_does_not_lock_the_commands_out(
 
 
 def _exchange(agent: ServedNode, data: bytes, *, tcp: bool = True) -> bytes:
-    """Send bytes, and return what comes until the server closes."""
+    """Send bytes, and return everything received until the server closes the connection."""
     family, where = (socket.AF_INET, ("127.0.0.1", agent.port)) if tcp else (socket.AF_UNIX, str(agent.listen.socket))
     with socket.socket(family, socket.SOCK_STREAM) as client:
         client.settimeout(10)

@@ -30,7 +30,7 @@ from kairos_testing.served import ServedNode
         ("[::1]:8080", "http://[::1]:8080"),
     ],
 )
-def test_the_forms_of_an_endpoint_are_read(text: str, shown: str) -> None:
+def test_each_endpoint_format_is_parsed(text: str, shown: str) -> None:
     assert str(Endpoint.parse(text)) == shown
 
 
@@ -38,12 +38,12 @@ def test_the_forms_of_an_endpoint_are_read(text: str, shown: str) -> None:
     "text",
     ["", "unix://", "unix://x", "https://a:1", "ftp://a", "http://", "a:b", "a:70000", "http://a/api", "http://u@a"],
 )
-def test_what_is_no_endpoint_is_refused_with_the_forms(text: str) -> None:
+def test_an_invalid_endpoint_is_refused_with_the_valid_formats(text: str) -> None:
     with pytest.raises(ConfigError, match="write unix:///PATH or http://HOST:PORT"):
         Endpoint.parse(text)
 
 
-def test_the_flag_comes_before_the_environment_and_that_before_the_defaults() -> None:
+def test_the_api_flag_overrides_the_environment_which_overrides_the_defaults() -> None:
     environment = {"KAIROS_API": "a:1", "EDGEVPN_API": "b:2"}
     assert [str(each) for each in find_endpoints("c:3", environment)] == ["http://c:3"]
     assert [str(each) for each in find_endpoints(None, environment)] == ["http://a:1"]
@@ -51,7 +51,7 @@ def test_the_flag_comes_before_the_environment_and_that_before_the_defaults() ->
     assert [str(each) for each in find_endpoints(None, {})] == ["unix:///run/kairos/api.sock", "http://127.0.0.1:8080"]
 
 
-def test_the_socket_of_a_bridge_without_root_is_tried_before_the_port_once_it_exists(tmp_path: Path) -> None:
+def test_an_existing_rootless_bridge_socket_is_tried_before_the_tcp_port(tmp_path: Path) -> None:
     environment, socket = {"XDG_RUNTIME_DIR": str(tmp_path)}, tmp_path / "kairos/api.sock"
     agent, port = find_endpoints(None, environment)
     socket.parent.mkdir()
@@ -61,13 +61,13 @@ def test_the_socket_of_a_bridge_without_root_is_tried_before_the_port_once_it_ex
 
 @pytest.fixture
 def defaults(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
-    """The defaults, moved to the test's agent."""
+    """Point the default endpoints at the test's agent."""
     monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", (agent.unix, agent.tcp))
     monkeypatch.setattr(client_module, "TOKEN_FILE", str(agent.listen.token_file))
     return agent
 
 
-def test_where_there_is_no_socket_the_client_goes_to_tcp_with_the_token(defaults: ServedNode) -> None:
+def test_the_client_falls_back_to_tcp_with_the_token_if_the_socket_is_missing(defaults: ServedNode) -> None:
     Path(str(defaults.listen.socket)).unlink()
     defaults.control.config = "kind: Config\n"
     client = ApiClient(None, {})
@@ -86,7 +86,7 @@ def test_without_the_token_file_the_refusal_says_where_the_token_is(
     assert ApiClient(agent.tcp, {"KAIROS_API_TOKEN": agent.token}).put(1, "ledger", "b", "k")["value"] == 1
 
 
-def test_where_nobody_answers_the_error_names_all_that_was_tried(
+def test_a_connection_error_lists_every_endpoint_that_was_tried(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as free:
@@ -97,11 +97,13 @@ def test_where_nobody_answers_the_error_names_all_that_was_tried(
     assert str(caught.value) == (
         f"no agent answers at unix://{tmp_path}/no.sock (No such file or directory) or http://127.0.0.1:{port} "
         "(Connection refused). Is `kairos start` or `kairos bridge` running here? "
-        "Say where it listens with --api or $KAIROS_API."
+        "Set its endpoint with --api or $KAIROS_API."
     )
 
 
-def test_where_the_machine_has_left_that_is_the_reason(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_connection_error_says_if_the_machine_has_left_its_network(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     state = StateDirectory(tmp_path / "state")
     state.identity()
     state.forget()
@@ -110,7 +112,7 @@ def test_where_the_machine_has_left_that_is_the_reason(monkeypatch: pytest.Monke
     monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", (nobody, nobody))
     with pytest.raises(LeftError, match=r"^this machine has left its network\. .* kairos join"):
         ApiClient(None, {}).get("status")
-    with pytest.raises(ControlError, match="no agent answers"):  # which may be another machine's
+    with pytest.raises(ControlError, match="no agent answers"):  # an explicit endpoint may be on another machine
         ApiClient(nobody, {}).get("status")
 
 
@@ -119,31 +121,31 @@ def test_a_revoked_machine_is_not_told_to_join(monkeypatch: pytest.MonkeyPatch, 
     state.forget(is_revoked=True)
     monkeypatch.setattr(client_module, "LEFT_MARK", str(left_mark(state.path)))
     monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", (f"unix://{tmp_path}/no.sock",) * 2)
-    with pytest.raises(LeftError, match=r"^the operator has revoked this machine.* afresh.*kairos admit") as caught:
+    with pytest.raises(LeftError, match=r"^this machine was revoked.* install it again.*kairos admit") as caught:
         ApiClient(None, {}).get("status")
     assert "kairos join" not in str(caught.value)
     assert caught.value.remedy == "kairos uninstall --purge"
 
 
-def test_an_agent_that_hangs_is_told_from_one_that_does_not_run(
+def test_a_hung_agent_gets_a_different_error_than_a_stopped_one(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(client_module, "ANSWER_TIMEOUT", 0.05)
     with socket.socket(socket.AF_UNIX) as hung:
         hung.bind(f"{tmp_path}/api.sock")
         hung.listen()
-        with pytest.raises(HungAgentError, match="runs, and has not answered") as caught:
+        with pytest.raises(HungAgentError, match="is hung or busy") as caught:
             ApiClient(f"unix://{tmp_path}/api.sock", {}).get("status")
     assert caught.value.remedy == "systemctl restart kairos"
 
 
 @pytest.mark.parametrize("name", ["", "\udcff"])
-def test_a_name_that_cannot_be_in_a_path_is_refused_before_it_is_sent(agent: ServedNode, name: str) -> None:
+def test_an_empty_or_non_utf8_path_segment_is_refused_before_sending(agent: ServedNode, name: str) -> None:
     with pytest.raises(ConfigError, match="on the command line"):
         ApiClient(agent.unix, {}).get("ledger", name)
 
 
-class _Stranger(http.server.BaseHTTPRequestHandler):
+class _OtherHandler(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.server.seen = dict(self.headers)  # type: ignore[attr-defined]
         self.send_response(404 if "missing" in self.path else 200)
@@ -155,8 +157,8 @@ class _Stranger(http.server.BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def stranger() -> Iterator[http.server.HTTPServer]:
-    with http.server.HTTPServer(("127.0.0.1", 0), _Stranger) as server:
+def other_server() -> Iterator[http.server.HTTPServer]:
+    with http.server.HTTPServer(("127.0.0.1", 0), _OtherHandler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         yield server
@@ -164,14 +166,14 @@ def stranger() -> Iterator[http.server.HTTPServer]:
         thread.join()
 
 
-def test_another_program_on_the_port_is_called_a_stranger(stranger: http.server.HTTPServer) -> None:
-    client = ApiClient(f"127.0.0.1:{stranger.server_port}", {})
+def test_another_http_server_is_reported_as_not_a_kairos_agent(other_server: http.server.HTTPServer) -> None:
+    client = ApiClient(f"127.0.0.1:{other_server.server_port}", {})
     for path in ("status", "missing"):
-        with pytest.raises(ControlError, match=f"127.0.0.1:{stranger.server_port} is no agent of Kairos"):
+        with pytest.raises(ControlError, match=f"127.0.0.1:{other_server.server_port} is not a Kairos agent"):
             client.get(path)
 
 
-def test_the_token_of_this_machine_is_sent_to_no_other(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_local_api_token_is_not_sent_to_other_machines(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     token_file = tmp_path / "token"
     token_file.write_text("mine\n")
     monkeypatch.setattr(client_module, "TOKEN_FILE", str(token_file))
@@ -181,7 +183,7 @@ def test_the_token_of_this_machine_is_sent_to_no_other(monkeypatch: pytest.Monke
     assert client._token(Endpoint.parse("127.0.0.1:80")) == "mine"
 
 
-def test_a_stream_that_ends_is_an_error(agent: ServedNode) -> None:
+def test_the_client_raises_an_error_when_the_event_stream_ends(agent: ServedNode) -> None:
     def stop_once_watched() -> None:
         until = time.monotonic() + 30
         while not agent.control.watchers and time.monotonic() < until:
@@ -196,7 +198,7 @@ def test_a_stream_that_ends_is_an_error(agent: ServedNode) -> None:
     stopper.join()
 
 
-def test_what_the_agent_refuses_is_said_as_it_said_it(agent: ServedNode) -> None:
+def test_the_client_passes_on_the_agents_error_message_unchanged(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("the bucket 'role' is closed. Ask its author.")
     with pytest.raises(ControlError, match=r"^the bucket 'role' is closed\. Ask its author\.$"):
         ApiClient(agent.unix, {}).put(json.loads("1"), "ledger", "role", "k")

@@ -1,4 +1,4 @@
-"""Whatever is asked, the answer is an answer: never a 500, never silence, never a crash."""
+"""Property tests: no request causes a 500, a hang or a crash of the API."""
 
 import contextlib
 import json
@@ -32,7 +32,7 @@ JSON = st.recursive(
 
 @SETTINGS
 @given(METHOD, PATH, st.binary(max_size=200) | JSON.map(lambda value: json.dumps(value).encode()), st.booleans())
-def test_any_request_gets_an_answer_that_is_no_defect(
+def test_no_request_causes_an_internal_server_error(
     shared_agent: ServedNode, method: str, path: str, body: bytes, tcp: bool
 ) -> None:
     answer = shared_agent.ask(method, path, body, tcp=tcp)
@@ -61,7 +61,7 @@ def test_a_valid_request_followed_by_any_bytes_is_answered(shared_agent: ServedN
 
 
 @given(JSON)
-def test_what_was_parsed_can_be_written_and_read_again(value: Any) -> None:
+def test_parsed_json_survives_a_round_trip(value: Any) -> None:
     try:
         parsed = parse_json(json.dumps(value))
     except ValueError:
@@ -70,11 +70,11 @@ def test_what_was_parsed_can_be_written_and_read_again(value: Any) -> None:
 
 
 @given(st.text() | st.binary())
-def test_any_text_is_parsed_or_refused(text: str | bytes) -> None:
-    with contextlib.suppress(ValueError):  # the one way to refuse
+def test_parse_json_raises_only_value_error(text: str | bytes) -> None:
+    with contextlib.suppress(ValueError):  # the only allowed exception
         format_json(parse_json(text)).encode("ascii")
 
 
 @given(JSON)
-def test_any_value_of_a_peer_can_be_written(value: Any) -> None:
+def test_any_value_from_a_peer_can_be_formatted_as_json(value: Any) -> None:
     json.loads(format_json(value), parse_constant=lambda name: 1 / 0)

@@ -1,4 +1,4 @@
-"""Large answers: whole, in little memory, a few at a time; and readers that take nothing."""
+"""Large responses arrive complete, use little memory and are limited in number; stalled clients are disconnected."""
 
 import json
 import socket
@@ -19,14 +19,14 @@ TEXT = "x" * 16_000
 
 
 def fill(agent: ServedNode, megabytes: int) -> dict[str, dict[str, str]]:
-    """Let the ledger hold so much, in two buckets; one text, so that only what is sent takes memory."""
+    """Fill two buckets to about this size. All values share one string, so only the responses use memory."""
     keys = range(megabytes * 31)
     agent.control.buckets = {"a": {f"key {n}": TEXT for n in keys}, 'b"\\': {f"key {n}": TEXT for n in keys}}
     return agent.control.buckets
 
 
 def readers(agent: ServedNode, stack: ExitStack, count: int, request: bytes) -> list[socket.socket]:
-    """Ask many times over TCP and read nothing."""
+    """Send a request on many TCP connections, and read nothing."""
     clients = []
     for _ in range(count):
         client = stack.enter_context(socket.socket())
@@ -38,7 +38,7 @@ def readers(agent: ServedNode, stack: ExitStack, count: int, request: bytes) -> 
 
 
 def received(client: socket.socket) -> int:
-    """Return how many bytes come until the connection ends."""
+    """Return the number of bytes received until the connection closes."""
     client.settimeout(10)
     size = 0
     with suppress(ConnectionResetError):
@@ -47,7 +47,7 @@ def received(client: socket.socket) -> int:
     return size
 
 
-def test_the_text_is_json_whatever_is_in_it() -> None:
+def test_streamed_tables_are_valid_json_for_any_keys_and_values() -> None:
     rows = [("a", "k", 1), ("a", '"', [None, float("nan")]), ("\n", "k", {"x": "\x00"})]
     assert json.loads("".join(json_tables(rows))) == {"a": {"k": 1, '"': [None, None]}, "\n": {"k": {"x": "\x00"}}}
     assert json.loads("".join(json_tables([]))) == json.loads("".join(json_table([]))) == {}
@@ -63,7 +63,7 @@ def test_a_large_ledger_arrives_whole(agent: ServedNode, tcp: bool) -> None:
     assert agent.ask("HEAD", "/api/v1/ledger", tcp=tcp).body == b""
 
 
-def test_many_who_read_nothing_cost_little_memory_and_nobody_waits_for_them(agent: ServedNode) -> None:
+def test_stalled_clients_use_little_memory_and_do_not_block_others(agent: ServedNode) -> None:
     fill(agent, 32)
     agent.get("/api/v1/status")
     with ExitStack() as stack:
@@ -75,10 +75,10 @@ def test_many_who_read_nothing_cost_little_memory_and_nobody_waits_for_them(agen
             agent.get("/api/v1/status")
         _, peak = tracemalloc.get_traced_memory()
         assert peak < 25 * 4 * CHUNK_SIZE, "one answer alone has 480 pieces"
-        assert len(agent.ask("GET", "/api/v1/ledger").body) > 30 << 20, "root has turns of its own"
+        assert len(agent.ask("GET", "/api/v1/ledger").body) > 30 << 20, "the unix socket has its own slots"
 
 
-def test_who_waits_too_long_for_a_turn_is_told(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_request_gets_503_if_no_slot_becomes_free_in_time(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(concurrency, "WAIT", 0.1)
     fill(agent, 8)
     with ExitStack() as stack:
@@ -89,13 +89,15 @@ def test_who_waits_too_long_for_a_turn_is_told(agent: ServedNode, monkeypatch: p
         assert (answer.status, answer.code) == (503, "busy")
 
 
-def test_readers_that_take_nothing_are_cut_off_and_give_their_turn_back(
+def test_stalled_clients_are_disconnected_and_release_their_slots(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ends, connection_lost = threading.Semaphore(0), connection.Connection.connection_lost
     fill(agent, 8)
     with ExitStack() as stack:
-        with monkeypatch.context() as patched:  # not for the reader that reads: it may stand still for as long
+        with (
+            monkeypatch.context() as patched
+        ):  # only for the stalled clients: under load the real one may pause as long
             patched.setattr(connection, "SLOW_READER", 0.2)
             patched.setattr(
                 connection.Connection, "connection_lost", lambda *of: (connection_lost(*of), ends.release())
@@ -106,7 +108,7 @@ def test_readers_that_take_nothing_are_cut_off_and_give_their_turn_back(
         assert max(map(received, clients)) < 8 << 20, "half of the answer"
 
 
-def test_streams_that_nobody_reads_leave_the_port_open_to_others(agent: ServedNode) -> None:
+def test_the_event_stream_limit_leaves_connections_for_other_requests(agent: ServedNode) -> None:
     with ExitStack() as stack:
         clients = readers(agent, stack, concurrency.STREAMS, EVENTS)
         for client in clients:
@@ -116,7 +118,7 @@ def test_streams_that_nobody_reads_leave_the_port_open_to_others(agent: ServedNo
         assert agent.ask("GET", "/api/v1/status", tcp=True).status == 200
 
 
-def test_a_refused_reader_keeps_no_connection(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_busy_response_closes_the_connection(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(concurrency, "STREAMS", 0)
     with ExitStack() as stack:
         (client,) = readers(agent, stack, 1, EVENTS)
@@ -126,7 +128,7 @@ def test_a_refused_reader_keeps_no_connection(agent: ServedNode, monkeypatch: py
 
 
 @pytest.mark.parametrize("changes", [1, 100], ids=["less than the kernel buffers", "more"])
-def test_event_readers_that_take_nothing_free_their_connections(
+def test_stalled_event_stream_clients_are_disconnected(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch, changes: int
 ) -> None:
     monkeypatch.setattr(connection, "SLOW_READER", 0.2)

@@ -1,4 +1,4 @@
-"""The server's life: sockets, signals, and a stop that leaves nothing behind."""
+"""The API server's life cycle: sockets, signals, and a clean shutdown."""
 
 import asyncio
 import os
@@ -22,7 +22,7 @@ def _listen(directory: Path, tcp: bool = True) -> Listen:
     return Listen(run / "api.sock", ("127.0.0.1", 0) if tcp else None, run / "api.token")
 
 
-async def test_socket_and_token_are_for_the_owner_only_whatever_the_umask(tmp_path: Path) -> None:
+async def test_the_socket_and_token_file_have_mode_0600_under_any_umask(tmp_path: Path) -> None:
     before = os.umask(0)
     try:
         async with serving(FakeControl(), _listen(tmp_path)) as served:
@@ -52,7 +52,7 @@ async def test_a_stale_socket_is_replaced_and_a_live_one_is_not(tmp_path: Path) 
         assert path.exists()
 
 
-async def test_a_file_that_is_no_socket_is_left_alone(tmp_path: Path) -> None:
+async def test_a_regular_file_at_the_socket_path_is_not_replaced(tmp_path: Path) -> None:
     path = tmp_path / "notes"
     path.write_text("mine")
     with pytest.raises(ControlError, match="not a socket"):
@@ -72,18 +72,18 @@ async def test_a_port_in_use_is_an_error_that_leaves_no_socket(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("path", [Path("/proc/kairos/api.sock"), Path("/tmp/" + "x" * 200)])
-def test_a_path_where_no_socket_can_be_is_an_error_with_the_path(path: Path) -> None:
+def test_an_unusable_socket_path_is_named_in_the_error(path: Path) -> None:
     with pytest.raises(ControlError, match="cannot listen on /"):
         unix_listener(path)
 
 
-async def test_nowhere_to_listen_is_an_error() -> None:
+async def test_a_server_without_any_listen_address_is_an_error() -> None:
     with pytest.raises(ControlError, match="nowhere to listen"):
         async with serving(FakeControl(), Listen(None)):
             pass
 
 
-async def test_a_socket_of_another_agent_is_not_removed_at_the_end(tmp_path: Path) -> None:
+async def test_shutdown_does_not_remove_the_socket_of_another_agent(tmp_path: Path) -> None:
     path = tmp_path / "run" / "api.sock"
     async with serving(FakeControl(), _listen(tmp_path)):
         path.unlink()
@@ -110,7 +110,7 @@ async def test_the_agent_keeps_its_signal_handlers(tmp_path: Path) -> None:
         loop.remove_signal_handler(signal.SIGTERM)
 
 
-async def test_a_stop_ends_streams_and_idle_connections_and_leaves_no_task(
+async def test_shutdown_closes_streams_and_idle_connections_and_leaves_no_task(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kairos_core.api.server.GOODBYE", 60)
@@ -124,7 +124,7 @@ async def test_a_stop_ends_streams_and_idle_connections_and_leaves_no_task(
         assert control.watchers == 1
         began = asyncio.get_running_loop().time()
     assert asyncio.get_running_loop().time() - began < 10, "it waited for GOODBYE, or for SLOW_REQUEST"
-    assert (await stream.read()).endswith(b"0\r\n\r\n")  # ended in order, not cut off
+    assert (await stream.read()).endswith(b"0\r\n\r\n")  # ended cleanly, not aborted
     assert await idle.read() == b""
     assert control.watchers == 0
     assert asyncio.all_tasks() == before
@@ -132,7 +132,7 @@ async def test_a_stop_ends_streams_and_idle_connections_and_leaves_no_task(
         writer.close()
 
 
-async def test_an_error_inside_the_context_stops_the_server_and_comes_out(tmp_path: Path) -> None:
+async def test_an_error_inside_the_context_stops_the_server_and_propagates(tmp_path: Path) -> None:
     with pytest.raises(LookupError):
         async with serving(FakeControl(), _listen(tmp_path)):
             raise LookupError

@@ -13,7 +13,7 @@ from kairos_testing.control import FakeControl
 from kairos_testing.served import ServedNode
 
 
-def test_each_change_after_the_head_is_in_the_stream_in_order(agent: ServedNode) -> None:
+def test_the_event_stream_has_every_later_change_in_order(agent: ServedNode) -> None:
     changes = ApiClient(agent.unix, {}).changes()
     _await_watchers(agent, 0)
     first = _next_after(agent, changes, b'{"a":"x\\n\\ndata: forged"}')
@@ -36,7 +36,7 @@ def test_a_stream_of_one_bucket_has_only_its_changes(agent: ServedNode) -> None:
     changes.close()
 
 
-def test_a_quiet_stream_shows_signs_of_life(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_event_stream_sends_keepalives(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sse, "KEEPALIVE", 0.05)
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(agent.listen.socket))
@@ -47,7 +47,7 @@ def test_a_quiet_stream_shows_signs_of_life(agent: ServedNode, monkeypatch: pyte
         assert b"content-type: text/event-stream; charset=utf-8" in received
 
 
-def test_a_reader_that_stops_reading_is_cut_off(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_that_stops_reading_events_is_disconnected(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "SLOW_READER", 0.2)
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(agent.listen.socket))
@@ -59,7 +59,7 @@ def test_a_reader_that_stops_reading_is_cut_off(agent: ServedNode, monkeypatch: 
         _await_watchers(agent, 0)
 
 
-async def test_the_end_of_the_changes_is_the_end_of_the_stream() -> None:
+async def test_the_response_ends_when_the_event_source_ends() -> None:
     async def none() -> Any:
         return
         yield
@@ -74,7 +74,7 @@ async def test_the_end_of_the_changes_is_the_end_of_the_stream() -> None:
     assert sent[-1]["more_body"] is False
 
 
-async def test_a_reader_that_leaves_ends_the_watch() -> None:
+async def test_a_client_disconnect_cancels_the_ledger_watch() -> None:
     control = FakeControl()
 
     async def leave() -> Any:
@@ -89,7 +89,7 @@ async def test_a_reader_that_leaves_ends_the_watch() -> None:
     assert control.watchers == 0
 
 
-def test_an_event_is_one_block_of_two_lines() -> None:
+def test_line_breaks_in_a_value_cannot_split_an_event() -> None:
     event = encode_event("change", {"value": "a\n\nb\r\x85\u2028"})
     assert event.endswith(b"\n\n")
     assert event.count(b"\n") == 3

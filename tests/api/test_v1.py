@@ -37,7 +37,7 @@ def test_the_status_has_each_field_of_a_node_status(agent: ServedNode) -> None:
     assert status["milestones"] == {"started": 1000.0, "discovered": 1001.5}
 
 
-def test_machines_and_plugins_are_those_of_the_status(agent: ServedNode) -> None:
+def test_the_machines_and_plugins_routes_match_the_status(agent: ServedNode) -> None:
     status = agent.get("/api/v1/status")
     assert agent.get("/api/v1/machines") == status["machines"]
     assert agent.get("/api/v1/plugins") == status["plugins"] != []
@@ -55,7 +55,7 @@ def test_an_entry_is_written_read_and_deleted_with_its_type(agent: ServedNode) -
     assert agent.ask("GET", "/api/v1/ledger/b/k%2F1").code == "no_entry"
 
 
-def test_what_is_not_there_is_a_typed_404(agent: ServedNode) -> None:
+def test_a_missing_resource_is_a_typed_404(agent: ServedNode) -> None:
     for path, code in (
         ("/api/v1/ledger/none", "no_bucket"),
         ("/api/v1/ledger/none/key", "no_entry"),
@@ -67,7 +67,7 @@ def test_what_is_not_there_is_a_typed_404(agent: ServedNode) -> None:
         assert answer.headers["content-type"] == "application/json"
 
 
-def test_a_method_that_a_path_does_not_have_is_405_and_says_which_it_has(agent: ServedNode) -> None:
+def test_an_unsupported_method_gets_405_with_the_allowed_methods(agent: ServedNode) -> None:
     answer = agent.ask("PATCH", "/api/v1/ledger/b/k")
     assert (answer.status, answer.code) == (405, "bad_method")
     assert set(answer.headers["allow"].split(", ")) == {"GET", "HEAD", "PUT", "DELETE"}
@@ -96,18 +96,18 @@ def test_a_body_that_the_ledger_cannot_hold_is_a_bad_request(agent: ServedNode, 
     assert "b" not in agent.control.buckets
 
 
-def test_the_largest_and_deepest_values_are_taken(agent: ServedNode) -> None:
+def test_the_largest_and_deepest_allowed_values_are_accepted(agent: ServedNode) -> None:
     for body in (b"18446744073709551615", b"-9223372036854775808", b"[" * MAX_DEPTH + b"]" * MAX_DEPTH):
         assert agent.ask("PUT", "/api/v1/ledger/b/k", body).status == 200
 
 
-def test_numbers_of_a_peer_that_json_lacks_become_null(agent: ServedNode) -> None:
+def test_nan_and_infinity_from_a_peer_become_null(agent: ServedNode) -> None:
     agent.control.buckets["b"] = {"k": [float("nan"), {"x": float("-inf")}, 1.0]}
     assert agent.get("/api/v1/ledger/b/k")["value"] == [None, {"x": None}, 1.0]
     assert agent.get("/api/ledger/b/k") == '[null,{"x":null},1.0]'
 
 
-def test_what_the_node_refuses_is_a_conflict_and_what_it_cannot_do_is_unavailable(agent: ServedNode) -> None:
+def test_a_refused_write_gets_409_and_a_storage_failure_503(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("the bucket 'role' is closed.")
     assert agent.ask("PUT", "/api/v1/ledger/role/k", b"1").code == "refused"
     agent.control.refusal = StoreError("cannot save: the disk is full.")
@@ -115,7 +115,7 @@ def test_what_the_node_refuses_is_a_conflict_and_what_it_cannot_do_is_unavailabl
     assert (answer.status, answer.code) == (503, "store")
 
 
-def test_a_defect_is_logged_and_answered_without_its_details(
+def test_an_internal_error_is_logged_and_its_details_are_not_returned(
     agent: ServedNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     agent.control.refusal = RuntimeError("secret detail")
@@ -127,14 +127,14 @@ def test_a_defect_is_logged_and_answered_without_its_details(
 
 def test_a_role_is_set_by_peer_id_short_form_or_name(agent: ServedNode) -> None:
     peer = PeerId.parse(TWO)
-    for node, wish, expected in (
+    for node, wanted, expected in (
         (TWO, "master", Role.MASTER),
         (TWO[-8:], "none", Role.NONE),
         ("node-2", "master/ha", Role.HA),
         ("node-2", "auto", None),
     ):
-        answer = agent.ask("PUT", f"/api/v1/roles/{node}", json.dumps({"role": wish}).encode())
-        assert (answer.status, answer.json) == (200, {"peer": TWO, "role": wish})
+        answer = agent.ask("PUT", f"/api/v1/roles/{node}", json.dumps({"role": wanted}).encode())
+        assert (answer.status, answer.json) == (200, {"peer": TWO, "role": wanted})
         assert agent.control.roles == {peer: expected}
 
 
@@ -144,18 +144,18 @@ def test_a_role_can_be_set_for_a_node_that_was_not_seen_yet(agent: ServedNode) -
     assert agent.control.roles == {peer: Role.WORKER}
 
 
-def test_a_name_of_two_nodes_or_of_none_sets_no_role(agent: ServedNode) -> None:
-    agent.control.change(machines=(fake_machine(1, name="twin"), fake_machine(2, name="twin")))
-    twin = agent.ask("PUT", "/api/v1/roles/twin", b'{"role":"worker"}')
-    assert (twin.status, twin.code) == (409, "ambiguous")
-    assert TWO in twin.json["error"]["message"]
+def test_an_ambiguous_or_unknown_node_name_sets_no_role(agent: ServedNode) -> None:
+    agent.control.change(machines=(fake_machine(1, name="same"), fake_machine(2, name="same")))
+    duplicate = agent.ask("PUT", "/api/v1/roles/same", b'{"role":"worker"}')
+    assert (duplicate.status, duplicate.code) == (409, "ambiguous")
+    assert TWO in duplicate.json["error"]["message"]
     nobody = agent.ask("PUT", "/api/v1/roles/nobody", b'{"role":"worker"}')
     assert (nobody.status, nobody.code) == (404, "no_node")
     assert agent.control.roles == {}
 
 
 @pytest.mark.parametrize("body", [b"{}", b'"worker"', b'{"role":"king"}', b'{"role":null}', b'{"role":"none","x":1}'])
-def test_a_role_that_is_none_is_a_bad_request_that_lists_the_roles(agent: ServedNode, body: bytes) -> None:
+def test_an_invalid_role_is_a_bad_request_that_lists_the_roles(agent: ServedNode, body: bytes) -> None:
     answer = agent.ask("PUT", "/api/v1/roles/node-2", body)
     assert (answer.status, answer.code) == (400, "bad_body")
     assert "master/clusterinit" in answer.json["error"]["message"]
@@ -191,7 +191,7 @@ async def test_a_client_on_another_machine_gets_the_direct_kubeconfig(query: str
         assert (sent.get_nowait()["status"], sent.get_nowait()["body"]) == (200, expected)
 
 
-def test_direct_must_be_true_or_false(shared_agent: ServedNode) -> None:
+def test_the_kubeconfig_parameter_direct_must_be_true_or_false(shared_agent: ServedNode) -> None:
     assert shared_agent.ask("GET", "/api/v1/kubeconfig?direct=yes").code == "bad_query"
 
 
@@ -212,7 +212,7 @@ def test_the_openapi_document_says_where_a_token_is_needed(agent: ServedNode) ->
     assert "security" not in paths["/api/v1/status"]["get"]
 
 
-def test_every_answer_says_its_date_and_is_not_cached(agent: ServedNode) -> None:
+def test_every_response_has_a_date_header_and_is_not_cached(agent: ServedNode) -> None:
     for path in ("/api/v1/status", "/nowhere"):
         headers = agent.ask("GET", path).headers
         assert headers["cache-control"] == "no-store"
@@ -225,7 +225,7 @@ def test_head_has_the_headers_of_get_and_no_body(agent: ServedNode) -> None:
         assert (answer.status, answer.body) == (200, b"")
 
 
-def test_the_metrics_count_drops_by_name_and_peers_and_say_the_milestones(agent: ServedNode) -> None:
+def test_the_metrics_include_drops_peers_milestones_and_traffic(agent: ServedNode) -> None:
     agent.control.carried = Traffic(5, 6, 0, 0)
     answer = agent.ask("GET", "/metrics")
     assert answer.headers["content-type"].startswith("text/plain; version=")
@@ -243,7 +243,7 @@ def test_the_metrics_count_drops_by_name_and_peers_and_say_the_milestones(agent:
     assert any(line.startswith("process_open_fds ") for line in lines)
 
 
-def test_the_doctor_says_what_each_check_found(agent: ServedNode) -> None:
+def test_the_doctor_route_returns_each_finding(agent: ServedNode) -> None:
     agent.control.findings = (Finding("clock", Severity.WRONG, "a day off", "timedatectl set-ntp true"),)
     assert agent.get("/api/v1/doctor") == [
         {"check": "clock", "verdict": "wrong", "message": "a day off", "remedy": "timedatectl set-ntp true"}
@@ -266,7 +266,7 @@ def test_a_cluster_is_adopted_by_its_name(agent: ServedNode) -> None:
     assert agent.ask("POST", "/api/v1/cluster/adopt", b"{}").code == "bad_body"
 
 
-def test_this_machine_leaves_in_order_unless_forced(agent: ServedNode) -> None:
+def test_the_leave_route_is_graceful_unless_forced(agent: ServedNode) -> None:
     me = str(agent.control.node.me.peer)
     assert agent.ask("POST", "/api/v1/leave", b"{}").json == {"peer": me}
     assert agent.ask("POST", "/api/v1/leave", b'{"force": true}').json == {"peer": me}
@@ -277,7 +277,7 @@ def test_this_machine_leaves_in_order_unless_forced(agent: ServedNode) -> None:
     assert agent.ask("POST", "/api/v1/leave", b"{}").status == 409
 
 
-def test_a_network_says_how_it_does_and_takes_orders(agent: ServedNode) -> None:
+def test_a_network_reports_its_state_and_accepts_requests(agent: ServedNode) -> None:
     assert agent.get("/api/v1/networks/vpn") == {"peers": 2, "interface": "kairos0"}
     assert agent.ask("GET", "/api/v1/networks/none").code == "no_network"
     agent.control.answer = {"done": True}
@@ -288,13 +288,13 @@ def test_a_network_says_how_it_does_and_takes_orders(agent: ServedNode) -> None:
 
 
 @pytest.mark.parametrize("body", [b"[]", b"5", b"{", b'"peer_add"'])
-def test_an_order_that_is_no_object_is_refused(agent: ServedNode, body: bytes) -> None:
+def test_a_network_request_must_be_a_json_object(agent: ServedNode, body: bytes) -> None:
     answer = agent.ask("POST", "/api/v1/networks/vpn", body)
     assert (answer.status, answer.code) == (400, "bad_body")
     assert not agent.control.orders
 
 
-def test_an_order_that_a_network_refuses_is_a_conflict(agent: ServedNode) -> None:
+def test_a_request_that_a_network_refuses_gets_409(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("the name is taken")
     answer = agent.ask("POST", "/api/v1/networks/vpn", b"{}")
     assert (answer.status, answer.code) == (409, "refused")

@@ -1,4 +1,4 @@
-"""The page for a browser: whole, under a strict policy, and open to a link on another site where the API is not."""
+"""The dashboard's files: complete, served with a strict content security policy, and reachable by a link."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WEB = Path(kairos_core.builtin.dashboard.routes.__file__).with_name("web")
 VISIT = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Dest": "document", "Sec-Fetch-Mode": "navigate"}
 
 
-def test_the_page_is_there_under_a_policy_that_lets_nothing_in_from_elsewhere(agent: ServedNode) -> None:
+def test_the_dashboard_has_a_strict_content_security_policy(agent: ServedNode) -> None:
     answer = agent.ask("GET", "/")
     assert answer.status == 200
     assert answer.headers["content-type"].startswith("text/html")
@@ -25,7 +25,7 @@ def test_the_page_is_there_under_a_policy_that_lets_nothing_in_from_elsewhere(ag
 
 
 @pytest.mark.parametrize("file", sorted(WEB.iterdir()), ids=lambda file: file.name)
-def test_each_file_is_served_and_names_only_files_that_are_there(agent: ServedNode, file: Path) -> None:
+def test_each_file_is_served_and_refers_only_to_existing_local_files(agent: ServedNode, file: Path) -> None:
     text = file.read_text()
     named = re.findall(r"""(?:from|src=|href=) ?"(?:\./)?([a-z]+\.(?:js|css))\"""", text)
     assert all((WEB / name).is_file() for name in named)
@@ -37,12 +37,12 @@ def test_each_file_is_served_and_names_only_files_that_are_there(agent: ServedNo
     assert answer.body == file.read_bytes()
 
 
-def test_a_link_on_another_site_opens_the_page_and_nothing_else(agent: ServedNode) -> None:
+def test_a_link_on_another_site_can_open_only_the_dashboard(agent: ServedNode) -> None:
     assert agent.ask("GET", "/", headers=VISIT, tcp=True).status == 200
     for method, path in (("GET", "/api/v1/status"), ("POST", "/"), ("GET", "/main.js")):
         assert agent.ask(method, path, headers=VISIT, tcp=True).status == 403
     assert agent.ask("GET", "/", headers={**VISIT, "Sec-Fetch-Dest": "iframe"}, tcp=True).status == 403
 
 
-def test_it_weighs_less_than_200_kb() -> None:
+def test_the_dashboard_is_smaller_than_200_kb() -> None:
     assert sum(file.stat().st_size for file in WEB.iterdir()) < 200_000

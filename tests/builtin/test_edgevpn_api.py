@@ -1,4 +1,4 @@
-"""EdgeVPN's shapes, letter by letter."""
+"""The responses have exactly the format of EdgeVPN's API."""
 
 import hashlib
 import json
@@ -15,7 +15,7 @@ from kairos_testing.served import ServedNode
 ONE, TWO, THREE = (str(fake_machine(number).peer) for number in (1, 2, 3))
 
 
-def test_the_summary_counts_what_there_is(agent: ServedNode) -> None:
+def test_the_summary_counts_machines_services_and_entries(agent: ServedNode) -> None:
     agent.control.buckets["services"] = {"ssh": {"PeerID": ONE, "Name": "ssh"}}
     assert agent.get("/api/summary") == {
         "Files": 0,
@@ -29,7 +29,7 @@ def test_the_summary_counts_what_there_is(agent: ServedNode) -> None:
     }
 
 
-def test_a_machine_has_the_fields_of_the_reference_and_says_truly_whether_it_is_connected(agent: ServedNode) -> None:
+def test_a_machine_has_edgevpns_fields_and_its_real_connection_state(agent: ServedNode) -> None:
     machines = agent.get("/api/machines")
     assert machines[1] == {
         "PeerID": TWO,
@@ -46,12 +46,12 @@ def test_a_machine_has_the_fields_of_the_reference_and_says_truly_whether_it_is_
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [("x86_64", "amd64"), ("aarch64", "arm64"), ("riscv64", "riscv64")])
-def test_an_architecture_has_the_name_that_go_gives_it(agent: ServedNode, ours: str, theirs: str) -> None:
+def test_architectures_are_reported_with_their_go_names(agent: ServedNode, ours: str, theirs: str) -> None:
     agent.control.change(machines=(replace(fake_machine(1), arch=ours),))
     assert agent.get("/api/machines")[0]["Arch"] == theirs
 
 
-def test_nodes_are_those_that_answer_and_the_peer_store_has_all(agent: ServedNode) -> None:
+def test_nodes_lists_live_nodes_and_peerstore_lists_all(agent: ServedNode) -> None:
     assert agent.get("/api/nodes") == [{"ID": ONE, "Online": True}, {"ID": TWO, "Online": True}]
     assert agent.get("/api/peerstore")[2] == {"ID": THREE, "Online": False}
 
@@ -71,7 +71,9 @@ def test_an_unknown_bucket_is_null_and_an_unknown_key_is_empty_both_with_200(age
 
 def test_a_put_takes_the_value_from_the_path_and_a_delete_removes_it(agent: ServedNode) -> None:
     assert agent.ask("PUT", "/api/ledger/b/k/InYi").json == {"State": "Announcing"}
-    assert agent.control.buckets["values"] == {"buckets/b/k": "InYi"}, "a real node opens no other bucket to programs"
+    assert agent.control.buckets["values"] == {"buckets/b/k": "InYi"}, (
+        "a real node lets clients write to no other bucket"
+    )
     assert agent.get("/api/ledger/b") == agent.get("/api/ledger")["b"] == {"k": '"InYi"'}
     assert agent.ask("DELETE", "/api/ledger/b/k").json == {"State": "Announcing"}
     assert "values" not in agent.control.buckets
@@ -90,7 +92,7 @@ def test_a_value_cannot_pose_as_an_entry_of_another_bucket(agent: ServedNode) ->
     assert agent.get("/api/ledger/peers") is None
 
 
-def test_the_health_check_has_a_fresh_time_for_each_node_that_answers(agent: ServedNode) -> None:
+def test_the_healthcheck_bucket_has_a_recent_time_for_each_live_node(agent: ServedNode) -> None:
     times = agent.get("/api/ledger/healthcheck")
     assert set(times) == {ONE, TWO}
     assert datetime.now(UTC) - datetime.fromisoformat(json.loads(times[TWO])) < timedelta(minutes=15)
@@ -110,7 +112,7 @@ def test_deleting_a_bucket_deletes_all_its_keys(agent: ServedNode) -> None:
     assert "b" not in agent.control.buckets
 
 
-def test_a_write_that_fails_says_so(agent: ServedNode) -> None:
+def test_a_failed_write_returns_an_error(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("only the author writes 'role'.")
     for method, path in (
         ("PUT", "/api/ledger/role/k/v"),
@@ -123,7 +125,7 @@ def test_a_write_that_fails_says_so(agent: ServedNode) -> None:
         assert (answer.status, answer.code) == (409, "refused")
 
 
-def test_users_services_and_files_show_the_fields_of_the_reference_whatever_a_peer_wrote(agent: ServedNode) -> None:
+def test_users_services_and_files_have_only_edgevpns_fields(agent: ServedNode) -> None:
     agent.control.buckets |= {
         "users": {"u": {"PeerID": TWO, "Timestamp": "t", "Extra": 1}, "bad": "text"},
         "services": {"s": {"PeerID": ONE, "Name": "ssh"}, "odd": {"Name": 5}},
@@ -146,7 +148,7 @@ def test_dns_records_are_written_and_read(agent: ServedNode) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"{", b"[]", b'{"Regex":1,"Records":{}}', b'{"Regex":"","Records":{}}'])
-def test_a_dns_record_that_is_none_is_a_bad_request(agent: ServedNode, body: bytes) -> None:
+def test_an_invalid_dns_record_is_a_bad_request(agent: ServedNode, body: bytes) -> None:
     answer = agent.ask("POST", "/api/dns", body)
     assert (answer.status, answer.code) == (400, "bad_body")
 
@@ -160,7 +162,7 @@ def test_the_block_holds_the_ledger_and_its_hash(agent: ServedNode) -> None:
     assert block["Hash"] == hashlib.sha256(text.encode()).hexdigest()
 
 
-def test_bandwidth_is_404_without_a_counter_and_has_the_shape_with_one(agent: ServedNode) -> None:
+def test_the_bandwidth_routes_return_404_unless_traffic_is_counted(agent: ServedNode) -> None:
     for path in ("/api/metrics", "/api/metrics/peer", "/api/metrics/protocol/datagrams"):
         assert agent.ask("GET", path).status == 404
     agent.control.carried = Traffic(received=10, sent=20, receive_rate=1.5, send_rate=2.5)

@@ -28,7 +28,7 @@ from kairos_core.runtime.peer_services import PeerServices
 
 VPN = "127.0.0.2"
 NODE = Member(PeerId(b"\1" * 32), "Node", "kairos", VPN, is_in_vpn=True)
-TWIN = replace(NODE, peer=PeerId(b"\2" * 32), address="127.0.0.3")
+NAMESAKE = replace(NODE, peer=PeerId(b"\2" * 32), address="127.0.0.3")
 
 
 class RigHost(NodeJobHost):
@@ -102,7 +102,7 @@ async def read_to_end(connection: socket.socket) -> bytes:
 
 
 async def exchange(first: socket.socket, second: socket.socket, payload: bytes = b"hello") -> None:
-    """Let one end speak and close its half, and only then the other."""
+    """In each direction in turn, send the payload, half-close, and check that it arrived."""
     for sender, receiver in ((first, second), (second, first)):
         _, received = await asyncio.gather(send_and_end(sender, payload), read_to_end(receiver))
         assert received == payload
@@ -141,13 +141,13 @@ async def test_only_the_listed_ports_are_forwarded_and_both_outcomes_are_logged_
     ]
 
 
-async def test_a_node_that_accepts_no_forwards_refuses_the_caller_at_the_start(rig, caplog):
+async def test_a_node_that_accepts_no_forwards_refuses_the_stream(rig, caplog):
     rig.target._ports = PortRanges()
     await expect_refusal(rig, "accepts no forwards. Set p2p.incoming_forwards")
     assert caplog.text.count(f"({rig.laptop.id}): refused (disabled)") == 1
 
 
-async def test_a_caller_that_does_not_know_the_new_refusals_still_sees_them_as_refusals(rig, monkeypatch):
+async def test_an_older_caller_treats_unknown_refusal_reasons_as_refusals(rig, monkeypatch):
     known = {reason: text for reason, text in caller._REFUSALS.items() if reason <= Reason.NOT_ADMITTED}
     monkeypatch.setattr(caller, "_REFUSALS", known)
     rig.target._ports = PortRanges.parse([1])
@@ -171,15 +171,15 @@ def test_the_log_of_forwards_is_bounded_for_each_caller_and_for_all(caplog):
 async def test_a_forward_stays_with_its_machine_when_another_takes_the_name(rig):
     (original,) = rig.members
     for absent in ([replace(original, alive=False)], []):
-        rig.members = [*absent, TWIN]
+        rig.members = [*absent, NAMESAKE]
         await expect_refusal(rig, "restart this forward")
-    rig.members = [replace(original, name="renamed"), TWIN]
+    rig.members = [replace(original, name="renamed"), NAMESAKE]
     stream = await rig.caller.reach(60)
     await stream.close()
     assert stream.peer == original.peer
 
 
-async def test_many_connections_at_once_keep_their_bytes_apart(rig):
+async def test_concurrent_connections_do_not_mix_their_data(rig):
     pairs = [await rig.pair() for _ in range(100)]
     await asyncio.gather(*(exchange(*pair, bytes([n]) * 3000 * n) for n, pair in enumerate(pairs)))
 
@@ -194,7 +194,7 @@ async def test_a_stalled_reader_slows_its_writer_and_no_other_connection(rig):
 
 
 @pytest.mark.parametrize("order", [1, -1])
-async def test_a_reset_arrives_as_a_reset_after_the_last_words(rig, order):
+async def test_a_tcp_reset_is_forwarded_after_the_pending_data(rig, order):
     one, other = (await rig.pair())[::order]
     one.send(b"?")
     await asyncio.get_running_loop().sock_recv(other, 1)
@@ -204,7 +204,7 @@ async def test_a_reset_arrives_as_a_reset_after_the_last_words(rig, order):
     await expect_reset(other)
 
 
-async def test_a_port_that_is_open_on_another_address_only_counts_as_closed(rig, caplog):
+async def test_a_port_that_is_not_open_on_the_vpn_address_counts_as_closed(rig, caplog):
     rig.address = "127.0.0.3"
     await expect_reset(rig.connect(), rig.connect())
     assert caplog.text.count("nothing listens on this port of its VPN address") == 1
@@ -216,7 +216,7 @@ async def test_a_port_that_is_open_on_another_address_only_counts_as_closed(rig,
 
 
 @pytest.mark.parametrize("limit", [(caller, "MAX_CHANNELS"), (server, "MAX_CHANNELS"), (server, "MAX_CONNECTIONS")])
-async def test_a_connection_over_a_limit_is_refused_until_a_place_is_free(rig, monkeypatch, caplog, limit):
+async def test_a_connection_over_the_limit_is_refused_until_a_slot_is_free(rig, monkeypatch, caplog, limit):
     monkeypatch.setattr(*limit, 1)
     first = await rig.pair()
     await expect_reset(rig.connect())
@@ -225,13 +225,13 @@ async def test_a_connection_over_a_limit_is_refused_until_a_place_is_free(rig, m
     await exchange(*await rig.pair())
 
 
-async def test_forwards_have_a_limit_of_their_own_and_take_no_place_of_a_session(rig, monkeypatch):
+async def test_forwards_have_their_own_limit_and_use_no_session_slot(rig, monkeypatch):
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 1)
     monkeypatch.setattr(server, "MAX_CALLERS", 1)
     await expect_refusal(rig, "too many forwarded")
 
 
-async def test_a_version_that_does_not_know_dial_is_named_as_the_cause(rig, monkeypatch):
+async def test_a_peer_without_forwarding_support_is_reported_as_too_old(rig, monkeypatch):
     monkeypatch.setattr(sessions, "requested_service", lambda _: None)
     await expect_refusal(rig, r"older versions of Kairos do\. Upgrade it")
     assert rig.node.drops["unknown_kind"]
@@ -245,25 +245,25 @@ async def test_a_node_without_the_plugin_refuses_with_the_released_frame(rig):
     assert await stream.receive() == encode_control(FrameKind.RESET, 0, Reason.DISABLED)
 
 
-async def test_the_connections_of_a_revoked_peer_end(rig):
+async def test_the_connections_of_a_revoked_peer_are_reset(rig):
     pair = await rig.pair()
     rig.node.driver.gossip.ban([rig.laptop.id])
     await expect_reset(*pair)
     await expect_reset(rig.connect())
 
 
-async def test_a_hidden_peer_reaches_nothing_until_it_is_admitted(rig, world, caplog):
+async def test_a_non_member_cannot_forward_until_it_is_admitted(rig, world, caplog):
     pair = await rig.pair()
     rig.node.driver.screen.hide("test", [rig.laptop.id])
     await expect_reset(rig.connect(), *pair)
     await expect_refusal(rig, "does not count this one as a member")
     rig.node.driver.screen.hide("test", [])
-    await world.until(lambda: "is reached again" in caplog.text)
+    await world.until(lambda: "is reachable again" in caplog.text)
     await exchange(*await rig.pair())
 
 
 @pytest.mark.parametrize("fault", ["no credit", "much credit", "opened twice", "no port"])
-async def test_a_frame_against_the_rules_ends_its_own_stream_and_is_counted(rig, world, fault):
+async def test_an_invalid_frame_closes_only_its_stream_and_is_counted(rig, world, fault):
     other = await rig.pair()
     opening = encode_control(FrameKind.OPEN, 1, rig.port)
     frames = {
@@ -280,26 +280,26 @@ async def test_a_frame_against_the_rules_ends_its_own_stream_and_is_counted(rig,
 
 
 @pytest.mark.parametrize("name", ["node", "NODE.kairos", VPN, str(NODE.peer)])
-def test_a_machine_is_found_by_name_address_or_peer_id_beside_its_dead_predecessor(name):
-    assert find_machine(name, [replace(TWIN, alive=False), NODE]) == NODE.peer
+def test_a_live_machine_is_found_by_name_address_or_peer_id_despite_a_dead_namesake(name):
+    assert find_machine(name, [replace(NAMESAKE, alive=False), NODE]) == NODE.peer
 
 
-def test_no_machine_takes_the_place_of_another_by_naming_itself_after_its_address_or_id():
+def test_an_address_or_peer_id_wins_over_a_machine_that_uses_it_as_its_name():
     for name in (VPN, str(NODE.peer)):
-        assert find_machine(name, [replace(TWIN, name=name), NODE]) == NODE.peer
+        assert find_machine(name, [replace(NAMESAKE, name=name), NODE]) == NODE.peer
 
 
 @pytest.mark.parametrize(
     ("members", "message"),
     [
         ([], "Check the token"),
-        ([NODE, TWIN], f"2 machines have this name.*{TWIN.peer}"),
+        ([NODE, NAMESAKE], f"2 machines have this name.*{NAMESAKE.peer}"),
         ([replace(NODE, alive=False)], "does not answer"),
         ([replace(NODE, is_in_vpn=False)], "no VPN address"),
         ([replace(NODE, name="a.b\x1b[2J\n")], r"Choose one of 'a\.b\\x1b\[2J\\n'$"),
         ([replace(NODE, name="x")] * 300, "one of ('x', ){8}…$"),
     ],
 )
-def test_a_machine_that_cannot_be_used_is_explained(members, message):
+def test_the_error_explains_why_a_machine_cannot_be_used(members, message):
     with pytest.raises(TransportError, match=message):
         find_machine("node", members)

@@ -26,27 +26,27 @@ def run(*words: str, token: str = TOKEN) -> Result:
 @pytest.mark.parametrize(
     ("words", "code", "message"),
     [
-        ("db", 2, "Write it like node-3:5432"),
-        ("db:65536", 2, "names no machine and port"),
-        ("db:1 --listen soon", 2, "is no port"),
+        ("db", 2, "(example: node-3:5432)"),
+        ("db:65536", 2, "is not a valid NODE:PORT"),
+        ("db:1 --listen soon", 2, "is not a valid [HOST:]PORT"),
         ("db:1 --image x", 2, "Add --manifest"),
         ("db:1 --manifest", 1, "name it with --image"),
         ("a.b:1 --manifest --image x", 1, "Give another with --name"),
     ],
 )
-def test_a_wrong_call_gets_one_error_with_the_remedy(words: str, code: int, message: str) -> None:
+def test_invalid_arguments_get_one_error_with_a_suggested_fix(words: str, code: int, message: str) -> None:
     result = run(*words.split())
     assert (result.exit_code, result.stdout) == (code, "")
     assert message in result.stderr
 
 
-def test_a_missing_token_and_a_taken_port_are_told_at_once() -> None:
+def test_a_missing_token_or_a_used_port_is_reported_before_joining() -> None:
     assert "forward needs the network token" in run("db:1", token="").stderr
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert "Address already in use. Choose a free port" in run(f"db:{taken.getsockname()[1]}").stderr
 
 
-def test_the_manifest_runs_the_same_forward_with_the_token_in_its_secret_alone(tmp_path: Path) -> None:
+def test_the_manifest_runs_the_same_forward_and_has_the_token_only_in_its_secret(tmp_path: Path) -> None:
     file, node = tmp_path / "kairos.yaml", "-a\n---\n{b} #"
     file.write_text(f"p2p: {{network_token: {TOKEN}, relays: ['192.0.2.2:443']}}\nk3s: {{env: {{A: hidden}}}}\n")
     flags = f"-c {file} --manifest --image x:1 --name db --listen 80 --peer 192.0.2.1:7373 --bootstrap 192.0.2.3:1"

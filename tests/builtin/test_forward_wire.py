@@ -11,7 +11,7 @@ from kairos_core.errors import ProtocolError
 
 @seed(1)
 @given(st.integers(0, 7), st.binary(max_size=12) | st.binary(min_size=8, max_size=8))
-def test_any_bytes_are_refused_or_are_the_encoding_of_their_frame(kind: int, rest: bytes) -> None:
+def test_any_bytes_are_either_refused_or_survive_a_round_trip_as_a_frame(kind: int, rest: bytes) -> None:
     message = bytes([kind]) + rest
     try:
         frame = decode_frame(message)

@@ -1,4 +1,4 @@
-"""The overview: the verdict in the page's shape, and a stream that carries only differences."""
+"""The dashboard's data: the health summary, and an event stream that sends only changes."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ def judged(message: str, remedy: str = "", *others: Finding) -> dict:
         ("node-2: k3s has ended", "", ""),
     ],
 )
-def test_the_headline_is_the_beginning_of_the_verdict(headline: str, between: str, detail: str) -> None:
+def test_the_headline_is_the_first_part_of_the_health_summary(headline: str, between: str, detail: str) -> None:
     assert judged(headline + between + detail)["verdict"] == {"mood": "wrong", "headline": headline, "detail": detail}
 
 
-def test_a_remedy_is_told_once_and_faults_come_before_notes() -> None:
+def test_a_remedy_is_shown_once_and_errors_come_before_notes() -> None:
     full = Finding("disk", Severity.WRONG, "the disk is full", "make room")
     note, clock = Finding("n", Severity.NOTE, "slow"), Finding("clock", Severity.WRONG, "late", "on b: kairos doctor")
     steps = judged(full.message, full.remedy, note, full, clock)["todo"]
@@ -49,13 +49,13 @@ def test_a_remedy_is_told_once_and_faults_come_before_notes() -> None:
 
 
 @pytest.mark.parametrize("name", ["x; reboot", "$(reboot)", "x\nreboot", "x\n", "`reboot`", "x >/etc/passwd", "x|sh"])
-def test_text_that_a_shell_would_act_on_is_not_offered_as_a_command(name: str) -> None:
+def test_text_with_shell_metacharacters_is_not_shown_as_a_command(name: str) -> None:
     assert judged("two clusters", f"kairos cluster adopt {name}")["todo"][0]["command"] == ""
 
 
-def test_tunnels_count_for_machines_that_answer_and_namesakes_are_told_apart() -> None:
+def test_only_live_machines_count_as_tunnels_and_duplicate_names_get_distinct_labels() -> None:
     control = FakeControl()
-    control.change(machines=tuple(replace(each, name="twin") for each in control.node.machines))
+    control.change(machines=tuple(replace(each, name="same") for each in control.node.machines))
     members = [{"peer": TWO, "state": "up", "path": "relay b"}, {"peer": THREE, "state": "waiting"}, "odd"]
     control.states["vpn"] = {"members": members}
     shown = overview(control)
@@ -64,7 +64,9 @@ def test_tunnels_count_for_machines_that_answer_and_namesakes_are_told_apart() -
     assert len({each["label"] for each in shown["machines"].values()}) == 3
 
 
-async def test_the_stream_has_all_then_differences_then_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_stream_sends_the_whole_overview_then_changes_then_heartbeats(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     for name in ("SAMPLE_INTERVAL", "SAMPLE_RESTS", "HEARTBEAT"):
         monkeypatch.setattr(overview_feed, name, 0)
     control = FakeControl()
@@ -78,7 +80,7 @@ async def test_the_stream_has_all_then_differences_then_heartbeats(monkeypatch: 
         assert await anext(events) == b"event: overview\ndata: {}\n\n"
 
 
-async def test_readers_share_a_sample_which_goes_with_the_last_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clients_share_one_sample_until_the_last_disconnects(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(overview_feed, "SAMPLE_INTERVAL", 3600)
     control, feed = FakeControl(), overview_feed.overview_events
     async with aclosing(feed(control)) as one, aclosing(feed(control)) as other:
@@ -89,7 +91,7 @@ async def test_readers_share_a_sample_which_goes_with_the_last_of_them(monkeypat
         assert await anext(later) != first
 
 
-def test_another_site_can_neither_watch_nor_let_a_machine_leave(agent: ServedNode) -> None:
+def test_another_site_can_neither_read_the_overview_nor_remove_a_machine(agent: ServedNode) -> None:
     leave, foreign = "/api/v1/machines/node-2/leave", {"Origin": "http://other.example"}
     assert agent.ask("GET", "/api/v1/overview", headers=foreign, tcp=True).code == "cross_site"
     assert agent.ask("POST", leave, tcp=True).code == "token_needed"

@@ -1,4 +1,4 @@
-"""`kairos bridge` takes the files and flags that people have from the reference."""
+"""`kairos bridge` accepts the files and flags of upstream Kairos and EdgeVPN."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TOKEN = format_token(new_token(lambda alphabet: alphabet[6]))
 
 
 class Run:
-    """What would have run."""
+    """Replaces `run_node`, and records its arguments."""
 
     config: Config
     state: Path
@@ -37,8 +37,8 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Run:
     return found
 
 
-def bridge(folder: Path, *options: str, **environment: str) -> Result:
-    result = CliRunner().invoke(module.bridge, [*options, "--run-dir", str(folder)], env=environment)
+def bridge(directory: Path, *options: str, **environment: str) -> Result:
+    result = CliRunner().invoke(module.bridge, [*options, "--run-dir", str(directory)], env=environment)
     assert result.exception is None, result.output + repr(result.exception)
     return result
 
@@ -53,7 +53,7 @@ def bridge(folder: Path, *options: str, **environment: str) -> Result:
         f"p2p:\n  network_token: {TOKEN}\n",
     ],
 )
-def test_a_file_with_the_token_in_any_form_is_enough(tmp_path: Path, run: Run, text: str) -> None:
+def test_the_bridge_accepts_a_token_file_in_every_supported_format(tmp_path: Path, run: Run, text: str) -> None:
     file = tmp_path / "token"
     file.write_text(text)
     for options, environment in (((f"--config={file}",), {}), ((), {"EDGEVPNCONFIG": str(file)})):
@@ -62,7 +62,7 @@ def test_a_file_with_the_token_in_any_form_is_enough(tmp_path: Path, run: Run, t
         assert parse_token(run.config.p2p.network_token.get_secret_value()) == parse_token(TOKEN)
 
 
-def test_a_damaged_token_file_is_named(tmp_path: Path) -> None:
+def test_the_error_for_a_damaged_token_names_the_file(tmp_path: Path) -> None:
     file = tmp_path / "token"
     file.write_text("otp:\n  dht:\n    interval: 9000\n")
     result = CliRunner().invoke(module.bridge, ["--config", str(file)])
@@ -70,7 +70,7 @@ def test_a_damaged_token_file_is_named(tmp_path: Path) -> None:
     assert "token, line 1: p2p.network_token: the network token is incomplete" in str(result.exception)
 
 
-def test_a_file_of_a_machine_without_a_network_is_no_network_to_join(tmp_path: Path) -> None:
+def test_a_configuration_without_a_token_is_an_error(tmp_path: Path) -> None:
     file = tmp_path / "alone.yaml"
     file.write_text("k3s: {enabled: true}\n")
     result = CliRunner().invoke(module.bridge, ["--config", str(file), "--run-dir", str(tmp_path)])
@@ -88,27 +88,29 @@ def test_a_file_of_a_machine_without_a_network_is_no_network_to_join(tmp_path: P
         (["--interface=vpn7"], {"interface": "vpn7"}),
     ],
 )
-def test_flags_steer_the_vpn(tmp_path: Path, run: Run, options: list[str], expected: dict[str, Any]) -> None:
+def test_bridge_flags_set_the_vpn_settings(
+    tmp_path: Path, run: Run, options: list[str], expected: dict[str, Any]
+) -> None:
     bridge(tmp_path, *options, KAIROS_TOKEN=TOKEN)
     settings = run.config.settings["p2p.vpn"]
     assert {name: getattr(settings, name) for name in expected} == expected
 
 
-def test_the_dht_is_switched_off_as_programs_in_go_write_it(tmp_path: Path, run: Run) -> None:
+def test_the_dht_flag_accepts_go_style_values(tmp_path: Path, run: Run) -> None:
     for options, expected in ((["--dht=false"], True), (["--dht"], False), ([], False)):
         bridge(tmp_path, *options, KAIROS_TOKEN=TOKEN)
         assert run.config.p2p is not None
         assert run.config.p2p.disable_dht is expected
 
 
-def test_a_bridge_keeps_its_identity_only_where_it_is_told_to(tmp_path: Path, run: Run) -> None:
+def test_a_bridge_keeps_its_identity_only_with_lease_dir(tmp_path: Path, run: Run) -> None:
     bridge(tmp_path, KAIROS_TOKEN=TOKEN)
     assert not run.state.exists()
     bridge(tmp_path, "--lease-dir", str(tmp_path / "leases"), KAIROS_TOKEN=TOKEN)
     assert run.state == tmp_path / "leases" / "bridge"
 
 
-def test_flags_without_a_meaning_are_named_and_passed_over(tmp_path: Path, run: Run) -> None:
+def test_unsupported_edgevpn_flags_are_ignored_with_a_warning(tmp_path: Path, run: Run) -> None:
     options = [
         "--timeout",
         "15s",
@@ -120,20 +122,18 @@ def test_flags_without_a_meaning_are_named_and_passed_over(tmp_path: Path, run: 
         "--timeout=3s",
     ]
     result = bridge(tmp_path, *options, KAIROS_TOKEN=TOKEN)
-    expected = (
-        "Warning: flags of EdgeVPN that have no meaning here: --timeout, --natmap, --holepunch, --max-connections\n"
-    )
+    expected = "Warning: ignoring these EdgeVPN flags: --timeout, --natmap, --holepunch, --max-connections\n"
     assert result.output == expected
     assert run.config.settings["p2p.vpn"].mtu == 1300
 
 
-def test_flags_and_addresses_are_taken_as_programs_in_go_take_them(tmp_path: Path, run: Run) -> None:
+def test_go_style_flags_and_listen_addresses_are_accepted(tmp_path: Path, run: Run) -> None:
     (tmp_path / "token").write_text(TOKEN)
     result = bridge(tmp_path, "-config", str(tmp_path / "token"), "-mtu=1300", "-concurrency", "4", "-api", ":8080")
-    assert result.output == "Warning: flags of EdgeVPN that have no meaning here: --concurrency\n"
+    assert result.output == "Warning: ignoring these EdgeVPN flags: --concurrency\n"
     assert (run.config.settings["p2p.vpn"].mtu, str(run.listening.tcp)) == (1300, "0.0.0.0:8080")
 
 
 @pytest.mark.parametrize("words", [["--tokne", "x"], ["x"], ["-x"]])
-def test_what_nobody_knows_is_an_error(words: list[str]) -> None:
+def test_an_unknown_flag_or_argument_is_a_usage_error(words: list[str]) -> None:
     assert CliRunner().invoke(module.bridge, words).exit_code == 2

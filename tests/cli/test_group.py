@@ -49,7 +49,7 @@ def fresh_plugins() -> Any:
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_the_table_says_of_each_command_what_it_says_of_itself(name: str) -> None:
+def test_the_help_in_the_command_table_matches_each_command(name: str) -> None:
     module, _, attribute = COMMANDS[name].target.partition(":")
     command = getattr(import_module(module), attribute)
     assert isinstance(command, click.Command)
@@ -64,7 +64,7 @@ def test_help_lists_every_command() -> None:
     assert set(COMMANDS) <= set(listed)
 
 
-def test_help_imports_neither_the_commands_nor_what_they_need() -> None:
+def test_help_imports_neither_the_commands_nor_their_dependencies() -> None:
     code = (
         "import sys; from click.testing import CliRunner; from kairos_core.cli import kairos\n"
         "assert CliRunner().invoke(kairos, ['--help']).exit_code == 0\n"
@@ -79,8 +79,8 @@ def test_help_imports_neither_the_commands_nor_what_they_need() -> None:
 
 
 @pytest.mark.system
-def test_help_takes_less_processor_time_than_a_blink() -> None:
-    """Each press of TAB runs the command. Measured as processor time, the best of five: others may be busy."""
+def test_help_takes_less_than_300_ms_of_cpu_time() -> None:
+    """Shell completion runs the command at each TAB. Uses the best CPU time of five runs, to tolerate load."""
     took = []
     for _ in range(5):
         before = os.times()
@@ -90,7 +90,7 @@ def test_help_takes_less_processor_time_than_a_blink() -> None:
     assert min(took) < 0.3
 
 
-def test_the_module_runs_as_the_command_does() -> None:
+def test_the_cli_can_be_run_with_python_m() -> None:
     argv = [sys.executable, "-m", "kairos_core.cli", "--version"]
     assert subprocess.run(argv, check=True, capture_output=True, text=True).stdout.startswith("kairos, version ")
 
@@ -110,13 +110,13 @@ def test_an_error_is_one_line_on_stderr_and_exit_code_1(monkeypatch: pytest.Monk
     assert verbose.stderr.endswith("Error: p2p.role is 'king'. Set it to master or worker.\n")
 
 
-def test_an_unknown_command_is_answered_with_the_nearest() -> None:
+def test_an_unknown_command_gets_a_suggestion() -> None:
     result = run("generate-tokem")
     assert result.exit_code == 2
     assert "No such command 'generate-tokem'. Did you mean 'generate-token'?" in result.stderr
 
 
-def test_the_short_names_of_the_reference_work_and_are_not_listed() -> None:
+def test_the_short_aliases_of_upstream_kairos_work_and_are_not_listed() -> None:
     assert ALIASES == {"g": "generate-token", "c": "create-config"}
     assert run("c").stdout.startswith("#cloud-config")
     assert "  c " not in run("--help").output
@@ -138,7 +138,7 @@ def test_a_plugins_command_is_listed_completed_and_run(install: Any) -> None:
     assert [item.value for item in completions] == ["schema", "scan"]
 
 
-def test_a_plugin_cannot_take_a_built_in_command(install: Any) -> None:
+def test_a_plugin_cannot_replace_a_built_in_command(install: Any) -> None:
     install("acme-scan", COMMAND.format(name="version"))
     assert "scanned" not in run("version").output
     assert "version" not in run("--help").output.partition("Commands of plugins")[2]
@@ -146,13 +146,13 @@ def test_a_plugin_cannot_take_a_built_in_command(install: Any) -> None:
     assert "a built-in command has this name" in row
 
 
-def test_a_broken_plugin_command_does_not_spoil_help(install: Any) -> None:
+def test_a_broken_plugin_command_does_not_break_help(install: Any) -> None:
     install("acme-bad", "import no_such_library  # register_commands")
     install("acme-worse", COMMAND.format(name="scan").replace("lambda: scan", "lambda: 1 / 0"))
     result = run("--help")
     assert result.exit_code == 0
     assert "version" in result.stdout
-    assert "Warning: the command 'scan' cannot be made: ZeroDivisionError" in result.stderr
+    assert "Warning: the command 'scan' cannot be created: ZeroDivisionError" in result.stderr
     assert run("scan").exit_code == 1
 
 
@@ -189,14 +189,14 @@ def test_each_declared_command_exists_and_has_the_declared_help(point: EntryPoin
         ("x = 1", "acme_gone", True),
     ],
 )
-def test_a_plugin_is_imported_for_its_commands_only_if_it_can_have_any(
+def test_an_undeclared_plugin_is_imported_only_if_it_may_have_commands(
     install: Any, source: str, value: str, expected: bool
 ) -> None:
     (point,) = install("acme-x", source, value=value)
     assert may_offer_commands(point) is expected
 
 
-def test_looking_for_commands_does_not_even_import_the_package_around_a_module(
+def test_the_search_for_commands_does_not_import_parent_packages(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     package = tmp_path / "acme_nested"

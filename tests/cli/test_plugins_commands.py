@@ -1,4 +1,4 @@
-"""`kairos plugins list` shows what is installed and used; `kairos plugins new` begins a plugin that works."""
+"""`kairos plugins list` shows what is installed and used; `kairos plugins new` creates a working plugin."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_the_table_shows_the_same_as_json() -> None:
     )
 
 
-def test_a_configuration_chooses_otherwise(install: Any, tmp_path: Path) -> None:
+def test_the_list_reflects_the_providers_selected_in_the_configuration(install: Any, tmp_path: Path) -> None:
     install("acme-pigeon", TRANSPORT)
     assert [rows()[name]["chosen"] for name in ("tls", "pigeon")] == [True, False]
     listed = rows("--config", config(tmp_path, "{transport: pigeon, disabled: [store_sqlite]}"))
@@ -81,7 +81,7 @@ def test_a_configuration_chooses_otherwise(install: Any, tmp_path: Path) -> None
     assert (listed["store_sqlite"]["state"], listed["store_sqlite"]["chosen"]) == ("disabled", False)
 
 
-def test_a_choice_that_cannot_be_made_is_a_warning_and_the_list_is_still_there(tmp_path: Path) -> None:
+def test_an_unknown_provider_in_the_configuration_is_only_a_warning_in_the_list(tmp_path: Path) -> None:
     result = run("plugins", "list", "--json", "--config", config(tmp_path, "{transport: owl, disabled: [typo]}"))
     assert result.exit_code == 0
     assert "Warning: no transport is called 'owl'; installed: tls." in result.stderr
@@ -97,18 +97,18 @@ def test_a_broken_plugin_is_listed_with_its_reason(install: Any) -> None:
     assert rows()["tls"]["chosen"]
 
 
-def test_a_configuration_that_is_wrong_is_an_error() -> None:
+def test_a_missing_configuration_file_is_an_error() -> None:
     result = run("plugins", "list", "--config", "/nowhere.yaml")
     assert result.exit_code == 1
     assert "/nowhere.yaml" in result.stderr
 
 
-def test_every_kind_of_plugin_can_be_begun() -> None:
+def test_plugins_new_has_a_template_for_each_kind_except_routes_and_peer_services() -> None:
     assert set(KINDS) == set(Kind) - {Kind.PEER_SERVICE, Kind.ROUTES} == {*PATTERNS, "commands"}
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_new_plugin_loads_as_it_is(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_generated_plugin_loads_without_changes(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     directory = tmp_path / "new"
     result = run("plugins", "new", kind, "first_try", str(directory))
     assert result.exit_code == 0, result.output
@@ -129,14 +129,14 @@ def test_a_new_plugin_loads_as_it_is(kind: str, tmp_path: Path, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("kind", PATTERNS)
-def test_the_check_that_a_new_plugin_runs_exists_and_is_awaited_rightly(kind: str) -> None:
+def test_each_template_names_an_existing_check_and_awaits_it_only_if_async(kind: str) -> None:
     module, _, function = PATTERNS[kind].check.partition(".")
     check = getattr(import_module(f"kairos_testing.{module}"), function)
     assert inspect.iscoroutinefunction(check) is PATTERNS[kind].is_async
 
 
 @pytest.mark.system
-def test_the_test_of_a_new_plugin_fails_until_it_is_written_and_passes_then(tmp_path: Path) -> None:
+def test_the_test_of_a_generated_plugin_passes_only_once_it_is_implemented(tmp_path: Path) -> None:
     run("plugins", "new", "ledger_store", "folder", str(tmp_path / "folder"))
     argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", ".", "-c", "pyproject.toml"]
     environment = {"PYTHONPATH": ".", "PATH": "/usr/bin:/bin"}
@@ -160,7 +160,7 @@ def test_a_name_that_python_could_not_import_is_refused(name: str, tmp_path: Pat
     assert not (tmp_path / "new").exists()
 
 
-def test_a_directory_in_use_is_left_alone(tmp_path: Path) -> None:
+def test_plugins_new_refuses_a_directory_that_is_not_empty(tmp_path: Path) -> None:
     (tmp_path / "mine").write_text("work of a week")
     result = run("plugins", "new", "engine", "owl", str(tmp_path))
     assert result.exit_code == 1

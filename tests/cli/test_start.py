@@ -1,4 +1,4 @@
-"""`kairos start` as a service manager sees it: one process that says when it is ready, and when it stops."""
+"""`kairos start` under a service manager: it reports when it is ready and when it stops."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def start(directory: Path, *more: str, stderr: int = subprocess.PIPE) -> subproc
     )
 
 
-def test_it_says_that_it_is_ready_once_its_api_answers_and_that_it_stops(
+def test_the_agent_notifies_systemd_when_its_api_is_ready_and_when_it_stops(
     tmp_path: Path, manager: socket.socket
 ) -> None:
     with start(tmp_path) as agent:
@@ -67,7 +67,7 @@ def read_to_end(descriptor: int) -> str:
 
 
 @pytest.mark.parametrize("is_terminal", [True, False])
-def test_the_link_with_the_api_token_goes_to_a_terminal_and_into_no_log(
+def test_the_dashboard_link_with_the_token_is_printed_only_on_a_terminal(
     tmp_path: Path, manager: socket.socket, is_terminal: bool
 ) -> None:
     api = f"127.0.0.1:{free_port()}"

@@ -32,7 +32,7 @@ current-context: default
 
 @pytest.fixture
 async def node(tmp_path):
-    """A whole node that has introduced itself and does not run."""
+    """A complete node that has published its `peers` entry, but is not running."""
     plugins = load_plugins()
     text = f"#cloud-config\nhostname: edge-1\np2p:\n  network_token: {format_token(token_for_test())}\n"
     node = Node(parse_config([("test", text)], plugins.sections()), plugins, tmp_path)
@@ -54,13 +54,13 @@ def decide(node, init: PeerId) -> Decision:
     return decision
 
 
-def test_json_has_text_for_bytes_and_for_keys():
+def test_as_json_converts_bytes_and_keys_to_text():
     assert as_json({b"k": [b"\x00\xff", 1, None, {"n": {"deep": b""}}]}) == {
         "b'k'": ["AP8=", 1, None, {"n": {"deep": ""}}]
     }
 
 
-async def test_the_status_names_this_node_before_anything_has_happened(control, node):
+async def test_the_status_of_a_new_node_lists_the_node_itself(control, node):
     status = control.status()
     assert (status.me.name, status.me.peer, status.me.role) == ("edge-1", node.driver.me, None)
     assert [machine.name for machine in status.machines] == ["edge-1"]
@@ -68,14 +68,14 @@ async def test_the_status_names_this_node_before_anything_has_happened(control, 
     assert {row["chosen"] for row in status.plugins} == {"", "yes"}
 
 
-async def test_a_status_does_not_repeat_what_this_node_said_before_its_restart(control, node):
+async def test_the_status_ignores_this_nodes_report_from_before_a_restart(control, node):
     before = {"role": "master", "engine": "ready", "phase": "ready", "message": "", "address": "10.1.0.1"}
     node.driver.publish(REPORTS, str(node.driver.me), before)
     me = control.status().me
     assert (me.role, me.engine, me.address) == (None, "", None)
 
 
-async def test_every_trouble_is_a_warning(control, node):
+async def test_clock_store_and_discovery_errors_appear_as_status_warnings(control, node):
     node.driver.store_error, node.driver.store_damage = "the disk is full", "the ledger was set aside"
     node.reconciler.save_error = "cannot save"
     node.discovery_errors["mdns"] = "no socket"
@@ -93,20 +93,20 @@ async def test_dns_records_can_be_written_as_clients_of_edgevpn_do(control):
     assert control.ledger("values") == {"values": {"dns/web": {"A": "10.1.0.9"}}}
 
 
-async def test_only_open_buckets_are_written(control):
+async def test_the_api_cannot_write_to_buckets_that_nodes_own(control):
     await control.put("values", "k", {"a": [1, 2.5, None, True]})
     assert control.ledger("values") == {"values": {"k": {"a": [1, 2.5, None, True]}}}
     await control.delete("values", "k")
     assert control.ledger("values") == {}
     for bucket in ("peers", "leases", "registers", "secrets", "claims", "anything"):
-        with pytest.raises(ControlError, match="is not open to writing"):
+        with pytest.raises(ControlError, match="is not writable"):
             await control.put(bucket, "k", 1)
 
 
 @pytest.mark.parametrize(
     ("key", "value"), [("", 1), ("k" * 200, 1), ("k", "x" * 20_000), ("k", 1 << 80), ("k", [[[]]] * 1)]
 )
-async def test_what_the_ledger_cannot_hold_is_refused_in_a_sentence(control, key, value):
+async def test_an_invalid_key_or_value_is_refused_with_a_control_error(control, key, value):
     if value == [[[]]]:
         for _ in range(2000):
             value = [value]
@@ -115,7 +115,7 @@ async def test_what_the_ledger_cannot_hold_is_refused_in_a_sentence(control, key
     assert control.ledger("values") == {}
 
 
-async def test_a_write_that_is_not_saved_yet_says_so_and_stands(control, node, monkeypatch):
+async def test_a_write_that_cannot_be_saved_raises_an_error_but_stays_in_the_ledger(control, node, monkeypatch):
     def full(batch):
         raise StoreError("the disk is full")
 
@@ -125,7 +125,7 @@ async def test_a_write_that_is_not_saved_yet_says_so_and_stands(control, node, m
     assert control.ledger("values") == {"values": {"k": 1}}
 
 
-async def test_whoever_watches_sees_json(control):
+async def test_watch_yields_changes_as_json_values(control):
     changes = control.watch()
     first = asyncio.ensure_future(anext(changes))
     await asyncio.sleep(0)
@@ -134,7 +134,7 @@ async def test_whoever_watches_sees_json(control):
     await changes.aclose()
 
 
-async def test_a_role_is_set_for_known_nodes_only_and_taken_back(control, node):
+async def test_a_role_can_be_set_and_cleared_only_for_known_nodes(control, node):
     await control.set_role(node.driver.me, Role.WORKER)
     assert control.ledger("roles") == {"roles": {str(node.driver.me): {"role": "worker"}}}
     await control.set_role(node.driver.me, None)
@@ -143,15 +143,15 @@ async def test_a_role_is_set_for_known_nodes_only_and_taken_back(control, node):
         await control.set_role(PeerId(b"x" * 32), Role.WORKER)
 
 
-async def test_a_worker_makes_no_master_once_the_cluster_is_decided(control, node):
+async def test_a_worker_cannot_promote_a_node_after_the_election(control, node):
     await control.set_role(node.driver.me, Role.HA)
     decide(node, PeerId(b"m" * 32))
-    with pytest.raises(ControlError, match="Run the command on a master, or beside: kairos bridge"):
+    with pytest.raises(ControlError, match="Run the command on a master, or on a machine that runs: kairos bridge"):
         await control.set_role(node.driver.me, Role.HA)
     await control.set_role(node.driver.me, Role.WORKER)
 
 
-async def test_the_kubeconfig_is_refused_with_the_reason(control, node):
+async def test_the_error_explains_why_no_kubeconfig_is_available(control, node):
     with pytest.raises(ControlError, match="there is no cluster yet"):
         control.kubeconfig()
     decision = decide(node, node.driver.me)
@@ -182,27 +182,27 @@ async def test_a_worker_is_told_where_to_get_the_kubeconfig(control, node):
         control.kubeconfig()
 
 
-async def test_nothing_secret_is_in_a_status(control, node):
+async def test_the_status_and_the_ledger_view_contain_no_secret(control, node):
     decision = decide(node, node.driver.me)
     node.reconciler.vault.share(decision.cluster_id, "kubeconfig", KUBECONFIG, [], View(me=node.driver.me))
     assert "hush" not in repr(control.status()) + json.dumps(control.ledger())
 
 
-async def test_a_network_that_is_not_up_has_nothing_to_say_and_obeys_nobody(control):
+async def test_a_network_that_is_not_up_has_an_empty_state_and_refuses_requests(control):
     assert control.network("vpn") == {}
     assert control.status().networks["vpn"] == {}
     with pytest.raises(ControlError, match="the VPN is not up on this node"):
         await control.order("vpn", {"peer_show": {"name": "phone"}})
 
 
-async def test_an_unknown_network_is_answered_with_those_that_are_there(control):
+async def test_an_unknown_network_name_gets_the_list_of_networks(control):
     with pytest.raises(ControlError, match=r"no network 'wan'; it has: .*vpn"):
         control.network("wan")
     with pytest.raises(ControlError, match="no network 'wan'"):
         await control.order("wan", {})
 
 
-async def test_a_network_that_fails_to_say_how_it_does_hides_nothing_else(control, monkeypatch, caplog):
+async def test_an_exception_in_a_networks_state_does_not_break_the_status(control, monkeypatch, caplog):
     def fail(_self):
         raise RuntimeError("broken")
 
@@ -211,14 +211,14 @@ async def test_a_network_that_fails_to_say_how_it_does_hides_nothing_else(contro
     assert status.networks["vpn"] == {"failed": 1}
     assert status.network_id
     assert "broken" in control.network("vpn")["error"]
-    assert "the network vpn cannot say how it does" in caplog.text
+    assert "the network vpn failed to report its state" in caplog.text
 
 
-def test_only_numbers_are_figures():
+def test_only_numbers_in_a_networks_state_become_metrics():
     assert figures({"peers": 2, "rate": 0.5, "up": True, "name": "x", "list": [1]}) == {"peers": 2, "rate": 0.5}
 
 
-async def test_the_doctor_asks_the_networks_and_a_mistake_of_one_hides_nothing(control, node, monkeypatch):
+async def test_doctor_includes_network_findings_and_survives_a_failing_check(control, node, monkeypatch):
     [(network, _)] = node.parts.networks
     found = Finding("VPN peers", Severity.WRONG, "node-2 cannot be reached", "let UDP in")
     monkeypatch.setattr(network, "examine", lambda: [found])
@@ -233,7 +233,7 @@ async def test_the_doctor_asks_the_networks_and_a_mistake_of_one_hides_nothing(c
     assert "plugins" in {each.check for each in findings}
 
 
-async def test_status_and_doctor_tell_of_a_ledger_that_fills_before_it_is_full(control, node, monkeypatch):
+async def test_status_and_doctor_warn_before_the_ledger_is_full(control, node, monkeypatch):
     monkeypatch.setattr(quota, "MAX_PER_AUTHOR", 30)
     monkeypatch.setattr(quota, "LEFT_PER_AUTHOR", 20)
     for number in range(7):
@@ -243,7 +243,7 @@ async def test_status_and_doctor_tell_of_a_ledger_that_fills_before_it_is_full(c
     (found,) = [finding for finding in control.doctor() if finding.check == "ledger"]
     assert (found.verdict, found.remedy) == (Severity.NOTE, MAKES_ROOM)
     assert "80% full (values that this machine has set: 8 of 10; edge-1 uses the most" in found.message
-    assert control.status().warnings == (f"{found.message}. To mend it: {MAKES_ROOM}",)
+    assert control.status().warnings == (f"{found.message}. To fix it: {MAKES_ROOM}",)
     for number in range(8, 10):
         node.driver.publish("values", f"key {number}", number)
     with pytest.raises(ControlError, match="kairos ledger delete values KEY"):
@@ -255,7 +255,7 @@ async def test_status_and_doctor_tell_of_a_ledger_that_fills_before_it_is_full(c
     await control.put("values", "one more", 1)
 
 
-async def test_a_status_shows_what_a_node_could_not_tell_the_others(control, node, monkeypatch):
+async def test_the_status_warns_while_the_node_cannot_publish_its_report(control, node, monkeypatch):
     monkeypatch.setattr(quota, "MAX_PER_AUTHOR", 1)
     await node.reconciler._once()
     assert any("cannot write reports/" in warning for warning in control.status().warnings)

@@ -49,7 +49,7 @@ def only(plugins: PluginRegistry) -> Record:
     return record
 
 
-def test_a_plugin_is_found_and_its_offer_carries_its_origin(install: Any) -> None:
+def test_a_plugin_is_recorded_with_its_distribution_and_version(install: Any) -> None:
     plugins = load_plugins(found=install("acme-file", GOOD, version="3.2"))
     assert only(plugins) == Record("discovery", "file", "acme_file", "acme-file", "3.2", "loaded", "")
     assert list(plugins.offers("discovery")) == ["file"]
@@ -125,7 +125,7 @@ def test_the_factory_gets_its_validated_section(install: Any) -> None:
         ),
     ],
 )
-def test_a_broken_plugin_fails_with_a_reason_and_the_others_stay(install: Any, source: str, reason: str) -> None:
+def test_a_broken_plugin_fails_with_a_reason_and_the_others_still_load(install: Any, source: str, reason: str) -> None:
     install("acme-bad", source)
     plugins = load_plugins(found=install("acme-file", GOOD))
     bad, good = plugins.records
@@ -135,7 +135,7 @@ def test_a_broken_plugin_fails_with_a_reason_and_the_others_stay(install: Any, s
     assert set(plugins.offers("discovery")) == {"file"}
 
 
-def test_a_plugin_that_fails_half_way_keeps_none_of_its_offers(install: Any) -> None:
+def test_a_plugin_that_fails_in_one_hook_loses_all_its_providers(install: Any) -> None:
     source = GOOD + "\n    @hookimpl\n    def register_network(register):\n        raise OSError('no tunnel')\n"
     plugins = load_plugins(found=install("acme-half", source))
     assert only(plugins).state == "failed"
@@ -144,13 +144,13 @@ def test_a_plugin_that_fails_half_way_keeps_none_of_its_offers(install: Any) -> 
     assert plugins.sections() == {}
 
 
-def test_a_plugin_refuses_on_purpose_with_its_own_words(install: Any) -> None:
+def test_a_plugin_can_refuse_to_load_with_its_own_message(install: Any) -> None:
     source = "from kairos_core import PluginError\nraise PluginError('the DHT comes with 0.2')"
     record = only(load_plugins(found=install("acme-later", source)))
     assert (record.state, record.reason) == ("refused", "the DHT comes with 0.2")
 
 
-def test_an_entry_point_that_leads_nowhere_is_a_reason(install: Any) -> None:
+def test_a_dangling_entry_point_is_recorded_as_failed(install: Any) -> None:
     record = only(load_plugins(found=install("acme-file", GOOD, value="acme_file:missing")))
     assert (record.state, record.reason) == (
         "failed",
@@ -178,12 +178,12 @@ def test_a_disabled_plugin_is_not_even_imported(install: Any) -> None:
         assert only(load_plugins(disabled=[name], found=points)).state == "disabled"
 
 
-def test_disabling_what_is_not_installed_is_a_warning(install: Any) -> None:
+def test_disabling_a_plugin_that_is_not_installed_is_a_warning(install: Any) -> None:
     plugins = load_plugins(disabled=["acme_fiel"], found=install("acme-file", GOOD))
     assert plugins.warnings == ("p2p.plugins.disabled names 'acme_fiel', which is not installed; installed: acme_file",)
 
 
-def test_an_unknown_name_lists_what_is_installed(install: Any) -> None:
+def test_an_unknown_provider_name_gets_the_list_of_installed_ones(install: Any) -> None:
     plugins = load_plugins(found=install("acme-k3s", ENGINE.format(name="k3s")))
     with pytest.raises(PluginError) as caught:
         plugins.choose("engine", "k0s", "k3s")
@@ -193,13 +193,13 @@ def test_an_unknown_name_lists_what_is_installed(install: Any) -> None:
     )
 
 
-def test_an_unknown_name_points_at_the_plugin_that_failed(install: Any) -> None:
+def test_the_error_for_an_unknown_provider_names_the_plugin_that_failed(install: Any) -> None:
     plugins = load_plugins(found=install("engine-k0s", "import no_such_library_at_all"))
-    with pytest.raises(PluginError, match="The plugin 'engine_k0s' is failed: ModuleNotFoundError"):
+    with pytest.raises(PluginError, match="The plugin 'engine_k0s' has the state failed: ModuleNotFoundError"):
         plugins.choose("engine", "k0s", None)
 
 
-def test_two_offers_of_one_name_set_both_aside_and_the_error_names_them(install: Any) -> None:
+def test_two_providers_with_one_name_are_both_unused_and_named_in_the_error(install: Any) -> None:
     install("acme-one", ENGINE.format(name="k3s"))
     install("acme-two", ENGINE.format(name="k3s"))
     plugins = load_plugins(found=install("acme-other", ENGINE.format(name="k0s")))
@@ -212,17 +212,17 @@ def test_two_offers_of_one_name_set_both_aside_and_the_error_names_them(install:
 
 def test_two_plugins_cannot_read_one_section(install: Any) -> None:
     install("acme-file", GOOD)
-    plugins = load_plugins(found=install("acme-twin", GOOD.replace('"file"', '"twin"')))
+    plugins = load_plugins(found=install("acme-clone", GOOD.replace('"file"', '"clone"')))
     assert [(r.plugin, r.state) for r in plugins.records] == [
         ("acme_file", "loaded"),
-        ("acme_twin", "failed"),
+        ("acme_clone", "failed"),
     ]
     assert plugins.records[1].reason == (
         "the section p2p.file_discovery of the configuration is already read by the discovery 'file' of acme-file"
     )
 
 
-def test_the_default_is_chosen_else_the_only_one_and_never_one_of_several(install: Any) -> None:
+def test_choose_returns_the_default_or_the_only_provider_and_otherwise_fails(install: Any) -> None:
     points = install("acme-a", ENGINE.format(name="a"))
     assert load_plugins(found=[]).choose("engine", None, "k3s") is None
     alone = load_plugins(found=points).choose("engine", None, "k3s")
@@ -251,7 +251,7 @@ def test_a_missing_required_setting_is_a_configuration_error(install: Any) -> No
         plugins.get("discovery", "file").create({})
 
 
-def test_a_factory_that_fails_or_makes_something_else_is_a_plugin_error(install: Any) -> None:
+def test_a_factory_that_fails_or_returns_the_wrong_type_is_a_plugin_error(install: Any) -> None:
     source = """
         from kairos_core import hookimpl
         def broken(): raise SystemExit(3)
@@ -261,13 +261,13 @@ def test_a_factory_that_fails_or_makes_something_else_is_a_plugin_error(install:
             register("number", int)
     """
     plugins = load_plugins(found=install("acme-wrong", source))
-    with pytest.raises(PluginError, match=r"the engine 'broken' cannot be made: SystemExit: 3"):
+    with pytest.raises(PluginError, match=r"the engine 'broken' cannot be created: SystemExit: 3"):
         plugins.get("engine", "broken").create()
-    with pytest.raises(PluginError, match=r"'number' of acme-wrong 1\.0 made a int, expected a kairos_core Engine"):
+    with pytest.raises(PluginError, match=r"'number' of acme-wrong 1\.0 returned a int, expected a kairos_core Engine"):
         plugins.get("engine", "number").create()
 
 
-def test_settings_of_another_section_are_not_handed_over(install: Any) -> None:
+def test_a_factory_does_not_get_the_settings_of_another_section(install: Any) -> None:
     class Other(BaseModel):
         path: str = "wrong"
 
@@ -297,7 +297,7 @@ SEVERAL = """
 """
 
 
-def test_an_offer_may_read_several_sections_in_their_order(install: Any) -> None:
+def test_a_provider_gets_several_sections_in_the_declared_order(install: Any) -> None:
     plugins = load_plugins(found=install("acme-both", SEVERAL))
     sections = plugins.sections()
     assert list(sections) == ["p2p.near", "p2p.far"]
@@ -308,20 +308,22 @@ def test_an_offer_may_read_several_sections_in_their_order(install: Any) -> None
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        ("settings={'p2p.near': Near}, section='p2p.near'", "section 'p2p.near' is given beside settings"),
+        ("settings={'p2p.near': Near}, section='p2p.near'", "section 'p2p.near' cannot be combined with settings"),
         ("settings={'p2p.near': dict}", "settings must be a class derived from pydantic.BaseModel"),
         ("settings={'p2p near': Near}", "section 'p2p near' is not a path such as 'p2p.example'"),
     ],
 )
-def test_wrong_sections_are_a_reason(install: Any, arguments: str, reason: str) -> None:
+def test_an_invalid_section_declaration_fails_the_plugin_with_a_reason(
+    install: Any, arguments: str, reason: str
+) -> None:
     source = SEVERAL.replace('settings={"p2p.near": Near, "p2p.far": Far}', arguments)
     assert only(load_plugins(found=install("acme-both", source))).reason.startswith(reason)
 
 
-def test_of_two_plugins_that_share_one_of_their_sections_the_second_fails(install: Any) -> None:
+def test_the_second_plugin_that_claims_a_section_fails(install: Any) -> None:
     install("acme-both", SEVERAL)
-    twin = GOOD.replace("p2p.file_discovery", "p2p.far")
-    plugins = load_plugins(found=install("acme-file", twin))
+    clone = GOOD.replace("p2p.file_discovery", "p2p.far")
+    plugins = load_plugins(found=install("acme-file", clone))
     assert [(record.plugin, record.state) for record in plugins.records] == [
         ("acme_both", "loaded"),
         ("acme_file", "failed"),
@@ -350,7 +352,7 @@ KEY_OF_P2P = """
 def test_two_plugins_may_read_different_keys_of_the_network_section(install: Any) -> None:
     install("acme-near", KEY_OF_P2P.format(name="near", key="near"))
     install("acme-far", KEY_OF_P2P.format(name="far", key="far"))
-    plugins = load_plugins(found=install("acme-twin", KEY_OF_P2P.format(name="twin", key="near")))
+    plugins = load_plugins(found=install("acme-clone", KEY_OF_P2P.format(name="clone", key="near")))
     assert [record.state for record in plugins.records] == ["loaded", "loaded", "failed"]
     assert "the section p2p of the configuration is already read" in plugins.records[2].reason
     given = pickle.loads(pickle.dumps(plugins.sections()["p2p"](near=2, far=3)))

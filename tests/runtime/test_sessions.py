@@ -90,7 +90,7 @@ async def test_a_peer_that_falls_silent_in_the_middle_of_our_dial_ends_it(world,
     one.sessions.reconcile(two.address)
     await world.until(lambda: one.drops)
     assert one.drops == {"slow_peer": 1}
-    assert not one.sessions._dialler._dialling
+    assert not one.sessions._dialer._dialling
 
 
 async def test_only_so_many_peers_are_answered_at_once(world, monkeypatch):
@@ -122,7 +122,7 @@ async def test_only_so_many_peers_are_dialled_at_once(world, monkeypatch):
         one.sessions.found(Address(f"10.0.0.{number}", 1))
     await world.until(lambda: len(under_way) == sessions_module.MAX_DIALS)
     release.set()
-    await world.until(lambda: not one.sessions._dialler._dialling)
+    await world.until(lambda: not one.sessions._dialer._dialling)
     assert most == sessions_module.MAX_DIALS
 
 
@@ -152,7 +152,7 @@ async def test_a_discovered_node_is_known_before_its_stream_is_open(world):
     for peer in (one, two):
         await peer.until(lambda peer=peer: len(peer.driver.gossip.membership.alive()) == 1)
     hanging.set()
-    await world.until(lambda: not one.sessions._dialler._dialling)
+    await world.until(lambda: not one.sessions._dialer._dialling)
     assert one.driver.clock._heard, "the stream is for the clocks"
 
 
@@ -172,7 +172,7 @@ async def test_a_peer_that_brings_forged_entries_is_let_go_and_refused_for_a_whi
     await ended(await two.connect(one))
     assert one.drops["shunned"] == before + 1
     one.sessions.reconcile(two.address)
-    await world.until(lambda: not one.sessions._dialler._dialling)
+    await world.until(lambda: not one.sessions._dialer._dialling)
     assert one.drops["shunned"] == before + 2, "nor is it dialled with more success"
     three.write("reports", {"role": "master"})
     await one.until(lambda: one.reads("reports", str(three.id)) is not None)
@@ -192,7 +192,7 @@ async def test_where_clocks_disagree_further_peers_are_asked_for_theirs(world):
 async def test_where_clocks_agree_nobody_is_asked(world):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
-    await world.until(lambda: not one.sessions._dialler._dialling)
+    await world.until(lambda: not one.sessions._dialer._dialling)
 
     def asked() -> list[Address]:
         one.driver.replica._query_clocks()
@@ -212,9 +212,9 @@ async def test_invented_announcements_fill_no_memory(world, monkeypatch):
     for turn in range(5):
         for number in range(6):
             one.sessions.found(Address(f"10.0.{turn}.{number}", 1))
-        await world.until(lambda: not one.sessions._dialler._dialling)
+        await world.until(lambda: not one.sessions._dialer._dialling)
     assert one.drops == {"too_many_sessions": 10}
-    assert len(one.sessions._dialler._not_before) == 8
+    assert len(one.sessions._dialer._not_before) == 8
 
 
 @pytest.mark.parametrize("lives", [False, True])
@@ -223,7 +223,7 @@ async def test_an_errand_with_a_peer_that_is_heard_does_not_wait_for_a_dial_that
     two.driver.publish("values", "k", 1)
     if lives:
         await world.meet(one, two)
-        await world.until(lambda: not one.sessions._dialler._dialling)
+        await world.until(lambda: not one.sessions._dialer._dialling)
     connect, dials = one.transport.connect, []
 
     async def hang_once(address: Address):
@@ -233,7 +233,7 @@ async def test_an_errand_with_a_peer_that_is_heard_does_not_wait_for_a_dial_that
         return await connect(address)
 
     one.transport.connect = hang_once
-    one.sessions._dialler._begin(two.address, dialer.WHOLE, is_heard=False)  # begun when nothing answered there
+    one.sessions._dialer._begin(two.address, dialer.WHOLE, is_heard=False)  # begun when nothing answered there
     one.driver.flush()
     await world.until(lambda: dials)
     errand = dialer.WHOLE if lives else SyncRequest(want=tuple(two.driver.ledger.short_ids()))
@@ -260,9 +260,9 @@ async def test_errands_that_come_while_one_is_run_are_run_after_it(world):
     await world.until(lambda: dials)
     free.set()
     await one.until(lambda: len(one.driver.ledger) == 4)
-    await world.until(lambda: not one.sessions._dialler._dialling)
+    await world.until(lambda: not one.sessions._dialer._dialling)
     assert dials == [two.address] * 2
-    assert one.sessions._dialler._waiting == {}
+    assert one.sessions._dialer._waiting == {}
 
 
 async def test_an_address_that_leads_nowhere_is_not_dialled_again_at_once(world):
@@ -277,22 +277,22 @@ async def test_an_address_that_leads_nowhere_is_not_dialled_again_at_once(world)
     one.transport.connect = counting
     for _ in range(3):
         one.sessions.found(nowhere)
-        await world.until(lambda: not one.sessions._dialler._dialling)
+        await world.until(lambda: not one.sessions._dialer._dialling)
     assert dials == [nowhere]
 
 
 async def test_a_living_peer_that_is_found_again_is_not_dialled(world):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
-    await world.until(lambda: not one.sessions._dialler._dialling)
+    await world.until(lambda: not one.sessions._dialer._dialling)
     one.sessions.found(two.address)
-    assert not one.sessions._dialler._dialling
+    assert not one.sessions._dialer._dialling
 
 
 async def test_a_stranger_gets_no_session(world):
     one, stranger = await world.peer("one"), await world.peer("two", token="another")
     stranger.sessions.reconcile(one.address)
-    await world.until(lambda: not stranger.sessions._dialler._dialling)
+    await world.until(lambda: not stranger.sessions._dialer._dialling)
     assert one.drops == {"stranger": 1}
     assert not one.driver.gossip.membership.members
 
@@ -330,10 +330,10 @@ async def test_an_address_at_which_was_knocked_is_dialled_when_a_peer_answers_an
     for address in (nobody, two.address, two.address):
         one.sessions.knock(address)
     await one.until(lambda: len(one.driver.gossip.membership.alive()) == 1)
-    await world.until(lambda: not one.sessions._knocking)
+    await world.until(lambda: not one.sessions._punching)
     assert set(dialled) <= {two.address}
     one.sessions.knock(two.address)
-    assert not one.sessions._knocking, "it lives"
+    assert not one.sessions._punching, "it lives"
 
 
 async def test_hundreds_of_invented_addresses_are_knocked_at_a_few_at_a_time_and_never_dialled(world, monkeypatch):
@@ -343,10 +343,10 @@ async def test_hundreds_of_invented_addresses_are_knocked_at_a_few_at_a_time_and
     one.transport.send = lambda datagram, destination: sent.append(destination)
     for number in range(400):
         one.sessions.knock(Address(f"10.0.{number // 250}.{number % 250}", 1))
-    await world.until(lambda: not one.sessions._knocking)
+    await world.until(lambda: not one.sessions._punching)
     assert one.drops == {"too_many_sessions": 400 - sessions_module.MAX_KNOCKED}
     assert len(sent) == sessions_module.MAX_KNOCKED * 4
-    assert not one.sessions._dialler._dialling
+    assert not one.sessions._dialer._dialling
 
 
 @pytest.mark.parametrize("takes_datagrams", [True, False])

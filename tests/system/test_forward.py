@@ -77,7 +77,7 @@ async def test_nobody_forwards_through_a_closed_port_a_power_cut_and_the_return_
     await node.power_on()
     await agents[0].start()
     await says(await node.start(sys.executable, "-c", SERVER, ""), "listening", 2)
-    await says(forward, "is reached again")
+    await says(forward, "is reachable again")
     await laptop.run(sys.executable, "-c", CLIENT)
 
     assert await forward.kill(signal.SIGINT) == 0

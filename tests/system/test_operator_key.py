@@ -79,7 +79,7 @@ async def test_a_worker_with_all_its_files_gets_no_role_no_generation_and_no_kub
     thief.configure(fleet.network.cloud_config(**own))
     await bridge(thief)
     before = await until([*honest, thief], settled, DEADLINE, "the thief's bridge")
-    assert "no master has sealed" in await kairos(thief, "get-kubeconfig", 1)
+    assert "no master has shared" in await kairos(thief, "get-kubeconfig", 1)
     await kairos(thief, f"role set {fleet.master.name} none")
     await thief.stop()
     thief.configure(fleet.network.cloud_config(role="master", **own))

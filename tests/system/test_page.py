@@ -158,7 +158,7 @@ async def watch_it_form(operator: Operator, network: Network, nodes: list[Machin
     await operator.inspect("04-well")
     assert {url for url in requests if "/api/" in url or not url.startswith(URL)} == {f"{URL}api/v1/overview"}
     await operator.page.reload()
-    await operator.sees("runs Kubernetes", "#news")
+    await operator.sees("runs Kubernetes", "#events")
 
 
 async def download_the_kubeconfig(operator: Operator) -> None:
@@ -174,7 +174,7 @@ async def admit(operator: Operator, phone: Machine) -> None:
     await operator.click("Add a phone")
     await operator.sees("Admitted by", "#sheet")
     await operator.inspect("05-add-a-phone", "dark", PHONE)
-    await operator.click("Make the code")
+    await operator.click("Create the QR code")
     await scan(operator, phone)
 
 
@@ -195,7 +195,7 @@ async def scan(operator: Operator, phone: Machine) -> None:
 async def remove_the_phone_with_the_new_token(operator: Operator) -> None:
     await operator.page.locator("#guests button").click()
     await operator.click("Remove it")
-    await operator.sees("That token is wrong, or old", "#sheet")
+    await operator.sees("That token is wrong or outdated", "#sheet")
     await operator.enter_token(operator.token)
     await operator.page.locator("#sheet").wait_for(state="hidden")
     await operator.page.locator("#guest-box").wait_for(state="hidden")
@@ -234,7 +234,7 @@ async def cut_the_power(operator: Operator, machine: Machine) -> None:
         await operator.sees("Tunnels5/5", "#layers")
         times.append(await time_a_power_cut(operator, machine))
     assert min(times) <= POWER_CUT_SHOWS, times
-    await operator.sees(f"^{machine.name}.*no sign of life since", "#rows tr:first-child")
+    await operator.sees(f"^{machine.name}.*unreachable since", "#rows tr:first-child")
     assert await operator.page.title() == f"! {machine.name} does not answer · kairos"
     await operator.inspect("08-silent", "dark")
     await operator.page.locator("#todo button").first.click()
@@ -249,10 +249,10 @@ async def take_out(operator: Operator, idle: Machine, leaver: Machine) -> None:
     await operator.click(idle.name)
     await operator.page.get_by_label("Role").select_option("none")
     await operator.inspect("09-machine")
-    await operator.click("Set the role", "Take it out")
+    await operator.click("Set the role", "Change the role")
     await operator.sees(f"^{idle.name}noneidle", "#rows tr")
-    await operator.click(leaver.name, "Leave the network…", "Let it leave")
-    await operator.sees(f"{leaver.name} has left", "#news")
+    await operator.click(leaver.name, "Leave the network…", "Remove the machine")
+    await operator.sees(f"{leaver.name} has left", "#events")
     await leaver.run("sh", "-c", "until [ -e /var/lib/kairos/left ]; do sleep 0.2; done")
 
 
@@ -311,7 +311,7 @@ async def stays_flat(operator: Operator, crowd: Process) -> None:
     tools, sizes = await page.context.new_cdp_session(page), []
     for count in (300, 2880):
         await page.evaluate(REPLAY, [json.loads(stream.stdout), count])
-        await operator.sees(f"event {count}$", "#news")
+        await operator.sees(f"event {count}$", "#events")
         await page.screenshot()  # the last frame holds on to its nodes
         await tools.send("HeapProfiler.collectGarbage")
         heap, dom = await tools.send("Runtime.getHeapUsage"), await tools.send("Memory.getDOMCounters")
@@ -342,7 +342,7 @@ async def test_under_an_operators_key_the_page_shows_commands_that_work(lab: Lab
     await operator.sees("^The only machine is ready$")
     await operator.sees("Tunnels1/1", "#layers")
 
-    await operator.click("Add a phone", "Make the code", "Done: show the code")
+    await operator.click("Add a phone", "Create the QR code", "Done: show the code")
     await operator.sees("not admitted yet", "#sheet")
     await run_the_command()
     await operator.click("Done: show the code")
@@ -371,7 +371,7 @@ async def test_a_bridge_without_root_shows_commands_that_work(lab: Lab, operator
     await operator.sees("^The only machine is ready$")
 
     await operator.click("Add a phone")
-    await operator.sees("Make the code|This bridge has no tunnel", "#sheet")
+    await operator.sees("Create the QR code|This bridge has no tunnel", "#sheet")
     assert await page.locator("#sheet form").count() == 0
     await operator.inspect("16-no-tunnel", size=PHONE)
     add = (await page.inner_text("#sheet .command")).removeprefix("sudo ").partition(" | qrencode")[0]

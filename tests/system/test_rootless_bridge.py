@@ -43,7 +43,7 @@ async def test_an_ordinary_user_sees_the_network_and_gets_the_kubeconfig(lab: La
     agents = await launch([node], network)
     homeless = await laptop.run(*KAIROS, "bridge", "--dht=false", env={"KAIROS_TOKEN": network.token}, check=False)
     assert (homeless.code, len(homeless.stderr.splitlines())) == (1, 1)
-    assert "Name your own directory by --run-dir" in homeless.stderr
+    assert "Choose a directory with --run-dir" in homeless.stderr
 
     await laptop.run("install", "-d", "-m700", "-o65534", "/run/user")
     session = {"XDG_RUNTIME_DIR": "/run/user"}

@@ -1,4 +1,4 @@
-"""Arranges the agent's status, findings and history as the page shows them. The page itself judges nothing."""
+"""Arranges the agent's status, findings and history for the dashboard, whose scripts only display the result."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ WATCH = "kairos status --watch"
 _MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"}
 
 _COMMAND = re.compile(r"(?:^|(?<=: ))(?:kairos|kubectl|timedatectl|journalctl|systemctl|ip) [\w ./=-]+\Z", re.ASCII)
-"""A command at the end of a remedy. Without any character that a shell acts on, since people paste it as root."""
+"""Matches a command at the end of a remedy. Shell metacharacters are excluded, because users paste it as root."""
 
 
 def overview(control: Control) -> Document:
-    """Return all that the page shows, as JSON types."""
+    """Return everything that the dashboard shows, as JSON types."""
     status = control.status()
     lists = (control.network(name).get("members") for name in status.networks)
     members = [member for each in lists if isinstance(each, list) for member in each if isinstance(member, Mapping)]
@@ -48,7 +48,7 @@ def overview(control: Control) -> Document:
 
 
 def difference(before: Document, now: Document) -> Document:
-    """Return the parts of an overview that have changed; of `machines` the changed ones, and None for those gone."""
+    """Return the changed parts of an overview. `machines` has only the changed machines, and None for removed ones."""
     changed = {name: part for name, part in now.items() if part != before.get(name)}
     if "machines" in changed:
         old, new = before.get("machines", {}), now["machines"]
@@ -57,16 +57,16 @@ def difference(before: Document, now: Document) -> Document:
 
 
 def _verdict(verdict: Finding) -> Document:
-    """Split the verdict into its headline and the rest: "node-3 does not answer; the other 4 are ready"."""
+    """Split the health summary into headline and detail: "node-3 does not answer; the other 4 are ready"."""
     headline, *rest = re.split(r"; |: |, (?=so )| (?=\(and )", verdict.message, maxsplit=1)
-    if " " not in headline:  # "node-2: k3s has ended": the name alone says nothing
+    if " " not in headline:  # in "node-2: k3s has ended", the name alone is not a useful headline
         headline, rest = verdict.message, []
     mood = "lost" if verdict.check == CABLE else _MOODS[verdict.verdict]
     return {"mood": mood, "headline": headline, "detail": "".join(rest)}
 
 
 def _todo(verdict: Finding, findings: Sequence[Finding]) -> list[Document]:
-    """Return the verdict's remedy, then the findings that the verdict does not cover, faults before notes."""
+    """Return the summary's remedy, then the findings that the summary does not cover, errors before notes."""
     others = [
         each
         for each in findings
@@ -75,14 +75,14 @@ def _todo(verdict: Finding, findings: Sequence[Finding]) -> list[Document]:
         and not verdict.message.startswith(each.message)
     ]
     others.sort(key=lambda each: each.verdict is not Severity.WRONG)
-    # A note's remedy is general: a finding with the same command says more.
+    # A note's remedy is generic, so prefer a finding that suggests the same command.
     gist = verdict.remedy.rpartition(": ")[2] if verdict.verdict is Severity.NOTE else verdict.remedy
-    is_told = gist in ("", WATCH) or any(each.remedy.endswith(gist) for each in others)
-    return [*([] if is_told else [_step(verdict, "")]), *(_step(each, each.message) for each in others)]
+    is_covered = gist in ("", WATCH) or any(each.remedy.endswith(gist) for each in others)
+    return [*([] if is_covered else [_step(verdict, "")]), *(_step(each, each.message) for each in others)]
 
 
 def _step(finding: Finding, message: str) -> Document:
-    remedy = "" if finding.remedy == WATCH else finding.remedy  # the page is that watch
+    remedy = "" if finding.remedy == WATCH else finding.remedy  # the dashboard already updates live
     command = found[0] if (found := _COMMAND.search(remedy)) else ""
     return {"verdict": finding.verdict, "message": message, "advice": remedy.removesuffix(command), "command": command}
 

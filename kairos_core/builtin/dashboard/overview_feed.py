@@ -1,6 +1,6 @@
-"""Feeds the page: the overview once, then its differences, for as long as somebody reads.
+"""The dashboard's event stream: first the whole overview, then its changes.
 
-The overview is sampled, since findings and tunnels change without any entry of the ledger. All readers share a sample.
+The overview is polled, because findings and tunnels change without a ledger update. All clients share one sample.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from kairos_core import Control, encode_event
 from kairos_core.builtin.dashboard.overview import Document, difference, overview
 
 SAMPLE_INTERVAL = 0.25
-"""Least seconds between two samples. Raising it shows a change later, and costs less."""
+"""Minimum seconds between two samples. A higher value shows changes later, and uses less CPU."""
 
 SAMPLE_RESTS = 19
-"""The pause after a sample, as a multiple of its duration: all open pages take a twentieth of a processor at most."""
+"""The pause after a sample, as a multiple of its duration: all open dashboards together use at most 5 % of a CPU."""
 
 HEARTBEAT = 3.0
-"""Seconds without a change after which an empty difference is sent: without any, the page says that the agent hangs."""
+"""Seconds without a change after which an empty event is sent. Without events, the dashboard reports a hung agent."""
 
 
 class _Sampler:
-    """Keeps the latest overview of a node until the next one is due."""
+    """Caches a node's overview until the next sample is due."""
 
     def __init__(self, control: Control) -> None:
         self._control, self._due = control, 0.0
@@ -38,11 +38,11 @@ class _Sampler:
         return self._latest
 
 
-_samplers: WeakValueDictionary[Control, _Sampler] = WeakValueDictionary()  # each goes with its last reader
+_samplers: WeakValueDictionary[Control, _Sampler] = WeakValueDictionary()  # freed when the last client disconnects
 
 
 async def overview_events(control: Control) -> AsyncIterator[bytes]:
-    """Yield server-sent events without end. A slow reader skips samples: nothing queues up for it."""
+    """Yield server-sent events indefinitely. A slow client skips samples; nothing is queued for it."""
     sampler = _samplers.setdefault(control, _Sampler(control))
     shown: Document = {}
     sent_at = 0.0

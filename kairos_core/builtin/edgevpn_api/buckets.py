@@ -1,7 +1,7 @@
-"""Maps EdgeVPN's buckets onto our ledger.
+"""Maps EdgeVPN's buckets onto the Kairos ledger.
 
-A client of EdgeVPN writes into any bucket that it names. Here only `values` is open to every program, so such buckets
-are kept there: `dns` under `dns/KEY`, any other under `buckets/BUCKET/KEY`. Kairos' own buckets keep their policies.
+An EdgeVPN client may write to any bucket name. In Kairos only `values` is open to clients, so such buckets are stored
+there: `dns` under `dns/KEY`, any other under `buckets/BUCKET/KEY`. The buckets of Kairos keep their policies.
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ Row = tuple[str, str, Any]  # bucket, key and value
 DNS, VALUES = "dns", "values"
 
 HEALTHCHECK = "healthcheck"
-"""The bucket in which EdgeVPN's clients look for living nodes. Made on request: liveness is not in our ledger."""
+"""The bucket in which EdgeVPN clients look for live nodes. Computed on request, because liveness is not in the ledger.
+"""
 
 _RESERVED = {HEALTHCHECK, *CORE_BUCKETS}
-"""The core's buckets, which no client gets even while they are empty."""
+"""Bucket names that clients cannot use for their own data, even while these buckets are empty."""
 
 
 def all_entries(control: Control) -> Iterator[Row]:
@@ -49,7 +50,7 @@ def entries_of(control: Control, bucket: str) -> Iterator[Row]:
 
 
 def place_of(control: Control, bucket: str, key: str = "") -> tuple[str, str]:
-    """Return our bucket and key for an entry of EdgeVPN; without `key`, the prefix of all keys of the bucket."""
+    """Return the Kairos bucket and key of an EdgeVPN entry; without `key`, the key prefix of the whole bucket."""
     if bucket == DNS:
         return VALUES, f"{DNS}/{key}"
     if bucket in _RESERVED or any(control.entries(bucket)):

@@ -1,8 +1,8 @@
-"""The paths of EdgeVPN's API, with its PascalCase types and its status codes, so that its clients work.
+"""The routes of EdgeVPN's API, with its PascalCase types and its status codes, so that its clients work.
 
-Where a defect of EdgeVPN gives wrong answers, ours are correct: `Connected` and the peer store's `Online` say whether
-the peer answers, and a write that fails is an error rather than "Announcing". Source: mudler/edgevpn, api/api.go and
-api/types, as documented in its docs/reference/api.md.
+Two EdgeVPN bugs are not copied: `Connected` and the peer store's `Online` show whether the peer is really alive, and a
+failed write returns an error instead of "Announcing". Source: mudler/edgevpn, api/api.go and api/types, as documented
+in its docs/reference/api.md.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _ARCHITECTURES = {
     "i686": "386",
     "loongarch64": "loong64",
 }
-"""Go's names of architectures, by those of uname(2). Source: go.dev/doc/install/source, GOARCH."""
+"""Go's architecture names, keyed by the names from uname(2). Source: go.dev/doc/install/source, GOARCH."""
 
 
 async def _summary(call: Call) -> Response:
@@ -149,7 +149,7 @@ async def _put_dns(call: Call) -> Response:
 
 
 def _text(value: Any) -> str:
-    """Write a value as JSON text in a string: the reference stores text."""
+    """Format a value as JSON text inside a JSON string, because EdgeVPN stores values as text."""
     return format_json(format_json(value))
 
 
@@ -227,7 +227,7 @@ def _bandwidths(carried: Mapping[str, Traffic], name: str | None) -> Response:
 
 
 def _counted(traffic: _Counted | None) -> _Counted:
-    if traffic is None:  # as the reference answers without a bandwidth counter
+    if traffic is None:  # EdgeVPN also returns 404 without a bandwidth counter
         raise Refusal(404, "not_counted", "this node's transport does not count its traffic", "see /metrics")
     return traffic
 
@@ -246,23 +246,23 @@ _TEXTS = dict[str, str]
 OPERATIONS = (
     Route("GET", "/api/summary", _summary, "Counts, and this node's peer id", Summary),
     Route("GET", "/api/machines", _machines, "The nodes of the network", list[MachineRow]),
-    Route("GET", "/api/nodes", _nodes, "The nodes that answer", list[PeerRow]),
-    Route("GET", "/api/peerstore", _peerstore, "The nodes ever met", list[PeerRow]),
-    Route("GET", "/api/users", _users, "Bucket users", list[UserRow]),
+    Route("GET", "/api/nodes", _nodes, "The live nodes", list[PeerRow]),
+    Route("GET", "/api/peerstore", _peerstore, "All known nodes", list[PeerRow]),
+    Route("GET", "/api/users", _users, "The bucket users", list[UserRow]),
     Route("GET", "/api/services", _services, "Shared services", list[ServiceRow]),
-    Route("GET", "/api/files", _files, "Bucket files", list[ServiceRow]),
+    Route("GET", "/api/files", _files, "The bucket files", list[ServiceRow]),
     Route("GET", "/api/dns", _dns, "DNS records", list[DnsRow]),
     Route("POST", "/api/dns", _put_dns, "Write DNS records", Announced, DnsRow),
     Route("GET", "/api/blockchain", _blockchain, "The whole ledger in the form of a block", Block),
     Route("GET", "/api/ledger", _ledger, "All values, each as JSON text", dict[str, _TEXTS]),
     Route("GET", "/api/ledger/{bucket}", _bucket, "A bucket; null when unknown", _TEXTS | None),
     Route("GET", "/api/ledger/{bucket}/{key}", _entry, 'A value as JSON text; "" when unknown', str),
-    Route("PUT", "/api/ledger/{bucket}/{key}/{value}", _put, "Write the text of the last segment", Announced),
+    Route("PUT", "/api/ledger/{bucket}/{key}/{value}", _put, "Write the last path segment as the value", Announced),
     Route("DELETE", "/api/ledger/{bucket}/{key}", _delete, "Delete an entry", Announced),
     Route("DELETE", "/api/ledger/{bucket}", _delete_bucket, "Delete all entries of a bucket", Announced),
-    Route("GET", "/api/metrics", _metrics, "Bytes carried; 404 when not counted", Bandwidth),
-    Route("GET", "/api/metrics/peer", _metrics_by_peer, "The same by peer", dict[str, Bandwidth]),
-    Route("GET", "/api/metrics/peer/{peer}", _metrics_by_peer, "The same of a peer", Bandwidth),
-    Route("GET", "/api/metrics/protocol", _metrics_by_lane, "The same by protocol", dict[str, Bandwidth]),
-    Route("GET", "/api/metrics/protocol/{protocol}", _metrics_by_lane, "The same of a protocol", Bandwidth),
+    Route("GET", "/api/metrics", _metrics, "Total traffic; 404 when not counted", Bandwidth),
+    Route("GET", "/api/metrics/peer", _metrics_by_peer, "Traffic by peer", dict[str, Bandwidth]),
+    Route("GET", "/api/metrics/peer/{peer}", _metrics_by_peer, "Traffic of one peer", Bandwidth),
+    Route("GET", "/api/metrics/protocol", _metrics_by_lane, "Traffic by protocol", dict[str, Bandwidth]),
+    Route("GET", "/api/metrics/protocol/{protocol}", _metrics_by_lane, "Traffic of one protocol", Bandwidth),
 )

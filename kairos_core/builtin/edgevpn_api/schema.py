@@ -77,7 +77,7 @@ class Block:
 
 @dataclass(frozen=True)
 class Bandwidth:
-    """Bytes carried, and bytes per second of late."""
+    """Total bytes, and the recent rate in bytes per second."""
 
     TotalIn: int
     TotalOut: int
@@ -87,6 +87,6 @@ class Bandwidth:
 
 @dataclass(frozen=True)
 class Announced:
-    """The answer of EdgeVPN's API to a write."""
+    """The response of EdgeVPN's API to a write."""
 
     State: str

@@ -1,4 +1,4 @@
-"""Logs who forwards to which port of this node, at a bounded rate."""
+"""Logs the peer and port of each incoming forward, at a limited rate."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ INTERVAL = 600.0
 """Seconds in which a caller, port and outcome are logged only once."""
 
 MAX_LINES, MAX_LINES_PER_CALLER = 100, 10
-"""Lines in one interval. The second limit keeps one caller from hiding the others."""
+"""Maximum log lines in one interval. The second limit keeps one caller from hiding the others."""
 
 
 class AccessLog:
-    """Remembers what it has logged in the current interval."""
+    """Logs each combination of caller, port and outcome once per interval."""
 
     def __init__(self) -> None:
         self._logged: dict[PeerId, set[tuple[int | None, Reason | None]]] = {}
         self._lines, self._until = 0, 0.0
 
     def record(self, peer: PeerId, name: str, port: int | None, refusal: Reason | None, now: float) -> None:
-        """Log a connection. `port` is None for a caller that was refused before it named one."""
+        """Log a connection. `port` is None if the caller was refused before it named a port."""
         if now >= self._until:
             self._logged, self._lines, self._until = {}, 0, now + INTERVAL
         logged = self._logged.get(peer, set())

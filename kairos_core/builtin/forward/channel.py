@@ -1,4 +1,4 @@
-"""Couples one TCP socket to a channel of a stream: flow control, half-close and reset."""
+"""Connects one TCP socket to a channel of a stream, with flow control, half-close and reset."""
 
 from __future__ import annotations
 
@@ -12,43 +12,43 @@ from kairos_core import Drop, ProtocolError
 from kairos_core.builtin.forward.wire import HEADER, MAX_WINDOW, Frame, FrameKind, Reason, encode_control
 
 SYN_RETRIES = 2
-"""Retransmitted SYNs until a port counts as unreachable: 7 s. Each one more doubles that time."""
+"""SYN retransmissions before a port counts as unreachable: 7 s in total. Each further one doubles that time."""
 
 _RESET_ON_CLOSE, _FLUSH_ON_CLOSE = struct.pack("ii", 1, 0), struct.pack("ii", 0, 0)  # struct linger
 
 
 class ChannelOwner(Protocol):
-    """The multiplexer as a channel sees it."""
+    """The methods of the multiplexer that a channel calls."""
 
     def window(self) -> int:
-        """Return how many bytes a channel may have granted or unwritten."""
+        """Return a channel's window: the limit for its granted credit plus its unwritten bytes."""
 
     def enqueue(self, item: bytes | Channel) -> None:
-        """Queue a frame for the peer, or a channel whose `pull` may give one."""
+        """Queue a frame for the peer, or a channel whose `pull` may return one."""
 
     def release(self, channel: Channel) -> None:
-        """Forget a closed channel."""
+        """Remove a closed channel."""
 
 
 class Channel:
-    """One forwarded connection. It owns its socket, and never waits: the event loop and the multiplexer call it."""
+    """One forwarded connection. It owns its socket and never blocks: the event loop and the multiplexer call it."""
 
     def __init__(self, number: int, connection: socket.socket, owner: ChannelOwner) -> None:
         self.number, self._socket, self._owner = number, connection, owner
         self._loop, self._descriptor = asyncio.get_running_loop(), connection.fileno()
         self._credit = 0  # bytes that we may send
         self._granted = 0  # bytes that the peer may send
-        self._backlog = bytearray()  # from the peer, and not yet taken by the socket
+        self._backlog = bytearray()  # received from the peer, not yet written to the socket
         self._is_started = self._is_queued = self._is_broken = self._is_closed = False
         self._has_sent_end = self._has_received_end = False
         connection.setblocking(False)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        # A cut transfer must not look complete to the program, not even if this process is killed.
+        # An interrupted transfer must not look complete to the application, even if this process is killed.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
 
     def connect(self, host: str, port: int) -> None:
-        """Connect the socket to an IP address and start, or tell the peer why that failed."""
+        """Connect the socket to an IP address and start forwarding, or send the peer a RESET with the reason."""
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, SYN_RETRIES)
         error = self._socket.connect_ex((host, port))
         if error == errno.EINPROGRESS:
@@ -57,20 +57,20 @@ class Channel:
             self._finish_connecting(error)
 
     def start(self) -> None:
-        """Begin to carry the bytes of a connected socket."""
+        """Start forwarding the bytes of a connected socket."""
         self._is_started = True
         self._flush()
-        self._ask_for_turn()
+        self._schedule_read()
 
     def receive(self, frame: Frame) -> None:
-        """Take a frame of the peer. Raises ProtocolError (malformed) for one that breaks flow control."""
+        """Process a frame from the peer. Raises ProtocolError (malformed) if it violates flow control."""
         if frame.kind is FrameKind.DATA:
             self._write(frame.payload)
         elif frame.kind is FrameKind.CREDIT:
             self._credit += frame.number
             if self._credit > MAX_WINDOW:
                 raise ProtocolError(Drop.MALFORMED, "credit beyond the window")
-            self._ask_for_turn()
+            self._schedule_read()
         elif frame.kind is FrameKind.END:
             self._has_received_end, self._granted = True, 0
             if self._is_started:
@@ -79,7 +79,7 @@ class Channel:
             self.close()
 
     def pull(self, buffer: memoryview) -> bytes | None:
-        """Read from the socket through the caller's buffer, and return a DATA frame; None if there is nothing now."""
+        """Read from the socket into the caller's buffer, and return a DATA frame; None if no data is ready."""
         self._is_queued = False
         if self._is_closed:
             return None
@@ -89,12 +89,12 @@ class Channel:
                 self._reset(Reason.BROKEN)
             return None
         self._credit -= size
-        self._ask_for_turn()
+        self._schedule_read()
         HEADER.pack_into(buffer, 0, FrameKind.DATA, self.number)
         return bytes(buffer[: HEADER.size + size])
 
     def close(self) -> None:
-        """Close the socket; its program sees a reset unless both directions have ended in order."""
+        """Close the socket. The application sees a TCP reset unless both directions were shut down cleanly."""
         if not self._is_closed:
             self._is_closed = True
             self._loop.remove_reader(self._descriptor)
@@ -109,7 +109,7 @@ class Channel:
         else:
             self.start()
 
-    def _ask_for_turn(self) -> None:
+    def _schedule_read(self) -> None:
         if self._is_started and not self._is_queued:
             self._is_queued = True
             self._loop.remove_reader(self._descriptor)
@@ -121,14 +121,14 @@ class Channel:
         try:
             size = self._socket.recv_into(room)
         except BlockingIOError:
-            self._loop.add_reader(self._descriptor, self._ask_for_turn)
+            self._loop.add_reader(self._descriptor, self._schedule_read)
             return 0
         except OSError:
             self._is_broken = True
             return 0
         if not size and not self._is_broken:
             self._has_sent_end = True
-            self._tell(FrameKind.END)
+            self._send_control(FrameKind.END)
             self._close_if_done()
         return size
 
@@ -169,16 +169,16 @@ class Channel:
         self._close_if_done()
 
     def _break(self) -> None:
-        """Reset the channel, but first pass on what the program has sent: often its reason for hanging up."""
+        """Reset the channel after forwarding the remaining data, which often explains why the application closed."""
         self._is_broken = True
-        self._ask_for_turn()
+        self._schedule_read()
 
     def _grant(self) -> None:
         window = self._owner.window()
         free = window - self._granted - len(self._backlog)
         if free >= window // 4 and not self._has_received_end:
             self._granted += free
-            self._tell(FrameKind.CREDIT, free)
+            self._send_control(FrameKind.CREDIT, free)
 
     def _close_if_done(self) -> None:
         if self._has_sent_end and self._has_received_end and not self._backlog:
@@ -186,10 +186,10 @@ class Channel:
             self.close()
 
     def _reset(self, reason: Reason) -> None:
-        self._tell(FrameKind.RESET, reason)
+        self._send_control(FrameKind.RESET, reason)
         self.close()
 
-    def _tell(self, kind: FrameKind, number: int = 0) -> None:
+    def _send_control(self, kind: FrameKind, number: int = 0) -> None:
         self._owner.enqueue(encode_control(kind, self.number, number))
 
 

@@ -1,4 +1,4 @@
-"""Accepts local TCP connections, and carries each to one port of a peer; dials again when the stream has ended."""
+"""Accepts local TCP connections and forwards each to one port of a peer. Reconnects when the stream ends."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ DIAL_TIMEOUT = 30.0
 """Seconds that one attempt to reach the peer may take."""
 
 WARN_AGAIN = 10.0
-"""Seconds until a warning is repeated. Stops a program that retries in a loop from filling the log."""
+"""Seconds before a warning is repeated. Keeps an application that retries in a loop from filling the log."""
 
 MAX_LISTED = 8
-"""Machines that an error names."""
+"""Maximum number of machines that an error message lists."""
 
 _REFUSALS: dict[int, str] = {
-    Reason.REFUSED: "nothing listens on this port of its VPN address. Start the service, and not on 127.0.0.1 alone",
+    Reason.REFUSED: "nothing listens on this port of its VPN address. Start the service, and not only on 127.0.0.1",
     Reason.UNREACHABLE: "this port of its VPN address does not answer. Check the service and the firewall there",
-    Reason.NO_VPN: "the machine has no VPN address, and a forward reaches no other. See kairos status there",
+    Reason.NO_VPN: "the machine has no VPN address, and forwards can reach only that address. See kairos status there",
     Reason.BUSY: "too many forwarded connections are open. Close some, or use the VPN: kairos bridge",
     Reason.NOT_ADMITTED: "the machine does not count this one as a member. See kairos status there",
     Reason.DISABLED: "the machine accepts no forwards. Set p2p.incoming_forwards there and enable its plugin 'forward'",
@@ -40,7 +40,7 @@ _REFUSALS: dict[int, str] = {
 
 
 def find_machine(name: str, members: Sequence[Member]) -> PeerId:
-    """Return the living machine with this name, VPN address or peer id. Raises TransportError with the remedy."""
+    """Return the live machine with this name, VPN address or peer id. Raises TransportError with a suggested fix."""
     plain = name.lower().removesuffix(".kairos")
     named = [each for each in members if name in (str(each.peer), each.address)]
     named = named or [each for each in members if each.name.lower() == plain]
@@ -49,7 +49,7 @@ def find_machine(name: str, members: Sequence[Member]) -> PeerId:
         return usable[0].peer
     if usable:
         peers = ", ".join(str(each.peer) for each in usable[:MAX_LISTED])
-        raise TransportError(f"{len(usable)} machines have this name. Give the peer id of one in its place: {peers}")
+        raise TransportError(f"{len(usable)} machines have this name. Use one of their peer ids instead: {peers}")
     if any(each.alive for each in named):
         raise TransportError(_REFUSALS[Reason.NO_VPN])
     if named:
@@ -62,16 +62,16 @@ def find_machine(name: str, members: Sequence[Member]) -> PeerId:
 
 
 class ForwardClient:
-    """Forwards to `remote`, whose host is a machine's name, VPN address or peer id.
+    """Forwards connections to `remote`, whose host is a machine's name, VPN address or peer id.
 
-    The first machine that answers is used permanently: any member can take its name while it is away.
+    The first machine that answers is used permanently: any member could claim its name while it is offline.
     """
 
     def __init__(self, remote: Address, host: JobHost) -> None:
         self._remote, self._host = remote, host
         self._peer: PeerId | None = None
         self._multiplexer: Multiplexer | None = None
-        self._trouble = "the machine does not answer"
+        self._last_error = "the machine does not answer"
         self._warned = ("", 0.0)
 
     async def reach(self, timeout: float | None) -> Stream:
@@ -83,7 +83,7 @@ class ForwardClient:
                     await asyncio.sleep(pause)
                     pause = min(1.3 * pause, LONGEST_PAUSE)
         except TimeoutError:
-            raise TransportError(f"cannot forward to {self._remote}: {self._trouble}") from None
+            raise TransportError(f"cannot forward to {self._remote}: {self._last_error}") from None
         return stream
 
     async def run(self, stream: Stream, listener: socket.socket) -> None:
@@ -91,10 +91,10 @@ class ForwardClient:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._accept(listener))
             while True:
-                await self._carry(stream)
+                await self._forward_over(stream)
                 await asyncio.sleep(FIRST_PAUSE)
                 stream = await self.reach(None)
-                logger.warning("%s is reached again", self._remote)
+                logger.warning("%s is reachable again", self._remote)
 
     async def _try_dial(self) -> Stream | None:
         try:
@@ -106,7 +106,7 @@ class ForwardClient:
                     await stream.close()
                     raise
         except (TransportError, ProtocolError, TimeoutError) as error:
-            self._trouble = str(error) or "the machine does not answer"
+            self._last_error = str(error) or "the machine does not answer"
             return None
         self._peer = stream.peer
         return stream
@@ -121,13 +121,13 @@ class ForwardClient:
             )
         return find_machine(str(self._peer), members)
 
-    async def _carry(self, stream: Stream) -> None:
+    async def _forward_over(self, stream: Stream) -> None:
         self._multiplexer = Multiplexer(stream, self._host, set())
         try:
-            await self._multiplexer.run(self._notice)
+            await self._multiplexer.run(self._on_control_frame)
         except (TransportError, ProtocolError) as error:
-            self._trouble = f"{error}. Trying again"
-            self._warn(self._trouble)
+            self._last_error = f"{error}. Trying again"
+            self._warn(self._last_error)
         finally:
             self._multiplexer = None
             await stream.close()
@@ -141,28 +141,28 @@ class ForwardClient:
                 await asyncio.sleep(FIRST_PAUSE)
             else:
                 self._open(number % (1 << 32), connection)
-                await asyncio.sleep(0)  # an accept that need not wait does not yield
+                await asyncio.sleep(0)  # sock_accept does not yield to the event loop if a connection is pending
 
     def _open(self, number: int, connection: socket.socket) -> None:
         multiplexer = self._multiplexer
         if multiplexer is None or len(multiplexer.channels) >= MAX_CHANNELS or number in multiplexer.channels:
-            self._warn(self._trouble if multiplexer is None else _REFUSALS[Reason.BUSY])
+            self._warn(self._last_error if multiplexer is None else _REFUSALS[Reason.BUSY])
             refuse(connection)
             return
         multiplexer.enqueue(encode_control(FrameKind.OPEN, number, self._remote.port))
         multiplexer.add(number, connection).start()
 
-    def _notice(self, frame: Frame) -> None:
+    def _on_control_frame(self, frame: Frame) -> None:
         if frame.kind is FrameKind.OPEN:
             raise ProtocolError(Drop.MALFORMED, "only the caller opens channels")
         if frame.number in _REFUSALS:
             self._warn(_REFUSALS[frame.number])
 
-    def _warn(self, trouble: str) -> None:
-        last, said_at = self._warned
-        if trouble != last or time.monotonic() - said_at > WARN_AGAIN:
-            self._warned = (trouble, time.monotonic())
-            logger.warning("cannot forward to %s: %s", self._remote, trouble)
+    def _warn(self, reason: str) -> None:
+        last, warned_at = self._warned
+        if reason != last or time.monotonic() - warned_at > WARN_AGAIN:
+            self._warned = (reason, time.monotonic())
+            logger.warning("cannot forward to %s: %s", self._remote, reason)
 
 
 async def _read_answer(stream: Stream) -> None:
@@ -171,8 +171,8 @@ async def _read_answer(stream: Stream) -> None:
         answer = await stream.receive()
     except TransportError:
         raise TransportError(
-            "the machine hangs up when asked to forward, as older versions of Kairos do. Upgrade it, or use the VPN: "
-            "kairos bridge"
+            "the machine closed the stream instead of forwarding, as older versions of Kairos do. Upgrade it, or use "
+            "the VPN: kairos bridge"
         ) from None
     if answer != DIAL:
         raise TransportError(_REFUSALS.get(decode_frame(answer).number, "the machine refuses to forward"))

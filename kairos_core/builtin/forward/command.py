@@ -1,4 +1,4 @@
-"""`kairos forward` carries a local TCP port to a port of a node, without root and without a tunnel."""
+"""`kairos forward` forwards a local TCP port to a port of a node, without root or a tunnel."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ def _remote(_context: click.Context, _parameter: click.Parameter, text: str) -> 
     try:
         return Address.parse(text)
     except ValueError:
-        raise click.BadParameter(f"{text!r} names no machine and port. Write it like node-3:5432") from None
+        raise click.BadParameter(f"{text!r} is not a valid NODE:PORT (example: node-3:5432)") from None
 
 
 def _local(_context: click.Context, _parameter: click.Parameter, text: str | None) -> Address | None:
     try:
         return None if text is None else Address.parse(text if ":" in text else f"127.0.0.1:{text}")
     except ValueError:
-        raise click.BadParameter(f"{text!r} is no port. Write it like 5432, or 0.0.0.0:5432") from None
+        raise click.BadParameter(f"{text!r} is not a valid [HOST:]PORT (examples: 5432, 0.0.0.0:5432)") from None
 
 
 @click.command()
@@ -32,21 +32,25 @@ def _local(_context: click.Context, _parameter: click.Parameter, text: str | Non
 @click.option("--listen", metavar="[HOST:]PORT", callback=_local, help="Where to listen.  [default: 127.0.0.1:PORT]")
 @joining_options
 @click.option(
-    "--wait", type=click.FloatRange(0), default=30.0, show_default=True, help="Seconds to find the node; 0: for ever."
+    "--wait",
+    type=click.FloatRange(0),
+    default=30.0,
+    show_default=True,
+    help="Seconds to wait for the node; 0: no limit.",
 )
 @click.option(
     "--state",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Keep this member's identity there.  [default: a new one each time]",
+    help="Directory in which to keep this member's identity.  [default: a new one each time]",
 )
 @click.option("--manifest", is_flag=True, help="Print a Deployment and a Service that forward inside a cluster.")
-@click.option("--image", help="With --manifest: a container image that has kairos.")
+@click.option("--image", help="With --manifest: a container image that contains kairos.")
 @click.option("--name", help="With --manifest: the name of the Service.  [default: NODE]")
 @click.option("--log-level", default="warning", show_default=True)
 def forward(remote: Address, listen: Address | None, **given: Any) -> None:
     """Forward a local TCP port to a node, without root or a tunnel."""
     if not given["manifest"] and (given["image"] or given["name"]):
-        raise click.UsageError("--image and --name describe a manifest. Add --manifest, or leave them out")
+        raise click.UsageError("--image and --name apply only to a manifest. Add --manifest, or leave them out")
     listen = listen or Address("127.0.0.1", remote.port)
     member = RootlessMember("forward", given)
     if given["manifest"]:
@@ -70,7 +74,7 @@ def _listen(address: Address) -> socket.socket:
     family = socket.AF_INET6 if address.is_ipv6 else socket.AF_INET
     try:
         listener = socket.create_server((address.host, address.port), family=family, backlog=socket.SOMAXCONN)
-    except (OSError, TypeError) as error:  # the latter: a host that cannot be encoded
+    except (OSError, TypeError) as error:  # TypeError: a host name that cannot be encoded
         why = str(getattr(error, "strerror", error)).partition(" (while")[0]
         raise ConfigError(f"cannot listen on {address}: {why}. Choose a free port above 1023 with --listen") from None
     listener.setblocking(False)

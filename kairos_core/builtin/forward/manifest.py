@@ -1,4 +1,4 @@
-"""Writes the Secret, Deployment and Service that run `kairos forward` in a cluster of another token."""
+"""Generates the Secret, Deployment and Service that run `kairos forward` in a cluster that has a different token."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ class ForwardingPod:
     def __post_init__(self) -> None:
         if not _SERVICE_NAME.fullmatch(self.name):
             raise ConfigError(
-                f"{self.name!r} cannot name a Service: that takes up to 63 lower-case letters, digits and hyphens, "
-                "a letter first. Give another with --name"
+                f"{self.name!r} is not a valid Service name: use up to 63 lower-case letters, digits and hyphens, "
+                "starting with a letter. Give another with --name"
             )
         if not re.fullmatch(r"[!-~]+", self.image):
             raise ConfigError(
-                "--manifest needs the name of a container image that has kairos, and none is published. Build one "
+                "--manifest needs the name of a container image that contains kairos; none is published. Build one "
                 "from deploy/Containerfile, and name it with --image"
             )
 

@@ -1,4 +1,4 @@
-"""Carries the channels of one stream: one task receives, one sends for all channels in turn, one watches the peer."""
+"""Multiplexes channels over one stream, with three tasks: receive, send (round-robin), and check the peer."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from kairos_core.builtin.forward.channel import Channel
 from kairos_core.builtin.forward.wire import Frame, FrameKind, decode_frame, window_among
 
 MAX_CHANNELS = 256
-"""Connections on one stream. Stops one caller from taking all places of a target."""
+"""Maximum connections on one stream. Keeps one caller from using all connection slots of a node."""
 
 MAX_QUEUED = 32 * MAX_CHANNELS
-"""Frames that wait to be sent. Stops a peer that asks and never reads from filling our memory."""
+"""Maximum frames waiting to be sent. Keeps a peer that sends requests but never reads from filling the memory."""
 
 FRAME_SIZE = 256 << 10
-"""Bytes in one DATA frame. Raising it saves turns of the event loop; other channels then wait longer for theirs."""
+"""Bytes in one DATA frame. A higher value needs fewer event loop iterations, but delays the other channels."""
 
 WATCH_INTERVAL = 1.0
-"""Seconds between two checks of the peer: the longest time that connections outlast its ban."""
+"""Seconds between two checks of the peer. This is how long connections can stay open after it is banned."""
 
 DEAD_GRACE = 10.0
-"""Seconds that connections wait for a peer that gossip holds dead. Raising it lets them survive longer outages."""
+"""Seconds that connections stay open while gossip considers the peer dead. A higher value survives longer outages."""
 
 
 class Multiplexer:
-    """One end of a stream after DIAL. `everywhere` holds the channels of all streams, which share memory."""
+    """One end of a stream after DIAL. `everywhere` holds the channels of all streams, which share a memory budget."""
 
     def __init__(self, stream: Stream, host: JobHost, everywhere: set[Channel]) -> None:
         self.peer = stream.peer
@@ -39,7 +39,7 @@ class Multiplexer:
         self._has_work = asyncio.Event()
 
     async def run(self, notice: Callable[[Frame], None]) -> None:
-        """Carry frames until the stream fails, then reset all channels. `notice` sees each OPEN and RESET.
+        """Send and receive frames until the stream fails, then reset all channels. `notice` gets each OPEN and RESET.
 
         Raises TransportError or ProtocolError. The caller closes the stream.
         """
@@ -57,7 +57,7 @@ class Multiplexer:
                     channel.close()
 
     def add(self, number: int, connection: socket.socket) -> Channel:
-        """Make a channel that owns a socket."""
+        """Create a channel that owns a socket."""
         channel = self.channels[number] = Channel(number, connection, self)
         self._everywhere.add(channel)
         return channel
@@ -78,7 +78,7 @@ class Multiplexer:
             frame = decode_frame(await self._stream.receive())
             if frame.kind in (FrameKind.OPEN, FrameKind.RESET):
                 notice(frame)
-            # Frames may cross our RESET, so an unknown channel is no fault.
+            # Frames may still be in flight after our RESET, so an unknown channel is not an error.
             if frame.kind is not FrameKind.OPEN and (channel := self.channels.get(frame.channel)):
                 channel.receive(frame)
         raise ProtocolError(Drop.GREEDY, "it does not read our answers")
@@ -91,7 +91,9 @@ class Multiplexer:
                 if message := item if isinstance(item, bytes) else item.pull(buffer):
                     await self._stream.send(message)
                     unbroken += len(message)
-                if unbroken >= FRAME_SIZE:  # a send that need not wait does not yield, and gossip must go on
+                if (
+                    unbroken >= FRAME_SIZE
+                ):  # `send` does not yield while the peer keeps up, and gossip must keep running
                     unbroken = 0
                     await asyncio.sleep(0)
             self._has_work.clear()

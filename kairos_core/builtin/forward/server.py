@@ -13,7 +13,7 @@ from kairos_core.builtin.forward.multiplexer import MAX_CHANNELS, Multiplexer
 from kairos_core.builtin.forward.wire import DIAL, Frame, FrameKind, Reason, encode_control
 
 MAX_CALLERS = 64
-"""Forwarding streams at once, about 1 MB each. Leaves most of the transport's streams to the gossip."""
+"""Maximum concurrent forwarding streams, about 1 MB each. Leaves most of the transport's streams to the gossip."""
 
 MAX_CONNECTIONS = 512
 """Connections of all callers. Stops members from using up our file descriptors (1024 is a usual limit)."""
@@ -39,7 +39,7 @@ class ForwardServer:
         multiplexer.enqueue(DIAL)
         self._callers += 1
         try:
-            await multiplexer.run(partial(self._notice, multiplexer, name))
+            await multiplexer.run(partial(self._on_control_frame, multiplexer, name))
         finally:
             self._callers -= 1
 
@@ -53,7 +53,7 @@ class ForwardServer:
             return Reason.BUSY
         return Reason.NO_VPN if self._vpn_address() is None else None
 
-    def _notice(self, multiplexer: Multiplexer, name: str, frame: Frame) -> None:
+    def _on_control_frame(self, multiplexer: Multiplexer, name: str, frame: Frame) -> None:
         if frame.kind is FrameKind.OPEN:
             refusal = self._open(multiplexer, frame)
             self._access_log.record(multiplexer.peer, name, frame.number, refusal, time.monotonic())

@@ -25,10 +25,10 @@ HEADER = struct.Struct("!BI")
 _CONTROL = struct.Struct("!BII")
 
 MIN_WINDOW, MAX_WINDOW = 64 << 10, 4 << 20
-"""The bounds of a channel's credit in bytes. A channel carries at most its window in each round trip."""
+"""The bounds of a channel's credit in bytes. A channel transfers at most one window per round trip."""
 
 SHARED_WINDOW = 16 << 20
-"""Bytes of credit that the channels of a process divide. Raising it lets stalled readers hold more memory."""
+"""Bytes of credit that all channels of a process share. A higher value lets stalled readers hold more memory."""
 
 
 class FrameKind(IntEnum):

@@ -1,4 +1,4 @@
-// Shows the lower part of the page: phones and other guests, the agent's history, and its figures.
+// Shows the lower part of the dashboard: phones and other guests, recent events, and metrics.
 import { $, bytes, clock, definitions, fill, h } from "./dom.js";
 import { list } from "./words.js";
 
@@ -10,7 +10,7 @@ export function showDetails(seen, openGuest) {
   fill($("guests"), guests, () => guests.map((guest) => h("li", null,
     h("button", { type: "button", onclick: () => openGuest(guest) }, guest.name, " ", h("code", null, guest.addresses[0]),
       guest.allow && [" may reach ", h("code", null, guest.allow.join(" ") || "nothing")]))));
-  fill($("news"), events, () => (events.length ? events.map(event) : [h("li", { class: "none" }, "Nothing since Kairos started here.")]));
+  fill($("events"), events, () => (events.length ? events.map(event) : [h("li", { class: "none" }, "No events since this agent started.")]));
   fill($("facts"), pairs, () => definitions(pairs));
 }
 
@@ -21,8 +21,8 @@ function facts({ facts: { guarantee, cluster_id, nat }, figures: { entries, drop
   const dropped = Object.entries(drops).filter(([, count]) => count).map((pair) => pair.join(" "));
   const vpn = Object.values(networks).find((figures) => "bytes_sent" in figures);
   return [
-    ["Cluster", cluster_id ?? "not decided"], ["Promise", guarantee], ["Ledger", `${entries} entries`], ["Version", list([...versions])],
-    ["VPN here", vpn && `${bytes(vpn.bytes_received)} in, ${bytes(vpn.bytes_sent)} out, UDP port ${vpn.port}`],
+    ["Cluster", cluster_id ?? "not decided"], ["Guarantee", guarantee], ["Ledger", `${entries} entries`], ["Version", list([...versions])],
+    ["Local VPN", vpn && `${bytes(vpn.bytes_received)} in, ${bytes(vpn.bytes_sent)} out, UDP port ${vpn.port}`],
     ["NAT", nat], ["Dropped", dropped.join(", ") || "nothing"],
   ];
 }

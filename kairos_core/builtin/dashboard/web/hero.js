@@ -1,4 +1,4 @@
-// Shows the verdict, what to do, and the four layers; the verdict also in the title and the icon.
+// Shows the health summary (also in the tab's title and icon), the suggested fixes, and the four layers.
 import { $, copyable, fill, h, say } from "./dom.js";
 import { isMaster, list, sentence } from "./words.js";
 
@@ -9,7 +9,7 @@ const ICONS = {
   wrong: "<path d='M8 0l8 8-8 8-8-8z' fill='%23d43f24'/>",
   lost: "<circle cx='8' cy='8' r='6' fill='none' stroke='gray' stroke-width='2' stroke-dasharray='3'/>",
 };
-const LONG = 48; // characters from which a headline is set smaller
+const LONG = 48; // a headline with more characters gets a smaller font
 
 export function showVerdict({ mood, headline, detail }, todo, seen) {
   const machines = [...(seen?.machines.values() ?? [])], network = seen?.facts.network_id ?? "kairos";
@@ -18,7 +18,7 @@ export function showVerdict({ mood, headline, detail }, todo, seen) {
   const text = write(headline).replace(/\.$/, ""), title = `${SIGNS[mood]} ${text} · ${network}`;
   document.documentElement.dataset.mood = mood;
   $("headline").classList.toggle("long", text.length > LONG);
-  // A name stays on one line, although a browser may break at its hyphen.
+  // Keep the browser from wrapping a name at its hyphen.
   fill($("verdict"), text, () => text.split(/(\S+-\S+)/).map((part, index) => (index % 2 ? h("span", null, part) : part)));
   say($("because"), write(detail || (mood === "well" && masters.length ? `led by ${list(masters)}` : "")));
   say($("network"), network === "kairos" ? "" : network);
@@ -33,8 +33,8 @@ export function showVerdict({ mood, headline, detail }, todo, seen) {
 export function showLayers({ counts, facts }) {
   const { machines, here, silent, votes, quorum, tunnels, tunnels_up, relayed, engines, ready, failed } = counts;
   const layers = [
-    { name: "Machines", done: here, total: machines, note: silent ? `${silent} silent` : "here", tone: silent && "wrong" },
-    facts.cluster_id ? { name: "Vote", done: 1, total: 1, figure: "✓", note: "decided" } : { name: "Vote", done: votes, total: quorum, note: "not decided" },
+    { name: "Machines", done: here, total: machines, note: silent ? `${silent} unreachable` : "online", tone: silent && "wrong" },
+    facts.cluster_id ? { name: "Election", done: 1, total: 1, figure: "✓", note: "decided" } : { name: "Election", done: votes, total: quorum, note: "not decided" },
     { name: "Tunnels", done: tunnels_up, total: tunnels, note: relayed ? `${relayed} relayed` : tunnels_up < tunnels ? "connecting" : "encrypted", tone: relayed && "note" },
     { name: "Kubernetes", done: ready, total: engines, note: failed ? `${failed} failed` : "ready", tone: silent + failed && "wrong" },
   ];

@@ -1,6 +1,6 @@
-// Loads the page's other files, and all of it anew when one is lost. Chromium drops requests that are under way when the
-// machine gets a new address, and a bridge makes its tunnel just as its link is opened.
-const TRIES = 5; // in a row; then the fault is another one
+// Loads the dashboard's other files, and reloads the page if one fails. Chromium aborts pending requests when the
+// machine gets a new address, and a bridge creates its tunnel just as the user opens its link.
+const TRIES = 5; // consecutive failures; more than that must have another cause
 const PAUSE = 500; // ms
 
 try {

@@ -1,4 +1,4 @@
-// Holds the agent's overview, and shows it. The agent judges (health/summary.py); the page only draws.
+// Stores and renders the agent's overview. The agent evaluates the health (health/summary.py); the dashboard only displays it.
 import { openKubeconfig, openMachine } from "./actions.js";
 import { follow } from "./api.js";
 import { showDetails } from "./details.js";
@@ -13,7 +13,7 @@ let seen = null, seenAt = 0, refusal = null;
 const open = (peer) => openMachine(seen, peer);
 const sky = new Sky($("sky"), $("sky-says"), open);
 
-/** Takes an event of the stream: the first one is the whole overview, each further one a difference. */
+/** Applies an event of the stream: the first is the whole overview, and each later one has only the changes. */
 function take(changed, isFirst) {
   seenAt = Date.now() / 1000;
   if (!Object.keys(changed).length) return;
@@ -38,11 +38,11 @@ function take(changed, isFirst) {
 function lose(error) {
   const isLocked = error.status === 401;
   if (isLocked) refusal = error;
-  const detail = `${seen ? `what you see is from ${clock(seenAt)}. This` : "this"} page comes back by itself`;
+  const detail = `${seen ? `the data shown is from ${clock(seenAt)}. This` : "this"} page reconnects automatically`;
   const command = seen?.me.kind === "node" ? "kairos doctor" : "kairos bridge";
-  const step = error.status ? { message: error.message } : { advice: "if it stays away, on its machine: ", command };
+  const step = error.status ? { message: error.message } : { advice: "if this continues, run on its machine: ", command };
   setLink(seen ? "stale" : "none", isLocked);
-  if (isLocked) showVerdict({ mood: "lost", headline: "this page needs the API token", detail: "Kairos makes a new one at each start" }, [], seen);
+  if (isLocked) showVerdict({ mood: "lost", headline: "this page needs the API token", detail: "Kairos creates a new one at each start" }, [], seen);
   else showVerdict({ mood: "lost", headline: `Kairos ${seen ? `on ${seen.me.name} ` : ""}does not answer`, detail }, [{ verdict: "note", ...step }], seen);
 }
 

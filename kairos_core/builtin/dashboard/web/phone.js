@@ -1,4 +1,4 @@
-// Admits a phone to the VPN by a QR code, and removes it. Its private key is made here and reaches no agent.
+// Adds a phone to the VPN with a QR code, or removes it. Its private key is generated in the browser and never sent.
 import { send } from "./api.js";
 import { h } from "./dom.js";
 import { qr } from "./qr.js";
@@ -6,22 +6,22 @@ import { SIGNED, attempt, button, close, command, confirm, form, hint, needsSign
 import { byName, isMaster, list } from "./words.js";
 
 const IN_CODE = 8; // machines in one code, at 230 bytes each; with more, its dots are too small for a camera
-const LONG_NAME = 15; // characters: wg-quick takes a file's name for that of an interface
+const LONG_NAME = 15; // characters: wg-quick uses the file name as the interface name
 
-const living = ({ machines }) => [...machines.values()].filter((each) => each.alive).sort((a, b) => isMaster(b) - isMaster(a) || byName(a, b));
+const liveMachines = ({ machines }) => [...machines.values()].filter((each) => each.alive).sort((a, b) => isMaster(b) - isMaster(a) || byName(a, b));
 const addCommand = (name, via = "") => `kairos vpn peer add ${name} --generate-key --keepalive 25${via} | qrencode -t ansiutf8`;
 
-/** Says why this agent can neither admit nor remove a guest; null if it can. Only the network "vpn" takes such requests. */
+/** Returns why this agent cannot add or remove a guest, or null. Only the network "vpn" accepts such requests. */
 function obstacle({ me, figures: { networks } }) {
   if (networks.vpn) return null;
-  if (networks.wireguard) return "This machine runs the network “wireguard”, which neither admits nor removes phones.";
-  return me.kind === "operator" ? "This bridge has no tunnel: that takes root, and the network “vpn”." : "This machine does not run the network “vpn”.";
+  if (networks.wireguard) return "This machine runs the network “wireguard”, which cannot add or remove phones.";
+  return me.kind === "operator" ? "This bridge has no tunnel: that needs root, and the network “vpn”." : "This machine does not run the network “vpn”.";
 }
 
-/** Shows where else to do it. A node has no operator's key, so a signed order needs another bridge. */
+/** Explains on which other machine to do it. A node has no operator key, so a signed order needs another bridge. */
 async function openElsewhere(title, why, line) {
   const instead = await needsSignature()
-    ? [hint("This network obeys only signed orders. Where the operator's key is, start a bridge as root with the network “vpn” (the default), and use its page.")]
+    ? [hint("This network accepts only signed orders. On the machine with the operator key, start a bridge as root with the network “vpn” (the default), and use its dashboard.")]
     : [hint("Run this on a node with the network “vpn” (the default):"), command(`sudo ${line}`)];
   open(title, h("p", null, why), ...instead);
 }
@@ -31,34 +31,34 @@ export async function openPhone(seen) {
   let free = "phone";
   for (let number = 2; taken.has(free); number += 1) free = `phone-${number}`;
   if (obstacle(seen)) return openElsewhere("Add a phone", obstacle(seen), addCommand(free));
-  // A bridge takes its guests along when it ends, so it asks a machine that stays.
-  const hosts = seen.me.kind === "operator" ? living(seen) : [];
-  const about = h("p", null, "It joins the VPN by the WireGuard app, and takes no part in the cluster.");
+  // A bridge's guests are removed when it exits, so by default a node adds the guest.
+  const hosts = seen.me.kind === "operator" ? liveMachines(seen) : [];
+  const about = h("p", null, "The phone joins the VPN with the WireGuard app. It does not become part of the cluster.");
   if (!crypto.subtle) {
     const via = hosts.length ? ` --via ${hosts[0].peer}` : "";
-    return open("Add a phone", about, hint("A browser makes keys only on a page of localhost. Run this on the machine that serves the page:"),
+    return open("Add a phone", about, hint("The browser can generate keys only when this page is opened on localhost. Run this on the machine that serves the page:"),
       command(addCommand(free, via)));
   }
   const name = h("input", { required: true, value: free, maxlength: LONG_NAME, autocomplete: "off", autocapitalize: "none",
-    pattern: "[a-z0-9]([a-z0-9.\\-]*[a-z0-9])?", title: "Small letters, digits, dots and hyphens",
+    pattern: "[a-z0-9]([a-z0-9.\\-]*[a-z0-9])?", title: "Lower-case letters, digits, dots and hyphens",
     oninput: () => name.setCustomValidity(taken.has(name.value) ? "Another guest has this name." : "") });
-  const via = h("select", null, hosts.map(({ peer, label }) => h("option", { value: peer }, label)), h("option", { value: "" }, "this bridge, until it ends"));
+  const via = h("select", null, hosts.map(({ peer, label }) => h("option", { value: peer }, label)), h("option", { value: "" }, "this bridge, until it exits"));
   const allow = h("input", { required: true, value: "default", autocomplete: "off", autocapitalize: "none",
-    pattern: "[a-z0-9.:,\\/ \\[\\]\\-]+", title: "Rules separated by spaces" }); // no quote: they go into a command
+    pattern: "[a-z0-9.:,\\/ \\[\\]\\-]+", title: "Rules separated by spaces" }); // no quotes, because the rules become part of a shell command
   const fields = [h("label", null, "Name", name), h("label", null, "May reach", allow),
     hint("“default” is ping, DNS, HTTP, HTTPS and NodePorts on every node. Add rules such as nodes:22, 192.168.1.0/24 or internet, separated by spaces."),
     hosts.length > 0 && h("label", null, "Admitted by", via)];
-  open("Add a phone", about, form(fields, "Make the code", () => attempt(() => admit(seen, name.value, via.value, allow.value.split(" ").filter(Boolean)))));
+  open("Add a phone", about, form(fields, "Create the QR code", () => attempt(() => admit(seen, name.value, via.value, allow.value.split(" ").filter(Boolean)))));
   name.select();
 }
 
 export async function openGuest(seen, { name, admitted_by }) {
-  // The network "wireguard" takes any text for a guest's name, and a shell must not get that.
+  // The network "wireguard" accepts any text as a guest's name, which must not reach a shell.
   if (obstacle(seen)) return openElsewhere(`Remove ${name}`, `${obstacle(seen)} Ask the node that admitted it.`, `kairos vpn peer remove ${/^[a-z0-9][a-z0-9.-]*$/.test(name) ? name : "NAME"}`);
   const { me, machines } = seen;
   const host = machines.get(admitted_by), via = me.kind === "operator" && host?.alive ? host.peer : undefined;
   if (await needsSignature()) return open(`Remove ${name}`, hint(SIGNED), command(`kairos vpn peer remove ${name}${via ? ` --via ${via}` : ""}`));
-  confirm(`Remove ${name}?`, `It was admitted by ${host?.label ?? "a bridge"}. No machine will answer it any more.`, "Remove it",
+  confirm(`Remove ${name}?`, `It was admitted by ${host?.label ?? "a bridge"}. It will lose access to all machines.`, "Remove it",
     () => send("POST", "networks/vpn", { peer_remove: { name }, via }).then(close));
 }
 
@@ -78,15 +78,15 @@ async function admit(seen, name, via, allow) {
 
 function showCode(seen, answer, secret) {
   const { name } = answer;
-  const order = living(seen).map((machine) => machine.name), rank = (node) => order.indexOf(node.name) + 1 || order.length + 1;
+  const order = liveMachines(seen).map((machine) => machine.name), rank = (node) => order.indexOf(node.name) + 1 || order.length + 1;
   const first = answer.nodes.sort((a, b) => rank(a) - rank(b)).slice(0, IN_CODE);
   open(`${name} may join`,
     h("div", { class: "code" }, qr(wgQuick({ ...answer, nodes: first }, secret))),
     h("ol", { class: "how" }, h("li", null, "Open WireGuard on the phone, tap +, and scan this."),
-      h("li", null, "Switch it on. The phone is ", h("code", null, answer.addresses[0].split("/")[0]), ".")),
+      h("li", null, "Turn the tunnel on. The phone's address is ", h("code", null, answer.addresses[0].split("/")[0]), ".")),
     first.length < answer.nodes.length && h("p", { class: "warn" }, `The code has room for ${list(first.map((node) => node.name))}. The file reaches all ${answer.nodes.length} machines.`),
     h("p", { class: "buttons" }, button("Save the file", () => save(`${name}.conf`, wgQuick(answer, secret)))),
-    hint("Its private key was made in this page and stands nowhere else: closing this forgets it."));
+    hint("Its private key was generated in this browser and is not stored anywhere. Closing this dialog discards it."));
 }
 
 async function keyPair() {
@@ -95,7 +95,7 @@ async function keyPair() {
   return [secret, await crypto.subtle.exportKey("raw", pair.publicKey)].map((key) => btoa(String.fromCharCode(...new Uint8Array(key))));
 }
 
-/** Writes the file of wg-quick(8), without any machine's name: wg-quick runs some lines as root. */
+/** Returns the wg-quick(8) file. It contains no machine names, because wg-quick runs some lines as root. */
 function wgQuick({ addresses, mtu, nodes, psk, keepalive }, secret) {
   const peers = nodes.flatMap(({ key, endpoint, allowed }) => [
     "[Peer]", `PublicKey = ${key}`, `PresharedKey = ${psk}`, `Endpoint = ${endpoint}`, `AllowedIPs = ${allowed.join(", ")}`, `PersistentKeepalive = ${keepalive}`]);

@@ -31,14 +31,14 @@ export function form(fields, label, submit) {
   } }, fields, send);
 }
 
-/** Runs an action; asks for the token where it is missing or old, and shows a refusal in the agent's words. */
+/** Runs an action; asks for the token if it is missing or outdated, and shows the agent's error message. */
 export async function attempt(act) {
   const hadToken = hasToken();
   try {
-    await act(); // also without a token: the refusal says where that is
+    await act(); // also without a token: the error says where to find it
   } catch (error) {
-    if (error.status === 401) askToken(error, () => attempt(act), hadToken && "That token is wrong, or old: Kairos makes a new one at each start.");
-    else open("That did not work", h("p", { role: "alert" }, sentence(error.message)), error.advice && hint(sentence(error.advice)));
+    if (error.status === 401) askToken(error, () => attempt(act), hadToken && "That token is wrong or outdated: Kairos creates a new one at each start.");
+    else open("The request failed", h("p", { role: "alert" }, sentence(error.message)), error.advice && hint(sentence(error.advice)));
   }
 }
 
@@ -46,9 +46,9 @@ export function askToken(refusal, then, warning) {
   const input = h("input", { type: "password", required: true, pattern: "\\s*[\\w\\-]+\\s*", autocomplete: "off", "aria-label": "API token" });
   open("This needs the API token",
     warning && h("p", { class: "warn", role: "alert" }, warning),
-    h("p", null, "The token shows that you may change things. Run this on the machine that serves this page:"),
+    h("p", null, "To get the token, run this on the machine that serves this page:"),
     command(refusal.command),
-    form(input, "Go on", () => { setToken(input.value); return then(); }));
+    form(input, "Continue", () => { setToken(input.value); return then(); }));
 }
 
 /** Asks before an action that cannot be undone. */
@@ -56,9 +56,9 @@ export function confirm(title, consequence, label, act) {
   open(title, h("p", null, consequence), h("p", { class: "buttons" }, button("Cancel", close), button(label, () => attempt(act), "danger")));
 }
 
-/** Says whether the network obeys only signed orders. No agent and no page has the key, so the page shows commands. */
+/** Resolves to true if the network accepts only signed orders. The dashboard cannot sign, so it then shows commands. */
 export const needsSignature = () => get("orders").then(({ operator }) => Boolean(operator), () => false);
-export const SIGNED = "This network obeys only signed orders. Run this where the operator's key is:";
+export const SIGNED = "This network accepts only signed orders. Run this on the machine with the operator key:";
 
 export function save(name, content) {
   const url = URL.createObjectURL(new Blob([content], { type: "application/octet-stream" }));

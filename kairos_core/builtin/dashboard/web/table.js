@@ -1,4 +1,4 @@
-// Shows the table of machines, trouble first. A row is rebuilt only when it changes.
+// Shows the table of machines, unhealthy ones first. A row is rebuilt only when it changes.
 import { $, copyable, fill, h, say } from "./dom.js";
 import { byName, doing, isMaster, shorten, toneOf, wayOf } from "./words.js";
 
@@ -47,7 +47,7 @@ function cells(machine, me, open) {
   return [
     h("th", { scope: "row" }, h("button", { type: "button", class: "link", onclick: () => open(peer) }, shorten(label, 63)), role && h("span", { class: "role" }, role)),
     h("td", { class: "state" }, h("b", null, state), h("span", null, doing(machine))),
-    // A machine reports its address itself: only an address may reach the clipboard.
+    // The address is self-reported, so validate it before it can be copied.
     h("td", { class: "address" }, /^[\da-f.:]+$/.test(address ?? "") ? copyable(address) : "–"),
     h("td", { class: tunnel?.relay ? "relayed" : "way" }, wayOf(machine, me)),
   ];

@@ -1,4 +1,4 @@
-// Turns the agent's values into the words and colours of the page.
+// Turns the agent's values into the dashboard's text and colours.
 import { clock } from "./dom.js";
 
 const TONES = { ready: "well", idle: "plain", unknown: "plain", stopped: "note", leaving: "note", failed: "wrong", silent: "wrong" };
@@ -14,7 +14,7 @@ export function list(names) {
   return joiner.format(shown);
 }
 
-/** Gives a finding its capital and its full stop. A machine's name keeps its spelling. */
+/** Capitalizes a finding and adds a full stop. A machine's name is not capitalized. */
 export function sentence(text, machines = []) {
   if (!text) return "";
   const [word] = text.split(/[ ,:]/), isName = /[\d/]/.test(word) || machines.some((each) => each.name === word);
@@ -23,7 +23,7 @@ export function sentence(text, machines = []) {
 
 export function doing({ alive, state, message, silent_since }) {
   if (alive) return message;
-  return state === "arriving" ? "not heard yet" : `no sign of life${silent_since ? ` since ${clock(silent_since)}` : ""}`;
+  return state === "arriving" ? "no contact yet" : `unreachable${silent_since ? ` since ${clock(silent_since)}` : ""}`;
 }
 
 export function wayOf({ tunnel, peer }, me) {
