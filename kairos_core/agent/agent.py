@@ -155,7 +155,6 @@ class Node:
         from kairos_core.runtime.enrollment_driver import load_trust_state  # noqa: PLC0415
         from kairos_core.trust.secret_rotation import SecretRotation  # noqa: PLC0415 - needs an operator key
 
-
         return load_trust_state(SecretRotation(self._keyring, orders.book, terms, *identities), self._state.path)
 
     def _make_trust_drivers(
