@@ -244,7 +244,7 @@ def test_the_ledger_is_shown_whole_or_by_bucket(agent: ServedNode) -> None:
 def test_ledger_set_fails_when_the_agent_rejects_the_write(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("only its author writes here.")
     assert _fail(agent, ledger_command.ledger, "set", "b", "k", "1") == "only its author writes here."
-    assert "means a delete" in _fail(agent, ledger_command.ledger, "set", "b", "k", "null")
+    assert "null cannot be stored" in _fail(agent, ledger_command.ledger, "set", "b", "k", "null")
 
 
 def test_ledger_watch_prints_each_change_until_ctrl_c(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:

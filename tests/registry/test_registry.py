@@ -212,10 +212,10 @@ def test_two_providers_with_one_name_are_both_unused_and_named_in_the_error(inst
 
 def test_two_plugins_cannot_read_one_section(install: Any) -> None:
     install("acme-file", GOOD)
-    plugins = load_plugins(found=install("acme-clone", GOOD.replace('"file"', '"clone"')))
+    plugins = load_plugins(found=install("acme-second", GOOD.replace('"file"', '"second"')))
     assert [(r.plugin, r.state) for r in plugins.records] == [
         ("acme_file", "loaded"),
-        ("acme_clone", "failed"),
+        ("acme_second", "failed"),
     ]
     assert plugins.records[1].reason == (
         "the section p2p.file_discovery of the configuration is already read by the discovery 'file' of acme-file"
@@ -322,8 +322,8 @@ def test_an_invalid_section_declaration_fails_the_plugin_with_a_reason(
 
 def test_the_second_plugin_that_claims_a_section_fails(install: Any) -> None:
     install("acme-both", SEVERAL)
-    clone = GOOD.replace("p2p.file_discovery", "p2p.far")
-    plugins = load_plugins(found=install("acme-file", clone))
+    second = GOOD.replace("p2p.file_discovery", "p2p.far")
+    plugins = load_plugins(found=install("acme-file", second))
     assert [(record.plugin, record.state) for record in plugins.records] == [
         ("acme_both", "loaded"),
         ("acme_file", "failed"),
@@ -352,7 +352,7 @@ KEY_OF_P2P = """
 def test_two_plugins_may_read_different_keys_of_the_network_section(install: Any) -> None:
     install("acme-near", KEY_OF_P2P.format(name="near", key="near"))
     install("acme-far", KEY_OF_P2P.format(name="far", key="far"))
-    plugins = load_plugins(found=install("acme-clone", KEY_OF_P2P.format(name="clone", key="near")))
+    plugins = load_plugins(found=install("acme-second", KEY_OF_P2P.format(name="second", key="near")))
     assert [record.state for record in plugins.records] == ["loaded", "loaded", "failed"]
     assert "the section p2p of the configuration is already read" in plugins.records[2].reason
     given = pickle.loads(pickle.dumps(plugins.sections()["p2p"](near=2, far=3)))
