@@ -1,4 +1,4 @@
-"""Each distribution declares what it imports, and nothing else: whoever installs it alone has what it needs."""
+"""Each distribution declares exactly what it imports, so that it can be installed alone."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ ROOT = Path(__file__).parents[1]
 PROJECTS = [ROOT / "pyproject.toml", ROOT / "testing/pyproject.toml", *sorted(ROOT.glob("plugins/*/pyproject.toml"))]
 
 PARTS = {"pydantic-core": "pydantic"}
-"""Distributions of which one version belongs to one of another: that other is declared in their place."""
+"""Distributions whose version is pinned by another one, which is declared instead."""
 
 OPTIONAL = {"kairos-core": {"kairos-testing"}, "kairos-testing": {"py-rattler", "kairos-engine-k3s"}}
 """The dependencies that only one feature needs. test_layers.py says which modules may import them."""
 
 
 def normal(name: str) -> str:
-    """Return the one form of a distribution's name. Source: PEP 503."""
+    """Return the normalized name of a distribution (PEP 503)."""
     return re.sub(r"[-_.]+", "-", name).lower()
 
 
@@ -37,7 +37,7 @@ def name_of(project: Path) -> str:
 
 
 def modules(package: Path) -> Iterator[str]:
-    """Yield the outermost name of each module that a package imports, also inside functions and for types alone."""
+    """Yield the top-level name of each module that a package imports, including inside functions and for typing."""
     for path in package.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Import):
@@ -47,31 +47,31 @@ def modules(package: Path) -> Iterator[str]:
 
 
 def imported(project: Path) -> set[str]:
-    """Return the distributions that a project imports, but for its own packages and the standard library."""
+    """Return the distributions that a project imports, except its own packages and the standard library."""
     packages = tomllib.loads(project.read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
     used = {module for package in packages for module in modules(project.parent / package)}
     offered = packages_distributions()
     names = {
         normal(name)
         for module in used - {*packages, *sys.stdlib_module_names}
-        for name in offered.get(module) or [module]  # ours are installed in place, and in no such table
+        for name in offered.get(module) or [module]  # editable installs are missing from this table
     }
     return {PARTS.get(name, name) for name in names}
 
 
 @pytest.mark.parametrize("project", PROJECTS, ids=name_of)
-def test_what_is_imported_is_declared_and_what_is_declared_is_imported(project: Path) -> None:
+def test_declared_dependencies_match_the_imports(project: Path) -> None:
     needed = imported(project) - OPTIONAL.get(name_of(project), set())
     assert needed - declared(project) == set(), f"{project}: imported, and not declared"
     assert declared(project) - needed == set(), f"{project}: declared, and not imported"
 
 
-def test_the_kit_needs_no_library_that_the_core_lacks() -> None:
+def test_the_test_kit_needs_no_library_that_the_core_lacks() -> None:
     """Virtual machines get the kit as a copy, without an installer."""
     assert declared(ROOT / "testing/pyproject.toml") - declared(ROOT / "pyproject.toml") == {"kairos-core"}
 
 
-def test_a_distribution_is_declared_with_its_least_version() -> None:
+def test_every_dependency_has_a_minimum_version() -> None:
     for project in PROJECTS:
         for requirement in tomllib.loads(project.read_text())["project"]["dependencies"]:
             assert re.search(r">=\d", requirement), f"{project}: {requirement} takes any version, however old"

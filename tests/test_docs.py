@@ -1,4 +1,4 @@
-"""What the documents say is so: links lead somewhere, commands and configurations work, no name is missing."""
+"""The documentation is correct: links resolve, commands and configurations work, and no name is missing."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
-def test_every_link_leads_somewhere(page: Path) -> None:
+def test_every_link_resolves(page: Path) -> None:
     for target in links(page):
         path, _, anchor = target.partition("#")
         found = (page.parent / path).resolve() if path else page
@@ -137,14 +137,14 @@ def command_lines(text: str) -> Iterator[list[str]]:
 
 
 def spoken_commands(text: str) -> Iterator[list[str]]:
-    """Yield the words of each `kairos …` in the prose, without placeholders and brackets."""
+    """Yield the arguments of each `kairos …` in the prose, without placeholders and brackets."""
     for call in re.findall(r"`kairos ([^`\n]+)`", text):
         words = re.sub(r"[\[\]…|]", " ", call).split()
         yield [word for word in words if not word.isupper() and "=" not in word]
 
 
 def find_command(words: list[str]) -> tuple[click.Command, click.Context, list[str]]:
-    """Walk down the groups. Raises click.UsageError for a command that is not there."""
+    """Find a command in nested groups. Raises click.UsageError if it does not exist."""
     command: click.Command = kairos
     context = click.Context(kairos, info_name="kairos")
     while isinstance(command, click.Group) and words and not words[0].startswith("-"):
@@ -172,7 +172,7 @@ def check_call(words: list[str]) -> None:
 
 
 @pytest.mark.parametrize("fence", [f for f in ALL_FENCES if f.language in SHELL], ids=str)
-def test_every_command_in_a_shell_block_is_understood(fence: Fence) -> None:
+def test_every_command_in_a_shell_block_parses(fence: Fence) -> None:
     for words in command_lines(fence.text):
         try:
             check_call(words)
@@ -181,7 +181,7 @@ def test_every_command_in_a_shell_block_is_understood(fence: Fence) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
-def test_every_command_and_option_named_in_the_prose_is_there(page: Path) -> None:
+def test_every_command_and_option_named_in_the_prose_exists(page: Path) -> None:
     for words in spoken_commands(prose(page)):
         if words and not words[0].startswith("-"):
             command, _, rest = find_command(words)
@@ -190,7 +190,7 @@ def test_every_command_and_option_named_in_the_prose_is_there(page: Path) -> Non
             assert not wrong, f"{name_of(page)}: `kairos {' '.join(words)}`: no option {wrong}"
 
 
-def test_there_are_commands_to_check() -> None:
+def test_the_docs_contain_commands_to_check() -> None:
     called = {words[0] for fence in ALL_FENCES if fence.language in SHELL for words in command_lines(fence.text)}
     assert {"start", "bridge", "status", "get-kubeconfig", "generate-token", "role", "ledger", "plugins"} <= called
 
@@ -206,7 +206,7 @@ def test_the_check_of_commands_finds_mistakes() -> None:
 
 
 @pytest.mark.parametrize("fence", [f for f in ALL_FENCES if f.language in SHELL], ids=str)
-def test_every_use_of_run_is_one_that_it_has(fence: Fence) -> None:
+def test_every_documented_run_command_exists(fence: Fence) -> None:
     # The case labels of the script, such as `python | kairos | pytest)`.
     labels = re.findall(r"^([\w| -]+)\) ", (ROOT / "run").read_text(), flags=re.MULTILINE)
     known = {word for label in labels for word in re.split(r"[| ]+", label)}
@@ -217,7 +217,7 @@ def test_every_use_of_run_is_one_that_it_has(fence: Fence) -> None:
 
 
 @pytest.mark.parametrize("fence", [f for f in ALL_FENCES if f.language == "python"], ids=str)
-def test_every_example_in_python_compiles_and_imports_what_is_there(fence: Fence) -> None:
+def test_every_python_example_compiles_and_its_imports_exist(fence: Fence) -> None:
     for node in ast.walk(ast.parse(fence.text, str(fence))):
         if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("kairos_"):
             module = import_module(node.module)
@@ -232,12 +232,12 @@ def test_every_configuration_is_valid_and_gives_no_warning(fence: Fence) -> None
     text = re.sub(r"network_token:.*", f"network_token: {TOKEN}", fence.text)
     document = yaml.safe_load(text)
     assert isinstance(document, dict), f"{fence} is no configuration"
-    # A page that shows one block alone means it beside a token.
+    # A page that shows a single block assumes that a token is set too.
     documents = [("the token", f"p2p: {{network_token: {TOKEN}}}"), (str(fence), text)]
     assert parse_config(documents, load_plugins().sections()).warnings == ()
 
 
-def test_every_key_named_in_the_prose_is_one_of_the_configuration() -> None:
+def test_every_configuration_key_named_in_the_prose_exists() -> None:
     known = _documented_keys()
     for page in PAGES:
         for key in re.findall(r"`((?:p2p|kubevip|k3s|k3s-agent)\.[\w.-]+)(?::[^`]*)?`", prose(page)):
@@ -282,7 +282,7 @@ def rows(page: Path) -> dict[str, list[str]]:
     return found
 
 
-def test_every_drop_is_in_the_reference_and_no_other() -> None:
+def test_the_reference_lists_exactly_the_drop_reasons_in_the_code() -> None:
     plain = (Drop, TlsDrop, DhtDrop, PortmapDrop, RelayDrop)
     names = {*(str(drop) for drops in plain for drop in drops), *(f"vpn_{drop}" for drop in VpnDrop)}
     documented = rows(DOCS / "reference" / "drops.md")
@@ -308,7 +308,7 @@ def test_every_method_of_the_interfaces_is_in_the_reference(name: str) -> None:
     assert set(re.findall(r"`(\w+)\(", methods)) == set(interface.__abstractmethods__)
 
 
-def test_every_kind_of_plugin_names_its_check() -> None:
+def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> None:
     checks = rows(DOCS / "reference" / "plugins.md")
     for kind in set(Kind) - {Kind.COMMANDS}:
         module, _, function = checks[kind.value][0].strip("`").rpartition(".")
@@ -329,10 +329,11 @@ def test_the_limits_in_the_reference_are_those_of_the_code() -> None:
     assert len(documented) > 8
     for name, value in documented.items():
         module, _, constant = name.partition(".")
-        assert float(value) == getattr(import_module(f"kairos_core.protocol.{module}"), constant), name
+        package = "ledger" if (ROOT / f"kairos_core/ledger/{module}.py").exists() else "gossip"
+        assert float(value) == getattr(import_module(f"kairos_core.{package}.{module}"), constant), name
 
 
-def test_every_path_of_source_named_in_a_page_is_there() -> None:
+def test_every_source_path_named_in_a_page_exists() -> None:
     for page in PAGES:
         folders = [ROOT, ROOT / "kairos_core", ROOT / "plugins/net_vpn/kairos_net_vpn", ROOT / "plugins/transport_tls"]
         for path in re.findall(r"`((?:[\w-]+/)+[\w-]+\.(?:py|md|txt))`", prose(page)):

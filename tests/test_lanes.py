@@ -1,4 +1,4 @@
-"""`scripts/lanes.py`, by which `./run test` hands out the tests to its workers."""
+"""`scripts/lanes.py`, which distributes the tests of `./run test` to two groups of workers, called lanes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 pytestmark = pytest.mark.system
 
 SCRIPTS = Path(__file__).parents[1] / "scripts"
-LANES = ("--dist=load", "--tx=popen//lane=system", "--tx=popen//lane=processor")
+LANES = ("--dist=load", "--tx=popen//lane=system", "--tx=popen//lane=cpu")
 MARKERS = "[pytest]\nmarkers =\n    system\n    simulation\n"
 
 
@@ -35,27 +35,27 @@ def test_each_test_runs_once_and_in_its_lane(tmp_path: Path) -> None:
 def test_system(n, request): assert request.config.workerinput["lane"] == "system"
 
 @pytest.mark.parametrize("n", range(4))
-def test_unit(n, request): assert request.config.workerinput["lane"] == "processor"
+def test_unit(n, request): assert request.config.workerinput["lane"] == "cpu"
 """,
     )
     assert "9 passed" in done.stdout, done.stdout
     assert done.returncode == 0
 
 
-def test_a_lane_without_tests_is_no_failure(tmp_path: Path) -> None:
+def test_a_lane_without_tests_does_not_fail_the_run(tmp_path: Path) -> None:
     done = run(tmp_path, "def test_unit(): pass")
     assert "1 passed" in done.stdout, done.stdout
     assert done.returncode == 0
 
 
-def test_a_failure_is_told_with_the_command_that_runs_it_alone(tmp_path: Path) -> None:
+def test_a_failure_prints_the_command_that_reruns_the_test(tmp_path: Path) -> None:
     done = run(tmp_path, "def test_one(): assert False\ndef test_other(): pass")
     assert "\n./run test 'test_module.py::test_one'\n" in done.stdout, done.stdout
     assert "test_other'" not in done.stdout
     assert done.returncode == 1
 
 
-def test_a_worker_that_dies_fails_its_test_and_no_other(tmp_path: Path) -> None:
+def test_a_crashed_worker_fails_only_its_current_test(tmp_path: Path) -> None:
     done = run(
         tmp_path,
         """

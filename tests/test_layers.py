@@ -56,8 +56,7 @@ RANK = {path.stem: 0 for path in (ROOT / "kairos_core").glob("*.py")} | {
 
 VPN = ROOT / "plugins/net_vpn/kairos_net_vpn"
 VPN_LAYERS = ["host", "records", "wireguard", "peers", "dataplane", "routing", "members", "supervision"]
-"""The packages of the VPN, from the lowest to the highest. A package may use those before it, and itself; the modules
-beside them use all."""
+"""The VPN's packages, lowest first. A package may import those before it; top-level modules may import all."""
 
 PURE = {
     *("errors", "settings", "vpn_settings", "model", "drops", "rate_limit", "yaml_loading", "guest_access"),
@@ -74,7 +73,7 @@ IMPURE = {
 }
 
 PURE_PARTS = ("urllib.parse.", "pathlib.PurePath", "random.Random")
-"""Parts of those modules that do nothing by themselves. A Random is an argument, and never made in pure code."""
+"""The side-effect-free parts of those modules. Pure code receives a Random as an argument and never creates one."""
 
 FORBIDDEN_NAMES = {"utils", "util", "common", "helpers", "helper", "manager", "base", "impl", "data", "info"}
 
@@ -115,7 +114,7 @@ def imported_layers(path: Path) -> Iterator[tuple[str, str]]:
 @pytest.mark.parametrize(
     "path", [path for path in CORE if path.parent.name != "kairos_core" or path.stem != "__init__"], ids=relative
 )
-def test_imports_go_down_only(path: Path) -> None:
+def test_a_core_package_imports_only_lower_layers(path: Path) -> None:
     layer = layer_of(path)
     assert layer in RANK, f"{layer} has no layer: put it into LAYERS, and into docs/explanation"
     for other, where in imported_layers(path):
@@ -174,7 +173,7 @@ def test_the_core_and_the_test_kit_import_no_plugin(path: Path) -> None:
 
 
 def test_of_the_core_only_the_demo_imports_the_test_kit() -> None:
-    """The machines of a cluster do not have the kit."""
+    """Cluster nodes do not have the test kit installed."""
     users = {
         relative(path)
         for path in CORE
@@ -208,13 +207,13 @@ def test_built_in_plugins_import_public_names_only_and_no_other_plugin(path: Pat
 
 
 @pytest.mark.parametrize("path", [*CORE, *KIT, *PLUGINS], ids=relative)
-def test_no_module_has_a_name_that_says_nothing(path: Path) -> None:
+def test_no_module_has_a_generic_name(path: Path) -> None:
     words = {part.removesuffix(".py") for part in path.relative_to(ROOT).parts}
     assert not words & FORBIDDEN_NAMES
 
 
 @pytest.mark.parametrize("path", [*CORE, *KIT, *PLUGINS], ids=relative)
-def test_every_module_says_what_it_is(path: Path) -> None:
+def test_every_module_has_a_docstring(path: Path) -> None:
     assert ast.get_docstring(ast.parse(path.read_text())), f"{relative(path)} has no docstring"
 
 

@@ -22,20 +22,20 @@ def reap(script: str, **environment: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("code", [0, 5])
-def test_the_exit_code_is_the_program_s(code: int) -> None:
+def test_the_reaper_returns_the_commands_exit_code(code: int) -> None:
     done = reap(f"exit {code}")
     assert (done.returncode, done.stderr) == (code, "")
 
 
-def test_a_program_that_a_signal_ended_has_the_exit_code_of_a_shell() -> None:
+def test_a_command_killed_by_a_signal_gives_the_exit_code_that_a_shell_would() -> None:
     assert reap("kill -TERM $$").returncode == 128 + 15
 
 
-def test_a_process_that_ends_soon_after_is_not_left_behind() -> None:
+def test_a_process_that_exits_shortly_after_the_command_is_not_reported() -> None:
     assert reap("sleep 0.2 >/dev/null 2>&1 &").returncode == 0
 
 
-def test_a_daemon_is_ended_and_told_with_the_test_that_started_it() -> None:
+def test_a_leftover_daemon_is_killed_and_reported_with_the_test_that_started_it() -> None:
     daemon = "setsid sh -c 'echo $$; exec sleep 600 2>/dev/null' & sleep 0.5"
     done = reap(daemon, PYTEST_CURRENT_TEST="tests/test_a.py::test_b (call)")
     assert done.returncode == 1
@@ -44,7 +44,7 @@ def test_a_daemon_is_ended_and_told_with_the_test_that_started_it() -> None:
     assert not Path(f"/proc/{pid}").exists()
 
 
-def test_ctrl_c_reaches_a_worker_that_has_a_session_of_its_own() -> None:
+def test_ctrl_c_reaches_a_worker_in_its_own_session() -> None:
     heeded = "import signal; signal.signal(2, signal.default_int_handler)"  # background jobs inherit it as ignored
     worker = f"{heeded}; import os, time; os.setsid(); print('ready', flush=True); time.sleep(60)"
     program = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {worker!r}])"

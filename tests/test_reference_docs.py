@@ -29,7 +29,7 @@ def _commands() -> Iterator[tuple[str, click.Command]]:
     context = click.Context(kairos)
     for name, builtin in COMMANDS.items():
         if find_spec(builtin.target.partition(":")[0]) is None:
-            continue  # a command of the table that is not there is a fault of the table: see its own test
+            continue  # the command table's own test reports missing commands
         command = kairos.get_command(context, name)
         assert command is not None
         yield name, command
@@ -42,7 +42,7 @@ def test_each_route_is_in_the_api_reference(operation: Route) -> None:
     assert f"| `{operation.method} {operation.path}` |" in API
 
 
-def test_the_api_reference_names_no_route_that_is_not_there() -> None:
+def test_every_route_in_the_api_reference_exists() -> None:
     named = set(re.findall(r"\| `([A-Z]+ /[^`]*)` \|", API))
     assert named == {f"{operation.method} {operation.path}" for operation in OPERATIONS}
 

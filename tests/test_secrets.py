@@ -1,4 +1,4 @@
-"""Secrets show in no repr, no string, no error: the values that carry them are asked for both."""
+"""Secrets never appear in a repr, a string or an error."""
 
 from __future__ import annotations
 
@@ -70,15 +70,15 @@ def test_no_way_of_printing_shows_a_secret(carrier: Any, secrets: list[str], cap
             assert secret not in text
 
 
-def test_the_secrets_are_there_where_they_are_asked_for() -> None:
-    """So that the test above cannot pass because nothing was there to show."""
+def test_secrets_are_available_on_explicit_request() -> None:
+    """Guards against the previous test passing because the objects hold no secret."""
     assert PLAN.join is not None
     assert PLAN.join.token.get_secret_value() == MARK
     assert parse_token(format_token(TOKEN)) == TOKEN
     assert len(KEYS) == 4
 
 
-def test_what_is_printed_still_says_what_it_is() -> None:
+def test_a_redacted_value_still_shows_what_it_is() -> None:
     assert "role=<Role.WORKER" in repr(PLAN)
     assert "n1" in repr(PLAN)
     assert "interval=3600" in repr(TOKEN)

@@ -1,4 +1,4 @@
-"""From samples to what docs/performance.md quotes."""
+"""The gossip benchmark's statistics, which docs/performance.md quotes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ BENCH = Path(__file__).parents[2] / "bench"
 
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """The modules of the benchmark, which are found beside its program."""
+    """Import the benchmark's modules from bench/."""
     monkeypatch.syspath_prepend(str(BENCH))
     import gossip
     from arena import figures, trials
@@ -41,14 +41,14 @@ def test_a_quantile_is_one_of_the_values_and_infinite_when_there_are_none(bench:
     assert bench.figures.quantile([], 0.5) == float("inf")
 
 
-def test_figures_are_medians_over_rounds_and_the_worst_is_told_beside(bench: Any) -> None:
+def test_results_are_medians_over_rounds_and_the_worst_case_is_reported_too(bench: Any) -> None:
     rounds = [sample(bench, scale) for scale in (1.0, 2.0, 30.0)]
     assert bench.figures.figures_of(rounds)["join"] == 2.0
     assert bench.figures.figures_of(rounds)["delivery_p99"] == 200.0
     assert bench.figures.worst_of(rounds)["join_max"] == 30.0
 
 
-def test_the_document_has_the_agreed_names_under_nodes_and_loss(bench: Any) -> None:
+def test_the_json_groups_results_by_node_count_and_loss(bench: Any) -> None:
     ours, serf = (bench.figures.figures_of([sample(bench, scale)]) for scale in (1.0, 4.0))
     rows = {"20/1": {"ours": ours, "serf": serf, "ratio": bench.figures.ratios(ours, serf)}}
     document = json.loads(json.dumps(bench.gossip.report(rows, {})))
@@ -61,7 +61,7 @@ def test_the_document_has_the_agreed_names_under_nodes_and_loss(bench: Any) -> N
     assert bench.figures.table(rows).count("\n| 20/1 |") == 3
 
 
-def test_what_edgevpn_sends_is_known_for_its_sizes_only(bench: Any) -> None:
+def test_the_edgevpn_ratio_is_given_only_for_known_network_sizes(bench: Any) -> None:
     ours = {"bytes_per_update": 60.9, "idle_bytes": 304.5}
     assert bench.figures.against_edgevpn(ours, 50) == pytest.approx({"bytes_per_update": 0.001, "idle_bytes": 0.001})
     assert bench.figures.against_edgevpn(ours, 51) == {}

@@ -1,4 +1,4 @@
-"""What the attacker of the flood sends, and what the benchmark makes of it."""
+"""The flood benchmark's packets and statistics."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def one_round(bench: Any, **values: float) -> Any:
-    """A round whose tests gave these values each and took one second of two."""
+    """Return a round with these values, in which each test used one CPU second in two seconds."""
     return {
         name: dict.fromkeys(bench.flood.TESTS, bench.trials.Sample(value, 2.0, 1.0)) for name, value in values.items()
     }
@@ -45,7 +45,7 @@ def verdicts(found: Any) -> dict[str, bool | None]:
 # -- the attacker
 
 
-def test_the_attacker_knows_the_targets_key_and_no_initiation_is_like_another(bench: Any) -> None:
+def test_each_flood_initiation_is_unique_and_made_for_the_targets_key(bench: Any) -> None:
     local = noise.LocalKeys(X25519PrivateKey.generate(), bytes(32))
     knocks = [bench.spoof.initiation(local.public, number) for number in range(100)]
     for knock in knocks:
@@ -55,7 +55,7 @@ def test_the_attacker_knows_the_targets_key_and_no_initiation_is_like_another(be
 
 
 @pytest.mark.parametrize(("number", "address"), [(0, "10.66.0.0"), (9999, "10.66.39.15")])
-def test_a_frame_is_a_datagram_from_a_source_of_its_own(bench: Any, number: int, address: str) -> None:
+def test_a_flood_frame_is_a_udp_datagram_with_its_own_source_address(bench: Any, number: int, address: str) -> None:
     frame = bench.spoof.frame(b"knock", number, MAC, TARGET)
     ip, udp = frame[14:34], frame[34:]
     assert frame[:6] == MAC
@@ -68,17 +68,17 @@ def test_a_frame_is_a_datagram_from_a_source_of_its_own(bench: Any, number: int,
     assert udp[8:] == b"knock"
 
 
-def test_every_source_has_an_address_of_the_route_and_a_port(bench: Any) -> None:
+def test_every_flood_source_has_a_routed_address_and_a_valid_port(bench: Any) -> None:
     last = bench.flood.MAX_SOURCES - 1
     frame = bench.spoof.frame(b"", last, MAC, TARGET)
     assert frame[26:28] == bytes([10, 66])
     assert struct.unpack("!H", frame[34:36])[0] == 1024 + last
 
 
-# -- the figures
+# -- statistics
 
 
-def test_ratios_are_of_the_flood_to_each_condition_of_the_same_round(bench: Any) -> None:
+def test_ratios_compare_the_flood_with_each_condition_of_the_same_round(bench: Any) -> None:
     found = document(
         bench,
         one_round(bench, quiet=4.0, control=3.0, flood=3.0),
@@ -92,7 +92,9 @@ def test_ratios_are_of_the_flood_to_each_condition_of_the_same_round(bench: Any)
 
 
 @pytest.mark.parametrize(("flood", "met"), [(2.8, True), (2.79, False)])
-def test_the_bound_is_held_to_quiet_and_not_to_the_control(bench: Any, flood: float, met: bool) -> None:
+def test_the_throughput_limit_is_checked_against_the_quiet_run_and_not_the_control(
+    bench: Any, flood: float, met: bool
+) -> None:
     found = verdicts(document(bench, one_round(bench, quiet=4.0, control=1.0, flood=flood)))
     assert {bound: each for bound, each in found.items() if bound.endswith("quiet")} == {
         "tcp1 >= 0.7 x quiet": met,
@@ -104,14 +106,14 @@ def test_the_bound_is_held_to_quiet_and_not_to_the_control(bench: Any, flood: fl
 @pytest.mark.parametrize(
     ("oldest", "renewal", "met"), [(121.0, True, True), (141.0, True, False), (None, True, False), (None, False, None)]
 )
-def test_a_renewal_is_judged_by_how_old_the_session_was(
+def test_a_session_renewal_is_judged_by_the_sessions_age(
     bench: Any, oldest: float | None, renewal: bool, met: bool | None
 ) -> None:
     found = document(bench, one_round(bench, quiet=1.0, control=1.0, flood=1.0), oldest=oldest, renewal=renewal)
     assert verdicts(found)["a session is renewed within 140 s"] is met
 
 
-def test_the_table_has_each_condition_and_what_the_flood_leaves_of_it(bench: Any) -> None:
+def test_the_table_shows_each_condition_with_its_flood_ratio(bench: Any) -> None:
     found = document(bench, one_round(bench, quiet=4.0, control=3.5, flood=3.0))
     rows = bench.flood.table(found).splitlines()[2:]
     assert rows == [
@@ -125,7 +127,7 @@ def test_the_table_has_each_condition_and_what_the_flood_leaves_of_it(bench: Any
 
 
 class Aged:
-    """A siege whose session has this age."""
+    """A fake flood setup whose session has this age."""
 
     def __init__(self, age: float) -> None:
         self._age = age
@@ -134,7 +136,7 @@ class Aged:
         return self._age
 
 
-async def test_a_session_that_was_made_before_the_flood_is_no_renewal(
+async def test_a_session_created_before_the_flood_does_not_count_as_renewed(
     bench: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bench.flood, "time", SimpleNamespace(monotonic=lambda: 1010.0))

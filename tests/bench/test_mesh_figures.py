@@ -1,4 +1,4 @@
-"""What the benchmark of a mesh makes of the memory that it reads."""
+"""The mesh benchmark's memory statistics."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def mesh(monkeypatch: pytest.MonkeyPatch) -> Any:
     return mesh
 
 
-def test_a_peer_takes_what_the_first_agents_have_grown_by_since_it_was_not_there(mesh: Any) -> None:
+def test_memory_per_peer_is_the_growth_of_the_first_agents_divided_by_the_new_peers(mesh: Any) -> None:
     few = [mesh.Memory(50_000_000, 28_000_000, 20_000_000, 9_000_000)] * 2
     many = [mesh.Memory(54_000_000, 28_400_000, 24_000_000, 9_160_000)] * 2
     others = [mesh.Memory(99_000_000, 99_000_000, 99_000_000, 99_000_000)]
@@ -28,5 +28,5 @@ def test_a_peer_takes_what_the_first_agents_have_grown_by_since_it_was_not_there
     assert (told["agent_mb"], told["data_plane_mb"]) == (54.0, 28.4)
 
 
-def test_private_memory_is_a_part_of_all_memory(mesh: Any) -> None:
+def test_private_memory_is_part_of_resident_memory(mesh: Any) -> None:
     assert 1_000_000 < mesh.private_bytes(os.getpid()) < mesh.resident_bytes(os.getpid())

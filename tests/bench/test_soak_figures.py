@@ -1,4 +1,4 @@
-"""When a soak is passed."""
+"""The pass criteria of the soak test."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ def missed(soak: Any, noted: Any) -> list[str]:
     return [bound for bound, is_met in bounds.items() if not is_met]
 
 
-def test_a_calm_hour_is_passed(soak: Any) -> None:
+def test_an_hour_without_stalls_or_memory_growth_passes(soak: Any) -> None:
     assert missed(soak, soak.calm) == []
 
 
-def test_growth_is_from_the_first_tenth_to_the_last_and_no_spike_between_counts(soak: Any) -> None:
+def test_memory_growth_compares_the_first_tenth_with_the_last_and_ignores_spikes(soak: Any) -> None:
     assert soak.endurance.growth([100] * 10 + [900] * 20 + [104] * 10) == pytest.approx(0.04)
     assert soak.endurance.growth([100]) == 0
 
@@ -46,12 +46,12 @@ def test_growth_is_from_the_first_tenth_to_the_last_and_no_spike_between_counts(
         ({"answers": 39}, "28 to 38 handshakes"),
     ],
 )
-def test_each_bound_is_missed_by_itself(soak: Any, change: dict[str, Any], bound: str) -> None:
+def test_each_soak_limit_can_fail_independently(soak: Any, change: dict[str, Any], bound: str) -> None:
     [found] = missed(soak, replace(soak.calm, **change))
     assert bound in found
 
 
-def test_only_silences_worth_telling_are_noted_with_when_they_began(soak: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_long_gaps_are_recorded_with_their_start_time(soak: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(now=100.0)
     fake = SimpleNamespace(monotonic=lambda: clock.now, time=lambda: 5000.0 + clock.now)
     monkeypatch.setattr(soak.pulse, "time", fake)

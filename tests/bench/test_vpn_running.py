@@ -1,4 +1,4 @@
-"""The benchmark of the VPN, run as people run it, for a few seconds."""
+"""Short runs of the VPN benchmarks from the command line."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BENCH = Path(__file__).parents[2] / "bench"
 
 
 def bench(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
-    """Start it as a shell does in the background: with SIGINT ignored."""
+    """Start a benchmark with SIGINT ignored, as a shell does for a background job."""
     return subprocess.Popen(
         ["env", "--ignore-signal=INT", sys.executable, str(BENCH / "vpn.py"), *arguments],
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
@@ -25,7 +25,7 @@ def bench(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
     )  # fmt: skip
 
 
-def test_one_round_against_the_bare_cable_gives_figures_of_both(tmp_path: Path) -> None:
+def test_one_round_reports_results_for_the_vpn_and_the_bare_link(tmp_path: Path) -> None:
     file = tmp_path / "figures.json"
     wish = ("--peers", "bare", "--tests", "rtt,tcp1,udpmix", "--rounds", "1", "--seconds", "1", "--json", str(file))
     process = bench(tmp_path, *wish)
@@ -61,7 +61,7 @@ def test_a_benchmark_that_is_interrupted_leaves_nothing_behind(tmp_path: Path, m
 
 
 @pytest.mark.thorough
-def test_the_profile_says_what_each_stage_of_a_packet_costs(tmp_path: Path) -> None:
+def test_the_profiler_reports_the_cost_of_each_packet_stage(tmp_path: Path) -> None:
     file = tmp_path / "profile.json"
     done = subprocess.run(
         [sys.executable, str(BENCH / "vpn_profile.py"), "--seconds", "1", "--json", str(file)],
@@ -76,7 +76,7 @@ def test_the_profile_says_what_each_stage_of_a_packet_costs(tmp_path: Path) -> N
 
 
 @pytest.mark.thorough
-def test_a_short_soak_with_loss_stands_and_counts_what_happened(tmp_path: Path) -> None:
+def test_a_short_soak_with_packet_loss_completes_and_reports_its_counters(tmp_path: Path) -> None:
     file = tmp_path / "soak.json"
     words = ("--minutes", "0.3", "--roam", "8", "--mbits", "5", "--json", str(file))
     subprocess.run(
@@ -88,7 +88,7 @@ def test_a_short_soak_with_loss_stands_and_counts_what_happened(tmp_path: Path) 
     assert found["broken"] == ""
     assert set(found["rss_mb"]) == {f"{side} {what}" for side in ("left", "right") for what in ("agent", "data plane")}
     assert all(20 < size < 200 for size in found["rss_mb"].values())
-    # Whether the path stood still for too long is for the soak to say, over an hour on a quiet machine.
+    # Stalls are not checked here: that needs an hour on an idle machine.
     assert set(found["longest_silence"]) == {"udp", "tcp"}
 
 

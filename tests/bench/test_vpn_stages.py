@@ -1,4 +1,4 @@
-"""Where the time of a data plane goes: what the probe notes, and what is made of it."""
+"""The data plane profiler's measurements and statistics."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def stages(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 @pytest.fixture
 def probe(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """The probe under another name than that by which Python imports it, with a clock that a test sets."""
+    """Import the probe under a name other than `sitecustomize`, with a fake clock."""
     spec = importlib.util.spec_from_file_location("probe", BENCH / "tunnels" / "probe" / "sitecustomize.py")
     assert spec is not None
     assert spec.loader is not None
@@ -38,7 +38,7 @@ def spend(probe: Any, ns: int) -> None:
     probe.clock.now += ns
 
 
-def test_time_between_two_calls_belongs_to_the_first(probe: Any) -> None:
+def test_time_between_two_calls_is_attributed_to_the_first(probe: Any) -> None:
     watch = probe.module.Stopwatch()
     read, send = watch.around("tun_read", lambda: spend(probe, 7)), watch.around("udp_send", lambda: spend(probe, 20))
     spend(probe, 1)
@@ -52,7 +52,7 @@ def test_time_between_two_calls_belongs_to_the_first(probe: Any) -> None:
     assert watch.stages["udp_send"] == [3, 60, 4], "what follows the last call is not known yet"
 
 
-def test_a_call_that_fails_is_noted_and_still_fails(probe: Any) -> None:
+def test_a_failing_call_is_recorded_and_still_raises(probe: Any) -> None:
     def refuse() -> None:
         spend(probe, 4)
         raise BlockingIOError
@@ -63,7 +63,7 @@ def test_a_call_that_fails_is_noted_and_still_fails(probe: Any) -> None:
     assert watch.stages["tun_read"] == [1, 4, 0]
 
 
-def test_a_timed_cipher_seals_and_opens_like_the_real_one(probe: Any) -> None:
+def test_a_timed_cipher_encrypts_and_decrypts_like_the_real_one(probe: Any) -> None:
     watch, key, nonce = probe.module.Stopwatch(), bytes(32), bytes(12)
     cipher = probe.module.timed_cipher(watch, AESGCM)(key)
     sealed = cipher.encrypt(nonce, b"packet", b"header")
@@ -76,7 +76,7 @@ def reading(**stages: list[int]) -> dict[str, Any]:
     return {"stages": stages, "own_cost": [100.0, 50.0], "now": stages["wait"][1] * 2}
 
 
-def test_the_difference_of_two_readings_is_told_for_each_unit_without_the_probes_own_cost(stages: Any) -> None:
+def test_stage_cost_is_reported_per_unit_without_the_probes_overhead(stages: Any) -> None:
     before = reading(wait=[1, 1_000_000, 500], seal=[10, 5_000, 5_000])
     after = reading(wait=[3, 9_000_000, 10_600], seal=[50, 65_000, 29_000])
     found = stages.between(before, after, 4)
@@ -93,6 +93,6 @@ def test_the_table_has_a_line_for_each_stage_and_their_sum(stages: Any) -> None:
     assert f"| **all** | {2.0 * len(stages.STAGES)} + {1.0 * len(stages.STAGES)} =" in shown
 
 
-def test_the_share_that_is_idle_is_what_was_waited_of_what_has_passed(stages: Any) -> None:
+def test_the_idle_share_is_waiting_time_divided_by_elapsed_time(stages: Any) -> None:
     before, after = reading(wait=[1, 100, 0]), reading(wait=[2, 400, 0])
     assert stages.share_idle(before, after) == pytest.approx(300 / 600)

@@ -1,4 +1,4 @@
-"""The cable of the benchmarks does what it says: loses, keeps packets small, hands out other addresses."""
+"""The benchmarks' link: packet loss, offload settings and address changes."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ async def offloads(machine: Any) -> dict[str, str]:
     return dict(re.findall(r"^\s*([\w-]+): (on|off)", shown, flags=re.MULTILINE))
 
 
-async def test_frames_are_lost_both_ways_at_the_share_that_was_asked_for(bench: Any) -> None:
+async def test_frames_are_dropped_in_both_directions_at_the_requested_rate(bench: Any) -> None:
     bed = await bench.testbed.lay(bench.lab, "wire", lossy=True)
     assert await lost_percent(bed) == 0
     await bench.testbed.lose(bed, 20)
@@ -51,7 +51,7 @@ async def test_frames_are_lost_both_ways_at_the_share_that_was_asked_for(bench: 
     assert await lost_percent(bed) == 0
 
 
-async def test_answered_handshakes_are_counted_and_nothing_else(bench: Any) -> None:
+async def test_only_handshake_responses_are_counted(bench: Any) -> None:
     bed = await bench.testbed.lay(bench.lab, "wire", lossy=True)
     await bench.testbed.lose(bed, 0)
     for text in (INITIATION, ANSWER, NO_ANSWER, ANSWER):
@@ -59,7 +59,7 @@ async def test_answered_handshakes_are_counted_and_nothing_else(bench: Any) -> N
     assert await bench.testbed.answers(bed) == 2
 
 
-async def test_without_loss_the_machines_are_joined_by_one_cable(bench: Any) -> None:
+async def test_without_loss_the_machines_are_connected_directly(bench: Any) -> None:
     bed = await bench.testbed.lay(bench.lab, "default", lossy=False)
     assert await lost_percent(bed, 3) == 0
     assert (await bed.one.run("ping", "-n", "-c1", "-W3", bed.two.ipv6)).code == 0
@@ -68,7 +68,7 @@ async def test_without_loss_the_machines_are_joined_by_one_cable(bench: Any) -> 
         await bench.testbed.lose(bed, 1)
 
 
-async def test_on_the_wire_profile_no_buffer_is_handed_over_whole(bench: Any) -> None:
+async def test_the_wire_profile_segments_large_buffers(bench: Any) -> None:
     bed = await bench.testbed.lay(bench.lab, "wire", lossy=False)
     for machine in bed.machines:
         found = await offloads(machine)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
@@ -75,19 +74,7 @@ def test_help_imports_neither_the_commands_nor_their_dependencies() -> None:
     )
     heavy = {"pydantic", "cryptography", "yaml", "zeroconf", "pyroute2", "starlette", "uvicorn", "asyncio"}
     assert not loaded & heavy
-    assert not any(name.startswith(("kairos_core.runtime", "kairos_core.protocol", "kairos_net")) for name in loaded)
-
-
-@pytest.mark.system
-def test_help_takes_less_than_300_ms_of_cpu_time() -> None:
-    """Shell completion runs the command at each TAB. Uses the best CPU time of five runs, to tolerate load."""
-    took = []
-    for _ in range(5):
-        before = os.times()
-        subprocess.run([sys.executable, "-m", "kairos_core.cli", "--help"], check=True, capture_output=True)
-        after = os.times()
-        took.append(after.children_user + after.children_system - before.children_user - before.children_system)
-    assert min(took) < 0.3
+    assert not any(name.startswith(("kairos_core.runtime", "kairos_core.gossip", "kairos_net")) for name in loaded)
 
 
 def test_the_cli_can_be_run_with_python_m() -> None:

@@ -1,4 +1,4 @@
-"""Writes the UDP datagrams that come in on eth0 for a port, as a wire tap would see them.
+"""Captures the UDP datagrams that arrive on eth0 for a port.
 
 Usage: capture.py PORT COUNT FILE     FILE gets one datagram in hexadecimal on each line.
 """

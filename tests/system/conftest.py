@@ -67,13 +67,13 @@ def libraries(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def outside_venv(tmp_path: Path, wheels: Path, libraries: Path) -> Path:
-    """Make a virtual environment in which plain pip has installed the core, the test kit and all built-in plugins."""
+    """Create a virtual environment, and install the core, the test kit and all bundled plugins with pip."""
     return make_venv(tmp_path / "venv", wheels, libraries)
 
 
 @pytest.fixture
 def released_kairos(tmp_path: Path, libraries: Path) -> Path:
-    """Build and install the last release from this repository's history, and return its `kairos` program."""
+    """Build and install the last release from this repository's history, and return its `kairos` executable."""
     source, wheels = tmp_path / "release", tmp_path / "release-wheels"
     source.mkdir()
     archive = subprocess.run(["git", "archive", LAST_RELEASE], cwd=ROOT, capture_output=True, check=False)
@@ -85,8 +85,10 @@ def released_kairos(tmp_path: Path, libraries: Path) -> Path:
 
 
 def make_venv(venv: Path, wheels: Path, libraries: Path) -> Path:
-    """Make a virtual environment with the Kairos wheels of a directory."""
-    options = ["--without-pip"] if (libraries / "pip").exists() else []  # an environment of uv has none to lend
+    """Create a virtual environment with the Kairos wheels of a directory."""
+    options = (
+        ["--without-pip"] if (libraries / "pip").exists() else []
+    )  # an environment created by uv has no pip to share
     subprocess.run([sys.executable, "-m", "venv", *options, str(venv)], check=True, capture_output=True)
     (site,) = venv.glob("lib/python*/site-packages")
     (site / "libraries.pth").write_text(f"{libraries}\n")
@@ -96,7 +98,7 @@ def make_venv(venv: Path, wheels: Path, libraries: Path) -> Path:
 
 @pytest.fixture
 def install_outside_plugin(wheels: Path) -> Callable[[Path], None]:
-    """Give a function that installs the outside plugin, a discovery from a file, into an environment."""
+    """Return a function that installs the third-party example plugin into an environment."""
 
     def add(venv: Path) -> None:
         pip_install(venv, *wheels.glob("acme_*.whl"))
@@ -122,7 +124,7 @@ def pip_install(venv: Path, *wheels: Path) -> None:
 
 @pytest.fixture(scope="session")
 def forks() -> Iterator[ForkServer]:
-    """What starts `kairos` on the machines: its imports would take most of the processor's time."""
+    """Start `kairos` on the machines by forking, because its imports would use most of the CPU time."""
     with fork_server() as forks:
         yield forks
 
@@ -132,8 +134,8 @@ async def lab(forks: ForkServer) -> AsyncIterator[Lab]:
     """An empty lab; a test adds the machines it needs."""
     async with Lab(forks=forks) as lab:
         yield lab
-        # pytest-timeout ends a test and not its task, which would go on while the lab is taken down, and leave what it
-        # has open to be complained of in whichever test comes next.
+        # pytest-timeout aborts a test but not its task. The task would keep running during teardown, and its open
+        # resources would cause warnings in the next test.
         left = asyncio.all_tasks() - {asyncio.current_task()}
         for task in left:
             task.cancel()

@@ -1,6 +1,6 @@
 """Serves the real API of a bridge whose ledger has 300 machines and 10,000 entries. The machines do not run.
 
-SIGUSR1 silences a rack of 20 machines, or brings it back; SIGUSR2 lets the agent hang. Some names are hostile.
+SIGUSR1 takes 20 machines offline or brings them back. SIGUSR2 makes the agent hang. Some names are malicious.
 """
 
 from __future__ import annotations

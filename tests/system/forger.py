@@ -1,6 +1,6 @@
-"""A member with the right token and bad intentions: pushes entries that break the rules over its own session.
+"""A malicious member with a valid token, which pushes invalid entries in a sync session.
 
-Usage: forger.py HOST:PORT VICTIM     The token is in $KAIROS_TOKEN; VICTIM is the peer id in whose name it writes.
+Usage: forger.py HOST:PORT VICTIM     The token is in $KAIROS_TOKEN; VICTIM is the peer ID to impersonate.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ NOT_NODES = (
     {"addresses": [], "seal_key": bytes(32), "network_id": "kairos", "wish": "emperor"},
     b"\x91" * 900 + b"\x01",
 )
-"""Values of `peers` that no honest node writes; as raw bytes where they are msgpack already."""
+"""Invalid values for the `peers` bucket. Those given as bytes are already msgpack."""
 
 
 def raw(identity: Identity, entry: Entry, network: bytes, body: bytes | None = None) -> bytes:
@@ -37,19 +37,19 @@ def raw(identity: Identity, entry: Entry, network: bytes, body: bytes | None = N
 
 
 def not_canonical(entry: Entry) -> bytes:
-    """The same entry, with its flags (0) written in two bytes instead of one."""
+    """Return the same entry with its flags (0) encoded in two bytes instead of one."""
     hlc = b"\xcf" + entry.hlc.to_bytes(8)
     return entry.body.replace(hlc + b"\x00", hlc + b"\xcc\x00")
 
 
 def forgeries(mine: Identity, victim: PeerId, network: bytes) -> list[bytes]:
-    """One of each kind."""
+    """Return one forged entry of each kind."""
     now = time.time()
     own = Entry("reports", str(mine.peer_id), pack({"role": "master"}), mine.peer_id, stamp(now))
     theirs = replace(own, key=str(victim), value=pack({"role": "worker", "address": "10.1.0.66"}))
     return [
-        raw(mine, theirs, network),  # our name on another's key
-        raw(mine, replace(theirs, author=victim), network),  # another's name without its key
+        raw(mine, theirs, network),  # our author ID, another node's entry key
+        raw(mine, replace(theirs, author=victim), network),  # another node's author ID, without its signing key
         raw(mine, replace(own, hlc=stamp(now - 2 * LEASE)), network),
         raw(mine, replace(own, hlc=stamp(now + LEASE)), network),
         raw(mine, replace(own, value=bytes(MAX_VALUE + 1)), network),
@@ -60,7 +60,7 @@ def forgeries(mine: Identity, victim: PeerId, network: bytes) -> list[bytes]:
 
 
 def oddities(network: bytes) -> list[bytes]:
-    """Well-signed entries of members that are none."""
+    """Return correctly signed entries of members that do not exist."""
     entries = []
     for number, value in enumerate(NOT_NODES):
         who = Identity(os.urandom(31) + bytes([number]))
@@ -70,7 +70,7 @@ def oddities(network: bytes) -> list[bytes]:
 
 
 async def push(transport: TlsTransport, target: Address, entries: list[bytes]) -> None:
-    """Run one session as its caller, and send these entries instead of those that are wanted."""
+    """Start a sync session, and send these entries instead of the requested ones."""
     stream = await transport.connect(target)
     await stream.send(encode_message(Hello(7373, int(time.time() * 1000))))
     decode_message(await stream.receive())
@@ -84,7 +84,7 @@ async def push(transport: TlsTransport, target: Address, entries: list[bytes]) -
 
 
 async def say(transport: TlsTransport, target: Address, *messages: bytes) -> None:
-    """Open a session, say what does not belong there, and wait until the agent has ended it."""
+    """Open a session, send an unexpected message, and wait until the agent closes it."""
     stream = await transport.connect(target)
     for message in messages:
         await stream.send(message)

@@ -1,6 +1,6 @@
-"""`kairos`, killed with SIGKILL at the Nth moment of saving after a test has written N into the file `fuse`.
+"""Runs `kairos`, and kills it with SIGKILL at the Nth save point after a test writes N to the file `fuse`.
 
-The moments lie before each fsync (so before and after a file is renamed), and after each batch of the ledger.
+Save points are before each fsync (so before and after a file is renamed), and after each ledger batch.
 """
 
 import os

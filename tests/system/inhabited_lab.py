@@ -1,4 +1,4 @@
-"""Makes a lab with running programs, says what it made, and waits to be killed (or, with --once, goes on)."""
+"""Creates a lab with running processes, prints what it created, and waits to be killed (except with --once)."""
 
 import asyncio
 import json
@@ -15,7 +15,7 @@ async def main() -> None:
         await one.run("ip", "tuntap", "add", "dev", "kairos0", "mode", "tun")
         link = (await one.run("ip", "-brief", "link", "show", "kairos0")).stdout
         await one.run("ping", "-n", "-c1", "-W1", lab.machines[1].ipv4)
-        # One that ignores polite signals, and one in a session of its own: nothing may escape.
+        # Cleanup must also catch a process that ignores signals, and one in its own session.
         programs = [
             await one.start("sh", "-c", "trap '' TERM INT HUP; sleep 300; sleep 300"),
             await one.start("setsid", "--fork", "--wait", "sleep", "301"),
@@ -26,7 +26,7 @@ async def main() -> None:
             await asyncio.sleep(300)
 
 
-# Whoever runs the tests in the background has SIGINT ignored for them, and children inherit that.
+# A test run in the background has SIGINT ignored, and child processes inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 try:
     asyncio.run(main())

@@ -11,7 +11,7 @@ import time
 import libtorrent
 
 QUIET = {"enable_upnp": False, "enable_natpmp": False, "enable_lsd": False, "enable_ip_notifier": False}
-"""What of libtorrent's defaults would ask others."""
+"""Turns off the libtorrent defaults that would contact outside hosts."""
 
 PORTS = {1: 25401}
 
@@ -33,7 +33,7 @@ def session(number: int) -> libtorrent.session:
 
 
 def known(sessions: list[libtorrent.session]) -> list[int]:
-    """Return how many nodes each node knows."""
+    """Return the size of each node's routing table."""
     for each in sessions:
         each.post_session_stats()
     time.sleep(0.2)
@@ -45,7 +45,7 @@ def main() -> None:
     count = int(sys.argv[1])
     sessions = [session(number) for number in range(1, count + 1)]
     for number, each in enumerate(sessions):
-        for step in (1, 2, 5, 11, 17):  # no node takes a bootstrap node into its table, so others are needed
+        for step in (1, 2, 5, 11, 17):  # a bootstrap node is never added to a routing table, so add others
             each.add_dht_node(address((number + step) % count + 1))
     while min(known(sessions), default=0) < min(count - 1, 8):
         time.sleep(0.3)

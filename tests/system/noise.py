@@ -1,4 +1,4 @@
-"""Sends noise to the gossip ports of agents: random bytes, and what was captured, cut, altered and sent again.
+"""Sends noise to agents' gossip ports: random bytes, and captured datagrams, truncated, altered or replayed.
 
 Usage: noise.py SECONDS CAPTURED HOST:PORT…     CAPTURED has a datagram in hexadecimal on each line.
 """
@@ -19,17 +19,17 @@ from kairos_core import Identity, NetworkKey
 Target = tuple[str, int]
 
 MIN_ROUNDS = 100
-"""Rounds that are exceeded even where they take longer than SECONDS, as on a busy machine."""
+"""The minimum number of rounds, even if they take longer than SECONDS on a busy machine."""
 
 
 def datagrams(captured: list[bytes]) -> list[bytes]:
-    """One round of datagrams; what a stranger on the wire can make."""
+    """Generate one round of datagrams that an attacker without the token can produce."""
     one = random.choice(captured)
     altered = bytearray(one)
     altered[random.randrange(20, len(altered))] ^= 1 << random.randrange(8)
     return [
         os.urandom(random.randrange(1400)),
-        b"\x01" + os.urandom(random.randrange(60, 1000)),  # the right version and no known key
+        b"\x01" + os.urandom(random.randrange(60, 1000)),  # a valid version with an unknown key
         one[: random.randrange(33)],
         bytes(altered),
         one,
@@ -43,7 +43,7 @@ def connect_and(target: Target, send: bytes) -> None:
 
 
 def pose_as_member(target: Target, pem: str) -> None:
-    """Shake hands under the label of the epoch, which anybody can guess, with a certificate of another network."""
+    """Try a TLS handshake with the epoch's label, which is guessable, and a certificate of another network."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["kairos/1"])
@@ -68,7 +68,7 @@ def main() -> None:
     targets = [(host, int(port)) for host, _, port in (text.rpartition(":") for text in sys.argv[3:])]
     sender, pem = socket.socket(socket.AF_INET, socket.SOCK_DGRAM), foreign_leaf()
     rounds = 0
-    held = []  # connections that say nothing
+    held = []  # idle connections
     while time.monotonic() < until or rounds <= MIN_ROUNDS:
         for target in targets:
             for datagram in datagrams(captured):

@@ -1,4 +1,4 @@
-"""All machines are off for a day, or for a hundred: what was set is there afterwards, and what was deleted is not."""
+"""Ledger values and deletions persist when all machines are off for one day or a hundred."""
 
 import asyncio
 import json
@@ -18,12 +18,12 @@ KAIROS = str(Path(sys.executable).with_name("kairos"))
 
 
 class LateAgent(Agent):
-    """An agent whose clock is ahead, as after a long absence. Not forked: its clock is set where a program starts."""
+    """An agent whose clock is ahead, as after long downtime. Not forked, because faketime acts at process start."""
 
     hours = 0
 
     async def start(self) -> None:
-        # Without faketime(1), which names semaphores by process ids: those of several machines are the same.
+        # Avoid faketime(1): it names semaphores by PID, and PIDs repeat across lab machines.
         (library,) = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
         clock = {"LD_PRELOAD": str(library), "FAKETIME": f"+{self.hours}h", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
         self.process = await self.machine.start(KAIROS, "start", "--config", CONFIG, env=clock)
@@ -40,7 +40,7 @@ def all_ready(seen: list[Status]) -> bool:
 
 @pytest.mark.timeout(300)  # three starts of a cluster
 @pytest.mark.thorough
-async def test_what_was_set_from_a_bridge_is_there_after_all_machines_were_off_for_days(lab: Lab) -> None:
+async def test_values_set_from_a_bridge_persist_after_all_machines_were_off_for_days(lab: Lab) -> None:
     install_engine(lab)
     await asyncio.gather(*[lab.add(name) for name in ("node-1", "node-2", "node-3", "laptop")])
     *nodes, laptop = lab.machines

@@ -1,4 +1,4 @@
-"""Sites behind routers that translate addresses, with a token and the address of a DHT in common."""
+"""Sites behind NAT routers that share only a token and the address of a DHT."""
 
 import asyncio
 import time
@@ -13,11 +13,10 @@ from kairos_testing.lab.site import add_site
 pytestmark = pytest.mark.system
 
 STEP = 60.0
-"""Seconds until they must have met, and the VPN carries packets. Measured: 3 to 6, and 7 to 10; the rest is for a busy
-machine."""
+"""Timeouts in seconds for discovery (measured: 3 to 6) and for VPN traffic (7 to 10), with room for load."""
 
 ROUND_TRIP = 0.1
-"""Seconds from a site to the DHT and back; twice as much from site to site."""
+"""Round-trip time in seconds from a site to the DHT. Between sites it is twice that."""
 
 
 def sees(count: int, seen: list[Status]) -> bool:
@@ -33,7 +32,7 @@ async def dht(lab: Lab) -> str:
 
 
 @pytest.mark.timeout(240)
-async def test_two_sites_behind_routers_meet_by_a_dht_alone(lab: Lab) -> None:
+async def test_two_sites_behind_nat_find_each_other_through_a_dht(lab: Lab) -> None:
     install_engine(lab)
     bootstrap = await dht(lab)
     machines = [await add_site(lab, name, delay=ROUND_TRIP) for name in ("shop", "ship")]
@@ -47,7 +46,7 @@ async def test_two_sites_behind_routers_meet_by_a_dht_alone(lab: Lab) -> None:
 
 
 def fill(agent: Agent, count: int) -> None:
-    """Set as many values of 100 bytes."""
+    """Set this many values of 100 bytes."""
     client = ApiClient(f"unix://{agent.machine.path(SOCKET)}", {})
     for number in range(count):
         client.put("x" * 100, "ledger", "values", f"key-{number}")
@@ -55,8 +54,8 @@ def fill(agent: Agent, count: int) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("entries", [500, pytest.param(3000, marks=pytest.mark.thorough)])  # one machine may set 3072
-async def test_two_sites_behind_routers_come_to_one_ledger(lab: Lab, entries: int) -> None:
-    """TCP does not get through: `add_site` drops what comes from outside unasked."""
+async def test_two_sites_behind_nat_synchronize_their_ledgers(lab: Lab, entries: int) -> None:
+    """TCP cannot connect, because `add_site` drops unsolicited inbound traffic."""
     install_engine(lab)
     bootstrap = await dht(lab)
     machines = [await add_site(lab, name, delay=ROUND_TRIP) for name in ("shop", "ship")]

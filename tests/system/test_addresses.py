@@ -31,7 +31,7 @@ async def ping(agent: Agent, address: str) -> None:
 
 
 async def start_rival_bridge(bridge: Agent, program: str, address: str, *flags: str) -> None:
-    """Let a bridge claim an address while it is cut off, with an identity that wins the tie, then connect it."""
+    """Let a disconnected bridge claim an address with an identity that wins the tie-break, then connect it."""
     seeds = (bytes([high, low]) * 16 for high in range(8) for low in range(256))
     ranked = sorted(seeds, key=lambda seed: Claim(IPv4Address(address), Identity(seed).peer_id, 0, 0).weight)
     state = f"/var/lib/kairos/{len(flags)}"  # each variant has an identity of its own
@@ -85,7 +85,7 @@ async def test_a_network_that_mixes_this_version_with_the_last_release_keeps_its
 
 
 @pytest.mark.timeout(600)
-async def test_the_advice_for_a_full_pool_makes_room_and_moves_no_machine(lab: Lab) -> None:
+async def test_following_the_advice_for_a_full_pool_adds_addresses_and_changes_none(lab: Lab) -> None:
     install_engine(lab)
     network, machines = Network.new(1), [await lab.add(f"node-{number}") for number in range(3)]
     agents = await launch(machines[:2], network, role="none", vpn={"subnet": "10.1.0.0/30"})

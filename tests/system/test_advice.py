@@ -35,14 +35,14 @@ async def firewall(machine: Machine) -> dict[str, str]:
     return next(each for each in await findings(machine) if each["check"] == "firewall")
 
 
-async def test_masters_are_told_to_share_their_critical_flags(lab: Lab) -> None:
+async def test_doctor_warns_that_masters_need_the_same_critical_flags(lab: Lab) -> None:
     flags = "k3s:\n  args: [--cluster-cidr=10.52.0.0/16, --embedded-registry]\n"
     machine = await configured(lab, Network.new(3, ha_masters=2).cloud_config() + flags)
     said = await complaints(machine)
     assert any("all masters" in each and "--cluster-cidr=10.52.0.0/16" in each for each in said), said
 
 
-async def test_the_embedded_registry_is_told_to_need_its_file(lab: Lab) -> None:
+async def test_doctor_warns_that_the_embedded_registry_needs_registries_yaml(lab: Lab) -> None:
     flags = "k3s:\n  args: [--cluster-cidr=10.52.0.0/16, --embedded-registry]\n"
     machine = await configured(lab, Network.new(3, ha_masters=2).cloud_config() + flags)
     assert "registries.yaml" in " ".join(await complaints(machine))
@@ -52,7 +52,7 @@ async def test_the_embedded_registry_is_told_to_need_its_file(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("ha_masters", [0, 2])
-async def test_without_the_vpn_the_firewall_advice_opens_what_kubernetes_needs(lab: Lab, ha_masters: int) -> None:
+async def test_without_the_vpn_the_firewall_advice_opens_the_kubernetes_ports(lab: Lab, ha_masters: int) -> None:
     machine = await configured(lab, Network.new(3, ha_masters).cloud_config(vpn=NO_VPN))
     await machine.run("nft", DROP_ALL)
     found = await firewall(machine)
@@ -64,7 +64,7 @@ async def test_without_the_vpn_the_firewall_advice_opens_what_kubernetes_needs(l
     assert (await firewall(machine))["verdict"] == "ok"
 
 
-async def test_with_an_elastic_ip_the_firewall_advice_opens_the_port_that_masters_have(lab: Lab) -> None:
+async def test_with_an_elastic_ip_the_firewall_advice_opens_the_masters_api_port(lab: Lab) -> None:
     more = "kubevip: {eip: 192.168.77.200}\nk3s: {args: [--https-listen-port=7443]}\n"
     machine = await configured(lab, Network.new(3).cloud_config() + more)
     await machine.run("nft", DROP_ALL)

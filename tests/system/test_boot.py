@@ -1,4 +1,4 @@
-"""A boot in which the init system starts k3s before the agent has made the VPN's interface."""
+"""A boot in which the init system starts k3s before the agent has created the VPN interface."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def are_ready(seen: list[Status]) -> bool:
 
 
 async def reboot(machine: Machine) -> None:
-    """Cut the power and bring it back. Machines share the host's kernel, so the new boot ID is laid over its own."""
+    """Power-cycle a machine. It shares the host's kernel, so a new boot ID is mounted over the host's."""
     await machine.power_off()
     await machine.power_on()
     machine.path("/run/boot_id").write_text(f"{uuid.uuid4()}\n")
@@ -30,7 +30,7 @@ async def reboot(machine: Machine) -> None:
 
 
 async def start_k3s(machine: Machine, service: str, words: str) -> None:
-    """Start k3s from the files of the last boot, as an init system does, and wait for words in its log."""
+    """Start k3s from the last boot's files, as an init system does, and wait for a message in its log."""
     log = machine.path(f"/var/log/{service}.log")
     log.write_text("")
     await machine.run("kairos", "engine", "start")
@@ -41,13 +41,13 @@ async def start_k3s(machine: Machine, service: str, words: str) -> None:
 
 
 async def boot_master(machine: Machine) -> None:
-    """Boot as far as the agent's start. A k3s server ends without its interface."""
+    """Boot up to the agent's start. A k3s server exits if its interface is missing."""
     await reboot(machine)
     await start_k3s(machine, "k3s", "unable to find interface")
 
 
 async def boot_worker(machine: Machine) -> None:
-    """Boot as far as the agent's start. A k3s agent waits for its server without its interface."""
+    """Boot up to the agent's start. A k3s agent waits for its server if its interface is missing."""
     await reboot(machine)
     await start_k3s(machine, "k3s-agent", "Failed to validate connection to cluster")
 
@@ -64,7 +64,7 @@ async def until_pods_talk(one: Agent, other: Agent) -> None:
         await asyncio.sleep(0.1)
 
 
-async def test_pods_are_back_after_a_boot_in_which_k3s_was_before_its_interface(lab: Lab) -> None:
+async def test_pods_recover_after_a_boot_in_which_k3s_started_before_the_vpn_interface(lab: Lab) -> None:
     install_engine(lab, flannel=True)
     await asyncio.gather(lab.add("node-1"), lab.add("node-2"))
     agents = await launch(lab.machines, Network.new(2))

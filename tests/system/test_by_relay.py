@@ -1,4 +1,4 @@
-"""Sites that reach each other by nothing but a relay, with the token and the relay's address in common."""
+"""Sites that can reach each other only through a relay, and share the token and the relay's address."""
 
 import asyncio
 import json
@@ -13,7 +13,7 @@ from kairos_testing.lab.site import Router, add_neighbour, add_site, configure_r
 pytestmark = pytest.mark.system
 
 STEP = 60.0
-"""Seconds for each step. Measured: a few; the rest is for a busy machine."""
+"""Timeout in seconds for each step. A step takes a few seconds on an idle machine."""
 
 PORT = 7443
 
@@ -32,7 +32,7 @@ async def ping(machine: Machine, address: str) -> None:
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("router", [Router.NO_UDP, Router.SYMMETRIC])
-async def test_two_sites_without_a_direct_path_are_one_network(lab: Lab, router: Router) -> None:
+async def test_two_sites_without_a_direct_path_form_one_network(lab: Lab, router: Router) -> None:
     install_engine(lab)
     public = await lab.add("public")
     await relay(public)
@@ -49,7 +49,7 @@ async def test_two_sites_without_a_direct_path_are_one_network(lab: Lab, router:
 
 @pytest.mark.timeout(240)
 @pytest.mark.thorough
-async def test_a_machine_takes_up_the_relay_that_its_neighbour_names(lab: Lab) -> None:
+async def test_a_machine_uses_the_relay_that_its_neighbour_advertises(lab: Lab) -> None:
     install_engine(lab)
     public = await lab.add("public")
     await relay(public)
@@ -60,7 +60,7 @@ async def test_a_machine_takes_up_the_relay_that_its_neighbour_names(lab: Lab) -
     seen = await until(agents, lambda seen: sees(3, seen) and all(s["me"]["address"] for s in seen), STEP, "a VPN")
     await ping(untold, seen[1]["me"]["address"])
     said, wanted, deadline = "", f"{public.ipv4}:{PORT} answers", time.monotonic() + STEP
-    while wanted not in said and time.monotonic() < deadline:  # until its next look, its neighbour relays for it
+    while wanted not in said and time.monotonic() < deadline:  # until its next check, the neighbour relays for it
         await asyncio.sleep(2)
         said = " ".join((await untold.run("kairos", "doctor", check=False)).stdout.split())
     assert wanted in said
@@ -75,17 +75,17 @@ async def paths(machines: list[Machine]) -> list[str]:
 
 
 async def until_paths(machines: list[Machine], wanted: str) -> float:
-    """Wait until the VPN reaches the machines so; return how long that took."""
+    """Wait until the VPN uses the wanted kind of path, and return the seconds that took."""
     began = time.monotonic()
     async with asyncio.timeout(STEP):
-        while any(not (path or "").startswith(wanted) for path in await paths(machines)):  # noqa: ASYNC110 - nothing wakes us
+        while any(not (path or "").startswith(wanted) for path in await paths(machines)):  # noqa: ASYNC110 - polls another process
             await asyncio.sleep(0.2)
     return time.monotonic() - began
 
 
 @pytest.mark.timeout(400)
 @pytest.mark.thorough
-async def test_the_relay_is_left_for_a_direct_path_and_taken_again_without_one(lab: Lab) -> None:
+async def test_the_vpn_prefers_a_direct_path_and_falls_back_to_the_relay(lab: Lab) -> None:
     install_engine(lab)
     public = await lab.add("public")
     process = await relay(public)
@@ -116,7 +116,7 @@ async def test_the_relay_is_left_for_a_direct_path_and_taken_again_without_one(l
 
 
 @pytest.mark.timeout(240)
-async def test_an_operator_reaches_the_cluster_from_where_no_udp_gets_out(lab: Lab) -> None:
+async def test_an_administrator_reaches_the_cluster_from_a_network_that_blocks_udp(lab: Lab) -> None:
     install_engine(lab)
     public = await lab.add("public")
     await relay(public)
@@ -126,7 +126,7 @@ async def test_an_operator_reaches_the_cluster_from_where_no_udp_gets_out(lab: L
     [seen] = await until(agents, lambda seen: seen[0]["me"]["engine"] == "ready", STEP, "a cluster")
     await hotel.start("kairos", "bridge", "--relay", where, env={"KAIROS_TOKEN": network.token})
     await ping(hotel, seen["me"]["address"])
-    deadline = time.monotonic() + STEP  # the kubeconfig comes by gossip, which may be behind the VPN
+    deadline = time.monotonic() + STEP  # the kubeconfig arrives by gossip, possibly after the VPN is up
     while (shown := await hotel.run("kairos", "get-kubeconfig", check=False)).code:
         assert time.monotonic() < deadline, shown.stderr
         await asyncio.sleep(0.2)

@@ -1,4 +1,4 @@
-"""Stories of real agents on real machines: they share a token and nothing else."""
+"""Cluster formation with real agents that share only a token."""
 
 import asyncio
 import json
@@ -18,16 +18,16 @@ from kairos_testing.repeats import repeats
 pytestmark = pytest.mark.system
 
 FORMED = 60.0
-"""Seconds for a cluster to stand. Measured: 2 s; the rest is for a slow machine."""
+"""Timeout in seconds for a cluster to form. It takes 2 s on an idle machine."""
 
 RECOVERED = 10.0
-"""Seconds for a restarted agent to be what it was: what we promise."""
+"""The documented limit in seconds for a restarted agent to recover its state."""
 
 
 async def cluster(lab: Lab, nodes: int, ha_masters: int = 0) -> tuple[list[Agent], Network]:
-    """Start agents on this many new machines, all at once, and wait until Kubernetes is ready on all.
+    """Start agents concurrently on new machines, and wait until Kubernetes is ready on all.
 
-    However they start, only one of them may initialise the cluster.
+    Exactly one of them may initialise the cluster, whatever the start order.
     """
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(nodes)])
@@ -58,7 +58,7 @@ def roles(seen: Iterable[Status | None]) -> list[str]:
 
 
 def character(status: Status) -> tuple[str, str, str]:
-    """What must survive a restart."""
+    """Return the state that must survive a restart."""
     return status["me"]["peer"], status["me"]["address"], status["me"]["role"]
 
 
@@ -84,17 +84,17 @@ async def test_five_machines_form_one_cluster_and_a_sixth_joins_as_a_worker(lab:
     assert all(f"node-{number}" in listed for number in range(1, 7))
 
 
-async def test_pings_go_through_the_tunnel_and_not_past_it(lab: Lab) -> None:
+async def test_pings_to_vpn_addresses_use_the_tunnel(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
     [own, address] = [status["me"]["address"] for status in await statuses(agents) if status]
     assert "dev kairos0" in (await agents[0].machine.run("ip", "route", "get", address)).stdout
     await reach({agents[0].machine: own, agents[1].machine: address}, 5)
-    # Without the tunnel the address is nobody's: the bridge does not carry it.
+    # Without the tunnel the address is unreachable: the lab's bridge does not route it.
     await agents[0].machine.run("ip", "link", "set", "kairos0", "down")
     assert await ping(agents[0].machine, address) is None
 
 
-async def test_every_agent_that_is_killed_comes_back_as_what_it_was(lab: Lab) -> None:
+async def test_a_killed_agent_restarts_with_the_same_identity_role_and_address(lab: Lab) -> None:
     agents, _ = await cluster(lab, 4, ha_masters=2)
     before = [status for status in await statuses(agents) if status]
     assert roles(before) == ["master/clusterinit", "master/ha", "master/ha", "worker"]
@@ -111,7 +111,7 @@ async def test_every_agent_that_is_killed_comes_back_as_what_it_was(lab: Lab) ->
     assert roles(await statuses(agents)) == roles(before)
 
 
-async def test_kubernetes_starts_afresh_when_somebody_deleted_its_interface(lab: Lab) -> None:
+async def test_kubernetes_restarts_when_the_vpn_interface_is_deleted(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
     machine = agents[1].machine
 
@@ -127,7 +127,7 @@ async def test_kubernetes_starts_afresh_when_somebody_deleted_its_interface(lab:
     await until(agents, all_ready, RECOVERED, "it is back")
 
 
-async def test_without_a_cluster_there_is_no_kubeconfig_and_the_command_says_so(lab: Lab) -> None:
+async def test_get_kubeconfig_reports_that_there_is_no_cluster_yet(lab: Lab) -> None:
     install_engine(lab)
     alone = await joins(lab, "alone", Network.new(2))
     await until([alone], lambda seen: True, 10, "the agent answers")
@@ -136,9 +136,9 @@ async def test_without_a_cluster_there_is_no_kubeconfig_and_the_command_says_so(
     assert len(answer.stderr.strip().splitlines()) == 1
 
 
-async def test_forced_roles_are_honoured_and_none_runs_no_kubernetes(lab: Lab) -> None:
+async def test_configured_roles_are_used_and_role_none_runs_no_kubernetes(lab: Lab) -> None:
     install_engine(lab)
-    network = Network.new(2)  # one that takes no role does not count
+    network = Network.new(2)  # a node with role none does not count
     wishes = {"boss": "master", "hand": "worker", "guest": "none"}
     agents = [await joins(lab, name, network, role=role) for name, role in wishes.items()]
 
@@ -159,13 +159,13 @@ async def test_two_machines_that_start_together_never_both_initialise(lab: Lab, 
     assert roles(seen) == ["master", "worker"]
 
 
-async def test_half_a_network_waits_and_the_whole_forms_one_cluster(lab: Lab) -> None:
+async def test_no_cluster_forms_until_enough_machines_are_online(lab: Lab) -> None:
     install_engine(lab)
     machines = [await lab.add(f"node-{number + 1}") for number in range(4)]
     await lab.partition(machines[:2], machines[2:])
     agents = await launch(machines, Network.new(4), minimum_nodes=2)
     await until(agents, lambda seen: all_see(2, seen), 15, "each half sees itself")
-    await asyncio.sleep(3)  # what is awaited is that nothing happens
+    await asyncio.sleep(3)  # check that nothing happens
     assert roles(await statuses(agents)) == [""] * 4
     await lab.heal()
     seen = await until(agents, all_ready, FORMED, "one cluster after the halves met")
@@ -173,7 +173,7 @@ async def test_half_a_network_waits_and_the_whole_forms_one_cluster(lab: Lab) ->
     assert len({status["cluster_id"] for status in seen}) == 1
 
 
-async def test_a_machine_that_may_be_alone_makes_a_cluster_alone(lab: Lab) -> None:
+async def test_a_single_machine_forms_a_cluster_if_the_minimum_is_one(lab: Lab) -> None:
     [agent], _ = await cluster(lab, 1)
     [status] = await statuses([agent])
     assert status is not None
@@ -182,17 +182,17 @@ async def test_a_machine_that_may_be_alone_makes_a_cluster_alone(lab: Lab) -> No
     assert "clusters:" in answer.stdout
 
 
-async def test_a_stranger_with_another_token_stays_outside(lab: Lab) -> None:
+async def test_a_machine_with_another_token_cannot_join(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
     stranger = await joins(lab, "stranger", Network.new(2))
     [alone] = await until([stranger], lambda seen: True, 10, "the stranger answers")
-    await asyncio.sleep(3)  # what is awaited is that nothing happens
+    await asyncio.sleep(3)  # check that nothing happens
     [alone] = await until([stranger], lambda seen: True, 10, "the stranger answers")
     assert [machine["name"] for machine in alone["machines"]] == ["stranger"]
     await until(agents, lambda seen: all_see(2, seen), 10, "the two see each other and nobody else")
 
 
-async def test_the_status_command_prints_what_the_agent_says(lab: Lab) -> None:
+async def test_the_status_command_prints_the_agents_status(lab: Lab) -> None:
     [agent], _ = await cluster(lab, 1)
     printed = json.loads((await agent.machine.run("kairos", "status", "--json")).stdout)
     told = await agent.status()
@@ -201,7 +201,7 @@ async def test_the_status_command_prints_what_the_agent_says(lab: Lab) -> None:
     assert set(printed) >= {"me", "phase", "machines", "milestones", "drops"}
 
 
-async def test_no_secret_stands_in_a_process_list_or_a_log(lab: Lab) -> None:
+async def test_no_secret_appears_in_the_process_list_or_a_log(lab: Lab) -> None:
     _, network = await cluster(lab, 2)
     laptop = await lab.add("laptop")
     await fetch_kubeconfig(laptop, network)

@@ -1,4 +1,4 @@
-"""What is published and installed: whole wheels, and the bundle, which one command installs from git."""
+"""The published wheels, and installation of the plugin bundle from git."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def ours(wheels: Path) -> list[Path]:
 
 
 def information(wheel: ZipFile, name: str) -> str:
-    """Return a file of the wheel's folder of metadata."""
+    """Return a file from the wheel's metadata directory."""
     (path,) = (path for path in wheel.namelist() if path.endswith(f".dist-info/{name}"))
     return wheel.read(path).decode()
 
@@ -48,7 +48,7 @@ def metadata(wheel: Path) -> Message:
         return HeaderParser().parsestr(information(file, "METADATA"))
 
 
-def test_every_wheel_has_the_licence_and_tells_of_itself(wheels: Path) -> None:
+def test_every_wheel_has_the_licence_and_descriptive_metadata(wheels: Path) -> None:
     for wheel in ours(wheels):
         with ZipFile(wheel) as file:
             assert information(file, "licenses/LICENSE") == LICENCE, wheel.name
@@ -59,8 +59,8 @@ def test_every_wheel_has_the_licence_and_tells_of_itself(wheels: Path) -> None:
         assert str(told.get_payload()).startswith("# "), f"{wheel.name} has no README"
 
 
-def test_no_wheel_refers_to_a_place(wheels: Path) -> None:
-    """An index refuses such wheels, and a folder of wheels would not be enough to install them."""
+def test_no_wheel_has_a_direct_url_dependency(wheels: Path) -> None:
+    """A package index rejects such wheels, and they could not be installed from a local directory."""
     for wheel in ours(wheels):
         assert not [need for need in metadata(wheel).get_all("Requires-Dist", []) if "@" in need], wheel.name
 
@@ -70,7 +70,7 @@ def test_the_bundle_is_an_extra_of_the_core(wheels: Path) -> None:
     assert {need.partition("<")[0] for need in needs if need.endswith("extra == 'default'")} == BUNDLE
 
 
-def test_the_kit_is_an_extra_of_the_core_and_no_part_of_it(wheels: Path) -> None:
+def test_the_test_kit_is_an_extra_and_not_in_the_core_wheel(wheels: Path) -> None:
     (core,) = wheels.glob("kairos_core-*.whl")
     (need,) = (need for need in metadata(core).get_all("Requires-Dist", []) if need.startswith("kairos-testing"))
     assert need.endswith("extra == 'testing'")
@@ -78,7 +78,7 @@ def test_the_kit_is_an_extra_of_the_core_and_no_part_of_it(wheels: Path) -> None
         assert [name for name in file.namelist() if "testing" in name] == ["kairos_core/testing/__init__.py"]
 
 
-def test_the_wheel_of_the_kit_has_every_file_and_its_programs_are_executable(wheels: Path) -> None:
+def test_the_test_kit_wheel_has_every_file_and_its_scripts_are_executable(wheels: Path) -> None:
     files = [path for path in ROOT.glob("testing/kairos_testing/**/*") if "__pycache__" not in path.parts]
     wanted = {str(path.relative_to(ROOT / "testing")): path.stat().st_mode & 0o100 for path in files if path.is_file()}
     with ZipFile(next(wheels.glob("kairos_testing-*.whl"))) as wheel:
@@ -99,7 +99,7 @@ def test_a_source_distribution_has_the_text_of_the_licence(tmp_path: Path) -> No
 
 @pytest.fixture
 def repository(tmp_path: Path) -> Path:
-    """Make a repository of the files as they are now, committed or not."""
+    """Create a git repository from the working tree, including uncommitted changes."""
     path = tmp_path / "repository"
     path.mkdir()
     names = subprocess.run(
@@ -116,14 +116,16 @@ def repository(tmp_path: Path) -> Path:
     return path
 
 
-def test_pip_learns_from_git_where_the_bundle_is(tmp_path: Path, repository: Path, libraries: Path) -> None:
+def test_an_install_from_git_points_pip_at_the_plugins_in_the_same_repository(
+    tmp_path: Path, repository: Path, libraries: Path
+) -> None:
     venv = tmp_path / "venv"
     subprocess.run([sys.executable, "-m", "venv", str(venv)], check=True)
     (site,) = venv.glob("lib/python*/site-packages")
     (site / "libraries.pth").write_text(f"{libraries}\n")
 
     def install(wish: str) -> None:
-        # Without what it needs, which takes a clone for each plugin: one stands for all.
+        # Skip dependencies, because pip clones once per plugin. Checking one plugin is enough.
         pip = [str(venv / "bin/python"), "-m", "pip", "--disable-pip-version-check", "install", "-q"]
         command = [*pip, "--no-index", "--no-build-isolation", "--no-deps", wish]
         done = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -1,4 +1,4 @@
-"""The doctor on a machine that is well, and on one with each of many faults: it finds each, and only that one."""
+"""`kairos doctor` on a healthy machine, and with injected faults."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SHUT = (
     "nft add rule inet guard input udp dport 51820 drop"
 )
 FAULTS = {
-    # check: (what plants the fault, what takes it away)
+    # check: (command that injects the fault, command that removes it)
     "LAN": ("ip link set eth0 down", "ip link set eth0 up"),
     "secrecy": (f"chmod 644 {CONFIG}", f"chmod 600 {CONFIG}"),
     "firewall": (
@@ -61,7 +61,7 @@ FAULTS = {
 
 
 async def wrong(machine: Machine) -> dict[str, str]:
-    """Return what the doctor finds wrong, by check."""
+    """Return the problems that `kairos doctor` reports, by check name."""
     answer = await machine.run("kairos", "doctor", "--json", check=False)
     found = {each["check"]: each["message"] for each in json.loads(answer.stdout) if each["verdict"] == "wrong"}
     assert answer.code == bool(found)
@@ -79,7 +79,7 @@ async def planted(machine: Machine, check: str) -> AsyncIterator[None]:
         await machine.run("sh", "-c", mend.replace("{k3s}", k3s))
 
 
-async def test_each_planted_fault_is_found_and_nothing_else(lab: Lab) -> None:
+async def test_doctor_reports_exactly_the_injected_fault(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")
     agent = Agent(machine)
@@ -93,7 +93,7 @@ async def test_each_planted_fault_is_found_and_nothing_else(lab: Lab) -> None:
     assert set(await wrong(machine)) == {"agent"}, "every fault was taken away again"
 
 
-async def test_on_a_node_that_is_well_nothing_is_wrong(lab: Lab) -> None:
+async def test_doctor_reports_no_problem_on_a_healthy_node(lab: Lab) -> None:
     install_engine(lab)
     for name in ("node-1", "node-2"):
         await lab.add(name)
@@ -107,7 +107,7 @@ async def test_on_a_node_that_is_well_nothing_is_wrong(lab: Lab) -> None:
     assert await wrong(lab.machines[0]) == {}
 
 
-async def test_a_network_that_reaches_nobody_is_found(lab: Lab) -> None:
+async def test_doctor_reports_a_vpn_that_reaches_no_peer(lab: Lab) -> None:
     install_engine(lab)
     for name in ("node-1", "node-2"):
         machine = await lab.add(name)
@@ -120,7 +120,7 @@ async def test_a_network_that_reaches_nobody_is_found(lab: Lab) -> None:
     assert "node-2, the only other live node, cannot be reached" in found["VPN peers"]
 
 
-async def test_a_kubernetes_that_an_agent_has_left_is_looked_after(lab: Lab) -> None:
+async def test_doctor_checks_kubernetes_while_the_agent_is_stopped(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")
     [agent] = await launch(lab.machines, Network.new(1))

@@ -1,4 +1,4 @@
-"""Real agents whose network gets a new secret while it runs. `-s` prints the measured times."""
+"""Rotation of the network secret with real agents. `-s` prints the measured times."""
 
 import asyncio
 import os
@@ -25,10 +25,10 @@ from kairos_testing.lab.site import Router, add_site
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
 STEP = 120.0
-"""Seconds for each step. Measured: a few; the rest is for a busy machine."""
+"""Timeout in seconds for each step. A step takes a few seconds on an idle machine."""
 
 REKEY = 100.0
-"""Seconds before which no VPN session is renewed for its age."""
+"""The minimum age in seconds at which a VPN session is rekeyed."""
 
 SEED = bytes(range(32))
 KEY = {"KAIROS_OPERATOR_KEY": "/etc/kairos/operator.key"}
@@ -49,7 +49,7 @@ def give_key(machine: Machine) -> None:
 
 
 async def operate(agent: Agent, *arguments: str, code: int | None = 0) -> str:
-    """Run a command with the operator's key beside an agent; return its output, or its error."""
+    """Run a command with the operator key on an agent's machine, and return its output or error."""
     give_key(agent.machine)
     done = await agent.machine.run("kairos", *arguments, env=KEY, check=False, timeout=STEP)
     assert code in (None, done.code), done.stdout + done.stderr
@@ -61,7 +61,7 @@ async def ask(agent: Agent, *path: str) -> Any:
 
 
 async def together(agents: Sequence[Agent], what: str) -> list[Status]:
-    """Wait until these agents have one ledger, and see each other alive and nobody else."""
+    """Wait until these agents have the same ledger, and see exactly each other as alive."""
 
     def holds(seen: list[Status]) -> bool:
         peers = {status["me"]["peer"] for status in seen}
@@ -88,14 +88,14 @@ def all_ready(seen: list[Status]) -> bool:
     return all(status["me"]["engine"] == "ready" for status in seen)
 
 
-async def test_a_machine_that_was_off_during_two_rotations_returns_with_its_read_only_file(lab: Lab) -> None:
+async def test_a_machine_that_missed_two_rotations_rejoins_with_its_read_only_config(lab: Lab) -> None:
     agents = here, away = await launch(await add_machines(lab, 2), new_network(2), **GOSSIP_ONLY)
     await together(agents, "one network")
     await away.stop()
     await together([here], "one machine is off")
     for _ in range(2):
         assert "updated on return: node-2" in await operate(here, "rotate", "--yes")
-    # A directory of the machine's own stands for /oem, which cannot be made without touching the host.
+    # Use a machine-local directory instead of /oem, which cannot be created without changing the host.
     script = f"mkdir /run/oem && cp -p {CONFIG} /run/oem && mount -o bind,ro /run/oem /run/oem && ! touch /run/oem/x"
     await away.machine.run("sh", "-c", script)
     began = time.monotonic()
@@ -105,7 +105,7 @@ async def test_a_machine_that_was_off_during_two_rotations_returns_with_its_read
 
 
 @pytest.mark.thorough
-async def test_after_a_rotation_newcomers_need_the_new_file_an_admission_or_the_operators_key(lab: Lab) -> None:
+async def test_after_a_rotation_new_machines_need_the_new_config_an_approval_or_the_operator_key(lab: Lab) -> None:
     network, machines = new_network(1), await add_machines(lab, 4)
     install_engine(lab)
     [first] = await launch(machines[:1], network)
@@ -142,7 +142,7 @@ async def test_after_a_rotation_newcomers_need_the_new_file_an_admission_or_the_
 
 
 @pytest.mark.thorough
-async def test_machines_of_a_file_that_asks_for_approval_found_no_cluster_until_they_are_admitted(lab: Lab) -> None:
+async def test_machines_that_require_approval_form_no_cluster_until_they_are_approved(lab: Lab) -> None:
     install_engine(lab)
     agents = one, other = [Agent(machine) for machine in await add_machines(lab, 2)]
     file = await operate(one, "create-config", "--approve", "--nodes", "1")
@@ -162,7 +162,7 @@ async def test_machines_of_a_file_that_asks_for_approval_found_no_cluster_until_
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("way", ["bootstrap", "relays"])
-async def test_a_machine_behind_a_router_finds_the_door_by_the_dht_or_a_relay(lab: Lab, way: str) -> None:
+async def test_a_machine_behind_nat_enrolls_through_the_dht_or_a_relay(lab: Lab, way: str) -> None:
     public = await lab.add("public")
     settings = {way: [f"{public.ipv4}:7373"], **GOSSIP_ONLY}
     if way == "relays":
@@ -176,7 +176,7 @@ async def test_a_machine_behind_a_router_finds_the_door_by_the_dht_or_a_relay(la
     await away.stop()
     await together([here], "one site is off")
     await operate(here, "rotate", "--yes")
-    await away.machine.run("rm", "-r", "/var/lib/kairos/ledger")  # as after a month: it knows no peer
+    await away.machine.run("rm", "-r", "/var/lib/kairos/ledger")  # as after a month offline: no known peers
     began = time.monotonic()
     await away.start()
     await together(agents, "the site is back")
@@ -185,7 +185,7 @@ async def test_a_machine_behind_a_router_finds_the_door_by_the_dht_or_a_relay(la
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("victim", ["gets the order", "hears of it"])
-async def test_kill_9_at_each_save_of_a_rotation_locks_nobody_out(lab: Lab, victim: str) -> None:
+async def test_sigkill_at_any_save_point_of_a_rotation_locks_no_node_out(lab: Lab, victim: str) -> None:
     network = new_network(2)
     first, second = await add_machines(lab, 2)
     [steady], fragile = await launch([first], network, **GOSSIP_ONLY), Agent(second)
@@ -202,9 +202,9 @@ async def test_kill_9_at_each_save_of_a_rotation_locks_nobody_out(lab: Lab, vict
         giver = fragile if victim == "gets the order" else steady
         give_key(giver.machine)
         command = await giver.machine.start("kairos", "rotate", "--yes", env=KEY, log="rotate")
-        while command.is_running and fragile.process.is_running:  # noqa: ASYNC110 - either may end first
+        while command.is_running and fragile.process.is_running:  # noqa: ASYNC110 - either may exit first
             await asyncio.sleep(0.1)
-        await asyncio.sleep(1.0)  # the orders of the era before are pruned a moment later
+        await asyncio.sleep(1.0)  # the previous secret version's orders are pruned a moment later
         if fragile.process.is_running:
             break
         assert not fuse.exists(), fragile.process.last_lines()
@@ -233,7 +233,7 @@ def places(seen: Sequence[Status]) -> dict[str, tuple[str, ...]]:
 
 
 @pytest.mark.thorough
-async def test_one_of_five_is_revoked_under_load_and_stays_out_while_the_others_go_on(lab: Lab) -> None:
+async def test_a_node_revoked_under_load_stays_excluded_while_the_other_four_keep_working(lab: Lab) -> None:
     install_engine(lab)
     network, (*machines, spare) = new_network(5), await add_machines(lab, 6)
     agents = await launch(machines, network)
@@ -249,9 +249,9 @@ async def test_one_of_five_is_revoked_under_load_and_stays_out_while_the_others_
     load = await others[0].machine.start("iperf3", "-c", before[others[1].name][0], "-b", "100M", "-t", "600")
     sessions = await handshakes(others)
 
-    os.kill(await stolen.process.pid(), signal.SIGSTOP)  # it obeys no order, and its data plane goes on
+    os.kill(await stolen.process.pid(), signal.SIGSTOP)  # it ignores orders, and its data plane keeps running
     print(await operate(others[0], "revoke", stolen.name, "--yes"))
-    await asyncio.sleep(6.0)  # what is awaited is that nothing happens
+    await asyncio.sleep(6.0)  # check that nothing happens
     ended, orders = time.time(), (await ask(others[0], "orders"))["orders"]
     [ordered] = [order["serial"] / 1000 for order in orders if order["kind"] == "revoke"]
     out = max(replies(ping)[-1] for pair, ping in pings.items() if stolen in pair) - ordered
@@ -286,7 +286,7 @@ async def test_one_of_five_is_revoked_under_load_and_stays_out_while_the_others_
 
 
 @pytest.mark.thorough
-async def test_a_lost_key_is_replaced_with_the_cluster_running_and_the_revoked_machine_out(lab: Lab) -> None:
+async def test_a_lost_operator_key_is_replaced_in_a_running_cluster_and_revocations_persist(lab: Lab) -> None:
     install_engine(lab)
     network, machines = new_network(1), await add_machines(lab, 4)
     [master] = await launch(machines[:1], network)

@@ -1,4 +1,4 @@
-"""`kairos vpn exit` with real agents: a server in the lab's internet tells from which address it is reached."""
+"""`kairos vpn exit` with real agents. A server on the lab's internet reports each client's source address."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def attached(*agents: Agent) -> None:
 
 
 @pytest.mark.parametrize("router", [Router.USUAL, Router.NO_UDP])
-async def test_a_machine_behind_a_router_goes_out_through_the_node_that_consents(lab: Lab, router: Router) -> None:
+async def test_a_machine_behind_nat_routes_through_a_node_that_allows_exit_traffic(lab: Lab, router: Router) -> None:
     web, gate, shop = await lab.add("web"), await lab.add("gate"), await add_site(lab, "shop", router=router)
     await web.start(sys.executable, "-c", MIRROR)
     await shop.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1")
@@ -73,7 +73,7 @@ async def test_a_machine_behind_a_router_goes_out_through_the_node_that_consents
     await prints(shop, "No route" if relay else "src fd", "ip", "route", "get", "2001:db8:2::1")
     chosen = await routing(shop)
 
-    if relay:  # the agent's new connection must not enter the tunnel that it is to carry
+    if relay:  # the agent's new relay connection must not be routed into the tunnel
         await relay.kill()
         await web.start("kairos", "relay")
     else:

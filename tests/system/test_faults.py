@@ -1,4 +1,4 @@
-"""Bad input and faults, on real agents: each is dropped or reported under its name, and nobody crashes."""
+"""Bad input and faults on real agents: each is counted or reported by name, and no agent crashes."""
 
 import asyncio
 import sys
@@ -18,7 +18,7 @@ from kairos_testing.lab import Lab
 pytestmark = pytest.mark.system
 
 FORMED = 60.0
-"""Seconds for a cluster to stand. Measured: 2 to 5 s; the rest is for a slow machine."""
+"""Timeout in seconds for a cluster to form. It takes 2 to 5 s on an idle machine."""
 
 PORT = 7373
 DAY = 86_400
@@ -44,7 +44,7 @@ async def cluster(lab: Lab, nodes: int, **p2p: Any) -> tuple[list[Agent], Networ
 
 
 def is_whole(seen: list[Status]) -> bool:
-    """Say whether all are ready, and see all others alive."""
+    """Return True if all nodes are ready and see all others alive."""
     names = {status["me"]["name"] for status in seen}
     return all(status["me"]["engine"] == "ready" and names <= living(status) for status in seen)
 
@@ -54,7 +54,7 @@ def living(status: Status) -> set[str]:
 
 
 def characters(seen: list[Status]) -> list[tuple[str, str, str, str]]:
-    """What no fault may change."""
+    """Return the state that no fault may change."""
     return [(s["me"]["peer"], s["me"]["role"], s["me"]["address"], s["cluster_id"]) for s in seen]
 
 
@@ -65,7 +65,7 @@ def ledger_of(agent: Agent) -> Any:
 async def eventually(holds: Callable[[], Awaitable[bool]], timeout: float) -> None:
     """Wait until a condition holds. Raises TimeoutError."""
     async with asyncio.timeout(timeout):
-        while not await holds():  # noqa: ASYNC110 - it lives in another process, which sets no event here
+        while not await holds():  # noqa: ASYNC110 - polls another process
             await asyncio.sleep(0.1)
 
 
@@ -113,19 +113,19 @@ def agent_log(agent: Agent) -> str:
     return agent.process.log.read_text(errors="replace")
 
 
-async def test_a_stranger_with_another_token_is_counted_and_never_appears(lab: Lab) -> None:
+async def test_a_machine_with_another_token_is_counted_and_never_listed(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
     stranger = Agent(await lab.add("stranger"))
     stranger.configure(Network.new(2).cloud_config(peers=[f"{agent.machine.ipv4}:{PORT}" for agent in agents]))
     await stranger.start()
-    # It refuses our certificate before we see its own: from here that is a handshake that was left.
+    # It rejects our certificate before sending its own, which we count as an aborted handshake.
     seen = await until(agents, counted("abandoned"), 20, "the stranger is counted")
     assert all(living(status) == {"node-1", "node-2"} for status in seen)
     [alone] = await until([stranger], lambda _: True, 10, "the stranger runs")
     assert [machine["name"] for machine in alone["machines"]] == ["stranger"]
 
 
-async def test_what_a_member_forges_is_dropped_by_name_and_honest_nodes_agree(lab: Lab) -> None:
+async def test_forged_entries_from_a_member_are_dropped_and_honest_nodes_agree(lab: Lab) -> None:
     agents, network = await cluster(lab, 3)
     before = await until(agents, is_whole, 10, "a whole cluster")
     victim = before[1]["me"]["peer"]
@@ -146,7 +146,7 @@ async def test_what_a_member_forges_is_dropped_by_name_and_honest_nodes_agree(la
     for agent in agents:
         assert "Traceback" not in agent_log(agent)
 
-    # What is odd but well signed is in every ledger now, and must not keep anybody from starting again.
+    # Every ledger now has malformed but correctly signed entries. They must not prevent a restart.
     await agents[2].stop()
     await agents[2].start()
     again = await until(agents, is_whole, 20, "a restart with the odd entries on disk")
@@ -154,7 +154,7 @@ async def test_what_a_member_forges_is_dropped_by_name_and_honest_nodes_agree(la
     assert "Traceback" not in agent_log(agents[2])
 
 
-async def test_a_wrong_join_token_shows_as_failed_with_the_reason_of_k3s(lab: Lab) -> None:
+async def test_a_wrong_join_token_shows_as_failed_with_the_k3s_error(lab: Lab) -> None:
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(3)])
     network = Network.new(3)
@@ -175,7 +175,7 @@ async def test_a_wrong_join_token_shows_as_failed_with_the_reason_of_k3s(lab: La
     await until(agents[:2], lambda seen: is_whole(seen) and is_told(seen), FORMED, "the others are ready, and see it")
 
 
-async def test_a_full_disk_is_reported_and_nothing_is_lost_when_there_is_room_again(lab: Lab) -> None:
+async def test_a_full_disk_is_reported_and_nothing_is_lost_once_space_is_freed(lab: Lab) -> None:
     install_engine(lab)
     for number in range(3):
         await lab.add(f"node-{number + 1}")
@@ -192,7 +192,7 @@ async def test_a_full_disk_is_reported_and_nothing_is_lost_when_there_is_room_ag
     [warning] = poor["warnings"]
     assert "full" in warning
     assert "Free some space" in warning
-    await eventually(lambda: agree(agents), 15)  # it still takes part
+    await eventually(lambda: agree(agents), 15)  # the node still synchronizes
     assert len(ledger_of(agents[2])["values"]) == 20
     assert characters(await until(agents, is_whole, 10, "all go on")) == characters(before)
 
@@ -206,7 +206,7 @@ async def test_a_full_disk_is_reported_and_nothing_is_lost_when_there_is_room_ag
     assert set(ledger_of(agents[2])["values"]) == {f"note-{number}" for number in range(20)}
 
 
-async def test_a_killed_data_plane_of_the_vpn_is_started_again_and_carries_packets(lab: Lab) -> None:
+async def test_a_killed_data_plane_is_restarted_and_carries_packets(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
     seen = await until(agents, is_whole, 10, "a whole cluster")
     find = ("pgrep", "-f", "kairos_net_vpn.dataplane")
@@ -221,7 +221,7 @@ async def test_a_killed_data_plane_of_the_vpn_is_started_again_and_carries_packe
     assert characters(await until(agents, is_whole, 10, "all go on")) == characters(seen)
 
 
-async def test_machines_whose_clocks_are_a_day_off_join_by_the_networks_time_and_say_so(lab: Lab) -> None:
+async def test_machines_with_clocks_a_day_off_join_with_network_time_and_report_it(lab: Lab) -> None:
     agents, network = await cluster(lab, 2)
     seeds = [f"{agent.machine.ipv4}:{PORT}" for agent in agents]
     for name, seconds in (("behind", -DAY), ("ahead", DAY)):

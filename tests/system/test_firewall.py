@@ -1,4 +1,4 @@
-"""`p2p.vpn.firewall` with real nftables: who reaches Kubernetes' ports, and how long the table stays."""
+"""`p2p.vpn.firewall` with real nftables: access to the Kubernetes ports, and the table's lifetime."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def all_ready(seen: list[Status]) -> bool:
     return all(status["me"]["engine"] == "ready" for status in seen)
 
 
-async def test_the_rules_let_in_the_vpn_pods_replies_and_the_elastic_ip_and_nobody_else(lab: Lab) -> None:
+async def test_the_firewall_allows_only_the_vpn_pods_replies_and_the_elastic_ip(lab: Lab) -> None:
     node, neighbor = await asyncio.gather(lab.add("node"), lab.add("neighbor"))
     await shell(neighbor, "ip address add fd77::2/64 dev eth0 nodad", "ip address add 10.42.200.1/32 dev eth0")
     await shell(neighbor, *(f"ip route add {each} via {node.ipv4}" for each in ("10.1.0.0/24", "10.43.0.0/16")))
@@ -119,7 +119,7 @@ async def test_the_rules_let_in_the_vpn_pods_replies_and_the_elastic_ip_and_nobo
     assert await asyncio.gather(*(connects(*each) for each in allowed)) == [True] * len(allowed)
 
 
-async def test_the_ports_are_closed_from_the_start_until_the_setting_or_the_node_goes(lab: Lab) -> None:
+async def test_the_ports_stay_closed_from_startup_until_the_setting_or_the_node_is_removed(lab: Lab) -> None:
     install_engine(lab, flannel=True)
     *machines, neighbor = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "neighbor")))
     network = Network.new(2)

@@ -1,4 +1,4 @@
-"""Programs that are forked onto machines are what they would be if an interpreter had been started for them."""
+"""A process forked onto a lab machine behaves like one started in a new interpreter."""
 
 import asyncio
 import os
@@ -48,14 +48,14 @@ async def machine(server: ForkServer) -> AsyncIterator[Machine]:
         yield await lab.add("one")
 
 
-async def test_it_runs_on_the_machine_with_its_own_arguments_and_environment(machine: Machine) -> None:
+async def test_a_forked_process_runs_on_the_machine_with_its_own_arguments_and_environment(machine: Machine) -> None:
     said = await machine.run("tell", env={"WORD": "a word"})
     count = len((await machine.run("env")).stdout.splitlines()) + 1
     assert (said.code, said.stderr) == (0, "")
     assert said.stdout == f"one / [] a word {count}\nbye\n"
 
 
-async def test_it_ends_as_a_script_does(machine: Machine) -> None:
+async def test_a_forked_process_exits_like_a_script(machine: Machine) -> None:
     refused = await machine.run("tell", "a reason", check=False)
     assert (refused.code, refused.stderr) == (1, "a reason\n")
     failed = await machine.run("fail", check=False)
@@ -65,10 +65,10 @@ async def test_it_ends_as_a_script_does(machine: Machine) -> None:
         await machine.run("sleep", timeout=0.3)
 
 
-async def test_it_is_killed_alone_and_with_its_machine(machine: Machine) -> None:
+async def test_a_forked_process_can_be_killed_alone_or_with_its_machine(machine: Machine) -> None:
     one, other = [await machine.start("sleep", log=name) for name in ("one", "other")]
     pid = await other.pid()
-    while not other.last_lines():  # noqa: ASYNC110 - it speaks when it runs
+    while not other.last_lines():  # noqa: ASYNC110 - it prints a line once it runs
         await asyncio.sleep(0.02)
     assert Path(f"/proc/{pid}/cmdline").read_text().rstrip("\0").endswith("/sleep")
     assert await one.kill() == -signal.SIGKILL
@@ -78,7 +78,7 @@ async def test_it_is_killed_alone_and_with_its_machine(machine: Machine) -> None
     assert not Path(f"/proc/{pid}").exists()
 
 
-def test_it_does_not_outlive_who_started_it(tmp_path: Path) -> None:
+def test_a_forked_process_does_not_outlive_the_process_that_started_it(tmp_path: Path) -> None:
     (tmp_path / "forked_programs.py").write_text(PROGRAMS)
     script = f"""
 import os, sys, time

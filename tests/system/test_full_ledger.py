@@ -1,4 +1,4 @@
-"""A program fills the ledger before there is a cluster: the person is told, the cluster forms, machines get in."""
+"""A client fills the ledger before the election. It gets an error, and the cluster still forms and grows."""
 
 import asyncio
 import json
@@ -13,11 +13,11 @@ from kairos_testing.lab import Lab
 pytestmark = [pytest.mark.system, pytest.mark.thorough]  # a thousand writes
 
 FORMED = 60.0
-"""Seconds for a cluster to stand, on a slow machine too."""
+"""Timeout in seconds for a cluster to form."""
 
 
 def fill(agent: Agent) -> tuple[int, str]:
-    """Set large values until the agent refuses one; return how many there are, and its words."""
+    """Set large values until the agent rejects one. Return their count and the error message."""
     client = ApiClient(f"unix://{agent.machine.path(SOCKET)}", {})
     for number in range(2000):
         try:
@@ -36,7 +36,7 @@ async def ledger_finding(agent: Agent) -> dict[str, str]:
     return next((finding for finding in json.loads(answer.stdout) if finding["check"] == "ledger"), {})
 
 
-async def test_a_cluster_forms_and_grows_though_a_program_has_filled_the_ledger(lab: Lab) -> None:
+async def test_a_cluster_forms_and_grows_with_a_full_ledger(lab: Lab) -> None:
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(4)])
     network = Network.new(3)

@@ -1,4 +1,4 @@
-"""A sole master is lost for good: the operator asks for a new generation, and the others go on."""
+"""Recovery from the permanent loss of the only master, by requesting a new generation."""
 
 import asyncio
 import json
@@ -11,7 +11,7 @@ from kairos_testing.lab import Lab
 pytestmark = pytest.mark.system
 
 FORMED = 60.0
-"""Seconds for a cluster to stand. Measured: 2 to 5 s; the rest is for a slow machine."""
+"""Timeout in seconds for a cluster to form. It takes 2 to 5 s on an idle machine."""
 
 
 def all_ready(seen: list[Status]) -> bool:
@@ -19,12 +19,12 @@ def all_ready(seen: list[Status]) -> bool:
 
 
 async def doctor(agent: Agent) -> tuple[int, dict[str, str]]:
-    """Return the exit code of `kairos doctor`, and its findings as verdicts by check."""
+    """Return the exit code of `kairos doctor`, and the severity of each check."""
     answer = await agent.machine.run("kairos", "doctor", "--json", check=False)
     return answer.code, {finding["check"]: finding["verdict"] for finding in json.loads(answer.stdout)}
 
 
-async def test_a_new_generation_takes_the_place_of_a_master_that_is_lost_for_good(lab: Lab) -> None:
+async def test_a_new_generation_replaces_a_permanently_lost_master(lab: Lab) -> None:
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(3)])
     agents = await launch(lab.machines, Network.new(3), auto={"ha": {"replace_after": 10}})
@@ -66,12 +66,12 @@ async def test_a_new_generation_takes_the_place_of_a_master_that_is_lost_for_goo
     async def nodes() -> str:
         return (await new.machine.run("k3s", "kubectl", "get", "nodes")).stdout
 
-    async with asyncio.timeout(30):  # a node registers itself a moment after its kubelet is well
-        while {agent.machine.name for agent in others} - set((await nodes()).split()):  # noqa: ASYNC110 - nothing wakes us
+    async with asyncio.timeout(30):  # a node registers shortly after its kubelet is healthy
+        while {agent.machine.name for agent in others} - set((await nodes()).split()):  # noqa: ASYNC110 - polling
             await asyncio.sleep(0.2)
     assert name not in await nodes()
 
-    # Should the old one come back after all, it is no second cluster, and its data is kept.
+    # If the old master returns, it does not run a second cluster, and its data is kept.
     await master.machine.power_on()
     await master.start()
     [back] = await until([master], lambda seen: seen[0]["generation"] == 2, 30, "it learns of the generation")

@@ -1,4 +1,4 @@
-"""No agent that a test, a benchmark or a demo starts asks anybody outside of its lab, not even DNS for a name."""
+"""Agents started by tests, benchmarks or the demo contact nothing outside their lab, not even DNS."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ table inet watch {
     }
 }
 """
-"""Counts what machines send by their gateway, whatever is not for the lab itself, and their requests for its ports."""
+"""Counts outbound traffic at the gateway, and port mapping requests to it."""
 
 LISTENING = 8.0
-"""Seconds after all agents run. A discovery asks in its first second, and again after five when DNS gives no answer."""
+"""Seconds to watch after all agents run. Discovery starts in the first second, and retries DNS after five."""
 
 
 async def strangers_asked(gateway: Machine) -> int:
@@ -41,7 +41,7 @@ async def strangers_asked(gateway: Machine) -> int:
 
 
 async def add_watched(lab: Lab, gateway: Machine, name: str) -> Machine:
-    """Switch on a machine whose way out, and to DNS, is the gateway."""
+    """Add a machine whose default route and DNS server are the gateway."""
     machine = await lab.add(name)
     await machine.run("ip", "route", "replace", "default", "via", gateway.ipv4)
     await machine.run("ip", "-6", "route", "replace", "default", "via", gateway.ipv6)
@@ -50,7 +50,7 @@ async def add_watched(lab: Lab, gateway: Machine, name: str) -> Machine:
     return machine
 
 
-async def test_no_agent_with_nothing_but_a_token_asks_a_stranger(lab: Lab) -> None:
+async def test_a_test_agent_with_only_a_token_contacts_no_outside_host(lab: Lab) -> None:
     gateway = await lab.add("gateway")
     gateway.path("/run/watch.nft").write_text(WATCH)
     await gateway.run("nft", "-f", "/run/watch.nft")
@@ -59,12 +59,12 @@ async def test_no_agent_with_nothing_but_a_token_asks_a_stranger(lab: Lab) -> No
     ]
     agents = await launch([kit], Network.new(2))  # as the demo and the benchmarks do
 
-    for machine in (lone, pytests, door):  # as an operator writes it
+    for machine in (lone, pytests, door):  # as an administrator writes it
         agents.append(Agent(machine))
         agents[-1].configure(f"p2p: {{network_token: {Network.new(2).token}}}\n")
     await agents[1].start()
     await bridge.start("kairos", "bridge", env={"EDGEVPNTOKEN": Network.new(2).token})
-    # Without the variable of the lab: these have what pytest gives to the processes of a test, and what ./run gives.
+    # Without the lab's variables: these agents get only the environment from pytest or from ./run.
     bare = ("env", *(f"--unset={name}" for name in ISOLATED))
     given = [f"{name}={os.environ[name]}" for name in ISOLATED]
     await pytests.start(*bare, *given, "kairos", "start", "--config", CONFIG)
@@ -74,9 +74,9 @@ async def test_no_agent_with_nothing_but_a_token_asks_a_stranger(lab: Lab) -> No
     await asyncio.sleep(LISTENING)
     assert await strangers_asked(gateway) == 0
 
-    await agents[1].stop()  # and this is what the gateway sees of an agent that may; a lab has no way out
+    await agents[1].stop()  # control: the gateway sees an agent that may go out; the lab has no uplink
     environment = {"KAIROS_PUBLIC_DHT": "on"}
     agents[1].process = await lone.start("kairos", "start", "--config", CONFIG, env=environment)
     async with asyncio.timeout(60):
-        while not await strangers_asked(gateway):  # noqa: ASYNC110 - nothing wakes us
+        while not await strangers_asked(gateway):  # noqa: ASYNC110 - polls another process
             await asyncio.sleep(0.2)

@@ -1,4 +1,4 @@
-"""Real clusters of upstream Kubernetes, formed by real agents and used from an operator's laptop."""
+"""Real upstream Kubernetes clusters, formed by real agents and used from an administrator's laptop."""
 
 import asyncio
 import base64
@@ -51,7 +51,7 @@ class Cluster:
         return [*self.masters, *self.workers]
 
     async def until_working(self, agents=None):
-        """Wait until Kairos calls these nodes ready, and their pods reach each other, a Service and its name."""
+        """Wait until Kairos reports these nodes ready, and their pods reach each other, a Service and its DNS name."""
         agents = agents or self.agents
         await until(agents, are_ready, TIMEOUT, "Kubernetes is ready")
         await self.workload.until_answering([agent.name for agent in agents], TIMEOUT)
@@ -115,7 +115,7 @@ async def install_next_to_the_kubelet_package(machine):
     await kairos(machine, "install")
 
 
-async def test_three_nodes_through_restarts_a_power_cut_a_leave_and_a_revocation(forks):
+async def test_a_three_node_cluster_survives_restarts_a_power_cut_a_leave_and_a_revocation(forks):
     """One cluster serves all steps, since forming it takes most of the time."""
     async with cluster_of(forks, 3) as cluster:
         [master], (first, second) = cluster.masters, cluster.workers
@@ -190,7 +190,7 @@ async def check_revocation(cluster, stolen):
     container = {"name": "till", "image": BUSYBOX, "imagePullPolicy": "Never", "command": ["sleep", "9999"]}
     spec = {"nodeName": stolen.name, "containers": [container | {"envFrom": [{"secretRef": {"name": "bank"}}]}]}
     await cluster.kubectl.apply(secret, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "till"}, "spec": spec})
-    # The credentials are tried on the master, where no firewall or VPN stands in their way.
+    # The credentials are tried on the master, where no firewall or VPN blocks them.
     master = cluster.masters[0].machine
     shutil.copy(
         stolen.machine.path("/var/lib/kubelet/pki") / newest_certificate(stolen), master.path("/run/stolen.pem")

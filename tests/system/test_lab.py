@@ -1,4 +1,4 @@
-"""The lab keeps its promises: machines share nothing, faults do what they say, and nothing is ever left behind."""
+"""The lab: isolation between machines, fault injection and cleanup."""
 
 import asyncio
 import json
@@ -34,7 +34,7 @@ socket.socket(socket.AF_INET, socket.SOCK_DGRAM).sendto(b"x", ("224.0.0.251", 53
 
 
 async def answers(source: Machine, address: str) -> bool:
-    """Forget hardware addresses first: a lookup that began during a fault may fail after it, and drop the ping."""
+    """Flush the neighbour cache first: a lookup that began during a fault may fail after it, and drop the ping."""
     await source.run("ip", "neighbour", "flush", "all")
     return (await source.run("ping", "-n", "-c1", "-W2", address, check=False)).code == 0
 
@@ -54,7 +54,7 @@ async def eventually(holds, seconds: float = 5.0) -> None:
         await asyncio.sleep(0.02)
 
 
-async def test_machines_reach_each_other_by_ipv4_and_ipv6_at_once(lab: Lab) -> None:
+async def test_new_machines_reach_each_other_immediately_by_ipv4_and_ipv6(lab: Lab) -> None:
     one, two_ = await two(lab)
     assert await answers(one, two_.ipv4)
     assert await answers(two_, one.ipv6)
@@ -70,7 +70,7 @@ async def test_multicast_crosses_the_bridge(lab: Lab) -> None:
     assert f"from {two_.ipv4}" in listener.last_lines()
 
 
-async def test_machines_have_nothing_in_common_but_the_code(lab: Lab) -> None:
+async def test_lab_machines_share_only_the_code(lab: Lab) -> None:
     one, two_ = await two(lab)
     for inside in ("/etc/kairos", "/etc/rancher", "/var/lib/kairos", "/var/lib/rancher", "/var/log", "/run", "/etc"):
         await one.run("touch", f"{inside}/kairos-lab-test")
@@ -92,13 +92,13 @@ async def test_a_machine_sees_only_its_own_processes_devices_and_sockets(lab: La
     assert (await one.run("test", "-d", "/run/systemd/system", check=False)).code == 1
 
 
-async def test_nothing_of_the_caller_leaks_into_the_environment(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_callers_environment_does_not_leak_into_a_machine(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EDGEVPNTOKEN", "leaked")
     one = await lab.add("one")
     assert "leaked" not in (await one.run("env")).stdout
 
 
-async def test_temporary_files_go_with_the_machine(lab: Lab) -> None:
+async def test_temporary_files_are_deleted_with_the_machine(lab: Lab) -> None:
     one = await lab.add("one")
     made = (await one.run("mktemp")).stdout.strip()
     assert one.path(made).exists()
@@ -111,7 +111,7 @@ async def test_the_host_gets_no_new_network_device(lab: Lab) -> None:
     assert sorted(os.listdir("/sys/class/net")) == before
 
 
-async def test_a_partition_cuts_both_ways_and_spares_the_others(lab: Lab) -> None:
+async def test_a_partition_blocks_both_directions_and_no_other_machines(lab: Lab) -> None:
     one, two_ = await two(lab)
     three = await lab.add("three")
     await lab.partition([one], [two_])
@@ -123,7 +123,7 @@ async def test_a_partition_cuts_both_ways_and_spares_the_others(lab: Lab) -> Non
     assert await answers(two_, one.ipv6)
 
 
-async def test_a_pulled_cable_loses_everything_and_keeps_the_addresses(lab: Lab) -> None:
+async def test_a_link_that_is_down_drops_all_packets_and_keeps_its_addresses(lab: Lab) -> None:
     one, two_ = await two(lab)
     await one.link.down()
     assert await is_cut(two_, one.ipv4)
@@ -133,13 +133,13 @@ async def test_a_pulled_cable_loses_everything_and_keeps_the_addresses(lab: Lab)
     assert await answers(one, two_.ipv6)
 
 
-async def test_loss_loses_about_the_share_it_was_told(lab: Lab) -> None:
+async def test_packet_loss_is_close_to_the_requested_rate(lab: Lab) -> None:
     one, two_ = await two(lab)
     assert await answers(one, two_.ipv4)  # so that no address has to be resolved over the lossy link
     await two_.link.loss(40)
     output = await one.run("ping", "-n", "-q", "-c500", "-i0.002", "-W1", two_.ipv4, check=False)
     received = int(output.stdout.partition(" received")[0].split()[-1])
-    # 500 draws at 60 %: 300 expected, standard deviation 11; six of them either way.
+    # 500 packets at 60 %: 300 expected, standard deviation 11. Allow six deviations.
     assert 234 < received < 366
     await two_.link.loss(0)
     assert await answers(one, two_.ipv4)
@@ -161,7 +161,7 @@ async def test_a_power_cut_kills_everything_and_keeps_the_disk(lab: Lab) -> None
     assert await answers(two_, one.ipv4)
 
 
-async def test_a_kill_reaches_the_program_and_not_its_children(lab: Lab) -> None:
+async def test_kill_signals_the_process_and_not_its_children(lab: Lab) -> None:
     one = await lab.add("one")
     parent = await one.start("sh", "-c", "sleep 61 & echo $! >/run/child; wait")
     child = one.path("/run/child")
@@ -177,7 +177,7 @@ async def test_orphans_leave_no_zombies(lab: Lab) -> None:
     assert "Z" not in (await one.run("ps", "-eo", "stat")).stdout
 
 
-async def test_a_failed_command_is_reported_with_what_it_said_and_without_its_arguments(lab: Lab) -> None:
+async def test_a_failed_command_is_reported_with_its_output_and_without_its_arguments(lab: Lab) -> None:
     one = await lab.add("one")
     with pytest.raises(LabError, match=r"one: sh failed \(3\): broken") as caught:
         await one.run("sh", "-c", "echo broken >&2; exit 3", "secret-word")
@@ -186,7 +186,7 @@ async def test_a_failed_command_is_reported_with_what_it_said_and_without_its_ar
         await one.run("sleep", "60", timeout=0.2)
 
 
-async def test_two_labs_run_beside_each_other(lab: Lab) -> None:
+async def test_two_labs_run_concurrently(lab: Lab) -> None:
     one = await lab.add("one")
     async with Lab(1) as other:
         assert other.directory != lab.directory
@@ -195,7 +195,7 @@ async def test_two_labs_run_beside_each_other(lab: Lab) -> None:
     assert await answers(one, one.ipv4)
 
 
-async def test_an_exception_takes_everything_down() -> None:
+async def test_an_exception_tears_the_lab_down() -> None:
     lab, pids = Lab(2), []
 
     async def fails() -> None:
@@ -211,7 +211,7 @@ async def test_an_exception_takes_everything_down() -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGINT])
-async def test_nothing_outlives_a_lab_that_was_signalled(number: signal.Signals) -> None:
+async def test_a_lab_stopped_by_a_signal_leaves_nothing_behind(number: signal.Signals) -> None:
     inhabitant = HERE / "inhabited_lab.py"
     process = subprocess.Popen(
         [sys.executable, inhabitant], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
@@ -226,10 +226,10 @@ async def test_nothing_outlives_a_lab_that_was_signalled(number: signal.Signals)
     await eventually(lambda: not Path(made["directory"]).exists())
 
 
-async def test_a_sweep_removes_what_a_murdered_hub_left_and_spares_the_living(
+async def test_cleanup_removes_the_remains_of_a_killed_lab_and_keeps_running_labs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))  # the labs of other tests sweep the common one
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))  # other tests' labs clean the shared directory
     async with Lab() as lab:
         dead = lab.directory.with_name(f"{lab.directory.name}-dead")
         dead.mkdir()
@@ -260,7 +260,7 @@ def test_an_unprivileged_user_without_user_namespaces_is_told_what_to_do(tmp_pat
 
 
 def as_nobody(tmp_path: Path, prepare: str) -> subprocess.CompletedProcess[str]:
-    """Make a lab as a user without rights, in a mount namespace where that user may read the code."""
+    """Create a lab as an unprivileged user, in a mount namespace where that user can read the code."""
     script = HERE / "as_nobody.sh"
     command = ["unshare", "--mount", "sh", str(script), prepare, sys.base_prefix, sys.executable]
     return subprocess.run(

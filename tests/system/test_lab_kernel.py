@@ -1,4 +1,4 @@
-"""A machine of the lab shares the host's kernel, and must not set it."""
+"""A lab machine shares the host's kernel, and must not change its settings."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_testing.lab import ForkServer, Lab, Machine
 pytestmark = pytest.mark.system
 
 KUBELET = ("vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops")
-"""What a kubelet sets at its start, and ends where it cannot. Source: k8s.io/kubelet, setupKernelTunables."""
+"""The sysctls that a kubelet must set at startup. Source: k8s.io/kubelet, setupKernelTunables."""
 
 CGROUPS = Path("/sys/fs/cgroup")
 IS_V2 = (CGROUPS / "cgroup.controllers").exists()
@@ -29,7 +29,7 @@ def host(setting: str) -> str:
     return Path("/proc/sys", setting).read_text().strip()
 
 
-async def test_what_a_kubelet_sets_holds_on_its_machine_alone(lab: Lab) -> None:
+async def test_the_kubelets_sysctls_apply_only_to_its_machine(lab: Lab) -> None:
     machine = await lab.add("one")
     before = [host(setting) for setting in KUBELET]
     mounts = (await machine.run("cat", "/proc/self/mountinfo")).stdout
@@ -41,7 +41,7 @@ async def test_what_a_kubelet_sets_holds_on_its_machine_alone(lab: Lab) -> None:
     assert [host(setting) for setting in KUBELET] == before
 
 
-async def test_other_settings_of_the_kernel_cannot_be_written_and_those_of_the_network_can(lab: Lab) -> None:
+async def test_network_sysctls_are_writable_and_other_sysctls_are_not(lab: Lab) -> None:
     machine = await lab.add("one")
     before = host("vm/swappiness")
     assert (await machine.run("sh", "-c", f"echo {before} > /proc/sys/vm/swappiness", check=False)).code != 0
@@ -51,14 +51,14 @@ async def test_other_settings_of_the_kernel_cannot_be_written_and_those_of_the_n
 
 @pytest.fixture
 def k3s(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Put a program called k3s on the PATH, which the lab takes for a real one."""
+    """Put an executable named k3s on the PATH, which the lab treats as a real one."""
     (tmp_path / "k3s").touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
 
 
 @needs_cgroups
 @pytest.mark.usefixtures("k3s")
-async def test_beside_a_real_k3s_each_machine_has_its_own_cgroups_and_leaves_none() -> None:
+async def test_with_a_real_k3s_each_machine_has_its_own_cgroups_and_removes_them() -> None:
     pods = f"kubepods-{secrets.token_hex(4)}"
     async with Lab(2) as lab:
         one, other = lab.machines
@@ -77,7 +77,7 @@ async def test_beside_a_real_k3s_each_machine_has_its_own_cgroups_and_leaves_non
 
 
 @needs_cgroups
-async def test_a_machine_for_containers_keeps_its_files_over_a_power_cut_and_off_the_host() -> None:
+async def test_a_container_machine_keeps_its_files_across_a_power_cut_and_off_the_host() -> None:
     name = secrets.token_hex(8)
     directories = ("/etc/kubernetes", "/var/lib/etcd", "/var/lib/containerd", "/opt/cni", "/usr/local/bin", "$HOME")
     files = " ".join(f"{directory}/{name}" for directory in directories)
@@ -92,7 +92,7 @@ async def test_a_machine_for_containers_keeps_its_files_over_a_power_cut_and_off
 
 
 async def check_what_a_kubelet_needs_of_cgroup_v2(machine: Machine) -> None:
-    """Check that the root hands the controllers down, and that each program finds its own group below the root."""
+    """Check that the root cgroup delegates its controllers, and that each process is in a cgroup below the root."""
     controllers = (await machine.run("cat", f"{CGROUPS}/cgroup.subtree_control")).stdout.split()
     assert {"cpu", "cpuset", "memory", "pids"} <= set(controllers)
     assert (await machine.run("cat", "/proc/1/cgroup", "/proc/self/cgroup")).stdout == "0::/init.scope\n" * 2
@@ -100,7 +100,7 @@ async def check_what_a_kubelet_needs_of_cgroup_v2(machine: Machine) -> None:
 
 @needs_cgroups
 @pytest.mark.usefixtures("k3s")
-async def test_a_forked_program_is_in_the_same_cgroups_as_any_other(tmp_path: Path) -> None:
+async def test_a_forked_process_is_in_the_same_cgroups_as_other_processes(tmp_path: Path) -> None:
     (tmp_path / "own_cgroups.py").write_text("def show(): print(open('/proc/self/cgroup').read(), end='')")
     with ForkServer({"show": "own_cgroups:show"}, [], [tmp_path]) as forks:
         async with Lab(1, forks=forks) as lab:
@@ -110,7 +110,7 @@ async def test_a_forked_program_is_in_the_same_cgroups_as_any_other(tmp_path: Pa
 
 @needs_cgroups
 @pytest.mark.usefixtures("k3s")
-async def test_a_rootless_lab_makes_no_cgroups() -> None:
+async def test_a_rootless_lab_creates_no_cgroups() -> None:
     async with Lab(1, rootless=True, tunnel=False) as lab:
         assert (await lab.machines[0].run("cat", "/proc/self/cgroup")).stdout == Path("/proc/self/cgroup").read_text()
         assert not branches_of(lab)

@@ -1,4 +1,4 @@
-"""Machines that leave for good, in order and by force, and come back as new ones; masters that are replaced."""
+"""`kairos leave`, graceful and forced, rejoining as a new node, and the replacement of masters."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kairos_testing.lab import Lab
 pytestmark = pytest.mark.system
 
 FORMED = 60.0
-"""Seconds for a cluster to stand. Measured: 2 to 5 s; the rest is for a slow machine."""
+"""Timeout in seconds for a cluster to form. It takes 2 to 5 s on an idle machine."""
 
 
 def all_ready(seen: list[Status]) -> bool:
@@ -22,7 +22,7 @@ def all_ready(seen: list[Status]) -> bool:
 
 
 async def formed(lab: Lab, nodes: int, network: Network, **p2p: object) -> tuple[list[Agent], dict[str, Agent]]:
-    """Grow a cluster; return its agents, and one of each role."""
+    """Form a cluster. Return its agents, and one agent of each role."""
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(nodes)])
     agents = await launch(lab.machines, network, **p2p)
@@ -31,7 +31,7 @@ async def formed(lab: Lab, nodes: int, network: Network, **p2p: object) -> tuple
 
 
 async def listed(master: Agent) -> list[str]:
-    """Return the names of the nodes that a master's API server has, none while it is silent."""
+    """Return the node names from a master's API server, or none if it does not respond."""
     shown = await master.machine.run("k3s", "kubectl", "get", "nodes", "-o", "name", check=False)
     return sorted(line.removeprefix("node/") for line in shown.stdout.split())
 
@@ -45,7 +45,7 @@ async def eventually(master: Agent, names: list[str]) -> None:
 
 
 async def leaves_no_trace(agent: Agent) -> None:
-    """Check that nothing of Kubernetes, of the VPN and of the node's identity is on a machine."""
+    """Check that a machine has no Kubernetes data, VPN state or node identity left."""
     await mark_of(agent)
     running = (await agent.machine.run("ps", "-ww", "-eo", "args")).stdout
     assert "k3s server" not in running
@@ -57,7 +57,7 @@ async def leaves_no_trace(agent: Agent) -> None:
 
 
 async def mark_of(agent: Agent) -> None:
-    """Wait until a machine has forgotten who it was. It marks that first, and deletes its identity last."""
+    """Wait until a machine has erased its state. It writes a marker first, and deletes its identity last."""
     deadline, state = time.monotonic() + FORMED, agent.machine.path("/var/lib/kairos")
     while not (state / "left").exists() or (state / "identity").exists() or (state / "machine").exists():
         assert time.monotonic() < deadline, f"{agent.name} has not left"
@@ -76,20 +76,20 @@ async def of_role(agents: list[Agent], *roles: str) -> Agent:
     return next(found[role] for role in roles if role in found)
 
 
-@pytest.mark.timeout(300)  # three machines leave and come back, one after the other: 40 s where nothing else runs
+@pytest.mark.timeout(300)  # three machines leave and rejoin in turn: 40 s on an idle machine
 @pytest.mark.thorough
 async def test_machines_of_every_role_leave_are_replaced_and_come_back_as_new_nodes(lab: Lab) -> None:
     agents, _ = await formed(lab, 4, Network.new(4, 2))
-    # The first master is the last to leave: who takes its place joins a cluster, as it does when it comes back.
+    # The first master leaves last. Its replacement joins the existing cluster, and so does it when it returns.
     for role in ("worker", "master/ha", "master/clusterinit"):
         leaving = await of_role(agents, role)
         await leaves_and_comes_back(agents, leaving, await of_role(others_of(agents, leaving), "master/ha"))
 
 
 async def leaves_and_comes_back(agents: list[Agent], leaving: Agent, master: Agent) -> None:
-    """Let one of four machines leave and join again, and hold the others to it that nothing of it is left.
+    """Make one of four machines leave and rejoin, and check that the others keep no trace of it.
 
-    They are three masters then: the worker takes the place of one that leaves. `master` is one that is there already.
+    The worker replaces a master that leaves, so the other three are all masters. `master` is an existing one.
     """
     await eventually(master, [agent.name for agent in agents])
     told = await leaving.machine.run("kairos", "leave")
@@ -110,7 +110,7 @@ async def leaves_and_comes_back(agents: list[Agent], leaving: Agent, master: Age
         await eventually(agent, [other.name for other in rest])
     leases = json.loads((await master.machine.run("kairos", "ledger", "get", "leases", "--json")).stdout)
     assert len(leases) == len(rest), "its address was given back"
-    # It stays away although its agent is started again, and comes back when it is told to.
+    # Restarting the agent does not rejoin the network. That needs an explicit request.
     assert (await leaving.machine.run("kairos", "status", check=False)).code != 0
     assert "can rejoin" in (await leaving.machine.run("kairos", "join")).stdout
     seen = await until(agents, all_ready, FORMED, "it is back")
@@ -132,7 +132,7 @@ async def test_the_only_master_does_not_leave_unless_it_is_forced(lab: Lab) -> N
     await leaves_no_trace(master)
 
 
-async def test_a_node_whose_role_is_set_to_none_is_taken_out_and_brought_back(lab: Lab) -> None:
+async def test_setting_the_role_to_none_removes_a_node_from_the_cluster_reversibly(lab: Lab) -> None:
     agents, by_role = await formed(lab, 3, Network.new(3))
     master = by_role["master"]
     worker = by_role["worker"]
@@ -148,10 +148,10 @@ async def test_a_node_whose_role_is_set_to_none_is_taken_out_and_brought_back(la
     await eventually(master, [agent.name for agent in agents])
 
 
-async def test_leaving_goes_on_after_the_agent_was_killed_in_the_middle(lab: Lab) -> None:
+async def test_an_interrupted_leave_resumes_after_the_agent_restarts(lab: Lab) -> None:
     agents, by_role = await formed(lab, 3, Network.new(3))
     master, worker = by_role["master"], by_role["worker"]
-    # Nobody can take it out while the master's agent is away: so it is certainly in the middle.
+    # No master can remove the node while the master's agent is stopped, so the leave is still in progress.
     await master.stop()
     asked = await worker.machine.run("kairos", "leave", "--timeout", "1", check=False)
     assert "not removed yet" in asked.stderr
@@ -166,7 +166,7 @@ async def test_a_first_master_that_is_lost_is_replaced_and_comes_back_as_a_worke
     ha = {"enable": True, "master_nodes": 2, "replace_after": 10}
     agents, by_role = await formed(lab, 4, Network.new(4, 2), auto={"ha": ha})
     first = by_role["master/clusterinit"]
-    # Unlike etcd, a stand-in acknowledges what no other has copied yet.
+    # Unlike etcd, the fake k3s acknowledges writes before they are replicated.
     masters = others_of(agents, by_role["worker"])
     await asyncio.gather(*[eventually(master, [agent.name for agent in agents]) for master in masters])
     await first.machine.power_off()
@@ -177,7 +177,7 @@ async def test_a_first_master_that_is_lost_is_replaced_and_comes_back_as_a_worke
 
     seen = await until(rest, three_masters, FORMED, "a worker takes its place")
     assert {status["cluster_id"] for status in seen} == {seen[0]["cluster_id"]}
-    for master in rest:  # all that are left
+    for master in rest:  # all remaining nodes
         await eventually(master, [agent.name for agent in rest])
         assert "server: https://" in (await master.machine.run("kairos", "get-kubeconfig")).stdout
 

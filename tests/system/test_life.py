@@ -1,4 +1,4 @@
-"""The life of a cluster: other ways to be one, and what happens to its machines in years."""
+"""The cluster lifecycle: topologies, failures and configuration changes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kairos_testing.lab import Lab
 pytestmark = pytest.mark.system
 
 FORMED = 60.0
-"""Seconds for a cluster to stand. Measured: 2 to 5 s; the rest is for a slow machine."""
+"""Timeout in seconds for a cluster to form. It takes 2 to 5 s on an idle machine."""
 
 EIP = "192.168.77.200"
 
@@ -30,13 +30,13 @@ def roles(seen: Sequence[Status]) -> list[str]:
 
 
 def character(status: Status) -> tuple[str, str, str, str]:
-    """What must survive a restart."""
+    """Return the state that must survive a restart."""
     me = status["me"]
     return me["peer"], me["address"], me["role"], status["cluster_id"]
 
 
 async def started(lab: Lab, nodes: int, network: Network, extra: str = "", **p2p: object) -> list[Agent]:
-    """Start agents on this many new machines, all at once; `extra` is appended to the configuration of each."""
+    """Start agents concurrently on new machines. `extra` is appended to each configuration."""
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(nodes)])
     agents = [Agent(machine) for machine in lab.machines]
@@ -47,7 +47,7 @@ async def started(lab: Lab, nodes: int, network: Network, extra: str = "", **p2p
 
 
 async def k3s_arguments(agent: Agent) -> str:
-    """Return the command line of the k3s of a machine; wait for one that is between two starts."""
+    """Return the command line of a machine's k3s, waiting if it is restarting."""
     async with asyncio.timeout(FORMED):
         while True:
             for line in (await agent.machine.run("ps", "-ww", "-eo", "args")).stdout.splitlines():
@@ -57,7 +57,7 @@ async def k3s_arguments(agent: Agent) -> str:
 
 
 async def until_listed(master: Agent, nodes: Sequence[Agent]) -> None:
-    """Wait until a master lists these nodes: what one server was told last, another knows a moment later."""
+    """Wait until a master lists these nodes. Replication between servers takes a moment."""
     deadline = asyncio.get_running_loop().time() + FORMED
     listed = ""
     while not all(node.name in listed for node in nodes):
@@ -67,7 +67,7 @@ async def until_listed(master: Agent, nodes: Sequence[Agent]) -> None:
 
 
 async def until_members(master: Agent, nodes: Sequence[Agent]) -> None:
-    """Wait until these nodes, and no others, are etcd's members: stand-ins copy that from each other in turn."""
+    """Wait until exactly these nodes are etcd members. The fake servers replicate the list with a delay."""
     deadline = asyncio.get_running_loop().time() + FORMED
     members: list[str] = []
     while sorted(members) != sorted(node.name for node in nodes):
@@ -78,7 +78,7 @@ async def until_members(master: Agent, nodes: Sequence[Agent]) -> None:
 
 
 async def until_master_lacks_its_address(agents: Sequence[Agent]) -> Agent:
-    """Wait until a master needs nothing but the elastic IP, which a pod of kube-vip would hold: no pods run here."""
+    """Wait until a master lacks only the elastic IP. A kube-vip pod would hold it, but no pods run here."""
 
     def lacks_address(status: Status) -> bool:
         return status["me"]["role"] == "master" and "the elastic IP" in status["me"]["message"]
@@ -89,7 +89,7 @@ async def until_master_lacks_its_address(agents: Sequence[Agent]) -> Agent:
 
 
 async def k3s_pid(agent: Agent) -> str:
-    """Return the process id of the k3s of a machine; "" while it is being started, and its pid file is empty."""
+    """Return the PID of a machine's k3s, or "" while it is starting."""
     [file] = [agent.machine.path(f"/run/kairos/{name}.pid") for name in ("k3s", "k3s-agent")
               if agent.machine.path(f"/run/kairos/{name}.pid").exists()]  # fmt: skip
     return file.read_text().partition(" ")[0]
@@ -103,7 +103,7 @@ async def test_three_masters_and_two_workers_survive_the_loss_of_a_master(lab: L
     begun = [agent for agent in agents if "--cluster-init" in await k3s_arguments(agent)]
     assert begun == [by_role["master/clusterinit"]]
     other = by_role["master/ha"]
-    await until_listed(other, agents)  # unlike etcd, a stand-in acknowledges what no other has copied yet
+    await until_listed(other, agents)  # unlike etcd, the fake k3s acknowledges writes before replicating them
     saved = (await other.machine.run("kairos", "get-kubeconfig")).stdout
     assert "server: https://127.0.0.1:" in saved
     worker = by_role["worker"].machine  # it prefers the first master
@@ -111,14 +111,14 @@ async def test_three_masters_and_two_workers_survive_the_loss_of_a_master(lab: L
     await by_role["master/clusterinit"].machine.power_off()
     assert other.name in (await worker.run("k3s", "kubectl", "--kubeconfig", "/run/kubeconfig", "get", "nodes")).stdout
     left = [agent for agent in agents if agent is not begun[0]]
-    # Any other master still gives out the kubeconfig, of a server that answers.
+    # Any other master still provides a kubeconfig for a working server.
     await until_listed(other, agents)
     direct = (await other.machine.run("kairos", "get-kubeconfig", "--direct")).stdout
     assert f"server: https://{seen[agents.index(other)]['me']['address']}:6443" in direct
     assert all_ready([status for status in await statuses(left) if status])
 
 
-async def test_a_machine_without_a_network_runs_k3s_alone_and_is_the_same_after_a_restart(lab: Lab) -> None:
+async def test_a_machine_without_a_token_runs_k3s_alone_and_keeps_its_state_after_a_restart(lab: Lab) -> None:
     install_engine(lab)
     agent = Agent(await lab.add("single"))
     agent.configure("#cloud-config\nk3s:\n  enabled: true\n  args:\n  - --disable=traefik\n")
@@ -133,7 +133,7 @@ async def test_a_machine_without_a_network_runs_k3s_alone_and_is_the_same_after_
     assert (character(second), await k3s_pid(agent)) == (character(first), pid)
 
 
-async def test_a_first_master_whose_node_is_deleted_by_hand_joins_again_and_begins_nothing(lab: Lab) -> None:
+async def test_a_first_master_whose_node_is_deleted_manually_rejoins_without_creating_a_cluster(lab: Lab) -> None:
     agents = await started(lab, 3, Network.new(3, 2))
     seen = await until(agents, all_ready, FORMED, "a cluster with three masters")
     by_role = {status["me"]["role"]: agent for agent, status in zip(agents, seen, strict=True)}
@@ -152,7 +152,7 @@ async def test_a_first_master_whose_node_is_deleted_by_hand_joins_again_and_begi
         await until_members(master, agents)
 
 
-async def test_masters_meet_in_an_external_database(lab: Lab) -> None:
+async def test_masters_share_an_external_database(lab: Lab) -> None:
     database = lab.programs / "cluster.db"
     ha = {"enable": True, "master_nodes": 1, "external_db": f"sqlite://{database}"}
     agents = await started(lab, 3, Network.new(3), auto={"ha": ha})
@@ -185,7 +185,7 @@ async def test_with_an_elastic_ip_and_no_vpn_workers_join_through_it(lab: Lab) -
     assert f"https://{EIP}:6443" in (await master.machine.run("kairos", "get-kubeconfig")).stdout
 
 
-async def test_an_elastic_ip_leads_to_an_api_server_on_another_port(lab: Lab) -> None:
+async def test_an_elastic_ip_works_with_an_api_server_on_another_port(lab: Lab) -> None:
     extra = {"kubevip": {"eip": EIP, "static_pod": True}, "k3s": {"args": ["--https-listen-port=7443"]}}
     agents = await started(lab, 2, Network.new(2), yaml.safe_dump(extra))
     master = await until_master_lacks_its_address(agents)
@@ -197,7 +197,7 @@ async def test_an_elastic_ip_leads_to_an_api_server_on_another_port(lab: Lab) ->
 
 
 @pytest.mark.thorough
-async def test_another_elastic_ip_is_taken_by_all_at_the_next_start_and_so_is_none(lab: Lab) -> None:
+async def test_changing_or_removing_the_elastic_ip_applies_to_all_nodes_at_their_next_start(lab: Lab) -> None:
     other, network = "192.168.77.201", Network.new(2)
     agents = await started(lab, 2, network, yaml.safe_dump({"kubevip": {"eip": EIP}}))
     master = await until_master_lacks_its_address(agents)
@@ -227,14 +227,14 @@ async def test_another_elastic_ip_is_taken_by_all_at_the_next_start_and_so_is_no
         agent.configure(network.cloud_config())
         await agent.start()
     await until(agents, all_ready, FORMED, "a cluster without an elastic IP")
-    for _ in range(100):  # k3s looks at its manifests now and then
+    for _ in range(100):  # k3s scans its manifests periodically
         if "kube-vip" not in (found := (await master.machine.run(*deployed)).stdout):
             break
         await asyncio.sleep(0.1)
     assert "kube-vip" not in found
 
 
-async def test_all_machines_that_lose_power_at_once_are_what_they_were(lab: Lab) -> None:
+async def test_a_cluster_recovers_its_state_after_all_machines_lose_power(lab: Lab) -> None:
     agents = await started(lab, 4, Network.new(4, 1))
     before = await until(agents, all_ready, FORMED, "a cluster")
     await asyncio.gather(*[agent.machine.power_off() for agent in agents])
@@ -244,25 +244,25 @@ async def test_all_machines_that_lose_power_at_once_are_what_they_were(lab: Lab)
     assert [character(status) for status in after] == [character(status) for status in before]
 
 
-async def test_workers_join_a_master_whose_api_server_listens_elsewhere(lab: Lab) -> None:
+async def test_workers_join_a_master_whose_api_server_uses_another_port(lab: Lab) -> None:
     agents = await started(lab, 2, Network.new(2), "k3s:\n  args: [--https-listen-port=7443]\n")
     await until(agents, all_ready, FORMED, "a cluster at another port")
 
 
 @pytest.mark.thorough
-async def test_workers_join_a_master_that_has_a_token_for_agents(lab: Lab) -> None:
+async def test_workers_join_a_master_that_has_an_agent_token(lab: Lab) -> None:
     agents = await started(lab, 2, Network.new(2), "k3s:\n  args: [--agent-token=agents-only-secret]\n")
     await until(agents, all_ready, FORMED, "a cluster with a token for agents")
 
 
-async def test_changed_arguments_restart_k3s_where_they_changed_and_nowhere_else(lab: Lab) -> None:
+async def test_changed_arguments_restart_k3s_only_on_the_affected_nodes(lab: Lab) -> None:
     network = Network.new(3)
     agents = await started(lab, 3, network)
     before = await until(agents, all_ready, FORMED, "a cluster")
     pids = [await k3s_pid(agent) for agent in agents]
     changed = next(agent for agent, status in zip(agents, before, strict=True) if status["me"]["role"] == "worker")
     changed.configure(network.cloud_config() + yaml.safe_dump({"k3s-agent": {"args": ["--node-label=line=7"]}}))
-    for agent in agents:  # an agent that starts again touches nothing that is as it should be
+    for agent in agents:  # restarting an agent without changes must not restart k3s
         await agent.stop()
         await agent.start()
     await until(agents, all_ready, FORMED, "the cluster again")
@@ -271,7 +271,7 @@ async def test_changed_arguments_restart_k3s_where_they_changed_and_nowhere_else
     assert "--node-label=line=7" in await k3s_arguments(changed)
 
 
-async def test_a_worker_whose_disk_was_wiped_joins_anew(lab: Lab) -> None:
+async def test_a_worker_whose_disk_was_wiped_joins_again(lab: Lab) -> None:
     agents = await started(lab, 3, Network.new(3))
     before = await until(agents, all_ready, FORMED, "a cluster")
     [wiped, *_] = [a for a, status in zip(agents, before, strict=True) if status["me"]["role"] == "worker"]

@@ -1,4 +1,4 @@
-"""Machines as people have them: clones, a first card with the same address everywhere, a LAN in the pods' network."""
+"""Awkward but common hosts: cloned disks, the same address on every first NIC, a LAN inside the pod CIDR."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kairos_testing.lab import Lab, Machine
 pytestmark = pytest.mark.system
 
 STEP = 60.0
-"""Seconds for each step. Measured: 2 to 6 s; the rest is for a slow machine."""
+"""Timeout in seconds for each step. A step takes 2 to 6 s on an idle machine."""
 
 NAT = """
 link add enp0s3 type veth peer name veth-nat
@@ -23,7 +23,7 @@ address add 10.0.2.15/24 dev enp0s3
 link set enp0s3 up
 route replace default via 10.0.2.2 dev enp0s3
 """
-"""VirtualBox' first card: the same address and the same router on each machine, and no way from one to another."""
+"""Like VirtualBox's NAT interface: the same address and gateway on each machine, and no route between machines."""
 
 
 async def ip(machine: Machine, batch: str) -> None:
@@ -31,7 +31,7 @@ async def ip(machine: Machine, batch: str) -> None:
         await machine.run("ip", *line.split())
 
 
-async def test_with_the_same_address_on_every_first_card_kubernetes_gets_the_one_that_leads_to_the_others(
+async def test_kubernetes_uses_the_reachable_interface_when_every_first_nic_has_the_same_address(
     lab: Lab,
 ) -> None:
     install_engine(lab)
@@ -42,14 +42,14 @@ async def test_with_the_same_address_on_every_first_card_kubernetes_gets_the_one
         agents, lambda seen: agree(seen) and all(each["me"]["engine"] == "ready" for each in seen), STEP, "a cluster"
     )
     assert [each["me"]["address"] for each in seen] == [machine.ipv4 for machine in machines]
-    # A restarted agent stays with it, though it is alone at first.
+    # A restarted agent keeps that interface, even before it sees a peer.
     await agents[0].stop()
     await agents[0].start()
     [again] = await until(agents[:1], lambda seen: seen[0]["me"]["engine"] == "ready", STEP, "it is back")
     assert again["me"]["address"] == machines[0].ipv4
 
 
-async def test_a_master_that_holds_the_elastic_ip_keeps_its_own_address_over_a_restart(lab: Lab) -> None:
+async def test_a_master_that_holds_the_elastic_ip_keeps_its_own_address_after_a_restart(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")
     eip = "192.168.77.99"
@@ -57,7 +57,7 @@ async def test_a_master_that_holds_the_elastic_ip_keeps_its_own_address_over_a_r
     agent.configure(Network.new(1).cloud_config(vpn={"create": False}, role="master") + f"kubevip: {{eip: {eip}}}\n")
     await agent.start()
     await until([agent], lambda seen: seen[0]["me"]["engine"] == "starting", STEP, "it starts")
-    # As kube-vip does, but that the kernel lists it first.
+    # Add the address as kube-vip does, except that the kernel lists it first.
     await ip(machine, f"address flush dev eth0 scope global\naddress add {eip}/32 dev eth0")
     await ip(machine, f"address add {machine.ipv4}/24 dev eth0\nroute add default via 192.168.77.254")
     await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", STEP, "it serves")
@@ -80,7 +80,7 @@ async def copied(lab: Lab, network: Network) -> list[Machine]:
     return [first, *others]
 
 
-async def test_copies_of_a_disk_take_identities_of_their_own_at_their_first_start(lab: Lab) -> None:
+async def test_cloned_disks_get_new_identities_at_their_first_start(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(3)
     machines = await copied(lab, network)
@@ -92,11 +92,11 @@ async def test_copies_of_a_disk_take_identities_of_their_own_at_their_first_star
     assert [each["warnings"] for each in seen] == [[], [], []], "nobody is told to remove a copy that gave way"
 
 
-async def test_two_machines_with_one_identity_are_named_on_all_nodes(lab: Lab) -> None:
+async def test_all_nodes_report_two_machines_with_the_same_identity(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(3)
     machines = await copied(lab, network)
-    machines[1].path("/var/lib/kairos/machine").unlink()  # it has been at home there for long
+    machines[1].path("/var/lib/kairos/machine").unlink()  # so the clone is not detected at startup
     shutil.rmtree(machines[2].path("/var/lib/kairos/ledger"))
     machines[2].path("/var/lib/kairos/identity").unlink()
     agents = await launch(machines, network, role="none")
@@ -108,7 +108,7 @@ async def test_two_machines_with_one_identity_are_named_on_all_nodes(lab: Lab) -
     assert "-> on the copy: kairos uninstall --purge, then kairos install" in answer.stdout
 
 
-async def test_networks_that_do_not_suit_are_told_by_plan_and_doctor_and_status(lab: Lab) -> None:
+async def test_plan_doctor_and_status_report_conflicting_networks(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")
     await ip(machine, "address flush dev eth0 scope global\naddress add 10.42.1.7/24 dev eth0\nroute flush default")
@@ -128,7 +128,7 @@ async def test_networks_that_do_not_suit_are_told_by_plan_and_doctor_and_status(
         assert [word for word in words if word not in said] == []
 
 
-async def test_a_machine_with_an_underscore_in_its_name_is_a_node_of_kubernetes(lab: Lab) -> None:
+async def test_a_machine_with_an_underscore_in_its_hostname_becomes_a_kubernetes_node(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")
     await machine.run("python3", "-c", "import socket; socket.sethostname('rpi_node1')")  # hostname(1) refuses it
@@ -138,8 +138,8 @@ async def test_a_machine_with_an_underscore_in_its_name_is_a_node_of_kubernetes(
     assert "rpi-node1" in nodes.stdout
 
 
-async def test_a_machine_without_a_default_route_reaches_services_by_the_route_that_doctor_names(lab: Lab) -> None:
-    """kube-proxy's part: it puts another address in the place of a service's, once the kernel has found a way."""
+async def test_a_machine_without_a_default_route_reaches_services_with_the_route_that_doctor_suggests(lab: Lab) -> None:
+    """Emulates kube-proxy, which rewrites a Service address only after the kernel has found a route to it."""
     install_engine(lab)
     machine, other = await asyncio.gather(lab.add("node-1"), lab.add("node-2"))
     await ip(machine, "route flush default")

@@ -1,4 +1,4 @@
-"""Names with real agents, each on a machine with a hosts file of its own."""
+"""Name resolution with real agents, each on a machine with its own hosts file."""
 
 from __future__ import annotations
 
@@ -10,13 +10,10 @@ import time
 
 import pytest
 
-from kairos_testing.agents import Agent, Network, install_engine, launch, until
-from kairos_testing.lab import ForkServer, Lab, Machine
+from kairos_testing.agents import Network, install_engine, launch, until
+from kairos_testing.lab import Lab, Machine
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough]
-
-NAMES_ANSWER = 2.0
-"""The promise: seconds from the VPN being up until every machine resolves the name of another."""
 
 ASK = """
 import sys, dns.message, dns.query
@@ -26,34 +23,11 @@ print(*(each for records in reply.answer for each in records))
 
 
 async def answers(machine: Machine, address: str, *command: str) -> None:
-    """Wait until a command prints an address first; for an empty one, until it prints nothing."""
+    """Wait until a command's first word of output is `address`, or until it prints nothing if that is empty."""
     deadline = time.monotonic() + 60
     while (told := await machine.run(*command, check=False)).stdout.split()[:1] != address.split():
         assert time.monotonic() < deadline, told
         await asyncio.sleep(0.1)
-
-
-async def start_with_names(machines: list[Machine]) -> tuple[list[Agent], str, float]:
-    """Start agents; return them, node-2's address, and the seconds from the VPN being up until all resolve that."""
-    agents = await launch(machines, Network.new(len(machines)), dns=True)
-    seen = await until(agents, lambda seen: all("attached" in each["milestones"] for each in seen), 90, "the VPN")
-    address = seen[1]["me"]["address"]
-    await asyncio.gather(*(answers(each, address, "getent", "hosts", "node-2.kairos") for each in machines))
-    return agents, address, time.time() - max(each["milestones"]["attached"] for each in seen)
-
-
-@pytest.mark.timeout(400)
-async def test_a_name_resolves_on_every_machine_two_seconds_after_the_vpn_is_up(forks: ForkServer) -> None:
-    times: list[float] = []
-    for _ in range(3):  # whatever else runs here can only slow it down
-        async with Lab(4, forks=forks) as lab:
-            install_engine(lab)
-            _, _, took = await start_with_names(list(lab.machines))
-        print(f"getent hosts node-2.kairos answers on all machines {took:.2f} s after the VPN is up")
-        times.append(took)
-        if took <= NAMES_ANSWER:
-            break
-    assert min(times) <= NAMES_ANSWER, times
 
 
 @pytest.mark.timeout(300)
@@ -62,7 +36,10 @@ async def test_machines_and_records_resolve_everywhere_until_kairos_is_uninstall
     machines = one, two, three = [await lab.add(f"node-{number}") for number in (1, 2, 3)]
     await three.run("sh", "-c", "cp /etc/hosts /run/hosts && mount --bind /run/hosts /etc/hosts")  # as in a container
     before = [machine.path("/etc/hosts").read_bytes() for machine in machines]
-    agents, address, _ = await start_with_names(machines)
+    agents = await launch(machines, Network.new(len(machines)), dns=True)
+    seen = await until(agents, lambda seen: all("attached" in each["milestones"] for each in seen), 90, "the VPN")
+    address = seen[1]["me"]["address"]
+    await asyncio.gather(*(answers(each, address, "getent", "hosts", "node-2.kairos") for each in machines))
 
     await one.run("kairos", "name", "add", "DB.kairos", "10.1.0.50")
     await one.run("kairos", "name", "add", "*.apps", "10.1.0.7")

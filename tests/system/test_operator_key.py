@@ -1,4 +1,4 @@
-"""A network from `kairos create-config`: the laptop with the key commands it, and a stolen worker does not."""
+"""A network from `kairos create-config` obeys the laptop with the operator key, and not a compromised worker."""
 
 import asyncio
 import json
@@ -27,7 +27,7 @@ class Fleet:
 
 
 async def kairos(agent: Agent, command: str, code: int = 0) -> str:
-    """Run a command; return its output, or its error where it is to fail."""
+    """Run a command. Return its output, or its error if it is expected to fail."""
     done = await agent.machine.run("kairos", *command.split(), env=KEY, check=False, timeout=DEADLINE)
     assert done.code == code, (command, done.stdout, done.stderr)
     return done.stderr if code else done.stdout
@@ -53,7 +53,7 @@ async def bridge(agent: Agent) -> None:
 
 @pytest.fixture
 async def fleet(lab: Lab) -> Fleet:
-    """Three nodes and a bridge, made as the README says."""
+    """Start three nodes and a bridge, as the README describes."""
     install_engine(lab)
     *machines, last = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "node-3", "laptop")))
     laptop = Agent(last)
@@ -66,14 +66,14 @@ async def fleet(lab: Lab) -> Fleet:
     return Fleet(network, laptop, *sorted(agents, key=lambda agent: roles[agent.name]))
 
 
-async def test_a_worker_with_all_its_files_gets_no_role_no_generation_and_no_kubeconfig(fleet: Fleet) -> None:
+async def test_a_compromised_worker_cannot_set_roles_start_a_generation_or_get_the_kubeconfig(fleet: Fleet) -> None:
     thief, honest = fleet.stolen, [fleet.master, fleet.worker]
     for agent in (fleet.laptop, fleet.master):
         assert "client-key-data" in await kairos(agent, "get-kubeconfig")
     assert "kairos/1" in await kairos(fleet.laptop, "operator orders")
     assert "kairos operator recover" in await kairos(thief, f"role set {thief.name} master", 1)
 
-    # With a key of his own in the file, his agent takes and spreads all that he signs.
+    # With the attacker's own key in its config, the agent accepts and spreads whatever the attacker signs.
     own = yaml.safe_load(await kairos(thief, "operator create"))["p2p"]
     await thief.stop()
     thief.configure(fleet.network.cloud_config(**own))
@@ -94,7 +94,7 @@ async def test_a_worker_with_all_its_files_gets_no_role_no_generation_and_no_kub
         assert now["drops"]["bad_order"] >= 3
 
 
-async def test_the_operator_orders_guests_routes_roles_and_a_new_generation(fleet: Fleet) -> None:
+async def test_the_operator_key_authorizes_guests_routes_roles_and_a_new_generation(fleet: Fleet) -> None:
     laptop, worker, other = fleet.laptop, fleet.worker, fleet.stolen
     await kairos(worker, "vpn peer add phone --generate-key", 1)
     await kairos(laptop, "vpn peer add phone --generate-key --allow nodes:22")
@@ -134,7 +134,7 @@ async def test_a_revoked_worker_is_deleted_its_secrets_are_listed_and_it_erases_
     await stolen.stop()
     print(await kairos(laptop, f"revoke {stolen.name} --yes"))
     await eventually(master, "k3s kubectl get nodes", stolen.name, is_there=False)
-    await stolen.start()  # it hears of its revocation at the door
+    await stolen.start()  # it learns of its revocation when it tries to enroll
     await eventually(stolen, "ls /var/lib/kairos", "identity", is_there=False)
     assert not stolen.machine.path("/var/lib/rancher/k3s/agent").exists()
     again = await kairos(laptop, f"revoke {stolen.name} --yes")

@@ -1,4 +1,4 @@
-"""A network that is cut in two while it starts up: one cluster, or the one that the documents promise."""
+"""A network that is partitioned during startup forms one cluster, or behaves as documented."""
 
 import asyncio
 import json
@@ -14,16 +14,16 @@ from kairos_testing.repeats import is_thorough
 pytestmark = [pytest.mark.system, pytest.mark.timeout(240)]
 
 APART = 60.0
-"""Seconds that the halves stay apart in a thorough run: longer than anything is waited for."""
+"""The partition's duration in seconds in a thorough run, which is longer than any timeout."""
 
 SHORTLY = 14.0
-"""Seconds after which the three have just decided, and what the others dialled when the cut came still hangs."""
+"""Seconds after which the majority has just elected, while connection attempts across the partition still hang."""
 
 AGREED = 5.0
-"""Seconds after healing until all agree: what we promise."""
+"""The documented limit in seconds from healing until all nodes agree."""
 
 FORMED = 60.0
-"""Seconds until what has been decided runs everywhere. Measured: 2 to 5 s; the rest is for a slow machine."""
+"""Timeout in seconds for the elected cluster to run on all nodes. It takes 2 to 5 s on an idle machine."""
 
 
 async def machines_of(lab: Lab, count: int) -> list[Machine]:
@@ -33,7 +33,7 @@ async def machines_of(lab: Lab, count: int) -> list[Machine]:
 
 
 async def expecting(machine: Machine, *nodes: str) -> Network:
-    """Make a token as an operator does, and leave every other setting at its default."""
+    """Create a token as an administrator does, and leave every other setting at its default."""
     made = await machine.run("kairos", "generate-token", "--json", *nodes)
     return Network(None, token=json.loads(made.stdout)["token"])
 
@@ -47,12 +47,12 @@ def sees(count: int, seen: Sequence[Status]) -> bool:
 
 
 def clusters_begun(agents: Sequence[Agent]) -> int:
-    """Count the machines on which a cluster was ever begun: a server's state is on their disk."""
+    """Count the machines that ever initialised a cluster, by the server state on their disks."""
     return sum((agent.machine.directory / "disk/var/lib/rancher/k3s/server").exists() for agent in agents)
 
 
 async def stays_apart(minority: Sequence[Agent], until_then: float) -> None:
-    """Watch that the smaller half decides nothing, from now until a moment."""
+    """Check that the minority elects nothing until the given time."""
     while time.monotonic() < until_then:
         seen = await statuses(minority)
         assert all(status is None or (status["me"]["role"], status["cluster_id"]) == (None, None) for status in seen)
@@ -61,7 +61,7 @@ async def stays_apart(minority: Sequence[Agent], until_then: float) -> None:
 
 
 async def heals(lab: Lab, agents: Sequence[Agent]) -> list[Status]:
-    """Heal the network, and hold the agents to their promise."""
+    """Heal the partition, and check that the agents agree in time."""
     await lab.heal()
     began = time.monotonic()
     seen = await until(agents, lambda seen: sees(5, seen) and agree(seen), AGREED, "all agree after healing")
@@ -78,7 +78,7 @@ async def ends_as_one(agents: Sequence[Agent], majority: Sequence[Agent], cluste
     assert clusters_begun(agents) == clusters_begun(majority) == 1
 
 
-async def test_five_that_start_as_three_and_two_are_one_cluster_five_seconds_after_they_meet(lab: Lab) -> None:
+async def test_five_nodes_that_start_split_three_to_two_agree_within_five_seconds_of_healing(lab: Lab) -> None:
     machines = await machines_of(lab, 5)
     await lab.partition(machines[:3], machines[3:])
     began = time.monotonic()
@@ -93,12 +93,12 @@ async def test_five_that_start_as_three_and_two_are_one_cluster_five_seconds_aft
 
 
 @pytest.mark.parametrize("apart", [SHORTLY, APART] if is_thorough() else [SHORTLY])
-async def test_five_that_are_cut_when_they_have_just_met_are_one_cluster_five_seconds_after_healing(
+async def test_five_nodes_partitioned_just_after_discovery_agree_within_five_seconds_of_healing(
     lab: Lab, apart: float
 ) -> None:
     machines = await machines_of(lab, 5)
     network = await expecting(machines[0], "--nodes", "5")
-    # The fifth is late, so that nothing can be decided at once, and the cut comes before any decision.
+    # The fifth node starts late, so that the partition begins before the election.
     early = await launch([*machines[:2], *machines[3:]], network)
     seen = await until(early, lambda seen: sees(4, seen), 15, "four have met")
     await lab.partition(machines[:3], machines[3:])
@@ -114,7 +114,7 @@ async def test_five_that_are_cut_when_they_have_just_met_are_one_cluster_five_se
 
 
 @pytest.mark.thorough
-async def test_without_a_number_in_the_token_parts_that_have_met_wait_for_each_other(lab: Lab) -> None:
+async def test_without_a_node_count_in_the_token_partitions_that_have_met_wait_for_each_other(lab: Lab) -> None:
     machines = await machines_of(lab, 5)
     agents = await launch(machines, await expecting(machines[0]))
     seen = await until(agents, lambda seen: sees(5, seen), 8, "five have met, before anything is decided")
@@ -128,7 +128,9 @@ async def test_without_a_number_in_the_token_parts_that_have_met_wait_for_each_o
     await ends_as_one(agents, agents, cluster_id)
 
 
-async def test_without_a_number_in_the_token_parts_that_never_met_are_two_of_which_one_is_fenced(lab: Lab) -> None:
+async def test_without_a_node_count_in_the_token_partitions_that_never_met_form_two_clusters_and_one_is_fenced(
+    lab: Lab,
+) -> None:
     machines = await machines_of(lab, 5)
     await lab.partition(machines[:3], machines[3:])
     agents = await launch(machines, await expecting(machines[0]))
@@ -138,7 +140,7 @@ async def test_without_a_number_in_the_token_parts_that_never_met_are_two_of_whi
     assert [status["cluster_id"] for status in seen] == [stays] * 3 + [other] * 2
     assert stays != other
     await lab.heal()
-    # Nobody waits for anybody, so they meet at the next announcement of the discovery.
+    # Neither side is looking for the other, so they meet at the next discovery announcement.
     await until(agents, lambda seen: sees(5, seen), 70, "they meet")
     seen = await until(minority, lambda seen: all(s["phase"] == "fenced" for s in seen), AGREED, "one is fenced off")
     assert all(status["me"]["engine"] == "ready" for status in seen), "what it runs is left to it"

@@ -1,4 +1,4 @@
-"""Sites with `kairos relay` as their only server: the paths between them, and routers that forget, reboot and move."""
+"""Paths between sites whose only server is `kairos relay`, with routers that expire mappings, reboot and renumber."""
 
 import asyncio
 import os
@@ -14,10 +14,10 @@ from kairos_testing.lab.site import Router, add_site
 from kairos_testing.mesh import reach
 
 IDLE = float(os.environ.get("KAIROS_TEST_IDLE", "45"))
-"""Seconds for which a tunnel carries nothing; its routers forget after 20."""
+"""Seconds for which a tunnel stays idle. The routers expire NAT mappings after 20."""
 
 DEADLINE = 120.0
-"""Seconds for each step, most of them for a busy machine."""
+"""Timeout in seconds for each step, with room for load."""
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(IDLE + 500)]
 
@@ -48,7 +48,7 @@ async def until_pings(agents: list[Agent], what: str) -> list[str]:
 
 
 async def until_paths(agent: Agent, **wanted: str) -> None:
-    """Wait until an agent's paths to these machines, each with its reason, begin so."""
+    """Wait until an agent's paths to these machines, with their reasons, start with the given texts."""
     said: dict[str, str] = {}
 
     def holds(seen: list[Status]) -> bool:
@@ -61,7 +61,7 @@ async def until_paths(agent: Agent, **wanted: str) -> None:
         print(said)
 
 
-async def test_a_machine_finds_the_relay_on_the_page_that_the_relay_keeps(lab: Lab) -> None:
+async def test_a_machine_finds_the_relay_through_the_address_record_that_the_relay_hosts(lab: Lab) -> None:
     install_engine(lab)
     relay, network = await add_relay(lab), Network.new(2)
     shop, ship = [await add_site(lab, name, router=Router.SYMMETRIC) for name in ("shop", "ship")]
@@ -77,7 +77,7 @@ async def test_a_machine_finds_the_relay_on_the_page_that_the_relay_keeps(lab: L
 
 
 @pytest.mark.thorough
-async def test_each_kind_of_router_gives_its_own_path_and_reason(lab: Lab) -> None:
+async def test_each_nat_type_results_in_the_expected_path_and_reason(lab: Lab) -> None:
     install_engine(lab)
     relays = [await add_relay(lab, name) for name in ("east", "west")]
     kinds = {"shop": Router.USUAL, "home": Router.USUAL, "ship": Router.SYMMETRIC, "office": Router.NO_UDP}
@@ -91,7 +91,9 @@ async def test_each_kind_of_router_gives_its_own_path_and_reason(lab: Lab) -> No
 
 
 @pytest.mark.thorough
-async def test_an_idle_tunnel_answers_the_first_ping_though_routers_forget_after_twenty_seconds(lab: Lab) -> None:
+async def test_an_idle_tunnel_answers_the_first_ping_although_nat_mappings_expire_after_twenty_seconds(
+    lab: Lab,
+) -> None:
     """The machines have no Kubernetes, whose own traffic would keep the tunnel open."""
     bootstrap = await add_relay(lab)
     machines = [await add_site(lab, name, delay=0.1) for name in ("shop", "ship")]
@@ -109,14 +111,14 @@ async def test_an_idle_tunnel_answers_the_first_ping_though_routers_forget_after
 
 
 @pytest.mark.thorough
-async def test_a_punched_path_comes_back_after_its_router_has_rebooted_or_has_another_address(lab: Lab) -> None:
+async def test_a_hole_punched_path_recovers_after_a_router_reboot_or_address_change(lab: Lab) -> None:
     install_engine(lab)
     bootstrap = await add_relay(lab)
     machines = [await add_site(lab, name) for name in ("shop", "ship")]
     agents, router = await launch(machines, Network.new(2), bootstrap=[bootstrap]), router_of(lab, "shop")
     await until_pings(agents, "the start")
     for address, what in ((router.ipv4, "the reboot"), ("192.168.77.200", "the change of address")):
-        await run_all(router, "ip -4 address flush dev eth0")  # the kernel forgets the NAT's mappings with it
+        await run_all(router, "ip -4 address flush dev eth0")  # this also drops the NAT mappings
         await asyncio.sleep(5)
         await run_all(router, f"ip address add {address}/24 dev eth0")
         await until_pings(agents, what)
@@ -124,7 +126,7 @@ async def test_a_punched_path_comes_back_after_its_router_has_rebooted_or_has_an
 
 
 @pytest.mark.thorough
-async def test_machines_behind_firewalls_for_ipv6_leave_the_relay_for_a_direct_path(lab: Lab) -> None:
+async def test_machines_behind_ipv6_firewalls_switch_from_the_relay_to_a_direct_path(lab: Lab) -> None:
     install_engine(lab)
     relay, machines = await add_relay(lab), []
     for name, own, other in (("shop", 1, 2), ("ship", 2, 1)):
@@ -152,7 +154,7 @@ async def test_machines_behind_firewalls_for_ipv6_leave_the_relay_for_a_direct_p
 
 
 @pytest.mark.thorough
-async def test_sites_meet_though_the_clock_of_one_is_an_hour_ahead(lab: Lab) -> None:
+async def test_sites_connect_when_one_clock_is_an_hour_ahead(lab: Lab) -> None:
     install_engine(lab)
     bootstrap, network = await add_relay(lab), Network.new(2)
     [right] = await launch([await add_site(lab, "shop")], network, bootstrap=[bootstrap])
@@ -160,7 +162,7 @@ async def test_sites_meet_though_the_clock_of_one_is_an_hour_ahead(lab: Lab) -> 
     ahead.configure(network.cloud_config(bootstrap=[bootstrap]))
     [library] = await asyncio.to_thread(lambda: [*Path("/usr/lib").glob("*/faketime/libfaketime.so.1")])
     clock = {"LD_PRELOAD": str(library), "FAKETIME": "+1h", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
-    kairos = str(Path(sys.executable).with_name("kairos"))  # not forked: the clock is set where a program starts
+    kairos = str(Path(sys.executable).with_name("kairos"))  # not forked: faketime acts at process start
     ahead.process = await ahead.machine.start(kairos, "start", "--config", CONFIG, env=clock)
     await until_pings([right, ahead], "the start")
     await until_paths(right, ship="punched")

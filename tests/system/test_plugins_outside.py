@@ -1,4 +1,4 @@
-"""Plugins come and go with their distributions: installed by plain pip into a fresh environment, and removed."""
+"""Installing and removing plugins with pip in a fresh environment."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def listed(venv: Path, *arguments: str) -> dict[str, dict[str, Any]]:
 
 
 def config(venv: Path, peers: Path) -> str:
-    """Write a configuration with the outside plugin's section."""
+    """Write a configuration with the third-party plugin's section."""
     text = run(venv, "kairos", "create-config").stdout
     file = venv / "config.yaml"
     file.write_text(f"{text}  file_discovery:\n    path: {peers}\n")
@@ -97,7 +97,7 @@ def test_a_third_partys_plugin_is_found_configured_and_used(
 
 
 @pytest.mark.thorough
-def test_a_removed_plugin_is_gone_and_the_others_stay(outside_venv: Path) -> None:
+def test_uninstalling_a_plugin_leaves_the_others_available(outside_venv: Path) -> None:
     before = listed(outside_venv)
     assert {"kairos-discovery-dht", "kairos-net-vpn", "kairos-transport-tls"} <= set(before)
     # With the network `wireguard` left, a node would choose that.
@@ -109,7 +109,7 @@ def test_a_removed_plugin_is_gone_and_the_others_stay(outside_venv: Path) -> Non
     assert run(outside_venv, "kairos", "--help").returncode == 0
 
 
-def test_the_core_alone_says_what_is_missing(outside_venv: Path) -> None:
+def test_the_core_without_plugins_reports_what_is_missing(outside_venv: Path) -> None:
     every = list(listed(outside_venv))
     assert run(outside_venv, "python", "-m", "pip", "uninstall", "-qy", "kairos-testing", *every).returncode == 0
     assert listed(outside_venv) == {}
@@ -138,7 +138,7 @@ def test_the_core_alone_says_what_is_missing(outside_venv: Path) -> None:
         assert (refused.returncode, refused.stderr.count(advice)) == (1, 1), refused.stderr
 
 
-def test_the_wheels_hold_what_new_plugins_are_made_from(outside_venv: Path) -> None:
+def test_the_wheels_contain_the_templates_for_new_plugins(outside_venv: Path) -> None:
     done = run(outside_venv, "kairos", "plugins", "new", "engine", "owl", str(outside_venv / "owl"))
     assert done.returncode == 0, done.stderr
     assert (outside_venv / "owl/kairos_engine_owl/__init__.py").exists()

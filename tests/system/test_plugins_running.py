@@ -35,7 +35,7 @@ def plugin_states(status: Status) -> dict[str, str]:
 
 
 @pytest.mark.thorough
-async def test_nodes_that_a_third_partys_discovery_brings_together_form_a_cluster(
+async def test_nodes_form_a_cluster_with_a_third_party_discovery_plugin(
     lab: Lab, outside_venv: Path, install_outside_plugin: Callable[[Path], None]
 ) -> None:
     install_outside_plugin(outside_venv)
@@ -70,7 +70,7 @@ async def test_nodes_without_vpn_and_dht_form_a_cluster_on_their_lan_addresses(l
 
 
 @pytest.mark.thorough
-async def test_an_agent_without_an_engine_only_coordinates_and_nobody_waits_for_it(
+async def test_an_agent_without_an_engine_only_coordinates_and_does_not_delay_the_cluster(
     lab: Lab, outside_venv: Path
 ) -> None:
     uninstall(outside_venv, "kairos-engine-k3s", "kairos-engine-k0s", "kairos-engine-kubeadm")

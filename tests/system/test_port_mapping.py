@@ -1,4 +1,4 @@
-"""Machines behind routers that give each destination another port meet by ports that the routers forward."""
+"""Machines behind symmetric NAT connect through ports that their routers forward."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from kairos_testing.lab.site import Router, add_site, serve_port_control
 pytestmark = pytest.mark.system
 
 STEP = 60.0
-"""Seconds until they must have met, and the VPN carries packets. Measured: 2, and 3; the rest is for a busy machine."""
+"""Timeouts in seconds for discovery (measured: 2) and for VPN traffic (3), with room for load."""
 
 MAY_ASK = {"KAIROS_PORTMAP": "on"}
-"""For machines whose router is one of the lab."""
+"""Enables port mapping, for machines behind a lab router."""
 
 REAL_ROUTER = """
 ext_ifname=eth0
@@ -55,7 +55,7 @@ def sees(count: int, seen: list[Status]) -> bool:
 
 
 async def eventually(machine: Machine, holds: Callable[[str], bool], *command: str) -> str:
-    """Run a command until its output is as wanted, and return that."""
+    """Repeat a command until its output satisfies the condition, and return the output."""
     deadline = time.monotonic() + STEP
     while not holds(shown := (await machine.run(*command, check=False)).stdout):
         assert time.monotonic() < deadline, shown
@@ -64,7 +64,7 @@ async def eventually(machine: Machine, holds: Callable[[str], bool], *command: s
 
 
 async def forwarded(router: Machine, count: int) -> None:
-    """Wait until a router forwards as many ports."""
+    """Wait until a router forwards this many ports."""
     await eventually(router, lambda shown: shown.count("dnat to") == count, "nft", "list", "ruleset")
 
 
@@ -72,7 +72,9 @@ async def forwarded(router: Machine, count: int) -> None:
 @pytest.mark.parametrize(
     "only_nat_pmp", [False, pytest.param(True, marks=pytest.mark.thorough)], ids=["pcp", "nat-pmp"]
 )
-async def test_two_sites_behind_symmetric_routers_meet_and_their_vpn_is_direct(lab: Lab, only_nat_pmp: bool) -> None:
+async def test_two_sites_behind_symmetric_nat_get_a_direct_vpn_path_through_port_mapping(
+    lab: Lab, only_nat_pmp: bool
+) -> None:
     install_engine(lab)
     bootstrap = await dht(lab)
     machines = []
@@ -100,7 +102,7 @@ async def test_two_sites_behind_symmetric_routers_meet_and_their_vpn_is_direct(l
 
 
 @pytest.mark.thorough
-async def test_an_agent_gives_its_ports_back_at_its_end_and_gets_them_again_after_a_crash(lab: Lab) -> None:
+async def test_an_agent_releases_its_port_mappings_on_exit_and_gets_them_again_after_a_crash(lab: Lab) -> None:
     site = await add_site(lab, "shop")
     await serve_port_control(lab, "shop")
     [router], network = lab.machines, Network.new(2)
@@ -114,13 +116,13 @@ async def test_an_agent_gives_its_ports_back_at_its_end_and_gets_them_again_afte
     await forwarded(router, 0)
 
 
-async def test_miniupnpd_refuses_where_its_own_address_is_private_and_the_doctor_says_so(lab: Lab) -> None:
+async def test_doctor_reports_that_miniupnpd_refuses_mappings_on_a_private_address(lab: Lab) -> None:
     site = await add_site(lab, "shop")
     [router] = lab.machines
     router.path("/run/miniupnpd.conf").write_text(REAL_ROUTER)
     server = await router.start("miniupnpd", "-d", "-f", "/run/miniupnpd.conf", "-P", "/run/miniupnpd.pid")
     async with asyncio.timeout(STEP):
-        while "Listening for NAT-PMP/PCP" not in server.last_lines():  # noqa: ASYNC110 - nothing wakes us
+        while "Listening for NAT-PMP/PCP" not in server.last_lines():  # noqa: ASYNC110 - polls another process
             await asyncio.sleep(0.1)
     await start([site], Network.new(2))
     await eventually(

@@ -1,7 +1,7 @@
-"""Machines that have nothing but the token in common find each other by the public DHT.
+"""Machines that share only a token find each other through the public DHT.
 
-Its nodes are libtorrent's, on one machine of the lab, and the hosts at which everybody enters lead there. A lab has no
-way out: that is why these machines may have the public DHT switched on.
+The DHT is made of libtorrent nodes on one lab machine, and the bootstrap host names resolve to them. The lab has no
+uplink, so it is safe to enable the public DHT here.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ pytest.importorskip("libtorrent", reason="no libtorrent for this processor or th
 
 NODES = 30
 ENTRIES = {"dht.libtorrent.org": 1, "dht.transmissionbt.com": 2, "router.bt.ouinet.work": 3}
-"""The hosts that the plugin enters by, and the nodes that stand for them here."""
+"""The plugin's bootstrap hosts, and the numbers of the lab's nodes that replace them."""
 
 ROUND_TRIP = 0.1
-"""Seconds from a site to the DHT and back; twice as much from site to site."""
+"""Round-trip time in seconds from a site to the DHT. Between sites it is twice that."""
 
 STEP = 60.0
-"""Seconds until they must have met, and the VPN carries packets. Measured: 5, and 8; the rest is for a busy machine."""
+"""Timeouts in seconds for discovery (measured: 5) and for VPN traffic (8), with room for load."""
 
 
 async def add_public_dht(lab: Lab) -> Machine:
-    """Switch on the machine with all nodes of the DHT, and wait until they know each other."""
+    """Start the machine that runs all DHT nodes, and wait until they know each other."""
     machine = await lab.add("mainline")
     for number in range(1, NODES + 1):
         await machine.run("ip", "address", "add", f"198.18.{number}.1/32", "dev", "eth0")
@@ -47,14 +47,14 @@ async def add_public_dht(lab: Lab) -> Machine:
 
 
 async def show_the_way(router: Machine, machine: Machine, dht: Machine) -> None:
-    """Let a machine behind a router reach the DHT, and know the names of its entries."""
+    """Let a machine behind a router reach the DHT and resolve its bootstrap hosts."""
     await router.run("ip", "route", "add", "198.18.0.0/16", "via", dht.ipv4)
     with machine.path("/etc/hosts").open("a") as hosts:
         hosts.writelines(f"198.18.{number}.1 {name}\n" for name, number in ENTRIES.items())
 
 
 async def start(machines: list[Machine], network: Network) -> list[Agent]:
-    """Start agents that may enter the public DHT, with nothing but the token."""
+    """Start agents with only a token and the public DHT enabled."""
     agents = [Agent(machine) for machine in machines]
     for agent in agents:
         agent.configure(network.cloud_config(disable_dht=False))
@@ -81,7 +81,7 @@ async def meet(machines: list[Machine]) -> tuple[float, float]:
 
 
 async def harm(lab: Lab, dht: Machine) -> None:
-    """Let a third of the DHT be silent, and lose 5 % of what arrives anywhere."""
+    """Block a third of the DHT nodes, and drop 5 % of all inbound packets."""
     silent = ", ".join(f"198.18.{number}.1" for number in range(2, NODES // 3 + 2))
     rules = f"table ip harm {{ chain input {{ type filter hook input priority 0; ip daddr {{ {silent} }} drop; }}; }}\n"
     dht.path("/run/harm.nft").write_text(rules)
@@ -91,7 +91,7 @@ async def harm(lab: Lab, dht: Machine) -> None:
 
 
 async def make_sites(lab: Lab, *names: str) -> tuple[Machine, list[Machine], list[Machine]]:
-    """Return the machine of the DHT, the machines behind a router each that can reach it, and their routers."""
+    """Return the DHT's machine, the sites' machines and their routers."""
     install_engine(lab)
     dht, sites, routers = await add_public_dht(lab), [], []
     for name in names:
@@ -102,7 +102,7 @@ async def make_sites(lab: Lab, *names: str) -> tuple[Machine, list[Machine], lis
 
 
 async def translate(router: Machine, how: str) -> None:
-    """Replace the way in which a router translates UDP: `how` is what follows `masquerade` (nft, section NAT)."""
+    """Change a router's NAT for UDP. `how` is what follows `masquerade` (nft(8), NAT statements)."""
     rules = f"""
         add table ip router
         flush chain ip router outside
@@ -119,16 +119,16 @@ async def published(site: Machine) -> str:
 
 
 async def until_true(holds: Callable[[], Awaitable[bool]]) -> float:
-    """Wait until something holds, and return the seconds. Raises TimeoutError."""
+    """Wait for a condition, and return the seconds that took. Raises TimeoutError."""
     began = time.monotonic()
     async with asyncio.timeout(STEP):
-        while not await holds():  # noqa: ASYNC110 - nothing wakes us
+        while not await holds():  # noqa: ASYNC110 - polls another process
             await asyncio.sleep(0.5)
     return time.monotonic() - began
 
 
 @pytest.mark.timeout(240)
-async def test_two_sites_with_nothing_but_the_token_meet(lab: Lab) -> None:
+async def test_two_sites_connect_with_only_a_token(lab: Lab) -> None:
     _, sites, _ = await make_sites(lab, "shop", "ship")
     gossip, ping = await meet(sites)
     print(f"gossip {gossip:.2f} s, first ping {ping:.2f} s after the start of the agents")
@@ -136,7 +136,7 @@ async def test_two_sites_with_nothing_but_the_token_meet(lab: Lab) -> None:
 
 @pytest.mark.timeout(240)
 @pytest.mark.thorough
-async def test_a_third_of_the_dht_may_be_dead_and_datagrams_get_lost(lab: Lab) -> None:
+async def test_discovery_works_with_packet_loss_and_a_third_of_the_dht_down(lab: Lab) -> None:
     dht, sites, _ = await make_sites(lab, "shop", "ship")
     await harm(lab, dht)
     gossip, ping = await meet(sites)
@@ -145,7 +145,7 @@ async def test_a_third_of_the_dht_may_be_dead_and_datagrams_get_lost(lab: Lab) -
 
 @pytest.mark.timeout(240)
 @pytest.mark.thorough
-async def test_routers_that_give_each_socket_another_port_are_crossed_too(lab: Lab) -> None:
+async def test_sites_connect_through_routers_that_do_not_preserve_ports(lab: Lab) -> None:
     _, sites, routers = await make_sites(lab, "shop", "ship")
     for number, router in enumerate(routers):
         first = 41000 + 10 * number
@@ -157,7 +157,7 @@ async def test_routers_that_give_each_socket_another_port_are_crossed_too(lab: L
 
 @pytest.mark.timeout(240)
 @pytest.mark.thorough
-async def test_members_are_told_the_address_of_the_router_and_its_next_one(lab: Lab) -> None:
+async def test_members_learn_the_routers_public_address_and_its_changes(lab: Lab) -> None:
     dht, [site], [router] = await make_sites(lab, "shop")
     [agent] = await start([site], Network.new(2))
     await until([agent], lambda _: True, STEP, "the agent runs")
@@ -179,7 +179,7 @@ async def test_members_are_told_the_address_of_the_router_and_its_next_one(lab: 
 
 @pytest.mark.timeout(240)
 @pytest.mark.thorough
-async def test_the_doctor_names_a_symmetric_nat(lab: Lab) -> None:
+async def test_doctor_reports_a_symmetric_nat(lab: Lab) -> None:
     _, [site], [router] = await make_sites(lab, "shop")
     await translate(router, "random,fully-random")
     [agent] = await start([site], Network.new(2))

@@ -50,7 +50,7 @@ class Cluster:
         assert status == HTTPStatus.CREATED, text
 
     async def add_pod(self, name: str, node: str = "stolen", **metadata: Any) -> None:
-        """Bind a pod to a node. Unless it is a mirror pod, which may not, it uses the Secret of its own name."""
+        """Bind a pod to a node. It uses the Secret with its own name, unless it is a mirror pod."""
         secrets = [] if "annotations" in metadata else [{"name": name}]
         spec = {"nodeName": node, "containers": [{"name": "app", "image": "none"}], "imagePullSecrets": secrets}
         await self.create(SECRETS, name)
@@ -66,7 +66,7 @@ class Cluster:
 
 
 class DrainingEngine(FakeEngine):
-    """Expels a node as the real engines do."""
+    """Removes a node as the real engines do."""
 
     def __init__(self, kubectl: Kubectl) -> None:
         super().__init__()
@@ -91,7 +91,7 @@ async def until(holds: Callable[[], Awaitable[bool]], what: str) -> None:
 
 
 async def revoke(cluster: Cluster, name: str = "stolen") -> RemovalStatus:
-    """Expel a revoked node, and return the first report that ends an attempt."""
+    """Remove a revoked node, and return the first status that completes an attempt."""
     reports: asyncio.Queue[RemovalStatus] = asyncio.Queue()
     expeller = NodeRemovalDriver(DrainingEngine(cluster.kubectl), lambda _, farewell: reports.put_nowait(farewell))
     expeller.kubeconfig = SecretStr(cluster.admin)

@@ -1,4 +1,4 @@
-"""`kairos bridge` as `nobody` on a machine without a TUN device."""
+"""`kairos bridge` as the user `nobody` on a machine without a TUN device."""
 
 from __future__ import annotations
 

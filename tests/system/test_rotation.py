@@ -1,4 +1,4 @@
-"""What changes in a cluster that stands: its join token, and the addresses of its masters."""
+"""Changes in a running cluster: its join token, and its masters' addresses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_testing.lab import Lab
 pytestmark = pytest.mark.system
 
 FORMED = 60.0
-"""Seconds for a cluster to stand. Measured: 2 to 5 s; the rest is for a slow machine."""
+"""Timeout in seconds for a cluster to form. It takes 2 to 5 s on an idle machine."""
 
 NO_VPN = {"create": False, "use": False}
 DATA = "/var/lib/rancher/k3s/server"
@@ -41,7 +41,7 @@ def roles(agents: list[Agent], seen: list[Status]) -> dict[str, list[Agent]]:
 
 
 def read(agent: Agent, *names: str) -> str:
-    """Return the text of the first of these files that is there."""
+    """Return the text of the first of these files that exists."""
     files = [agent.machine.path(name) for name in names]
     return next((file.read_text() for file in files if file.exists()), "")
 
@@ -62,7 +62,7 @@ async def eventually(holds: Callable[[], bool], what: str, timeout: float = FORM
 
 
 async def until_nodes(master: Agent, *parts: str) -> None:
-    """Wait until each of these stands in a line of the node list that is Ready."""
+    """Wait until each of these texts appears in a Ready line of the node list."""
     deadline, listed = asyncio.get_running_loop().time() + FORMED, ""
     while not all(any(part in line and " Ready " in line for line in listed.splitlines()) for part in parts):
         assert asyncio.get_running_loop().time() < deadline, f"{master.name} does not list {parts} as ready:\n{listed}"
@@ -77,14 +77,14 @@ async def start_kubernetes_again(agent: Agent) -> None:
 
 
 @pytest.mark.thorough
-async def test_masters_follow_a_rotated_token_and_workers_join_with_their_own_all_the_while(lab: Lab) -> None:
+async def test_masters_adopt_a_rotated_join_token_and_workers_keep_joining_with_their_own(lab: Lab) -> None:
     network = Network.new(4, 2)
     agents = await started(lab, 4, network)
     by_role = roles(agents, await until(agents, all_ready, FORMED, "a cluster with three masters"))
     [first], [one, other], [worker] = (by_role[role] for role in ("master/clusterinit", "master/ha", "worker"))
     masters = first, one, other
     pids = [pid(agent) for agent in agents]
-    # Not on the first master, which all others would ask first.
+    # Not on the first master, which is the others' first choice.
     await one.machine.run("k3s", "token", "rotate", "--new-token=rotated-token")
     await eventually(lambda: all("rotated-token" in next_token(each) for each in masters), "masters know the new token")
     await until(agents, all_ready, FORMED, "all are ready meanwhile")
@@ -98,7 +98,7 @@ async def test_masters_follow_a_rotated_token_and_workers_join_with_their_own_al
     for agent in (one, first, other):
         await start_kubernetes_again(agent)
 
-    # And all of that lasts.
+    # The changes must persist.
     everybody = [*agents, late]
     await asyncio.gather(*[agent.machine.power_off() for agent in everybody])
     await asyncio.gather(*[agent.machine.power_on() for agent in everybody])
@@ -112,7 +112,7 @@ async def test_masters_follow_a_rotated_token_and_workers_join_with_their_own_al
 
 
 async def comes_back_elsewhere(agent: Agent, host: int) -> str:
-    """Switch a machine off and on again, with another address as DHCP might give it one; return that."""
+    """Power-cycle a machine and give it a new address, as DHCP might. Return the address."""
     machine, address = agent.machine, f"192.168.77.{host}"
     await machine.power_off()
     await machine.power_on()
@@ -123,7 +123,7 @@ async def comes_back_elsewhere(agent: Agent, host: int) -> str:
     return address
 
 
-async def test_a_worker_finds_its_only_master_at_another_address(lab: Lab) -> None:
+async def test_a_worker_finds_its_only_master_at_a_new_address(lab: Lab) -> None:
     agents = await started(lab, 3, Network.new(3), vpn=NO_VPN)
     by_role = roles(agents, await until(agents, all_ready, FORMED, "a cluster"))
     [master], workers = by_role["master"], by_role["worker"]
@@ -136,13 +136,13 @@ async def test_a_worker_finds_its_only_master_at_another_address(lab: Lab) -> No
 
 
 @pytest.mark.parametrize("role", [pytest.param("master/ha", marks=pytest.mark.thorough), "master/clusterinit"])
-async def test_one_of_three_masters_with_another_address_is_told_how_to_come_back(lab: Lab, role: str) -> None:
+async def test_a_master_whose_address_changed_gets_working_instructions_to_rejoin(lab: Lab, role: str) -> None:
     agents = await started(lab, 3, Network.new(3, 2), vpn=NO_VPN)
     by_role = roles(agents, await until(agents, all_ready, FORMED, "three masters"))
     moved = by_role[role][0]
     others = [agent for agent in agents if agent is not moved]
     pids = [pid(agent) for agent in others]
-    # Unlike etcd, a stand-in acknowledges what no other has copied yet.
+    # Unlike etcd, the fake k3s acknowledges writes before they are replicated.
     await asyncio.gather(*[until_nodes(master, *[agent.name for agent in agents]) for master in others])
     address = await comes_back_elsewhere(moved, 150)
     [lost] = await until([moved], lambda seen: seen[0]["me"]["engine"] == "failed", FORMED, "it says what is wrong")
@@ -152,7 +152,7 @@ async def test_one_of_three_masters_with_another_address_is_told_how_to_come_bac
     await until(others, all_ready, FORMED, "the others go on")
     assert [pid(agent) for agent in others] == pids
 
-    # What docs/how-to/new-address.md says.
+    # Follow docs/how-to/new-address.md.
     await moved.stop()
     await moved.machine.run("kairos", "engine", "stop")
     await others[0].machine.run("k3s", "kubectl", "delete", "node", moved.name)

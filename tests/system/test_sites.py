@@ -17,7 +17,7 @@ ROUTERS = {"home": Router.USUAL, "carrier": Router.SYMMETRIC, "office": Router.N
 
 
 MEET = 120.0
-"""Seconds until two groups must have met. Measured: 11 to 28."""
+"""Timeout in seconds for two groups to find each other. Measured: 11 to 28."""
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(400)]  # each waits for a minute
 
@@ -56,7 +56,7 @@ async def test_sites_that_were_cut_off_for_a_minute_are_one_network_again_within
 
 
 @pytest.mark.parametrize("minimum", [2, 3])
-async def test_two_groups_that_formed_apart_meet_and_there_is_one_cluster_or_a_fence(lab: Lab, minimum: int) -> None:
+async def test_two_groups_that_started_apart_merge_into_one_cluster_or_one_is_fenced(lab: Lab, minimum: int) -> None:
     install_engine(lab)
     public = await lab.add("public")
     bootstrap = rendezvous(public)["bootstrap"]
@@ -76,7 +76,7 @@ async def test_two_groups_that_formed_apart_meet_and_there_is_one_cluster_or_a_f
     began = time.monotonic()
     await until(agents, lambda seen: sees(4, seen), MEET, "the groups have met")
     print(f"met {time.monotonic() - began:.1f} s after the cut")
-    if minimum == 2:  # each group was enough to decide
+    if minimum == 2:  # each group was large enough to elect
         await until(agents, lambda seen: phases(seen) == ["fenced", "fenced", "ready", "ready"], STEP, "a fence")
     else:
         await until(agents, lambda seen: phases(seen) == ["ready"] * 4, STEP, "one cluster")

@@ -1,4 +1,4 @@
-"""Two nodes to whom their operators gave one VPN address: one keeps it, the other says so or takes another."""
+"""Two nodes configured with the same VPN address: one keeps it, and the other reports that or gets another."""
 
 import asyncio
 from collections.abc import Sequence
@@ -12,8 +12,7 @@ pytestmark = pytest.mark.system
 
 WANTED = "10.1.0.50"
 STEP = 20.0
-"""Seconds for each step. Measured: 1 to 6 s, as a node that waits for others looks every 5 s; the rest is for a slow
-machine."""
+"""Timeout in seconds for each step. Measured: 1 to 6, because a waiting node searches every 5 s."""
 
 
 async def two_alone(lab: Lab, dhcp: str) -> list[Agent]:
@@ -34,7 +33,7 @@ def sees_both(seen: Sequence[Status]) -> bool:
     return all(sum(machine["alive"] for machine in status["machines"]) == 2 for status in seen)
 
 
-async def test_with_dhcp_the_loser_takes_another_address_and_both_reach_each_other(lab: Lab) -> None:
+async def test_with_dhcp_the_loser_of_an_address_conflict_gets_another_address(lab: Lab) -> None:
     agents = await two_alone(lab, dhcp="true")
     await lab.heal()
     seen = await until(
@@ -48,7 +47,7 @@ async def test_with_dhcp_the_loser_takes_another_address_and_both_reach_each_oth
         await agent.machine.run("ping", "-n", "-c1", "-w10", str(other))
 
 
-async def test_without_dhcp_the_loser_has_none_and_names_the_holder(lab: Lab) -> None:
+async def test_without_dhcp_the_loser_of_an_address_conflict_has_no_address_and_reports_the_holder(lab: Lab) -> None:
     agents = await two_alone(lab, dhcp="false")
     await lab.heal()
     seen = await until(

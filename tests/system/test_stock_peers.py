@@ -1,4 +1,4 @@
-"""A machine without Kairos, admitted by `kairos vpn peer add`, talks with every node by the file that it is given."""
+"""A WireGuard guest added by `kairos vpn peer add` reaches every node with the generated config file."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def join(phone: Machine, text: str) -> str:
     return said["Address"].partition("/")[0]
 
 
-async def test_an_admitted_peer_talks_with_every_node_until_it_is_removed(lab: Lab) -> None:
+async def test_a_guest_reaches_every_node_until_it_is_removed(lab: Lab) -> None:
     install_engine(lab)
     machines = list(await asyncio.gather(*(lab.add(f"node-{number + 1}") for number in range(3))))
     phone = await lab.add("phone")
@@ -124,7 +124,7 @@ async def _silent(phone: Machine, address: str) -> bool:
 
 
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGTERM], ids=["killed", "stopped"])
-async def test_a_peer_survives_the_restart_of_who_admitted_it(lab: Lab, end: signal.Signals) -> None:
+async def test_a_guest_survives_a_restart_of_the_node_that_added_it(lab: Lab, end: signal.Signals) -> None:
     install_engine(lab)
     machine, phone = await lab.add("node-1"), await lab.add("phone")
     (agent,) = await launch([machine], Network.new(1))
@@ -176,7 +176,7 @@ nft 'add table ip service; add chain ip service in { type nat hook prerouting pr
 """Connects a namespace that acts as a pod behind a NodePort, as a LAN with public addresses, and as the Internet."""
 
 
-async def test_a_guest_reaches_only_what_its_admission_allows(lab: Lab) -> None:
+async def test_a_restricted_guest_reaches_only_its_allowed_destinations(lab: Lab) -> None:
     node, phone = await lab.add("node-1"), await lab.add("phone")
     (agent,) = await launch([node], Network.new(1), role="none", vpn={"exit_node": True})
     await until([agent], lambda seen: bool(seen[0]["networks"].get("vpn")), FORMED, "the VPN")

@@ -1,4 +1,4 @@
-"""Whoever holds a worker machine, with all its files, is no administrator of the cluster."""
+"""An attacker with all of a worker's files cannot administer the cluster."""
 
 import asyncio
 import base64
@@ -19,7 +19,7 @@ from kairos_testing.lab import Lab
 pytestmark = pytest.mark.system
 
 FORMED = 60.0
-"""Seconds for a cluster to stand. Measured: 5 s; the rest is for a slow machine."""
+"""Timeout in seconds for a cluster to form. It takes 5 s on an idle machine."""
 
 
 def all_ready(seen: list[Status]) -> bool:
@@ -27,7 +27,7 @@ def all_ready(seen: list[Status]) -> bool:
 
 
 async def opened(agent: Agent, network: Network) -> Mapping[str, str]:
-    """Open every secret in the ledger that is sealed to an agent, with the identity on its disk."""
+    """Decrypt every ledger secret that is sealed to an agent, with the identity on its disk."""
     identity = Identity(agent.machine.path("/var/lib/kairos/identity").read_bytes())
     network_key = Keyring(parse_token(network.token)).network
     me, key = tag_of(identity.peer_id, network_key).hex(), identity.exchange_key("seal")
@@ -68,7 +68,7 @@ async def is_refused(agent: Agent, *command: str) -> bool:
     return (await agent.machine.run("kairos", *command, check=False)).code == 1
 
 
-async def test_a_worker_has_neither_the_token_of_masters_nor_the_kubeconfig(lab: Lab) -> None:
+async def test_a_worker_has_neither_the_server_token_nor_the_kubeconfig(lab: Lab) -> None:
     network = Network.new(3, 1)
     worker, *masters = await cluster(lab, network)
     await until([worker, *masters], agree, FORMED, "each has all that was sealed")
@@ -88,7 +88,7 @@ async def test_a_worker_has_neither_the_token_of_masters_nor_the_kubeconfig(lab:
     assert await is_refused(worker, "get-kubeconfig")
 
 
-async def test_a_worker_makes_itself_no_master(lab: Lab) -> None:
+async def test_a_worker_cannot_promote_itself_to_master(lab: Lab) -> None:
     network = Network.new(3, 1)
     agents = worker, master, _ = await cluster(lab, network)
     before = await roles(agents)
@@ -98,11 +98,11 @@ async def test_a_worker_makes_itself_no_master(lab: Lab) -> None:
     worker.configure(network.cloud_config(role="master/ha"))
     await worker.start()
     await until(agents, all_ready, FORMED, "the worker is back")
-    await asyncio.sleep(3)  # what is awaited is that nothing happens
+    await asyncio.sleep(3)  # check that nothing happens
     assert await roles(agents) == before
 
 
-async def test_a_worker_begins_no_new_generation(lab: Lab) -> None:
+async def test_a_worker_cannot_start_a_new_generation(lab: Lab) -> None:
     agents = await cluster(lab, Network.new(3, 1))
     before = await roles(agents)
     assert await is_refused(agents[0], "cluster", "new-generation", "--yes", "--force")

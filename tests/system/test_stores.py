@@ -1,4 +1,4 @@
-"""What an agent has acknowledged is there after its restart, whichever store it keeps its ledger in."""
+"""Acknowledged writes survive an agent restart, with every ledger store."""
 
 import asyncio
 import itertools
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.system
 FORMED = 60.0
 KILLS = repeats(4, 20)
 KEYS = 20
-"""Keys of each writer, written again and again: a ledger has room for so many entries of one author."""
+"""Keys per writer. They are reused, because the ledger limits the entries per author."""
 
 
 def is_formed(seen: list[Status]) -> bool:
@@ -32,7 +32,7 @@ def values_of(machine: Machine) -> dict[str, int]:
     return found
 
 
-async def test_agents_with_the_store_in_files_form_a_cluster_and_restart_with_their_ledger(lab: Lab) -> None:
+async def test_agents_with_the_file_store_form_a_cluster_and_keep_their_ledger_after_a_restart(lab: Lab) -> None:
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(2)])
     agents = await launch(lab.machines, Network.new(2), plugins={"store": "files"})
@@ -45,7 +45,7 @@ async def test_agents_with_the_store_in_files_form_a_cluster_and_restart_with_th
         await agent.stop(signal.SIGKILL)
     assert agents[0].machine.path("/var/lib/kairos/ledger/ledger.journal").exists()
     assert not agents[0].machine.path("/var/lib/kairos/ledger/ledger.db").exists()
-    # Alone: what it knows now, it knows from its disk.
+    # It restarts alone, so its ledger can only come from its disk.
     await agents[0].start()
     [alone] = await until(agents[:1], lambda seen: seen[0]["me"]["engine"] == "ready", 10, "the first is back")
     assert values_of(agents[0].machine) == {"colour": "green"}
@@ -59,7 +59,7 @@ async def test_agents_with_the_store_in_files_form_a_cluster_and_restart_with_th
 
 @dataclass
 class Writer:
-    """Writes rising numbers under some keys, one after the other, and remembers what was acknowledged."""
+    """Writes increasing numbers to a few keys in turn, and records which writes were acknowledged."""
 
     name: str
     put: Callable[[str, int], Awaitable[bool]]
@@ -78,7 +78,7 @@ class Writer:
                 await asyncio.sleep(0.05)
 
     def check(self, found: dict[str, int], acknowledged: dict[str, int]) -> None:
-        """What was acknowledged is there, or what was tried under the same key after it."""
+        """Check that each key has its last acknowledged value, or one that was attempted later."""
         lost = {
             key: f"{found.get(key)} instead of {number}"
             for key, number in acknowledged.items()
@@ -88,7 +88,7 @@ class Writer:
 
 
 def writers_on(machine: Machine) -> list[Writer]:
-    """One writer by the command, as an operator or a script would, and two by the API, for load."""
+    """Return one writer that uses the CLI, and two that use the API to add load."""
 
     async def by_command(key: str, number: int) -> bool:
         return (await machine.run("kairos", "ledger", "set", "values", key, str(number), check=False)).code == 0
@@ -104,9 +104,9 @@ def writers_on(machine: Machine) -> list[Writer]:
     return [Writer("command", by_command), Writer("api", by_api), Writer("also", by_api)]
 
 
-@pytest.mark.timeout(300)  # twenty kills take 40 s where nothing else runs
+@pytest.mark.timeout(300)  # twenty kills take 40 s on an idle machine
 @pytest.mark.parametrize("store", ["sqlite", "files"])
-async def test_what_was_acknowledged_to_a_writer_survives_kills_of_the_agent(lab: Lab, store: str) -> None:
+async def test_acknowledged_writes_survive_kills_of_the_agent(lab: Lab, store: str) -> None:
     agent = Agent(await lab.add("node-1"))
     only = {"store": store, "disabled": ["engine_k3s", "engine_k0s", "net_vpn", "net_wireguard", "net_kubevip"]}
     agent.configure(Network.new(1).cloud_config(plugins=only))
@@ -130,7 +130,7 @@ async def test_what_was_acknowledged_to_a_writer_survives_kills_of_the_agent(lab
 
 
 async def check_a_kill(agent: Agent, writers: list[Writer]) -> None:
-    """Kill the agent while it is written to, start it again, and look for what it had acknowledged."""
+    """Kill the agent during writes, restart it, and check the acknowledged values."""
     await agent.stop(signal.SIGKILL)
     acknowledged = [dict(writer.acknowledged) for writer in writers]
     await agent.start()

@@ -1,4 +1,4 @@
-"""What `kairos status` and `kairos doctor` say of the network, on nodes and on a bridge: the same, and the truth."""
+"""`kairos status` and `kairos doctor` give the same, correct health summary on nodes and on a bridge."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from kairos_testing.lab import Lab, Machine
 pytestmark = pytest.mark.system
 
 FORMED = 60.0
-"""Seconds for a cluster to stand. Measured: 2 to 5 s; the rest is for a slow machine."""
+"""Timeout in seconds for a cluster to form. It takes 2 to 5 s on an idle machine."""
 
 TOLD = 30.0
-"""Seconds until all tell of a machine that is gone. Measured: 2 to 4 s."""
+"""Timeout in seconds for all nodes to report a lost machine. Measured: 2 to 4."""
 
 Finding = dict[str, Any]
 
 
 async def judged(machine: Machine) -> Finding:
-    """Return the verdict that the doctor begins with; `status` gives the same."""
+    """Return the summary that `kairos doctor` prints first. `kairos status` gives the same."""
     answer = await machine.run("kairos", "doctor", "--json", "--api", f"unix://{SOCKET}", check=False)
     verdict: Finding = json.loads(answer.stdout)[0]
     assert answer.code == (verdict["verdict"] == "wrong")
@@ -33,14 +33,14 @@ async def judged(machine: Machine) -> Finding:
 
 
 async def all_say(machines: Sequence[Machine], holds: Callable[[Finding], bool]) -> None:
-    """Wait until a condition holds for the verdict of each of these machines."""
+    """Wait until each machine's summary satisfies a condition."""
     said: list[Finding] = []
     async with asyncio.timeout(TOLD):
         while not (said and all(map(holds, said))):
             said = await asyncio.gather(*map(judged, machines))
 
 
-async def test_all_name_a_machine_without_power_and_one_without_its_cable_names_itself(lab: Lab) -> None:
+async def test_all_nodes_report_a_powered_off_machine_and_an_unplugged_one_reports_itself(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(4)
     for number in range(4):
@@ -61,7 +61,7 @@ async def test_all_name_a_machine_without_power_and_one_without_its_cable_names_
     await all_say([unplugged], lambda said: said["message"].startswith("this machine is cut off"))
 
 
-async def test_a_data_plane_that_dies_again_and_again_is_told(lab: Lab) -> None:
+async def test_a_data_plane_that_keeps_crashing_is_reported(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")
     agents = await launch([machine], Network.new(1))

@@ -1,6 +1,6 @@
-"""The Linux kernel's own WireGuard, in a machine with Debian's kernel, as a peer of an agent in another machine.
+"""Debian's kernel WireGuard in one VM, as a peer of an agent in another.
 
-Function only: without KVM these machines are a hundred times slower than what they run on.
+Speed is not tested: without KVM, these VMs are a hundred times slower than the host.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ WantedBy=multi-user.target
 """
 FORMED = 300.0
 REKEYED = 125
-"""Seconds after which the kernel has renewed a session that is used: 120, and what its timers take."""
+"""Seconds within which the kernel rekeys an active session: 120, plus timer delays."""
 SIZE = 2_000_000
 
 RECEIVE = f"""
@@ -58,7 +58,7 @@ connection.recv(1)
 
 
 class Kernel:
-    """The kernel's WireGuard on one machine, made by the file that the node gave out."""
+    """Kernel WireGuard on one machine, configured with the file that the node generated."""
 
     def __init__(self, machine: VirtualMachine, text: str) -> None:
         self.machine = machine
@@ -84,7 +84,7 @@ class Kernel:
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def pair() -> AsyncIterator[tuple[VirtualAgent, Kernel]]:
-    """An agent that is a cluster of its own, and a machine without one that it has admitted."""
+    """Start a single-node cluster, and add a machine without Kairos as its guest."""
     projects = [ROOT, *sorted(path.parent for path in ROOT.glob("plugins/*/pyproject.toml"))]
     async with VirtualLab(projects) as lab:
         node, stock = await lab.boot("node-1", "stock")
@@ -104,7 +104,7 @@ async def ping(machine: VirtualMachine, address: str, *options: str) -> int:
     return int(re.findall(r"(\d+) received", answer.stdout)[0])
 
 
-async def test_the_kernel_has_a_session_with_the_agent(pair: tuple[VirtualAgent, Kernel]) -> None:
+async def test_kernel_wireguard_completes_a_handshake_with_the_agent(pair: tuple[VirtualAgent, Kernel]) -> None:
     agent, kernel = pair
     link = (await kernel.machine.run("ip", "-details", "link", "show", "wg0")).stdout
     assert "wireguard" in link
@@ -126,7 +126,7 @@ async def test_tcp_carries_every_byte(pair: tuple[VirtualAgent, Kernel], from_ke
     assert received.stdout.strip() == str(SIZE)
 
 
-async def test_the_kernel_renews_the_session_under_way(pair: tuple[VirtualAgent, Kernel]) -> None:
+async def test_kernel_wireguard_rekeys_during_traffic(pair: tuple[VirtualAgent, Kernel]) -> None:
     _, kernel = pair
     before = await kernel.handshake()
     assert await ping(kernel.machine, kernel.node, f"-c{REKEYED}", "-i1") >= REKEYED - 1

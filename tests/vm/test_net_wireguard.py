@@ -1,6 +1,6 @@
-"""The network `wireguard` on Debian's kernel: two nodes with it, and one with the network `vpn`, are in one VPN.
+"""The `wireguard` network plugin on Debian's kernel: two nodes that use it share a VPN with one that uses `vpn`.
 
-Function only: without KVM these machines are a hundred times slower than what they run on.
+Speed is not tested: without KVM, these VMs are a hundred times slower than the host.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ WantedBy=multi-user.target
 """
 NETWORKS = {"kernel-1": "wireguard", "kernel-2": "wireguard", "other": "vpn"}
 FORMED = 600.0
-"""Seconds for the VPN to stand. Without KVM the start of Python takes most of it."""
+"""Timeout in seconds for the VPN to come up. Without KVM, starting Python takes most of it."""
 
 CHECK = """
 import asyncio
@@ -43,11 +43,11 @@ table inet wall {{
     chain output {{ type filter hook output priority 0; {family} daddr {address} udp dport != 7373 drop; }}
 }}
 """
-"""Lets no datagrams through from and to an address, but for the gossip's."""
+"""Blocks all datagrams to and from an address, except gossip."""
 
 
 def vpn_of(status: Status) -> Status:
-    """Return what the VPN of a node counts, by whichever network it has."""
+    """Return a node's VPN counters, for either network plugin."""
     networks = status["networks"]
     found: Status = networks.get("wireguard") or networks.get("vpn") or {}
     return found
@@ -58,7 +58,7 @@ def is_whole(seen: Sequence[Status]) -> bool:
 
 
 async def form(agents: Sequence[VirtualAgent]) -> Sequence[Status]:
-    """Wait until each node has a session with each; an error shows the journals. Raises LabError."""
+    """Wait until every pair of nodes has a session. Raises LabError, with the journals."""
     try:
         return await until(agents, is_whole, FORMED, "sessions between all")
     except LabError as error:
@@ -114,13 +114,13 @@ async def test_the_interface_outlives_a_killed_agent_and_the_next_one_takes_it_o
     assert (await link(killed))["ifindex"] == before
 
 
-async def test_it_is_a_network_as_it_should_be(agents: list[VirtualAgent]) -> None:
+async def test_the_wireguard_network_passes_the_conformance_checks(agents: list[VirtualAgent]) -> None:
     machine = agents[0].machine
     await machine.run("ip", "netns", "add", "check")
     await machine.run("ip", "netns", "exec", "check", "python3", "-W", "error", "-c", CHECK, timeout=300)
 
 
-async def test_an_agent_that_ends_without_kubernetes_deletes_the_interface(agents: list[VirtualAgent]) -> None:
+async def test_an_agent_without_kubernetes_deletes_the_interface_on_exit(agents: list[VirtualAgent]) -> None:
     machine = agents[1].machine
     await machine.run("systemctl", "stop", "kairos", timeout=120)
     assert (await machine.run("ip", "link", "show", "kairos0", check=False)).code != 0
@@ -132,13 +132,13 @@ async def endpoint(machine: VirtualMachine, key: str) -> str:
     return dict(row.split("\t") for row in rows)[key].rpartition(":")[0].strip("[]")
 
 
-async def test_the_next_endpoint_is_tried_where_the_first_does_not_answer(agents: list[VirtualAgent]) -> None:
+async def test_the_next_endpoint_is_tried_if_the_first_does_not_answer(agents: list[VirtualAgent]) -> None:
     one, other = agents[1].machine, agents[0].machine
     await one.run("systemctl", "start", "kairos", timeout=120)
     await form(agents)
     key = (await other.run("wg", "show", "kairos0", "public-key")).stdout.strip()
     before = await endpoint(one, key)
-    # The gossip goes on by this address, so it stays the first that is tried.
+    # Gossip still works at this address, so it remains the first endpoint to try.
     await one.run("nft", "-f", "-", stdin=WALL.format(family="ip6" if ":" in before else "ip", address=before))
     await one.run("systemctl", "restart", "kairos", timeout=120)
     await check_pings(agents, await form(agents))

@@ -1,6 +1,6 @@
-"""What namespaces cannot show: clocks that disagree, Debian's kernel, systemd, a reboot and a power cut.
+"""What namespaces cannot test: clock skew, Debian's kernel, systemd, a reboot and a power cut.
 
-One cluster for all of it, since making it takes a minute or two; each test leaves it whole.
+All tests share one cluster, which takes a minute or two to create. Each test leaves it healthy.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ DELAY_MS, LOSS = 20, 1
 SERVER = "/var/lib/rancher/k3s/server"
 
 FORMED = 600.0
-"""Seconds for a cluster to stand. Without KVM the start of Python takes most of it; nothing here is about speed."""
+"""Timeout in seconds for a cluster to form. Without KVM, starting Python takes most of it."""
 
 
 async def until_all(
     agents: Sequence[VirtualAgent], holds: Callable[[list[Status]], bool], timeout: float, what: str
 ) -> list[Status]:
-    """Wait as `until` does, and show what the agents said when it fails."""
+    """Wait like `until`, and show the agents' logs on failure."""
     try:
         return await until(agents, holds, timeout, what)
     except LabError as error:
@@ -39,12 +39,12 @@ async def until_all(
 
 
 def is_whole(seen: Sequence[Status]) -> bool:
-    """Whether all agree that Kubernetes is ready on all."""
+    """Return True if all nodes agree that Kubernetes is ready everywhere."""
     return agree(seen) and all(machine["engine"] == "ready" for machine in seen[0]["machines"])
 
 
 def character(status: Status) -> tuple[str, str, str, str]:
-    """What must survive a reboot."""
+    """Return the state that must survive a reboot."""
     me = status["me"]
     return me["peer"], me["address"], me["role"], status["cluster_id"]
 
@@ -79,7 +79,7 @@ async def test_three_machines_become_one_cluster_with_one_ledger(agents: list[Vi
     assert begun == [status["me"]["role"] == "master" for status in seen]
 
 
-async def test_the_kernel_and_the_clocks_are_the_machines_own(agents: list[VirtualAgent]) -> None:
+async def test_each_vm_has_its_own_kernel_and_clock(agents: list[VirtualAgent]) -> None:
     kernels = {(await agent.machine.run("uname", "-r")).stdout.strip() for agent in agents}
     assert len(kernels) == 1
     assert kernels != {Path("/proc/sys/kernel/osrelease").read_text().strip()}
@@ -103,7 +103,7 @@ async def test_nodes_ping_each_other_through_the_tunnel(agents: list[VirtualAgen
             assert min(times) >= 2 * DELAY_MS
 
 
-async def test_the_agent_is_the_service_that_kairos_installed(agents: list[VirtualAgent]) -> None:
+async def test_the_agent_runs_as_the_service_that_kairos_installed(agents: list[VirtualAgent]) -> None:
     await whole(agents)
     for agent in agents:
         shown = await agent.machine.run(
@@ -115,7 +115,7 @@ async def test_the_agent_is_the_service_that_kairos_installed(agents: list[Virtu
         assert again.stdout == "nothing to change\n"
 
 
-async def test_the_journal_is_to_be_read_and_holds_no_secret(agents: list[VirtualAgent]) -> None:
+async def test_the_journal_is_readable_and_contains_no_secret(agents: list[VirtualAgent]) -> None:
     for agent, status in zip(agents, await whole(agents), strict=True):
         config = (await agent.machine.run("cat", "/etc/kairos/kairos.yaml")).stdout
         [token] = re.findall(r"network_token: (\S+)", config)
@@ -128,7 +128,7 @@ async def test_the_journal_is_to_be_read_and_holds_no_secret(agents: list[Virtua
         assert "K10" not in logs.stdout
 
 
-async def test_the_engine_is_a_service_of_systemd(agents: list[VirtualAgent]) -> None:
+async def test_the_engine_runs_as_a_systemd_service(agents: list[VirtualAgent]) -> None:
     for agent, status in zip(agents, await whole(agents), strict=True):
         unit = "k3s.service" if status["me"]["role"] == "master" else "k3s-agent.service"
         assert (await agent.machine.run("systemctl", "is-active", unit)).stdout.strip() == "active"
@@ -141,14 +141,14 @@ async def test_the_engine_is_a_service_of_systemd(agents: list[VirtualAgent]) ->
     assert all(agent.name in listed for agent in agents)
 
 
-async def test_a_machine_whose_clock_is_wrong_is_what_it_was_after_a_reboot(agents: list[VirtualAgent]) -> None:
+async def test_a_machine_with_a_wrong_clock_keeps_its_state_after_a_reboot(agents: list[VirtualAgent]) -> None:
     before = await whole(agents)
     await agents[2].machine.reboot()
     after = await whole(agents)
     assert [character(status) for status in after] == [character(status) for status in before]
 
 
-async def test_the_master_is_what_it_was_after_a_power_cut(agents: list[VirtualAgent]) -> None:
+async def test_the_master_keeps_its_state_after_a_power_cut(agents: list[VirtualAgent]) -> None:
     before = await whole(agents)
     [master] = [agent for agent, status in zip(agents, before, strict=True) if status["me"]["role"] == "master"]
     await master.machine.reset()

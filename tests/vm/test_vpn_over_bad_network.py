@@ -1,7 +1,7 @@
-"""The VPN between real kernels over cables that delay, disorder and lose: 20 ms give or take 5, one frame in a hundred.
+"""The VPN between real kernels, over links with a delay of 20 ± 5 ms, reordering and 1 % loss.
 
-Three nodes without Kubernetes for all of it, since making them takes minutes. Function only: without KVM these machines
-are a hundred times slower than what they run on.
+All tests share three nodes without Kubernetes, which take minutes to create. Speed is not tested: without KVM, these
+VMs are a hundred times slower than the host.
 """
 
 from __future__ import annotations
@@ -36,23 +36,23 @@ DELAY_MS, JITTER_MS, LOSS = 20, 5, 1
 NAMES = ("node-1", "node-2", "node-3")
 
 FORMED = 600.0
-"""Seconds for the VPN to stand. Without KVM the start of Python takes most of it; nothing here is about speed."""
+"""Timeout in seconds for the VPN to come up. Without KVM, starting Python takes most of it."""
 SEEN = 120.0
-"""Seconds for what takes a few on machines that are fast: a path that is found, a stream that goes on."""
+"""Timeout in seconds for finding a path or resuming a stream, which takes a few on fast machines."""
 RENEWED = 130.0
-"""Seconds in which a session that is used is renewed: 120, and what tries that are lost take."""
+"""Seconds within which an active session is rekeyed: 120, plus retries of lost handshakes."""
 LONG_RUN = 5
-"""Pings in a row whose loss is no chance: 3 in a thousand million, where 2 % are lost; the pings of one second."""
+"""A run of lost pings (one second's worth) that cannot be chance: its probability at 2 % loss is 3e-9."""
 
 NEVER_HONEST = frozenset({"bad_mac", "malformed", "not_ip", "relay_forged", "relay_loop", "replayed", "source_mismatch",
                           "truncated", "tun_refused", "unseal"})  # fmt: skip
-"""What is not dropped between honest nodes, however late, disordered and incomplete things arrive."""
+"""Drop reasons that must never occur between honest nodes, despite delay, reordering and loss."""
 
 BLOCKS = 512
 """Blocks of a transfer: 2 MB."""
 ENDLESS = 1 << 20
 MORE = 32
-"""Blocks that show that a stream goes on, which did not wait in the receiver."""
+"""Blocks that must arrive to prove that a stream continues, rather than draining the receiver's buffer."""
 
 TRAIN = """
 import hashlib, socket, sys, time
@@ -97,17 +97,17 @@ class Node:
         return self.agent.machine
 
     async def peer(self, other: Node) -> Mapping[str, Any]:
-        """Return what `kairos vpn peers --json` says of another node."""
+        """Return another node's entry in `kairos vpn peers --json`."""
         state = await self.agent.ask("networks", "vpn") or {}
         return next((member for member in state.get("members", ()) if member["name"] == other.name), {})
 
     async def drops(self) -> Mapping[str, int]:
-        """Return what `kairos vpn status --json` says that was dropped, by its name."""
+        """Return the drop counters of `kairos vpn status --json`."""
         drops: Mapping[str, int] = (await self.agent.ask("networks", "vpn") or {})["drops"]
         return drops
 
     async def underlay(self) -> dict[str, list[str]]:
-        """Return the addresses on the LAN, by the word that nftables has for their family."""
+        """Return the LAN addresses, keyed by nftables address family."""
         [link] = json.loads((await self.machine.run("ip", "-json", "address", "show", "dev", "eth0")).stdout)
         words = {"inet": "ip", "inet6": "ip6"}
         found: dict[str, list[str]] = {"ip": [], "ip6": []}
@@ -117,7 +117,7 @@ class Node:
 
 
 async def eventually(holds: Callable[[], Awaitable[bool]], what: str, timeout: float = SEEN) -> None:
-    """Wait until something holds. Raises LabError."""
+    """Wait for a condition. Raises LabError."""
     deadline = time.monotonic() + timeout
     while not await holds():
         if time.monotonic() > deadline:
@@ -131,18 +131,18 @@ def stream(sender: Node, receiver: Node, blocks: int = ENDLESS, pause: float = 0
 
 
 def most_lost(number: int, cables: int) -> float:
-    """Return how many of so many packets may be lost by chance, when each passes so many cables.
+    """Return how many packets may be lost by chance, given their number and the links that each crosses.
 
-    Source: the binomial distribution, its mean and six deviations: one run in ten thousand exceeds it, for few packets.
+    This is the binomial mean plus six standard deviations. With few packets, one run in ten thousand exceeds it.
     """
     share = 1 - (1 - LOSS / 100) ** cables
     return number * share + 6 * math.sqrt(number * share * (1 - share))
 
 
 async def ping(sender: Node, receiver: Node, number: int, *, cables: int = 2) -> list[float]:
-    """Send five pings a second; no more may be lost than the cables lose, and none be answered twice.
+    """Send five pings a second, and check that the VPN adds no loss and no duplicates.
 
-    Returns their round trip times in milliseconds. Answers pass cables too, so `cables` is even.
+    Return the round-trip times in milliseconds. Replies cross links too, so `cables` is even.
     """
     words = ("ping", "-n", "-W10", "-i0.2", f"-c{number}", receiver.address)
     said = (await sender.machine.run(*words, check=False, timeout=number / 5 + 120)).stdout
@@ -157,7 +157,7 @@ async def ping(sender: Node, receiver: Node, number: int, *, cables: int = 2) ->
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def nodes() -> AsyncIterator[list[Node]]:
-    """Three nodes of one network without Kubernetes, each of which has a session with each."""
+    """Start three nodes without Kubernetes, with a session between every pair."""
     projects = [ROOT, *sorted(path.parent for path in ROOT.glob("plugins/*/pyproject.toml"))]
     async with VirtualLab(projects, delay_ms=DELAY_MS, jitter_ms=JITTER_MS, loss=LOSS) as lab:
         agents = [VirtualAgent(machine, UNIT) for machine in await lab.boot(*NAMES)]
@@ -179,7 +179,7 @@ def is_whole(seen: Sequence[Status]) -> bool:
 
 
 async def has_path(one: Node, other: Node, path: str) -> None:
-    """Wait until both of two nodes say that they reach each other so. Raises LabError."""
+    """Wait until both nodes report this kind of path to each other. Raises LabError."""
 
     async def holds() -> bool:
         said = await asyncio.gather(one.peer(other), other.peer(one))
@@ -189,7 +189,7 @@ async def has_path(one: Node, other: Node, path: str) -> None:
 
 
 async def build_wall(node: Node, other: Node) -> None:
-    """Let a machine neither send to another one nor hear from it."""
+    """Block traffic between two machines in both directions."""
     heard, sent = [], []
     for family, addresses in (await other.underlay()).items():
         heard += [f"{family} saddr {address} drop;" for address in addresses]
@@ -206,7 +206,7 @@ async def pull_down_wall(node: Node) -> None:
     await node.machine.run("nft", "delete", "table", "inet", "wall")
 
 
-async def test_the_cables_are_as_bad_as_this_says(nodes: list[Node]) -> None:
+async def test_the_links_have_the_configured_delay_and_loss(nodes: list[Node]) -> None:
     for node in nodes:
         queues = (await node.machine.run("tc", "qdisc", "show", "dev", "eth0")).stdout
         assert f"delay {DELAY_MS}ms  {JITTER_MS}ms loss {LOSS}%" in queues
@@ -218,7 +218,7 @@ async def test_every_pair_pings_both_ways(nodes: list[Node]) -> None:
             assert min(times) >= 2 * (DELAY_MS - JITTER_MS)
 
 
-async def test_datagrams_that_overtake_each_other_arrive_each_once(nodes: list[Node]) -> None:
+async def test_reordered_datagrams_are_delivered_once(nodes: list[Node]) -> None:
     cars = 300
     for sender, receiver in permutations(nodes[:2]):
         await receiver.machine.run("rm", "-f", "/run/train")
@@ -242,7 +242,7 @@ async def test_tcp_carries_every_byte_of_every_pair_both_ways(nodes: list[Node])
         assert [await each.whole() for each in streams] == [BLOCKS, BLOCKS]
 
 
-async def test_sessions_are_renewed_under_way_and_nothing_is_lost(nodes: list[Node]) -> None:
+async def test_sessions_are_rekeyed_during_traffic_without_loss(nodes: list[Node]) -> None:
     pairs = [(nodes[0], nodes[1]), (nodes[1], nodes[2]), (nodes[2], nodes[0])]
     streams = [stream(sender, receiver, pause=0.2) for sender, receiver in pairs]
     for each in streams:
@@ -258,7 +258,7 @@ async def test_sessions_are_renewed_under_way_and_nothing_is_lost(nodes: list[No
 
 
 @pytest.mark.parametrize("number", range(len(NAMES)), ids=NAMES)
-async def test_transfers_go_on_through_another_node_and_back(nodes: list[Node], number: int) -> None:
+async def test_transfers_survive_a_switch_to_a_relaying_node_and_back(nodes: list[Node], number: int) -> None:
     third = nodes[number]
     one, other = (node for node in nodes if node is not third)
     await has_path(one, other, "direct")
@@ -284,7 +284,7 @@ async def test_transfers_go_on_through_another_node_and_back(nodes: list[Node], 
         assert await each.end() > 4 * MORE
 
 
-async def test_nothing_that_came_late_was_taken_for_broken_or_forged(nodes: list[Node]) -> None:
+async def test_no_late_packet_was_counted_as_malformed_or_forged(nodes: list[Node]) -> None:
     for node in nodes:
         dropped = {name for name, number in (await node.drops()).items() if number}
         assert not dropped & NEVER_HONEST, node.name

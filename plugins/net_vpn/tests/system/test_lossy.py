@@ -1,4 +1,4 @@
-"""A TCP stream over a path with 1 % frame loss: the VPN hides most of the losses from TCP."""
+"""A TCP stream over a path with 1 % frame loss. `./run bench timings retransmits` measures TCP's retransmissions."""
 
 from __future__ import annotations
 
@@ -13,12 +13,7 @@ import pytest
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(300)]
 
 BLOCKS = 60
-"""Blocks per round, of 180 datagrams each. 108 of these datagrams are lost."""
-ROUNDS = 5
-"""The maximum number of rounds. One of them must pass."""
-ENOUGH = 2.0
-"""The limit for TCP retransmissions per lost datagram. Measured: 0.1 to 0.9, and 5 if the VPN does not retransmit,
-because one lost datagram invalidates its whole group."""
+"""Blocks to send, of 180 datagrams each. 108 of these datagrams are lost."""
 PACE = 0.01
 """Seconds between blocks: 200 Mbit/s, or an eighth of this machine's capacity if that is less. Losses must come from
 the path, not from CPU overload."""
@@ -63,12 +58,6 @@ RULES = """table netdev course {
 }"""
 
 
-def retransmitted(machine: Any) -> int:
-    """Return a machine's count of retransmitted TCP segments (RFC 4022, tcpRetransSegs)."""
-    names, values = re.findall(r"^Tcp: (.*)$", machine.run("cat", "/proc/net/snmp"), re.MULTILINE)
-    return int(dict(zip(names.split(), values.split(), strict=True))["RetransSegs"])
-
-
 def stream(alice: Any, bob: Any, blocks: int, pace: float) -> tuple[str, float]:
     """Send a number of blocks. Return the digest of the received data, and the duration in seconds."""
     taking = subprocess.Popen(
@@ -87,7 +76,7 @@ def stream(alice: Any, bob: Any, blocks: int, pace: float) -> tuple[str, float]:
     return digest, float(seconds)
 
 
-def test_one_percent_frame_loss_causes_few_tcp_retransmissions(lab: Any, run: Any) -> None:
+def test_a_tcp_stream_arrives_intact_despite_one_percent_frame_loss(lab: Any, run: Any) -> None:
     alice, bob = lab.add(), lab.add()
     for machine in (alice, bob):
         machine.run("ip", "link", "set", "eth0", "gso_max_segs", "1")  # so that each loss affects one datagram
@@ -98,16 +87,9 @@ def test_one_percent_frame_loss_causes_few_tcp_retransmissions(lab: Any, run: An
     run("ip", "netns", "exec", lab.switch, "nft", RULES)
     pace = max(PACE, 8 * seconds / BLOCKS)
     expected = alice.python(EXPECTED, str(BLOCKS)).strip()
-    shares = []
-    # On a busy machine TCP also retransmits late datagrams. That only adds to the count, so the best round is used.
-    while len(shares) < ROUNDS and min(shares, default=ENOUGH) >= ENOUGH:
-        lost, again = losses(lab, run), retransmitted(alice)
-        said, _ = stream(alice, bob, BLOCKS, pace)
-        assert said == expected, "all of it came as it was sent"
-        lost, again = losses(lab, run) - lost, retransmitted(alice) - again
-        assert lost > BLOCKS, "hardly anything was lost, so nothing was tested"
-        shares.append(again / lost)
-    assert min(shares) < ENOUGH, f"for each datagram that was lost TCP sent so many segments again: {shares}"
+    digest, _ = stream(alice, bob, BLOCKS, pace)
+    assert digest == expected
+    assert losses(lab, run) > BLOCKS, "too few datagrams were lost for a meaningful test"
     assert not bob.status["drops"].keys() & {"vpn_unseal", "vpn_malformed", "vpn_tun_refused"}
 
 

@@ -19,17 +19,17 @@ class FileSettings(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     path: Path
-    every: float = 0.2  # seconds between two looks at the file
+    every: float = 0.2  # seconds between checks of the file
 
 
 class FileDiscovery(Discovery):
-    """Reports the addresses in a file. Announces nothing: whoever writes the file does."""
+    """Reports the addresses in a file. It does not announce this node."""
 
     def __init__(self, settings: FileSettings) -> None:
         self._settings = settings
 
     async def run(self, beacon: DiscoveryHost) -> None:
-        """Watch the file until cancelled; one that is not there yet is empty."""
+        """Watch the file until cancelled. A missing file counts as empty."""
         seen = ""
         while True:
             text = await asyncio.to_thread(self._read)
@@ -55,5 +55,5 @@ def _report(line: str, beacon: DiscoveryHost) -> None:
 
 @hookimpl
 def register_discovery(register: Register[Discovery]) -> None:
-    """Offer the discovery `file`."""
+    """Register the discovery `file`."""
     register("file", FileDiscovery, settings=FileSettings, section="p2p.file_discovery")
