@@ -1,4 +1,4 @@
-"""How much the tests of the core and of all plugins try: enough for each change, or all that `./run test all` does."""
+"""Test options for the core and all plugins: a quick run by default, and a thorough one for `./run test all`."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ pytest_plugins = ["lanes"]
 
 gc.set_threshold(20_000)  # collection and simulations make millions of objects
 
-os.environ |= ISOLATED  # before any test begins, and for all that tests start
+os.environ |= ISOLATED  # before any test starts; child processes inherit it
 
-# How long an example takes says more of the machine than of the code.
+# No deadlines: an example's duration depends more on the machine than on the code.
 settings.register_profile("quick", deadline=None, max_examples=50)
 settings.register_profile("thorough", deadline=None, max_examples=300)
 settings.load_profile("quick")
@@ -28,20 +28,20 @@ settings.load_profile("quick")
 
 @pytest.fixture(autouse=True)
 def operator_key_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Give each test a place of its own for the operator's key, so that none reads or writes the developer's."""
+    """Give each test its own operator key file, so that none reads or writes the developer's."""
     file = tmp_path_factory.getbasetemp() / f"operator-{uuid.uuid4().hex}.key"
     os.environ["KAIROS_OPERATOR_KEY"] = str(file)
     return file
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options that say how much is tried, and with which seeds."""
+    """Add the options for thoroughness and simulation seeds."""
     parser.addoption("--thorough", action="store_true", help="more seeds and examples, and tests marked thorough")
-    parser.addoption("--first-seed", type=int, metavar="SEED", help="first seed of the scenarios (from the commit)")
+    parser.addoption("--first-seed", type=int, metavar="SEED", help="first simulation seed (default: by commit)")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Choose examples and seeds before any test module reads them; workers are handed what the first process chose."""
+    """Set the examples and seeds before test modules read them. Workers inherit the controller's choice."""
     if config.getoption("thorough"):
         settings.load_profile("thorough")
         os.environ[repeats.VARIABLE] = "all"
@@ -50,12 +50,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Spare the garbage collector the modules and collected tests, which stay to the end of the run."""
+    """Exclude modules and collected tests from garbage collection, since they live until the run ends."""
     gc.freeze()
 
 
 def pytest_report_header(config: pytest.Config) -> str:
-    """Say how the simulations of this run are repeated."""
+    """Print the option that reproduces this run's simulations."""
     return f"simulations: --first-seed {config.getoption('first_seed')}"
 
 
@@ -70,7 +70,7 @@ def seed_of_commit(directory: Path) -> int:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out what only a thorough run has the time for."""
+    """Deselect tests marked `thorough`, except in a thorough run."""
     if config.getoption("thorough"):
         return
     left_out = [item for item in items if item.get_closest_marker("thorough") is not None]

@@ -1,7 +1,7 @@
-"""Makes the extras of kairos-core: `default`, the bundle of built-in plugins, and `testing`, the test kit.
+"""Generates the extras of kairos-core: `default`, the bundled plugins, and `testing`, the test kit.
 
-In an index, or a folder of wheels, a plugin is found by its name. One command that installs from git has neither: there
-the plugins lie in the same repository, and pip learns it from references to it. uv finds them by `tool.uv.sources`.
+In an index or a directory of wheels, pip finds a plugin by name. An install from git has neither, so the extras then
+refer to the plugins in the same repository. uv finds them through `tool.uv.sources`.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ BUNDLE = (
     *("discovery_mdns", "discovery_dht", "discovery_portmap", "discovery_relay", "transport_tls"),
     *("store_sqlite", "net_vpn", "net_kubevip", "engine_k3s", "names", "shares"),
 )
-"""The folders of the plugins that belong to the bundle. Leaving one out turns its feature off."""
+"""The directories of the bundled plugins. Omitting one turns its feature off."""
 
 VERSIONS = ">=0.1,<0.2"
 
 CHECKOUT = re.compile(r"/pip-(install|req-build)-[^/]+(/[^/]+)?$")
-"""Where pip puts what it has cloned. Nobody publishes from there, so that no reference gets into an index."""
+"""Matches pip's clone directories. Releases are never built there, so no direct reference reaches an index."""
 
 
 class CustomMetadataHook(MetadataHookInterface):
@@ -38,14 +38,14 @@ class CustomMetadataHook(MetadataHookInterface):
         }
 
 
-def requirement(folder: str, source: str | None) -> str:
-    """Return what asks for the project in a folder: by its versions, or from a repository."""
-    name = f"kairos-{Path(folder).name.replace('_', '-')}"
-    return f"{name} @ {source}#subdirectory={folder}" if source else f"{name}{VERSIONS}"
+def requirement(directory: str, source: str | None) -> str:
+    """Return the requirement for the project in a directory, by version range or from a repository."""
+    name = f"kairos-{Path(directory).name.replace('_', '-')}"
+    return f"{name} @ {source}#subdirectory={directory}" if source else f"{name}{VERSIONS}"
 
 
 def repository(root: Path) -> str | None:
-    """Return the URL with the commit that pip has cloned into this directory, or None if it is no clone of pip's."""
+    """Return the URL and commit that pip cloned into this directory, or None if pip did not create it."""
     if not (CHECKOUT.search(root.as_posix()) and (root / ".git").exists()):
         return None
     url = urlsplit(git(root, "config", "--get", "remote.origin.url"))
@@ -56,5 +56,5 @@ def repository(root: Path) -> str | None:
 
 
 def git(root: Path, *arguments: str) -> str:
-    """Return what git says about the repository."""
+    """Run git in the repository and return its output."""
     return subprocess.run(["git", *arguments], cwd=root, check=True, capture_output=True, text=True).stdout.strip()

@@ -1,7 +1,7 @@
 """Compares how long a cluster takes to form with Kairos and by hand: `./run bench by_hand [--engine kubeadm|k3s]`.
 
 Both are timed from the first command until Kubernetes reports every node Ready, on machines that already have the
-programs and images. By hand, addresses and tokens are known in advance, and there is no VPN:
+binaries and images. By hand, addresses and tokens are known in advance, and there is no VPN:
 
 - kubeadm: `kubeadm init`, then `kubeadm join` on all workers at once. A node gets its bridge and routes as soon as
   Kubernetes assigns its pod subnet.
@@ -67,7 +67,7 @@ Start = Callable[[Sequence[Machine], Nodes, Distribution | None], Awaitable[None
 
 
 async def by_kairos(machines: Sequence[Machine], nodes: Nodes, kubernetes: Distribution | None) -> None:
-    """Start an agent on every machine, all at once."""
+    """Start an agent on every machine, concurrently."""
     if kubernetes is None:
         await launch(machines, Network.new(len(machines)))
     else:
@@ -151,7 +151,7 @@ async def timed(count: int, start: Start, kubernetes: Distribution | None) -> fl
 
 
 async def measure(count: int, rounds: int, kubernetes: Distribution | None) -> None:
-    """Form clusters in turns, and print the medians."""
+    """Form clusters alternately, and print the medians."""
     pairs = []
     for number in range(rounds):
         starts = (by_kairos, by_hand) if number % 2 else (by_hand, by_kairos)

@@ -23,7 +23,7 @@ from kairos_testing.lab import Lab, LabError, Machine
 TIMEOUT = 300.0
 
 SETTLE = 30.0
-"""Seconds for a worker to give up masters that refuse it, and to start its watches again."""
+"""Seconds for a worker to stop using masters that reject it, and to restart its watches."""
 
 
 async def use_only(worker: Machine, others: list[str]) -> None:
@@ -62,7 +62,7 @@ async def cut_power(lab: Lab, result: DemoResult, *, follower: bool) -> None:
 
 @click.command()
 @click.option("--engine", default="kubeadm", show_default=True, type=click.Choice(["kubeadm", "k3s"]))
-@click.option("--follower", is_flag=True, help="Cut a master whose controller manager does not lead.")
+@click.option("--follower", is_flag=True, help="Power off a master whose controller manager is not the leader.")
 def main(engine: str, follower: bool) -> None:
     """Measure how soon a cluster works again after a master loses power."""
     try:

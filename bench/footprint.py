@@ -1,15 +1,15 @@
-"""Memory, processor time to start and time to a mesh: `./run bench footprint [--other KAIROS] [--nodes N]`.
+"""Measures memory, startup CPU time and time to a full mesh: `./run bench footprint [--other KAIROS] [--nodes N]`.
 
-Measures this installation, in turns with the `kairos` of another one and with an `edgevpn` on the PATH. Each turn has a
-new lab. All nodes start at once with fixed VPN addresses and find each other by mDNS; no DHT and no Kubernetes runs.
+It alternates between this installation, the `kairos` of another one, and an `edgevpn` on the PATH, each in a new lab.
+All nodes start concurrently with fixed VPN addresses and find each other by mDNS, without a DHT or Kubernetes.
 
-    mesh_s       from the start of the programs until every machine has pinged every other through the VPN
-    start_cpu_s  processor time of one machine's node until then, with that of its children that have ended
-    alone_mb     resident memory of one machine's node at rest, each page once: its PSS on a machine of its own
-    pss_mb       its PSS here, where the machines share the pages of programs and libraries
-    rss_mb       the sum of its processes' RSS, which counts their common pages twice
+    mesh_s       seconds from the start until every machine has pinged every other through the VPN
+    start_cpu_s  one node's CPU time until then, including its exited children
+    alone_mb     one idle node's resident memory, counting each page once: its PSS on a machine of its own
+    pss_mb       its PSS here, where the machines share the pages of binaries and libraries
+    rss_mb       the sum of its processes' RSS, which counts their shared pages twice
 
-Figures are medians over machines, then over rounds. Memory is read in the first round only.
+Results are medians over machines, then over rounds. Memory is read in the first round only.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from kairos_testing.agents import CONFIG, Agent, Network
 from kairos_testing.lab import Lab, LabError, Machine, Process
 
 SETTLE = 16.0
-"""Seconds from the mesh until memory is read: an agent gives back after 15 s what only its start needed."""
+"""Seconds from the mesh until memory is read. An agent releases its startup memory after 15 s."""
 
 MESH_TIMEOUT = 120
-"""Seconds in which the mesh must stand."""
+"""Timeout in seconds for the mesh to form."""
 
 POLL = 0.1
-"""Seconds between two pings without an answer. Lowering it measures finer, and takes processor time from the nodes."""
+"""Seconds between unanswered pings. A lower value is more precise, but takes CPU time from the nodes."""
 
 Command = tuple[str, ...]
 Setup = Callable[[Sequence[Machine]], Awaitable[list[Command]]]
@@ -70,7 +70,7 @@ async def ping_all(machine: Machine, node: Process, machines: Sequence[Machine])
     own, deadline = vpn_address(machine), time.monotonic() + MESH_TIMEOUT
     while own not in machine.path("/proc/1/net/fib_trie").read_text().split():
         if not node.is_running or time.monotonic() > deadline:
-            raise LabError(f"{machine.name} has not taken the address {own}:\n{node.last_lines()}")
+            raise LabError(f"{machine.name} did not get the address {own}:\n{node.last_lines()}")
         await asyncio.sleep(POLL)
     ping = f'ping -nq -c 1 -i {POLL} -w {MESH_TIMEOUT} "$peer"'
     others = [vpn_address(other) for other in machines if other is not machine]
@@ -79,7 +79,7 @@ async def ping_all(machine: Machine, node: Process, machines: Sequence[Machine])
 
 
 def node_processes(machine: Machine) -> list[Path]:
-    """Return the /proc directories of a machine's processes but the first, which is the lab's."""
+    """Return the /proc directories of a machine's processes, except the lab's init process."""
     return [process for process in machine.path("/proc").glob("[0-9]*") if process.name != "1"]
 
 
@@ -126,17 +126,17 @@ async def measure(setups: Mapping[str, Setup], count: int, rounds: int) -> dict[
 @click.command()
 @click.option("--other", type=click.Path(exists=True, dir_okay=False, resolve_path=True), help="Another `kairos`.")
 @click.option("--nodes", type=click.IntRange(2), default=10, show_default=True, help="Machines in the mesh.")
-@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="Medians are over these.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
+@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="Rounds to take the median of.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(other: str | None, nodes: int, rounds: int, file: Path | None) -> None:
-    """Measure a node's memory, its processor time to start, and the time to a mesh."""
+    """Measure a node's memory, its startup CPU time, and the time to a full mesh."""
     setups: dict[str, Setup] = {"this": partial(set_up_kairos, str(Path(sys.executable).with_name("kairos")))}
     if other:
         setups["other"] = partial(set_up_kairos, other)
     if edgevpn := shutil.which("edgevpn"):
         setups["edgevpn"] = partial(set_up_edgevpn, edgevpn)
     else:
-        tell("no edgevpn is on the PATH: it is left out")
+        tell("skipping edgevpn: it is not on the PATH")
     figures = {"nodes": nodes, "rounds": rounds, "median": run_to_the_end(measure(setups, nodes, rounds))}
     click.echo(json.dumps(figures, indent=2))
     if file is not None:

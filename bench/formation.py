@@ -1,8 +1,7 @@
-"""How long a cluster takes to form: `./run bench formation [--nodes N] [--ha M] [--rounds R] [--json FILE]`.
+"""Measures how long a cluster takes to form: `./run bench formation [--nodes N] [--ha M] [--rounds R] [--json FILE]`.
 
-Each round grows a new cluster of real agents in a lab of namespaces, as `./run demo` does, and the figures are
-medians over the rounds, in seconds from the moment at which all agents run. The engine is the fake k3s, whose
-time says nothing about a real one.
+Each round forms a new cluster of real agents in a lab, as `./run demo` does. Results are medians over the rounds, in
+seconds from when all agents run. The engine is the fake k3s, so its time does not predict a real one's.
 """
 
 from __future__ import annotations
@@ -48,9 +47,9 @@ async def measure(nodes: int, ha_masters: int, rounds: int) -> dict[str, object]
 
 @click.command()
 @click.option("--nodes", default=5, show_default=True, help="Machines in the cluster.")
-@click.option("--ha", "ha_masters", default=0, show_default=True, help="Masters beside the first.")
-@click.option("--rounds", default=5, show_default=True, help="Clusters to grow; medians are over these.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
+@click.option("--ha", "ha_masters", default=0, show_default=True, help="Masters in addition to the first.")
+@click.option("--rounds", default=5, show_default=True, help="Clusters to take the median of.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(nodes: int, ha_masters: int, rounds: int, file: Path | None) -> None:
     """Measure how long a cluster takes to form."""
     figures = asyncio.run(measure(nodes, ha_masters, rounds))

@@ -1,7 +1,7 @@
 """Compares `kairos forward` with the VPN: `./run bench forward [--rounds N] [--seconds S]`.
 
-Two machines are namespaces of this one. One TCP stream of iperf3 goes through the VPN and through a forward in turns,
-each way. The forward runs as `nobody`, without a TUN device. Fails when it carries less than half of the VPN.
+One iperf3 TCP stream runs between two lab machines in each direction, alternately through the VPN and through a
+forward. The forward runs as `nobody`, without a TUN device. The benchmark fails below half of the VPN's throughput.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ async def prepare(lab: Lab) -> tuple[Machine, str]:
     seen = await until(agents, lambda seen: all(each["me"]["address"] for each in seen), VPN_TIMEOUT, "a VPN")
     await until_path(client, seen[1]["me"]["address"], "direct")
     await server.start("iperf3", "--server")
-    await client.run("install", "-d", "-o", "65534", "/run/nobody")  # its state goes with the machine
+    await client.run("install", "-d", "-o", "65534", "/run/nobody")  # its state is deleted with the machine
     command = (*AS_NOBODY, "rm /dev/net/tun", sys.base_prefix, "kairos", "forward", "server:5201", "--dht=false")
     forward = await client.start(*command, "--state=/run/nobody", env={"KAIROS_TOKEN": network.token})
     while "Forwarding" not in forward.last_lines():
-        await forward.pid()  # raises when it has given up
+        await forward.pid()  # raises if it has exited
         await asyncio.sleep(0.2)
     return client, seen[1]["me"]["address"]
 
@@ -54,11 +54,11 @@ async def compare(rounds: int, seconds: int) -> float:
 
 @click.command()
 @click.option("--rounds", type=click.IntRange(1), default=3, show_default=True)
-@click.option("--seconds", type=click.IntRange(1), default=2, show_default=True, help="For each figure.")
+@click.option("--seconds", type=click.IntRange(1), default=2, show_default=True, help="Duration of one test.")
 def main(rounds: int, seconds: int) -> None:
-    """Measure a forward and the VPN in turns."""
+    """Compare the throughput of a port forward and the VPN."""
     if asyncio.run(compare(rounds, seconds)) < LEAST_RATIO:
-        raise click.ClickException(f"the forward carries less than {LEAST_RATIO} of what the VPN carries")
+        raise click.ClickException(f"the forward's throughput is below {LEAST_RATIO} of the VPN's")
 
 
 if __name__ == "__main__":

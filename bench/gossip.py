@@ -1,14 +1,12 @@
-"""Our gossip against serf: `./run bench gossip --nodes 20,50 --loss 0,1 [--rounds R] [--json FILE]`.
+"""Compares Kairos's gossip with serf: `./run bench gossip --nodes 20,50 --loss 0,1 [--rounds R] [--json FILE]`.
 
-Both run as real processes on real sockets, encrypted, at the same time in one network namespace, each agent on a
-port of its loopback; neither saves to disk. Ours is `kairos_testing.gossiper`, a node's gossip without what
-serf does not have (Kubernetes, VPN, HTTP). serf has its LAN profile and comes from Debian's package, which is
-installed when it is missing. They are measured by the same code in turns, and which is first changes with each
-round: see `arena/trials.py`. Loss is drawn by nftables for every packet, TCP and UDP, of both kinds. Bytes are IP
-packets as sent. Joining begins when all processes are up, so that loading Python fifty times over on one machine,
-which no network does, is left out.
+Both run concurrently as real processes with encryption, on the loopback of one network namespace, and neither writes to
+disk. Kairos runs as `kairos_testing.gossiper`, which omits what serf lacks (Kubernetes, VPN, HTTP). serf uses its LAN
+profile; its Debian package is installed if missing. The same code measures both, in alternating order
+(`arena/trials.py`). nftables drops TCP and UDP packets at random. Bytes are IP packets as sent. Joining starts when all
+processes are up, which excludes the cost of loading Python fifty times on one machine.
 
-The figures are medians over the rounds, in seconds, bytes, bytes per second; `ratio` is ours divided by serf's.
+Results are medians over the rounds, in seconds, bytes and bytes per second. `ratio` is Kairos divided by serf.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ def tell(line: str) -> None:
 
 
 async def one_round(nodes: int, plan: Plan, number: int) -> dict[str, Sample]:
-    """Start both networks, measure them, and end them."""
+    """Start both networks, measure them, and stop them."""
     wire = namespace.Wire(OURS, SERF)
     token, key = fresh_token(), fresh_key()
     with tempfile.TemporaryDirectory(prefix="kairos-bench-") as directory:
@@ -49,7 +47,7 @@ async def one_round(nodes: int, plan: Plan, number: int) -> dict[str, Sample]:
 
 
 async def measure(nodes: int, plan: Plan, rounds: int) -> dict[str, figures.Figures]:
-    """Measure one number of nodes with one share of loss."""
+    """Measure one network size at one loss rate."""
     samples: dict[str, list[Sample]] = {"ours": [], "serf": []}
     for number in range(1, rounds + 1):
         click.echo(f"{nodes} nodes, {plan.loss} % loss, round {number} of {rounds}", err=True)
@@ -61,14 +59,14 @@ async def measure(nodes: int, plan: Plan, rounds: int) -> dict[str, figures.Figu
     return row | {f"worst_{name}": figures.worst_of(those) for name, those in samples.items()}
 
 
-def report(rows: dict[str, dict[str, figures.Figures]], wish: dict[str, Any]) -> dict[str, Any]:
-    """Return the figures as one document: `ratio`, `ours` and `serf`, each under NODES/LOSS, and the rest."""
+def report(rows: dict[str, dict[str, figures.Figures]], options: dict[str, Any]) -> dict[str, Any]:
+    """Return the results as a JSON document, with `ratio`, `ours` and `serf` keyed by NODES/LOSS."""
 
     def picked(name: str) -> dict[str, figures.Figures]:
         return {key: {each: row[name][each] for each in figures.BOUNDS} for key, row in rows.items()}
 
     rest = {key: {name: row[name] for name in row if name != "ratio"} for key, row in rows.items()}
-    return {"ratio": picked("ratio"), "ours": picked("ours"), "serf": picked("serf"), "all": rest, "command": wish}
+    return {"ratio": picked("ratio"), "ours": picked("ours"), "serf": picked("serf"), "all": rest, "command": options}
 
 
 @click.command()
@@ -76,20 +74,20 @@ def report(rows: dict[str, dict[str, figures.Figures]], wish: dict[str, Any]) ->
 @click.option(
     "--loss", default="0,1", show_default=True, callback=figures.numbers, help="Percent of all packets that are lost."
 )
-@click.option("--rounds", default=3, show_default=True, help="Fresh networks to measure; medians are over these.")
+@click.option("--rounds", default=3, show_default=True, help="Networks to take the median of.")
 @click.option("--updates", default=30, show_default=True, help="Updates in each round.")
-@click.option("--rest", default=20.0, show_default=True, help="Seconds of rest that are measured.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
-def main(file: Path | None, **wish: Any) -> None:
-    """Measure our gossip and serf's side by side."""
+@click.option("--rest", default=20.0, show_default=True, help="Idle seconds to measure.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
+def main(file: Path | None, **options: Any) -> None:
+    """Compare Kairos's gossip with serf's."""
     namespace.need(serf="serf")
     namespace.enter()
     rows = {
-        f"{nodes}/{loss}": asyncio.run(measure(nodes, Plan(wish["updates"], wish["rest"], loss), wish["rounds"]))
-        for nodes in wish["nodes"]
-        for loss in wish["loss"]
+        f"{nodes}/{loss}": asyncio.run(measure(nodes, Plan(options["updates"], options["rest"], loss), options["rounds"]))
+        for nodes in options["nodes"]
+        for loss in options["loss"]
     }
-    document = report(rows, wish)
+    document = report(rows, options)
     click.echo(json.dumps(document["ratio"], indent=2))
     click.echo(figures.table(rows))
     if file is not None:

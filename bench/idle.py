@@ -1,9 +1,8 @@
-"""What an agent at rest costs: `./run bench idle [--nodes N] [--seconds S] [--engine] [--json FILE]`.
+"""Measures the cost of an idle agent: `./run bench idle [--nodes N] [--seconds S] [--engine] [--json FILE]`.
 
-Brings up a network in a lab, lets it settle, and then measures over S seconds: the processor time and memory of
-each agent and of its VPN process, and the bytes that leave each machine's LAN interface, headers included. By
-default no Kubernetes runs, so that the bytes are ours alone; with --engine a cluster is grown first, and the
-bytes are those of the engine too (its processor time and memory never are).
+After a lab network has settled, it measures for S seconds: the CPU time and memory of each agent and its data plane,
+and the bytes sent on each LAN interface, including headers. By default no Kubernetes runs. With --engine a cluster is
+formed first, and the bytes include the engine's traffic; its CPU time and memory are never included.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ PROGRAMS = {"agent": "kairos\0start", "vpn": "kairos_net_vpn"}
 
 
 def processes(machine: Machine, marker: str) -> list[Path]:
-    """Return the /proc directories of a machine's processes whose command line holds a marker."""
+    """Return the /proc directories of a machine's processes whose command line contains a marker."""
     found = []
     for directory in machine.path("/proc").glob("[0-9]*"):
         try:
@@ -39,7 +38,7 @@ def processes(machine: Machine, marker: str) -> list[Path]:
 
 
 def cpu_seconds(process: Path) -> float:
-    """Processor time so far, user and system (proc(5), stat, fields 14 and 15)."""
+    """Return the user and system CPU time (proc(5), stat, fields 14 and 15)."""
     fields = (process / "stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
@@ -87,10 +86,10 @@ async def measure(nodes: int, seconds: float, with_engine: bool) -> dict[str, ob
 @click.command()
 @click.option("--nodes", default=5, show_default=True, help="Machines in the cluster.")
 @click.option("--seconds", default=60.0, show_default=True, help="How long to measure.")
-@click.option("--engine", "with_engine", is_flag=True, help="Grow a cluster first; its traffic is in the bytes.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
+@click.option("--engine", "with_engine", is_flag=True, help="Form a cluster first, and include its traffic.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(nodes: int, seconds: float, with_engine: bool, file: Path | None) -> None:
-    """Measure what agents at rest cost."""
+    """Measure the CPU time, memory and traffic of idle agents."""
     figures = asyncio.run(measure(nodes, seconds, with_engine))
     click.echo(json.dumps(figures, indent=2))
     if file is not None:

@@ -27,7 +27,7 @@ def cpu_of(pids: set[int]) -> float:
     """Return the CPU seconds of agents and of their data planes."""
     seconds = sum(map(cpu_seconds, pids))
     for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # the process has ended
+        with suppress(OSError):  # the process has exited
             parent = int((process / "stat").read_text().rpartition(")")[2].split()[1])
             if parent in pids and b"kairos_net_vpn.dataplane" in (process / "cmdline").read_bytes():
                 seconds += cpu_seconds(int(process.name))

@@ -1,9 +1,8 @@
-"""Ten nodes, each with every other: `./run bench mesh [--nodes N] [--seconds S] [--json FILE]`.
+"""Measures a full VPN mesh: `./run bench mesh [--nodes N] [--seconds S] [--json FILE]`.
 
-Two of our agents find each other, and after a rest of SETTLE seconds their memory is read; then the others join, and
-the same two are read again, so that the difference is what N-2 peers take. `per_peer` counts private memory, which
-knows no shared library. Then every node pings every other, and every pair runs iperf3 (one TCP stream of S seconds),
-one pair after the other, so that nobody is measured beside another; memory is read once more at the end.
+Two agents connect, and their memory is read after SETTLE seconds. It is read again after the others join, so the
+difference is the cost of N-2 peers. `per_peer` counts private memory, which excludes shared libraries. Then every node
+pings every other, and each pair in turn runs one iperf3 TCP stream for S seconds. Memory is read again at the end.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ from kairos_testing.mesh import matrix, median_ms, reach
 
 FEW = 2
 SETTLE = 25.0
-"""Seconds until memory is read: an agent gives back after 15 s what only its start needed."""
+"""Seconds until memory is read. An agent releases its startup memory after 15 s."""
 MESH_TIMEOUT = 60.0
 
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """Bytes of one agent and of its data plane, all and private."""
+    """The resident and private bytes of one agent and its data plane."""
 
     agent: int
     data_plane: int
@@ -74,7 +73,7 @@ async def streams(addresses: Mapping[Machine, str], seconds: float) -> dict[str,
 
 
 def memory_figures(few: Sequence[Memory], many: Sequence[Memory], end: Sequence[Memory], peers: int) -> dict[str, Any]:
-    """Return medians in MB, and kB for each of `peers` that came after `few` was read; `many` begins with the same."""
+    """Return medians in MB, and kB per peer that joined after `few` was read. `many` starts with the same agents."""
     told: dict[str, Any] = {}
     for part in ("agent", "data_plane"):
         told[f"{part}_mb"] = _mb(many, part)
@@ -114,16 +113,16 @@ async def measure(nodes: int, seconds: float) -> dict[str, Any]:
 @click.command()
 @click.option("--nodes", type=click.IntRange(3, 200), default=10, show_default=True, help="Machines in the mesh.")
 @click.option("--seconds", default=2.0, show_default=True, help="How long each pair runs iperf3.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(nodes: int, seconds: float, file: Path | None) -> None:
-    """Measure a full mesh of our VPN."""
+    """Measure memory and throughput in a full VPN mesh."""
     need(iperf3="iperf3", ping="iputils-ping")
     figures = run_to_the_end(measure(nodes, seconds))
     if file is not None:
         file.write_text(json.dumps(figures, indent=2))
     click.echo(json.dumps({name: figures[name] for name in figures if name != "each"}, indent=2))
     if figures["ping"]["ok"] < figures["ping"]["pairs"]:
-        raise click.ClickException("not every pair pings")
+        raise click.ClickException("some nodes cannot ping each other")
 
 
 if __name__ == "__main__":

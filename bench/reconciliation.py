@@ -1,9 +1,9 @@
-"""What it costs two ledgers to agree: `./run bench reconciliation [--entries N] [--repeat R] [--json FILE]`.
+"""Measures the cost of synchronizing two ledgers: `./run bench reconciliation [--entries N] [--repeat R] [--json
+FILE]`.
 
-Two nodes hold N entries; one writes some more that do not reach the other; then both run on virtual time until they
-agree. Reported for 1, 10 and 100 such entries, as medians: the bytes of all datagrams (entries, IPv4 and UDP headers,
-and the probes meanwhile) and of streams, and the processor time of both nodes, verification included. Beside
-them: what keeping the sketch up to date costs for each entry.
+Two nodes hold N entries, and one writes 1, 10 or 100 more that do not reach the other. Both then run in virtual time
+until they agree. Results are medians of the bytes in datagrams (including IPv4 and UDP headers, and probes) and in
+streams, and of both nodes' CPU time, including verification. The cost per entry of updating the sketch is shown too.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def full_swarm(entries: int) -> Swarm:
 
 
 def differ(swarm: Swarm, count: int, run: int) -> dict[str, float]:
-    """Let the first node hold what the second lacks; return what it takes to mend that."""
+    """Give the first node entries that the second lacks, and return the cost of synchronizing them."""
     swarm.loss = 1.0
     for number in range(count):
         swarm.nodes[0].write("values", f"new {run}-{count}-{number}", "v" * 60)
@@ -50,7 +50,7 @@ def differ(swarm: Swarm, count: int, run: int) -> dict[str, float]:
     swarm.streams.clear()
     before, stream_bytes, began = swarm.now, swarm.stream_bytes, time.process_time()
     if not swarm.run(60.0, swarm.agree, step=0.01):
-        raise RuntimeError(f"{count} differences are not mended after a minute")
+        raise RuntimeError(f"{count} differences are not synchronized after a minute")
     return {
         "bytes": sum(swarm.sent.values()) + swarm.stream_bytes - stream_bytes,
         "streams": sum(swarm.streams.values()),
@@ -60,7 +60,7 @@ def differ(swarm: Swarm, count: int, run: int) -> dict[str, float]:
 
 
 def upkeep() -> float:
-    """Return the microseconds that one entry costs the sketch."""
+    """Return the microseconds needed to add one entry to the sketch."""
     draw, sketch = Random(1), Sketch(bytes(16))
     ids = [draw.randbytes(8) for _ in range(20_000)]
     began = time.process_time()
@@ -72,9 +72,9 @@ def upkeep() -> float:
 @click.command()
 @click.option("--entries", default=10_000, show_default=True, help="Entries that both hold.")
 @click.option("--repeat", default=5, show_default=True, help="Runs to take the median of.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(entries: int, repeat: int, file: Path | None) -> None:
-    """Measure what it costs two ledgers to agree."""
+    """Measure the cost of synchronizing two ledgers."""
     swarm = full_swarm(entries)
     rows = {count: [differ(swarm, count, run) for run in range(repeat)] for count in DIFFERENCES}
     medians = {

@@ -1,12 +1,10 @@
-"""What a relay costs: `./run bench relay [--rooms R] [--members M] [--seconds S] [--json FILE]`.
+"""Measures a relay's cost: `./run bench relay [--rooms R] [--members M] [--seconds S] [--json FILE]`.
 
-Starts `kairos relay` on loopback, and in other processes R rooms of M members each. Each member sends what an idle
-agent sends, one datagram of 400 bytes a second, to another of its room. Measured over S seconds: the relay's processor
-time for each datagram, and its memory. Then the members leave, and two new ones measure the throughput of a
-pair: one sends frames of 64 KiB as fast as it can, the other counts what arrives; and a stream between them.
+It starts `kairos relay` on loopback, and R rooms of M members in other processes. Like an idle agent, each member sends
+one 400-byte datagram per second to another. The relay's memory and CPU time per datagram are measured for S seconds.
+Then two new members measure the throughput of a pair, with 64 KiB frames and with a stream.
 
-All run on the same machine, so that throughput is what the relay, the sender and the receiver reach together; what one
-processor of the relay's would carry alone depends less on what else the machine does.
+The relay, sender and receiver share this machine's CPUs. The throughput per relay core depends less on other load.
 """
 
 from __future__ import annotations
@@ -68,7 +66,7 @@ def relay(port: int) -> Iterator[int]:
 
 
 def cpu_seconds(pid: int) -> float:
-    """Processor time so far, user and system (proc(5), stat, fields 14 and 15)."""
+    """Return the user and system CPU time (proc(5), stat, fields 14 and 15)."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
@@ -92,13 +90,13 @@ def number(value: int) -> bytes:
 
 
 async def enter(port: int, key: Ed25519PrivateKey, place: int, door: asyncio.Semaphore) -> Ends:
-    """Enter a room. Through a door: a relay takes only so many of one host before their hello."""
+    """Join a room. Connections are throttled, because a relay limits pending handshakes per host."""
     async with door:
         return await connect(port, key, Hello(Purpose.MEMBER, key.public_key().public_bytes_raw(), number(place)))
 
 
 async def idle(ends: Ends, neighbour: int, sent: Any) -> None:
-    """Send a datagram each second to another member of the room, and read what comes."""
+    """Send one datagram per second to another member of the room, and read the incoming ones."""
     reader, writer = ends
     frame = encode_frame(Frame(Kind.DATAGRAMS, number(neighbour), bytes(IDLE), size=IDLE))
 
@@ -137,7 +135,7 @@ def measure_idle(pid: int, port: int, rooms: int, members: int, seconds: float) 
     used, count = cpu_seconds(pid), sent.value
     time.sleep(seconds)
     used, count = cpu_seconds(pid) - used, sent.value - count
-    # For each datagram: on a busy machine the members send fewer than they should.
+    # Per datagram, because members send fewer than planned on a busy machine.
     figures = {"datagrams_per_second": count / seconds, "cpu_us_per_datagram": 1e6 * used / count, **memory_mb(pid)}
     crowd.terminate()
     crowd.join()
@@ -145,7 +143,7 @@ def measure_idle(pid: int, port: int, rooms: int, members: int, seconds: float) 
 
 
 def pump(port: int, seed: bytes, purpose: Purpose) -> None:
-    """Send to the other member as fast as the relay takes it, until killed."""
+    """Send to the other member as fast as the relay accepts data, until killed."""
     key = Ed25519PrivateKey.from_private_bytes(seed)
     sender = open_blocking(port, key, Hello(purpose, key.public_key().public_bytes_raw(), number(1), number(2)))
     data = bytes(HEAP)
@@ -164,7 +162,7 @@ def open_blocking(port: int, key: Ed25519PrivateKey, hello: Hello) -> socket.soc
 
 
 def measure_pair(pid: int, port: int, purpose: Purpose, seconds: float) -> dict[str, float]:
-    """Return the throughput between two members, and what the relay would carry with a processor of its own."""
+    """Return the throughput between two members, and the relay's throughput with a dedicated core."""
     seed = os.urandom(32)
     key = Ed25519PrivateKey.from_private_bytes(seed)
     room = key.public_key().public_bytes_raw()
@@ -186,12 +184,12 @@ def measure_pair(pid: int, port: int, purpose: Purpose, seconds: float) -> dict[
 
 
 @click.command()
-@click.option("--rooms", default=200, show_default=True, help="Rooms, each with members of its own.")
+@click.option("--rooms", default=200, show_default=True, help="Number of rooms.")
 @click.option("--members", default=5, show_default=True, help="Members of each room.")
 @click.option("--seconds", default=30.0, show_default=True, help="How long to measure the idle members.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(rooms: int, members: int, seconds: float, file: Path | None) -> None:
-    """Measure what a relay costs, and how much a pair gets through it."""
+    """Measure a relay's CPU time, memory and throughput."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     port = free_port()

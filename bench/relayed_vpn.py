@@ -1,8 +1,8 @@
-"""How fast the VPN is directly, and through a relay: `./run bench relayed_vpn [--router KIND] [--delay S]`.
+"""Compares the VPN's direct and relayed speed: `./run bench relayed_vpn [--router KIND] [--delay S]`.
 
-Two sites, a relay and a DHT of their own are namespaces of this machine. First the routers let the VPN through, then
-they let no UDP through (or are `symmetric`). Measured by iperf3 and ping through the VPN: one TCP stream each way, the
-round trip, and the round trip beside a stream. Relay, agents and data planes share the processors.
+The lab has two sites, a relay and a private DHT. First the routers allow the VPN, then they block UDP (or are
+`symmetric`). iperf3 and ping measure one TCP stream in each direction, and the round-trip time with and without a
+stream. The relay, agents and data planes share the CPUs.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ async def make_sites(lab: Lab, delay: float) -> tuple[Machine, Machine, str]:
 
 
 async def until_path(client: Machine, address: str, wanted: str) -> None:
-    """Wait until the VPN goes that way, `direct` or `relay`. Raises TimeoutError."""
+    """Wait until the VPN's path is `direct` or `relay`, as given. Raises TimeoutError."""
     async with asyncio.timeout(VPN_TIMEOUT):
         while True:
             await client.run("ping", "-c", "1", "-w", f"{VPN_TIMEOUT:.0f}", address, timeout=2 * VPN_TIMEOUT)
@@ -48,7 +48,7 @@ async def until_path(client: Machine, address: str, wanted: str) -> None:
 async def stream(client: Machine, address: str, seconds: int, *options: str) -> float:
     """Return the Mbit/s of one TCP stream."""
     command = ("iperf3", "--client", address, "--time", str(seconds), "--json", *options)
-    await asyncio.sleep(1)  # the server may still be ending the last test
+    await asyncio.sleep(1)  # the server may still be finishing the last test
     output = await client.run(*command, timeout=seconds + VPN_TIMEOUT)
     result = json.loads(output.stdout)
     if "sum_received" not in result["end"]:
@@ -57,18 +57,18 @@ async def stream(client: Machine, address: str, seconds: int, *options: str) -> 
 
 
 async def round_trip(client: Machine, address: str, seconds: int) -> str:
-    """Return the least, mean and greatest round trip, and their deviation, in milliseconds, as ping says them."""
+    """Return ping's minimum, mean, maximum and deviation of the round-trip time, in milliseconds."""
     output = await client.run("ping", "-i", "0.2", "-w", str(seconds), address, timeout=seconds + VPN_TIMEOUT)
     return output.stdout.splitlines()[-1].partition("= ")[2]
 
 
 async def measure(one: Machine, address: str, seconds: int) -> tuple[float, float]:
-    """Print the figures of the present path; return the Mbit/s there and back."""
+    """Print the current path's results, and return the Mbit/s in both directions."""
     print(f"  round trip           {await round_trip(one, address, seconds)}")
     there, back = await stream(one, address, seconds), await stream(one, address, seconds, "--reverse")
-    print(f"  one stream there     {there:.0f} Mbit/s\n  one stream back      {back:.0f} Mbit/s")
+    print(f"  one stream forward   {there:.0f} Mbit/s\n  one stream reverse   {back:.0f} Mbit/s")
     beside, _ = await asyncio.gather(round_trip(one, address, seconds), stream(one, address, seconds + 1))
-    print(f"  round trip beside it {beside}")
+    print(f"  round trip, loaded   {beside}")
     return there, back
 
 
@@ -86,13 +86,13 @@ async def compare(router: Router, delay: float, seconds: int) -> None:
         await until_path(one, address, "relay")
         print(f"through the relay, after {time.monotonic() - began:.0f} s")
         relayed = await measure(one, address, seconds)
-        print(f"relay / direct: {relayed[0] / direct[0]:.2f} there, {relayed[1] / direct[1]:.2f} back")
+        print(f"relay / direct: {relayed[0] / direct[0]:.2f} forward, {relayed[1] / direct[1]:.2f} reverse")
 
 
 @click.command()
 @click.option("--router", type=click.Choice([Router.NO_UDP, Router.SYMMETRIC]), default=Router.NO_UDP)
-@click.option("--delay", default=0.0, show_default=True, help="Seconds that each router holds back what leaves.")
-@click.option("--seconds", default=5, show_default=True, help="For each figure.")
+@click.option("--delay", default=0.0, show_default=True, help="Outbound delay of each router in seconds.")
+@click.option("--seconds", default=5, show_default=True, help="Duration of one test.")
 def main(router: str, delay: float, seconds: int) -> None:
     """Measure the VPN through a relay, and directly."""
     asyncio.run(compare(Router(router), delay, seconds))

@@ -1,13 +1,13 @@
-"""How the gossip's cost grows: `./run bench scale [--nodes 10,50,100,200] [--entries 100,1000,10000] [--json FILE]`.
+"""Measures how gossip scales: `./run bench scale [--nodes 10,50,100,200] [--entries 100,1000,10000] [--json FILE]`.
 
-Three curves, of `kairos_testing.gossiper` in one network namespace, each on a port of its loopback, without
-loss. Bytes are IP packets as sent.
+`kairos_testing.gossiper` processes run on the loopback of one network namespace, without loss. Bytes are IP packets as
+sent. There are three series:
 
-nodes        networks of so many processes: join (49 at a time), small updates, rest, memory
-entries      networks of three with a ledger of so many entries: two restore it from disk and rest, and then the third,
-             empty one joins; how long until it has all, and what does that cost?
-differences  two nodes that hold the largest of these ledgers are cut off from each other, each writes five entries,
-             and they meet again; what does it cost until they agree?
+    nodes        by network size: join (49 at a time), small updates, idle cost, memory
+    entries      by ledger size: two nodes restore the ledger from disk and idle, then an empty third node joins;
+                 the time and cost until it has every entry
+    differences  two nodes with the largest ledger are partitioned, write five entries each, and reconnect;
+                 the cost until they agree
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ REST = 20.0
 UPDATES = 20
 AGREEMENT_TIMEOUT = 300.0
 AT_ONCE = 49
-"""Agents that join at the same moment. Each pair proves to each other that it lives, so hundreds at once would be
-tens of thousands of datagrams a second, which as many machines send easily, and two processors do not."""
+"""Agents that join concurrently. Every pair exchanges a liveness proof, so hundreds would send tens of thousands of
+datagrams per second. That is easy for hundreds of machines, but too much for two CPUs."""
 
 CUT = 1.5
-"""Seconds without a connection: too short for either to count the other as dead."""
+"""The partition's duration in seconds: too short for either node to declare the other dead."""
 
 Row = dict[str, float]
 
 
 @asynccontextmanager
 async def started(agents: Sequence[Gossiper]) -> AsyncIterator[namespace.Wire]:
-    """Start the agents on a new wire, and end them."""
+    """Start the agents with new traffic counters, and stop them afterwards."""
     wire = namespace.Wire(OURS)
     try:
         await asyncio.gather(*[agent.start() for agent in agents])
@@ -68,7 +68,7 @@ async def grow(agents: Sequence[Agent]) -> float:
 
 
 async def with_nodes(nodes: int) -> Row:
-    """Measure a network of so many nodes."""
+    """Measure a network of the given size."""
     token = fresh_token()
     side = Side("ours", [Gossiper(number, token) for number in range(nodes)])
     async with started([agent for agent in side.agents if isinstance(agent, Gossiper)]) as wire:
@@ -89,7 +89,7 @@ async def agree(agents: Sequence[Gossiper]) -> None:
 
 
 class Meter:
-    """What a few agents spend from now on: bytes, processor time, seconds."""
+    """Measures the agents' bytes, CPU time and elapsed time from its creation."""
 
     def __init__(self, agents: Sequence[Gossiper], wire: namespace.Wire) -> None:
         self._agents, self._wire = agents, wire
@@ -105,7 +105,7 @@ class Meter:
 
 
 async def with_entries(entries: int, directory: Path) -> Row:
-    """Measure a ledger of so many entries."""
+    """Measure a ledger of the given size."""
     token, file = fresh_token(), directory / "entries"
     write_entries(file, token, entries)
     agents = [Gossiper(0, token, file), Gossiper(1, token, file), Gossiper(2, token)]
@@ -129,7 +129,7 @@ async def with_entries(entries: int, directory: Path) -> Row:
 
 
 async def with_differences(entries: int, rounds: int, directory: Path) -> Row:
-    """Measure how two ledgers that differ in ten entries are brought together."""
+    """Measure the synchronization of two ledgers that differ in ten entries."""
     token, file = fresh_token(), directory / "entries"
     write_entries(file, token, entries)
     agents = [Gossiper(0, token, file), Gossiper(1, token, file)]
@@ -152,7 +152,7 @@ async def with_differences(entries: int, rounds: int, directory: Path) -> Row:
 
 
 async def measure(nodes: Sequence[int], entries: Sequence[int], rounds: int) -> dict[str, Any]:
-    """Measure all curves, one point after the other."""
+    """Measure all three series."""
     document: dict[str, Any] = {"nodes": [], "entries": []}
     for count in nodes:
         document["nodes"].append(await with_nodes(count))
@@ -166,7 +166,7 @@ async def measure(nodes: Sequence[int], entries: Sequence[int], rounds: int) -> 
 
 
 def tables(document: dict[str, Any]) -> str:
-    """Write the curves as tables."""
+    """Format the results as tables."""
     lines = [
         "| nodes | join, s | one delivery p50, ms | all nodes p50, ms | bytes/update/node | idle bytes/s/node | "
         "idle CPU | RSS, MB |",
@@ -190,7 +190,7 @@ def tables(document: dict[str, Any]) -> str:
     ]
     row = document["differences"]
     lines += ["", f"{row['entries']} entries, {row['differences']} differences: {row['bytes']:.0f} bytes, "]
-    lines[-1] += f"{1e3 * row['cpu']:.1f} ms of processor time of both, {row['seconds']:.2f} s."
+    lines[-1] += f"{1e3 * row['cpu']:.1f} ms of CPU time on both nodes, {row['seconds']:.2f} s."
     return "\n".join(lines)
 
 
@@ -200,7 +200,7 @@ def tables(document: dict[str, Any]) -> str:
 )
 @click.option("--entries", default="100,1000,10000", show_default=True, callback=figures.numbers, help="Ledgers.")
 @click.option("--rounds", default=5, show_default=True, help="Reconciliations of ten differences; the median counts.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(nodes: list[int], entries: list[int], rounds: int, file: Path | None) -> None:
     """Measure how the cost of the gossip grows with nodes and entries."""
     namespace.enter()

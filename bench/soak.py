@@ -1,11 +1,10 @@
-"""Whether our VPN endures: `./run bench soak --minutes 60 [--loss 1] [--roam 60] [--mbits 20] [--json FILE]`.
+"""A soak test of the VPN: `./run bench soak --minutes 60 [--loss 1] [--roam 60] [--mbits 20] [--json FILE]`.
 
-Two of our agents with frames lost between them (1 % each way, on a bridge), a steady load through the VPN
-(`tunnels/pulse.py`: an echo 50 times a second, and a TCP stream), rekeying as it comes (every two minutes), and a
-machine that gets other addresses every so often. Told: how much the memory of each agent and data plane has grown
-from the first tenth of the readings to the last, where the first minute (of a short run: the first fifth) is for
-warming up; each time at which nothing came for longer than 0.3 s; the handshakes on the wire; the drops by name. Ends
-with 1 when a bound is missed: `tunnels/endurance.py` has them.
+Two agents run with 1 % frame loss in each direction and a steady load (`tunnels/pulse.py`: 50 echoes per second and a
+TCP stream). Sessions rekey every two minutes, and one machine changes its address periodically. The report has the
+memory growth of each process from the first tenth of the readings to the last, every gap longer than 0.3 s, the
+handshake count, and drops by reason. The first minute (or the first fifth of a short run) is warm-up. The exit code is
+1 if a limit in `tunnels/endurance.py` is missed.
 """
 
 from __future__ import annotations
@@ -31,11 +30,11 @@ PULSE = str(Path(__file__).resolve().parent / "tunnels" / "pulse.py")
 WARM_UP = 60.0
 READINGS = 200
 AWAY = 100
-"""What is added to the number of the machine that roams, and taken off again."""
+"""The offset by which the roaming machine's host number alternates."""
 
 
 class Soak:
-    """One soak on a testbed where our VPN is up."""
+    """One soak test on a testbed with a running VPN."""
 
     def __init__(self, bed: testbed.Testbed, ours: Ours) -> None:
         self._bed, self._ours = bed, ours
@@ -43,7 +42,7 @@ class Soak:
         self._roamings = 0
 
     async def run(self, seconds: float, roam_every: float, mbits: float) -> endurance.Noted:
-        """Put the load on and note. Raises LabError when a process ends meanwhile."""
+        """Apply the load and record the results. Raises LabError if a process exits meanwhile."""
         bed, address = self._bed, self._ours.hosts[1]
         words, limit = (sys.executable, "-I", PULSE), seconds + 60.0
         beside = [asyncio.create_task(self._read_memory(seconds)), asyncio.create_task(self._roam(roam_every))]
@@ -54,7 +53,7 @@ class Soak:
             )
             for task in beside:
                 if task.done():
-                    task.result()  # what ended it
+                    task.result()  # raises the task's error
         finally:
             for task in beside:
                 task.cancel()
@@ -94,7 +93,7 @@ async def measure(minutes: float, loss: float, roam_every: float, mbits: float) 
         await testbed.lose(bed, loss)
         noted = await Soak(bed, ours).run(60 * minutes, roam_every, mbits)
         if planes != [await data_plane(agent) for agent in ours.daemons]:
-            raise LabError("a data plane has died and was started again during the soak")
+            raise LabError("a data plane crashed and was restarted during the soak")
         drops = [(await agent.status() or {}).get("drops", {}) for agent in ours.agents]
     found = endurance.report(noted, 60 * minutes)
     return {"minutes": minutes, "loss": loss, "roam": roam_every, "mbits": mbits, **found, "drops": drops}
@@ -105,9 +104,9 @@ async def measure(minutes: float, loss: float, roam_every: float, mbits: float) 
 @click.option("--loss", type=click.FloatRange(0, 50), default=1.0, show_default=True, help="Percent of frames lost.")
 @click.option("--roam", default=60.0, show_default=True, help="Seconds between two changes of address; 0: never.")
 @click.option("--mbits", default=20.0, show_default=True, help="The rate of the stream, Mbit/s.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(minutes: float, loss: float, roam: float, mbits: float, file: Path | None) -> None:
-    """Measure whether our VPN endures."""
+    """Test the VPN for stalls and memory growth over a long run."""
     need(ethtool="ethtool", ping="iputils-ping")
     found = run_to_the_end(measure(minutes, loss, roam, mbits))
     if file is not None:

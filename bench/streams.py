@@ -1,7 +1,8 @@
-"""How fast one stream is, by TCP and by datagrams: `./run bench streams [--delay S] [--loss P] [--congestion NAME]`.
+"""Compares a stream's speed over TCP and reliable UDP: `./run bench streams [--delay S] [--loss P] [--congestion
+NAME]`.
 
-A machine behind a router sends messages to another one, through a path that holds each packet back and loses some. TLS,
-frames and processes are the same for both ways. Figures are medians, in Mbit/s.
+A machine behind a router sends messages to another over a path with delay and loss. TLS, framing and processes are the
+same in both cases. Results are medians in Mbit/s.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ PORT = 7373
 
 
 def refuse_tcp() -> None:
-    """Let the dialling side find no TCP, as between two NATs."""
+    """Make TCP connection attempts fail, as between two NATs."""
 
     async def refuse(*_: object) -> None:
         raise ConnectionRefusedError
@@ -38,7 +39,7 @@ def refuse_tcp() -> None:
 
 
 async def serve() -> None:
-    """Take streams; answer the last message of each."""
+    """Accept streams, and reply to the last message of each."""
     async with running(lambda: TlsTransport(TlsSettings(port=PORT)), RecordingHost("server")) as (node,):
         while True:
             stream = await node.host.streams.get()
@@ -68,7 +69,7 @@ async def measure(delay: float, loss: int, megabytes: int, rounds: int, congesti
     async with Lab() as lab:
         public, site = await lab.add("public"), await add_site(lab, "site", delay=delay)
         await public.start(sys.executable, __file__, "serve")
-        # Without this a loss would hit up to 64 kB of TCP, and one datagram.
+        # Otherwise one loss would drop up to 64 kB of TCP, but only one datagram of UDP.
         await site.run("ip", "link", "set", "eth0", "gso_max_segs", "1")
         await public.link.loss(loss)
         for _ in range(rounds):
@@ -82,13 +83,13 @@ async def measure(delay: float, loss: int, megabytes: int, rounds: int, congesti
 
 @click.command()
 @click.option("--delay", default=0.1, show_default=True, help="Round trip in seconds.")
-@click.option("--loss", default=1, show_default=True, help="Packets lost in a hundred.")
+@click.option("--loss", default=1, show_default=True, help="Packet loss in percent.")
 @click.option("--megabytes", default=4, show_default=True, help="Bytes to send, in millions.")
 @click.option("--rounds", default=3, show_default=True, help="Runs to take the median of.")
-@click.option("--congestion", default="", help="How TCP controls congestion. Default: as this machine does.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
+@click.option("--congestion", default="", help="TCP congestion control. Default: this machine's.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
 def main(**options: Any) -> None:
-    """Measure how fast one stream is, by TCP and by datagrams."""
+    """Compare the throughput of one stream over TCP and over reliable UDP."""
     file: Path | None = options.pop("file")
     figures = asyncio.run(measure(**options))
     click.echo(json.dumps(figures, indent=2))

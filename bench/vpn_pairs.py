@@ -1,9 +1,8 @@
-"""Our VPN beside another version of it: `./run bench vpn_pairs /path/to/the/other/kairos [--profile …] [--tests …]`.
+"""Compares two versions of the VPN: `./run bench vpn_pairs /path/to/the/other/kairos [--profile …] [--tests …]`.
 
-Each version has two machines and a cable of its own, all up at once. In a round each test runs over both, one after the
-other, and who is first changes with each round and test. `ratio` is the median over the rounds of what this version has
-divided by what the other has, `cpu` the same of the processor time that they take, `better` in how many rounds this one
-was ahead; `tunnels/trials.py` says what the tests are. The other is an older commit with a `.venv` of its own, say.
+The other version is typically an older commit with its own `.venv`. Each version has its own two machines and link.
+Each round runs each test (`tunnels/trials.py`) over both, in alternating order. `ratio` is the median ratio of this
+version to the other, `cpu` the same for CPU time, and `better` the number of rounds that this version won.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ THIS, OTHER = "this", "other"
 
 
 class Version(Ours):
-    """Two agents of one installation, named by its program `kairos`."""
+    """Two agents of one installation, identified by the path of its `kairos` executable."""
 
     def __init__(self, name: str, program: str) -> None:
         super().__init__()
@@ -74,10 +73,10 @@ def figures_of(rounds: list[Round], test: str) -> dict[str, Any]:
 @click.argument("other", type=click.Path(exists=True, dir_okay=False, resolve_path=True))
 @click.option("--profile", type=click.Choice(testbed.PROFILES), default="default", show_default=True)
 @click.option("--tests", default=",".join(USUAL), show_default=True, callback=words(list(trials.TESTS)))
-@click.option("--rounds", type=click.IntRange(1), default=7, show_default=True, help="Medians are over these.")
-@click.option("--seconds", default=3.0, show_default=True, help="How long one test takes.")
+@click.option("--rounds", type=click.IntRange(1), default=7, show_default=True, help="Rounds to take the median of.")
+@click.option("--seconds", default=3.0, show_default=True, help="Duration of one test in seconds.")
 def main(other: str, profile: str, tests: tuple[str, ...], rounds: int, seconds: float) -> None:
-    """Measure our VPN and another version of it side by side."""
+    """Compare this version's VPN with another version's."""
     need(iperf3="iperf3", ethtool="ethtool", ping="iputils-ping")
     found = run_to_the_end(race(other, profile, tests, rounds, seconds))
     click.echo(json.dumps({test: figures_of(found, test) for test in tests}, indent=2))

@@ -1,15 +1,12 @@
-"""Where our data plane's time goes: `./run bench vpn_profile [--profile default|wire] [--loss PCT] [--test tcp1]`.
+"""Profiles the data plane: `./run bench vpn_profile [--profile default|wire] [--loss PCT] [--test tcp1]`.
 
-Two agents as in `./run bench vpn`, and one of its tests between them. A probe in both data planes
-(`tunnels/probe/sitecustomize.py`, nothing of it is in the product) notes the time in each system call and cipher,
-and of the interpreter in between. Told in microseconds for each super-segment, that is for each 60 kB of TCP, and
-for tests of packets for each packet that arrived. "10 + 5 (2 calls)" are 10 in both calls of this kind together, and
-5 in Python from there to whatever is called next: so what follows a read of the TUN is routing and header work, what
-follows a seal is preparing to send. The stages that a side has on its way in are, in a test of TCP, of what it
-receives: on the sending machine that is acknowledgements.
+It runs one test of `./run bench vpn` with a probe in both data planes (`tunnels/probe/sitecustomize.py`), which times
+each system call and cipher, and the interpreter in between. Results are microseconds per 60 kB of TCP, or per received
+packet in packet tests. "10 + 5 (2 calls)" means 10 in both calls together, and 5 in Python until the next call. So the
+time after a TUN read is routing and header work, and the time after encryption is preparing to send. In a TCP test, the
+sender's inbound stages handle acknowledgements.
 
-The probe slows the data plane; its own cost is taken off the figures, but not off the throughput, which is told for
-comparison.
+The probe slows the data plane. Its overhead is subtracted from the times, but not from the reported throughput.
 """
 
 from __future__ import annotations
@@ -43,7 +40,7 @@ exec kairos "$@"
 
 
 class Probed(Ours):
-    """Our agents, with the probe in their data planes."""
+    """Kairos agents with the probe in their data planes."""
 
     def __init__(self, program: Path) -> None:
         super().__init__()
@@ -54,7 +51,7 @@ class Probed(Ours):
 
 
 async def read_probe(machine: Machine, agent: Process) -> dict[str, Any]:
-    """Return what the probe of a machine's data plane has noted so far. Raises LabError."""
+    """Return the current readings of the probe in a machine's data plane. Raises LabError."""
     pid = await data_plane(agent)
     file = machine.path(_TOLD)
     known = {path: path.stat().st_mtime_ns for path in file.glob("*.json")}
@@ -66,11 +63,11 @@ async def read_probe(machine: Machine, agent: Process) -> dict[str, Any]:
                 reading: dict[str, Any] = json.loads(path.read_text())
                 return reading
         await asyncio.sleep(0.01)
-    raise LabError(f"the data plane of {machine.name} does not tell what it measured within 5 s")
+    raise LabError(f"the data plane of {machine.name} did not write its measurements within 5 s")
 
 
 def units_of(test: str, value: float, seconds: float) -> tuple[float, str]:
-    """Return how many units a test has carried, and what one is called."""
+    """Return how many units a test transferred, and the unit's name."""
     if test in ("tcp1", "tcp4", "rev"):
         return value * 1e9 / 8 * seconds / SUPER_SEGMENT, "60 kB"
     if test in trials.ROUND_TRIPS:
@@ -110,14 +107,14 @@ async def measure(profile: str, loss: float, test: str, seconds: float, congesti
 @click.option("--profile", type=click.Choice(testbed.PROFILES), default="default", show_default=True)
 @click.option("--loss", default=0.0, show_default=True, help="Percent of frames lost in each direction.")
 @click.option("--test", type=click.Choice(list(trials.TESTS)), default="tcp1", show_default=True)
-@click.option("--seconds", default=5.0, show_default=True, help="How long the test takes.")
-@click.option("--congestion", default="", help="Congestion control of the TCP streams; the machine's unless given.")
-@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the figures to a file.")
-def main(file: Path | None, **wish: Any) -> None:
-    """Measure where the data plane's time goes."""
+@click.option("--seconds", default=5.0, show_default=True, help="Duration of one test in seconds.")
+@click.option("--congestion", default="", help="TCP congestion control. Default: this machine's.")
+@click.option("--json", "file", type=click.Path(path_type=Path), help="Write the results to a file.")
+def main(file: Path | None, **options: Any) -> None:
+    """Measure the data plane's time per stage."""
     need(iperf3="iperf3", ethtool="ethtool", ping="iputils-ping")
-    found = run_to_the_end(measure(**wish))
-    click.echo(f"{found['test']}: {found['value']:.3f} with the probe in")
+    found = run_to_the_end(measure(**options))
+    click.echo(f"{found['test']}: {found['value']:.3f} with the probe enabled")
     click.echo(stages.table(found["sides"], found["unit"]))
     click.echo("waiting: " + ", ".join(f"{name} {share:.0%}" for name, share in found["idle"].items()))
     if file is not None:

@@ -1,11 +1,10 @@
-"""Run tests in two lanes beside each other: `system` for those that mostly wait, `processor` for all others.
+"""Runs tests in two groups of workers, called lanes: `system` for tests that mostly wait, and `cpu` for all others.
 
-    pytest --dist load --tx '4*popen//lane=system' --tx '2*popen//lane=processor//nice=5'
+    pytest --dist load --tx '4*popen//lane=system' --tx '2*popen//lane=cpu//nice=5'
 
-Tests with real processes wait for timers and use less than half a processor each. So there are more of them at a time
-than processors, and the others fill the gaps; `nice` keeps them from holding up whoever waits for a deadline. Each
-worker collects only the tests of its lane. Where pytest has no such workers, this plugin only tells how to run a
-failed test alone.
+System tests wait for timers and use less than half a CPU each, so they get more workers than there are CPUs. The other
+tests fill the gaps, and `nice` keeps them from delaying tests with deadlines. Each worker collects only its lane's
+tests. Without lanes, this plugin only prints the command to rerun each failed test.
 """
 
 from __future__ import annotations
@@ -27,33 +26,31 @@ if TYPE_CHECKING:
 SYSTEM = "system"
 
 HANG_TIMEOUT = 600.0
-"""Seconds after which a test of the processor lane counts as hanging, unless it says otherwise. It gives way to the
-other lane, so that a time which is ample for a test alone may pass while it waits."""
+"""The default timeout in seconds in the cpu lane. It is long, because this lane has a lower priority."""
 
 CHUNKS = {SYSTEM: 1}
 CHUNK = 2
-"""Tests that a worker is given at a time: one where each takes seconds, so that none waits behind another; CHUNK in
-the other lane. There a worker whose tests are quick is given more than it ends, so that it waits for no message; of the
-long tests, which come first, it has no more than these."""
+"""Tests sent to a worker at a time: one in the system lane, so that no slow test queues behind another, and CHUNK in
+the cpu lane. Workers with fast tests are sent more than they finish, so they never wait; slow tests come first."""
 
-TOLD = 20
-"""Failed tests for which the command is told that runs them alone."""
+MAX_RERUN_HINTS = 20
+"""The most failed tests for which a rerun command is printed."""
 
 
 # -- in each worker ---------------------------------------------------------------------------------------------------
 
 
 def lane_of(config: pytest.Config) -> str | None:
-    """Return the lane of this worker; None where tests do not run in lanes."""
+    """Return this worker's lane, or None if tests do not run in lanes."""
     lane: str | None = getattr(config, "workerinput", {}).get("lane")
     return lane
 
 
-def _take_own_share() -> None:
-    """Give this worker a session of its own, with the priority that `nice` gave it.
+def _start_own_session() -> None:
+    """Give this worker its own session, with its `nice` priority.
 
-    Linux shares the processors among sessions first, and `nice` counts only within one (sched(7), autogroup). Agents
-    have a session each: in a common one, all workers together would get as much time as one agent.
+    Linux divides CPU time among sessions first, and `nice` applies only within one (sched(7), autogroup). Each agent
+    has its own session, so workers in a shared session would together get as much time as one agent.
     """
     os.setsid()
     with suppress(OSError):  # a kernel without autogroups
@@ -61,14 +58,14 @@ def _take_own_share() -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare a worker of the system lane the import of modules that have no test for it."""
+    """In the system lane, skip importing modules that have no system test."""
     if lane_of(config) != SYSTEM or not collection_path.name.startswith("test_"):
         return None
     return True if "mark.system" not in collection_path.read_text() else None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keep the tests of the worker's lane, the long ones first: one that begins last keeps all waiting."""
+    """Keep the tests of this worker's lane, longest first, so that no long test starts last."""
     lane = lane_of(config)
     if lane is None:
         return
@@ -80,17 +77,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _length(item: pytest.Item) -> float:
-    """Return how long a test says that it may take; simulations count as longer than the rest."""
+    """Estimate a test's duration from its timeout. Simulations count as longer than other tests without one."""
     timeout = item.get_closest_marker("timeout")
     seconds = float(timeout.args[0]) if timeout and timeout.args else 0.0
     return max(seconds, 1.0 if item.get_closest_marker("simulation") else 0.0)
 
 
-# -- in the process that hands out the tests --------------------------------------------------------------------------
+# -- in the controller process ----------------------------------------------------------------------------------------
 
 
 class Lanes:
-    """A scheduler of pytest-xdist: one of its own schedulers for each lane."""
+    """A pytest-xdist scheduler that delegates to one load scheduler per lane."""
 
     def __init__(self, session: pytest.Session, log: Producer) -> None:
         from execnet import XSpec
@@ -114,87 +111,87 @@ class Lanes:
 
     @property
     def collection_is_completed(self) -> bool:
-        """Whether all workers have said which tests they have."""
+        """True once all workers have reported their tests."""
         return all(lane.collection_is_completed for lane in self._lanes.values())
 
     @property
     def tests_finished(self) -> bool:
-        """Whether no lane has a test to hand out."""
+        """True if no lane has a test left to schedule."""
         return all(lane.tests_finished for lane in self._lanes.values())
 
     @property
     def has_pending(self) -> bool:
-        """Whether tests are under way in some lane."""
+        """True if any lane has unfinished tests."""
         return any(lane.has_pending for lane in self._lanes.values())
 
     def add_node(self, node: WorkerController) -> None:
-        """Take in a worker."""
+        """Add a worker to its lane."""
         self._of(node).add_node(node)
 
     def add_node_collection(self, node: WorkerController, collection: Sequence[str], *groups: Any) -> None:
-        """Note the tests that a worker has."""
+        """Record the tests that a worker collected."""
         self._of(node).add_node_collection(node, collection, *groups)
 
     def mark_test_complete(self, node: WorkerController, item_index: int, duration: float = 0) -> None:
-        """Give a worker that has ended a test the next one."""
+        """Send the next test to a worker that has finished one."""
         self._of(node).mark_test_complete(node, item_index, duration)
 
     def mark_test_pending(self, item: str) -> None:
-        """Run a test again, in the lane that has it."""
+        """Reschedule a test in its lane."""
         for lane in self._lanes.values():
             if item in (lane.collection or ()):
                 lane.mark_test_pending(item)
 
     def remove_pending_tests_from_node(self, node: WorkerController, indices: Sequence[int]) -> None:
-        """Take back tests that a worker has not begun."""
+        """Take back tests that a worker has not started."""
         self._of(node).remove_pending_tests_from_node(node, indices)
 
     def remove_node(self, node: WorkerController) -> str | None:
-        """Forget a worker; return the test in which it crashed, if it did."""
+        """Remove a worker, and return the test in which it crashed, if any."""
         return self._of(node).remove_node(node)
 
     def schedule(self) -> None:
-        """Begin in every lane."""
+        """Start scheduling in every lane."""
         for lane in self._lanes.values():
             lane.schedule()
-        # pytest-xdist takes the number of the last worker for that of all.
+        # pytest-xdist would use the last worker's test count as the total.
         self._session.testscollected = sum(len(lane.collection or ()) for lane in self._lanes.values())
 
 
 class Controller:
-    """The hooks of the process that hands out the tests."""
+    """The hooks of the controller process."""
 
     def __init__(self) -> None:
         self._session: pytest.Session | None = None
 
     def pytest_sessionstart(self, session: pytest.Session) -> None:
-        """Keep the session, whose number of tests the scheduler knows."""
+        """Keep the session, so that the scheduler can set its test count."""
         self._session = session
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: WorkerController) -> None:
-        """Tell a worker its lane."""
+        """Pass the lane to a worker."""
         node.workerinput["lane"] = node.gateway.spec.lane
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_xdist_make_scheduler(self, config: pytest.Config, log: Producer) -> Lanes | None:
-        """Schedule by lanes where workers have any."""
+        """Use the lane scheduler if any worker has a lane."""
         assert self._session is not None
         return Lanes(self._session, log) if any("lane=" in spec for spec in config.getvalue("tx")) else None
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        """Say how each test that failed is run alone."""
+        """Print the command that reruns each failed test."""
         reports = [*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")]
         failed = list(dict.fromkeys(report.nodeid for report in reports if "::" in report.nodeid))
         if failed:
-            terminalreporter.section("to run one alone")
-        for nodeid in failed[:TOLD]:
+            terminalreporter.section("to rerun a failed test")
+        for nodeid in failed[:MAX_RERUN_HINTS]:
             terminalreporter.write_line(f"./run test '{nodeid}'")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the hooks that only the first process needs; set the workers of lanes apart."""
+    """Register the controller's hooks, or give a lane's worker its own session."""
     if lane_of(config) is not None:
-        _take_own_share()
+        _start_own_session()
     if not hasattr(config, "workerinput"):
         config.pluginmanager.register(Controller(), "lanes-controller")

@@ -1,5 +1,5 @@
-# Makes what the commands of ./run need: system packages, and a .venv with all plugins and the development tools.
-# Sourced by ./run, in the folder of the project; `need_programs` and `need_venv` are for the commands.
+# Sets up what the commands of ./run need: system packages, and a .venv with all plugins and the development tools.
+# Sourced by ./run, in the project's directory. Its commands call `need_programs` and `need_venv`.
 # shellcheck shell=bash
 
 VENV=${KAIROS_VENV:-$PWD/.venv}
@@ -14,11 +14,11 @@ fail() {
 
 is_root() { [ "$(id -u)" -eq 0 ]; }
 
-# Print the packages whose programs are missing, from PROGRAM:PACKAGE pairs.
+# Print the packages whose executables are missing, from PROGRAM:PACKAGE pairs.
 missing_packages() {
     local pair
     for pair in "$@"; do
-        # Programs of the administrator are not in everybody's PATH, and are there nevertheless.
+        # The sbin directories are not in every user's PATH.
         PATH=$PATH:/usr/sbin:/sbin command -v "${pair%%:*}" >/dev/null || echo "${pair#*:}"
     done | sort -u
 }
@@ -55,12 +55,12 @@ need_programs() {
 }
 
 check_python() {
-    command -v "$1" >/dev/null || fail "no $1 here. Install Python 3.11 or later, or name it: PYTHON=/path/to/python"
+    command -v "$1" >/dev/null || fail "$1 was not found. Install Python 3.11 or later, or set PYTHON=/path/to/python"
     "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
-        fail "$1 is $("$1" -V); Kairos needs Python 3.11 or later. Name another: PYTHON=/path/to/python"
+        fail "$1 is $("$1" -V); Kairos needs Python 3.11 or later. Set PYTHON=/path/to/python"
 }
 
-# The distribution's Python, where it can make an environment: it is built with optimisations, which pyenv's is not.
+# Prefer the distribution's Python if it can create a venv: it is built with optimisations, which pyenv's is not.
 default_python() {
     local python=/usr/bin/python3
     "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || python=python3
@@ -68,7 +68,7 @@ default_python() {
     echo "$python"
 }
 
-# The stamp in an environment has two lines: what it was made of, and with which interpreter.
+# The stamp in an environment has two lines: its inputs, and its interpreter.
 wanted_stamp() { cat pyproject.toml testing/pyproject.toml plugins/*/pyproject.toml scripts/prepare.sh "$CONSTRAINTS" | sha256sum; }
 
 stamp() { sed -n "$1p" "$VENV/.stamp" 2>/dev/null; }
@@ -81,18 +81,18 @@ is_prepared() {
 
 has_uv() { command -v uv >/dev/null && uv --version >/dev/null 2>&1; }
 
-# pip knows --group only since 25.1; Debian 12 has 23.0.
+# pip supports --group only since 25.1; Debian 12 has 23.0.
 dependency_group() {
     "$VENV/bin/python" -c '
 import sys, tomllib
 for line in tomllib.load(open("pyproject.toml", "rb"))["dependency-groups"][sys.argv[1]]: print(line)' "$1"
 }
 
-# Install into the environment, with no pins but ours: those of this machine would contradict them.
-# pip takes an empty PIP_CONSTRAINT for none and reads its configuration's, but /dev/null for an empty list.
+# Install into the environment, with only our constraints: the machine's own might conflict.
+# With an empty PIP_CONSTRAINT pip falls back to its configuration, so /dev/null is used for an empty list.
 install() {
     local installer=("$VENV/bin/python" -m pip install --disable-pip-version-check)
-    # Compiled, as pip does: else each process that may not write bytecode compiles it anew, in time and in memory.
+    # Compile, as pip does. Otherwise each process that cannot write bytecode spends time and memory on it.
     if has_uv; then installer=(uv pip install --python "$VENV/bin/python" --compile-bytecode); fi
     local unpinned=(PIP_CONSTRAINT=/dev/null)
     # Current versions of pip refuse a build constraint, even an empty one, without build isolation.
@@ -102,11 +102,11 @@ install() {
         fail "could not install the Python packages. See the messages above."
 }
 
-# An environment that uv made has no pip.
+# An environment that uv created has no pip.
 can_install() { has_uv || [ -x "$VENV/bin/pip" ]; }
 
 make_empty_venv() {
-    if [ -d "$VENV" ] && [ ! -f "$VENV/pyvenv.cfg" ]; then fail "$VENV is no Python environment; it is left as it is"; fi
+    if [ -d "$VENV" ] && [ ! -f "$VENV/pyvenv.cfg" ]; then fail "$VENV is not a Python virtual environment, so it was not replaced"; fi
     rm -rf "$VENV"
     if has_uv; then
         uv venv --quiet --python "$1" "$VENV"
@@ -126,7 +126,7 @@ make_venv() {
     say "installing the development tools"
     install "${tools[@]}"
     say "installing Kairos and its plugins"
-    # The tools have hatchling. Isolated, each of our distributions would install one for itself.
+    # The tools include hatchling. With build isolation, each distribution would install its own copy.
     install --no-build-isolation "${editable[@]}"
     { wanted_stamp && command -v "$python"; } >"$VENV/.stamp"
 }
@@ -144,7 +144,7 @@ need_venv() {
     PATH=$VENV/bin:$PATH:/usr/sbin:/sbin
 }
 
-# Give pip to an environment that uv made, once uv is gone.
+# Install pip into an environment that uv created, if uv is no longer available.
 need_installer() {
     if can_install; then return; fi
     "$VENV/bin/python" -c 'import ensurepip' 2>/dev/null || install_packages python3-venv

@@ -1,10 +1,9 @@
-"""Run a program, and see to it that it leaves nothing behind: no process and, as root, no network namespace.
+"""Runs a command, and checks that it leaves no process and, as root, no network namespace behind.
 
     python scripts/reaper.py pytest tests
 
-What was left is ended and told, with the test that started it, and the exit code is then 1 even if all tests passed.
-Linux hands a process whose parent has ended to the nearest ancestor that asked for such orphans (prctl(2),
-PR_SET_CHILD_SUBREAPER). That is this program, so no process gets away, whatever it does to become a daemon.
+Leftovers are removed and reported with the test that started them, and the exit code is then 1 even if all tests
+passed. This script is a subreaper (prctl(2), PR_SET_CHILD_SUBREAPER), so it inherits every orphan, including daemons.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ PR_SET_CHILD_SUBREAPER = 36  # linux/prctl.h
 CLONE_NEWNS = 0x0002_0000  # linux/sched.h
 
 GRACE = 5.0
-"""Seconds in which a process may still end after the program: the last one of a lab deletes its directory."""
+"""Seconds that a process may outlive the command. A lab's last process needs them to delete its directory."""
 
 NAMESPACES = Path("/run/netns")
 """Where `ip netns` keeps the names of network namespaces."""
@@ -46,16 +45,16 @@ def main(command: list[str]) -> int:
 
 
 def _hide_namespaces() -> None:
-    """Give the program a /run/netns of its own, so that what is there in the end is from nobody else."""
+    """Give the command a private /run/netns, so that any namespace left there is its own."""
     NAMESPACES.mkdir(parents=True, exist_ok=True)
     subprocess.run(["mount", "--make-rslave", "/"], check=True)
     subprocess.run(["mount", "-t", "tmpfs", "netns", str(NAMESPACES)], check=True)
 
 
 def _run(command: list[str]) -> int:
-    """Run the command until it ends, and bury every orphan meanwhile: tests look whether a process is gone."""
+    """Run the command, and reap orphans meanwhile, because tests check that processes are gone."""
     program = subprocess.Popen(command)
-    # A terminal sends Ctrl-C to the program too. An ignored signal would be ignored by the program as well.
+    # A terminal sends Ctrl-C to the command too. SIG_IGN is not used, because the command would inherit it.
     signal.signal(signal.SIGINT, lambda *_: _interrupt_workers(program.pid))
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: program.send_signal(number))
@@ -67,7 +66,7 @@ def _run(command: list[str]) -> int:
 
 
 def _interrupt_workers(program: int) -> None:
-    """Pass Ctrl-C on to the program's children that have a session of their own, which no terminal reaches."""
+    """Forward Ctrl-C to the command's children that have their own session, which the terminal does not reach."""
     for pid in _descendants():
         with suppress(ProcessLookupError):
             if _parent(Path(f"/proc/{pid}")) == program and os.getsid(pid) == pid:
@@ -75,7 +74,7 @@ def _interrupt_workers(program: int) -> None:
 
 
 def _processes_left() -> Iterator[str]:
-    """Yield a line for each process that does not end by itself in time, and kill it."""
+    """Kill each process that does not exit in time, and yield a line about it."""
     end = time.monotonic() + GRACE
     while _has_children() and time.monotonic() < end:
         time.sleep(0.05)
@@ -89,7 +88,7 @@ def _processes_left() -> Iterator[str]:
 
 
 def _has_children() -> bool:
-    """Bury what has ended, and say whether anything lives."""
+    """Reap exited children, and return True if any child is still running."""
     try:
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass
@@ -101,14 +100,14 @@ def _has_children() -> bool:
 def _descendants() -> list[int]:
     parents = {int(path.name): _parent(path) for path in Path("/proc").iterdir() if path.name.isdigit()}
     found = [os.getpid()]
-    for parent in found:  # it grows while it is walked through
+    for parent in found:  # the list grows during the loop
         found += [pid for pid, its_parent in parents.items() if its_parent == parent]
     return found[1:]
 
 
 def _parent(process: Path) -> int:
     try:
-        # The name before it is in parentheses, and may hold some itself.
+        # The preceding name is in parentheses, and may itself contain some.
         return int((process / "stat").read_text().rpartition(")")[2].split()[1])
     except (FileNotFoundError, ProcessLookupError):
         return 0
@@ -117,7 +116,7 @@ def _parent(process: Path) -> int:
 def _test_of(pid: int) -> str:
     """Return the test that started a process: pytest names it in an environment variable, which children inherit."""
     named = [word for word in _read(pid, "environ") if word.startswith("PYTEST_CURRENT_TEST=")]
-    return named[0].partition("=")[2] if named else "no test that is known"
+    return named[0].partition("=")[2] if named else "an unknown test"
 
 
 def _read(pid: int, name: str) -> list[str]:

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Writes the newest versions that the ranges in all pyproject.toml allow into constraints.txt, for every Python from 3.11 on.
 #
-# Run the tests afterwards: the file says what they pass with.
+# Run the tests afterwards: the file lists the versions that they pass with.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-# uv resolves for all versions of Python at once, and adds markers where they need different ones.
+# uv resolves for all Python versions together, and adds markers where they need different ones.
 python3 -m venv "$scratch"
 "$scratch/bin/pip" install --quiet --disable-pip-version-check uv
 

@@ -1,4 +1,4 @@
-"""Prints the installed versions that differ from constraints.txt, for whoever asks which release broke something."""
+"""Prints the installed versions that differ from constraints.txt, to help find the release that broke something."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def tested() -> dict[str, str]:
 
 
 def installed() -> dict[str, str]:
-    """Return the versions of what is installed here but for Kairos and the installer, by name."""
+    """Return the installed versions by name, except for Kairos and the installer."""
     found = {canonicalize_name(each.name): each.version for each in distributions()}
     return {name: found[name] for name in sorted(found) if name not in ("pip", "setuptools") and name[:7] != "kairos-"}
 

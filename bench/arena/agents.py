@@ -1,7 +1,7 @@
-"""What both kinds of agents have in common, so that both are measured by the same code.
+"""The interface that Kairos and serf agents share, so that the same code measures both.
 
-The moment of an arrival is when the benchmark hears of it: serf tells it over its RPC connection, ours over its
-standard output. Both take a fraction of a millisecond, and neither is taken off.
+An update's arrival time is when the benchmark is notified: by serf over RPC, by Kairos over standard output. Both take
+a fraction of a millisecond, which is not subtracted.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """How an agent sees the network: how many are alive (itself too), and the names of those that are not."""
+    """An agent's view of the network: the number of live members, including itself, and the names of the others."""
 
     alive: int
     dead: frozenset[str]
 
 
 class Agent(ABC):
-    """One process that gossips. `heard(update, when)` is called for each update that another agent made."""
+    """One gossip process. `heard(update, when)` is called for each update from another agent."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -32,30 +32,30 @@ class Agent(ABC):
 
     @abstractmethod
     async def start(self) -> None:
-        """Start the process; returns when it takes orders. It knows nobody yet."""
+        """Start the process, and return once it accepts commands. It has no peers yet."""
 
     @abstractmethod
     async def join(self, seed: Agent) -> None:
-        """Tell it to join the network of which the seed is part."""
+        """Join the seed's network."""
 
     @abstractmethod
     async def write(self, update: str) -> None:
-        """Tell it to spread a small update."""
+        """Spread a small update."""
 
     @abstractmethod
     async def state(self) -> State:
-        """Ask it how it sees the network."""
+        """Return the agent's view of the network."""
 
     @property
     def pid(self) -> int:
         return self.process.pid
 
     def arrived(self, update: str) -> None:
-        """Pass on that an update has come to this agent, now."""
+        """Report that an update has just arrived at this agent."""
         self.heard(self, update, time.monotonic())
 
     async def kill(self) -> None:
-        """End the process without a word (SIGKILL)."""
+        """Kill the process with SIGKILL."""
         if self.process.returncode is None:
             self.process.kill()
         await self.process.wait()

@@ -1,4 +1,4 @@
-"""Ledgers to begin with: signed entries of many authors, in a file that a gossiper restores."""
+"""Generates initial ledgers: signed entries of many authors, in a file that a gossip process restores."""
 
 from __future__ import annotations
 

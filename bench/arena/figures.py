@@ -1,4 +1,4 @@
-"""From samples to figures: medians over rounds, ratios, tables."""
+"""Statistics of the gossip benchmarks: medians over rounds, ratios and tables."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ BOUNDS = {
     "delivery_p50": 0.10, "delivery_p99": 0.25, "all_p99": 0.6, "bytes_per_update": 1.2, "idle_bytes": 0.75,
     "rss": 2.5, "kill_detect": 1.0, "join": 3.0,
 }  # fmt: skip
-"""The figures that are compared, and the goal for each: ours divided by serf's."""
+"""The compared metrics, and the target for each ratio of Kairos to serf."""
 
 EDGEVPN_BLOCK = {20: 27.7e3, 50: 60.9e3, 100: 124e3, 200: 243e3}
 """Bytes that EdgeVPN sends to one node for each update, computed from its wire form: five signed entries a node."""
@@ -30,7 +30,7 @@ def numbers(_context: object, _parameter: object, value: str) -> list[int]:
 
 
 def quantile(values: Sequence[float], share: float) -> float:
-    """Return the value that this share of all does not exceed; infinity for none."""
+    """Return a quantile of the values, or infinity if there are none."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else float("inf")
 
@@ -56,7 +56,7 @@ def figures_of(samples: Sequence[Sample]) -> Figures:
 
 
 def worst_of(samples: Sequence[Sample]) -> Figures:
-    """Return what a median hides: the slowest join and detection, and what went wrong in all rounds."""
+    """Return what a median hides: the slowest join and failure detection, and the errors of all rounds."""
     return {
         "join_max": max(sample.join for sample in samples),
         "kill_detect_max": max(sample.kill_detect for sample in samples),
@@ -66,12 +66,12 @@ def worst_of(samples: Sequence[Sample]) -> Figures:
 
 
 def ratios(ours: Mapping[str, float], theirs: Mapping[str, float]) -> Figures:
-    """Return ours divided by theirs for each figure that is compared."""
+    """Return the ratio of Kairos to serf for each compared metric."""
     return {name: round(ours[name] / theirs[name], 4) if theirs[name] else float("inf") for name in BOUNDS}
 
 
 def against_edgevpn(ours: Mapping[str, float], nodes: int) -> Figures:
-    """Return ours divided by what EdgeVPN sends, for the numbers of nodes for which that was computed."""
+    """Return the ratio of Kairos's traffic to EdgeVPN's, for the network sizes where EdgeVPN's is known."""
     block = EDGEVPN_BLOCK.get(nodes)
     if block is None:
         return {}
@@ -80,10 +80,10 @@ def against_edgevpn(ours: Mapping[str, float], nodes: int) -> Figures:
 
 
 def table(rows: Mapping[str, Mapping[str, Figures]]) -> str:
-    """Write the figures as the rows of a table; `rows` maps NODES/LOSS to ours, serf, ratio."""
+    """Format the results as a table. `rows` maps NODES/LOSS to ours, serf and ratio."""
     lines = [
         "| nodes / loss % | | one delivery p50 / p99, ms | all nodes p50 / p99, ms | bytes/update/node | "
-        "idle bytes/s/node | idle CPU | RSS, MB | kill known, s | join, s |",
+        "idle bytes/s/node | idle CPU | RSS, MB | failure detected, s | join, s |",
         "|---|---|---|---|---|---|---|---|---|---|",
     ]
     for key, row in rows.items():

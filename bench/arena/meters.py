@@ -1,4 +1,4 @@
-"""What a process costs, from /proc."""
+"""Reads a process's CPU time and memory from /proc."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def cpu_seconds(pid: int) -> float:
-    """Return the processor time of a process so far, user and system, all threads (proc(5), schedstat: ns)."""
+    """Return a process's CPU time: user and system, all threads (proc(5), schedstat, in ns)."""
     total = 0
     for thread in Path(f"/proc/{pid}/task").iterdir():
         total += int((thread / "schedstat").read_text().split()[0])
@@ -15,7 +15,7 @@ def cpu_seconds(pid: int) -> float:
 
 
 def resident_bytes(pid: int) -> int:
-    """Return the resident memory of a process, what it shares with others included (proc(5), statm)."""
+    """Return a process's resident memory, including shared pages (proc(5), statm)."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 

@@ -1,7 +1,7 @@
-"""One network namespace for all agents: they meet on its loopback, each on a port of its own.
+"""One network namespace for all agents, each with its own port on the loopback interface.
 
-So no bridge, no address resolution and no distance are measured, only the software. The loopback has the MTU of an
-Ethernet. The benchmark runs inside too: when it ends, however it ends, the kernel ends every process of it.
+This measures only the software: no bridge, ARP or distance. The loopback has Ethernet's MTU. The benchmark also runs in
+a PID namespace, so the kernel kills all its processes when it exits.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ table inet arena {{
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The listening ports of one kind of agents; what comes from or goes to them is counted and lost."""
+    """The listening ports of one kind of agent. Their traffic is counted and subject to loss."""
 
     name: str
     first: int
@@ -43,17 +43,17 @@ class Ports:
     def of(self, number: int) -> int:
         """Return the port of an agent. Raises ValueError when there is none left."""
         if not self.first <= self.first + number <= self.last:
-            raise ValueError(f"{self.name} has no port for agent {number}: {self.first} to {self.last} are its")
+            raise ValueError(f"{self.name} has no port for agent {number}: its range is {self.first} to {self.last}")
         return self.first + number
 
 
 def enter() -> None:
-    """Run this program again in fresh network and process namespaces, unless it is inside already."""
+    """Re-execute this script in new network and PID namespaces, unless it already runs in them."""
     if os.environ.get(_INSIDE) == "1":
         _run("ip", "link", "set", "lo", "mtu", "1500", "up")
         return
     if os.geteuid() != 0:
-        sys.exit("this benchmark makes network namespaces: run it as root: sudo ./run bench NAME")
+        sys.exit("this benchmark needs root to create network namespaces. Run: sudo ./run bench NAME")
     need(unshare="util-linux", ip="iproute2", nft="nftables")
     os.environ[_INSIDE] = "1"
     words = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", sys.executable, *sys.argv]
@@ -61,7 +61,7 @@ def enter() -> None:
 
 
 def need(**packages: str) -> None:
-    """Install the Debian packages whose programs are missing, and say so."""
+    """Install the Debian packages of any missing executables."""
     missing = sorted({package for program, package in packages.items() if shutil.which(program) is None})
     if not missing:
         return
@@ -74,14 +74,14 @@ def need(**packages: str) -> None:
 
 
 class Wire:
-    """The loopback between the agents: what it counts and what it loses."""
+    """Byte counters and packet loss on the loopback interface."""
 
     def __init__(self, *kinds: Ports) -> None:
         self._kinds = kinds
         self.lose(0)
 
     def lose(self, percent: int) -> None:
-        """Lose this share of all packets to an agent's or from an agent's port; counters begin anew."""
+        """Drop this percentage of the packets to or from an agent's port, and reset the counters."""
         counters = "".join(f"  counter {kind.name} {{ }}\n" for kind in self._kinds)
         rules = [
             (f"th {side} {kind.first}-{kind.last}", kind.name) for kind in self._kinds for side in ("sport", "dport")
@@ -93,7 +93,7 @@ class Wire:
         losses = "".join(f"    meta l4proto {{ tcp, udp }} {match} goto chance\n" for match, _ in rules)
         text = _RULES.format(counters=counters, counts=counts, losses=losses if percent else "")
         if percent:
-            # A chain of its own: a packet between two agents matches twice, and must be lost by one chance.
+            # Use a separate chain: a packet between two agents matches two rules, but must be drawn only once.
             text = text.replace("  chain sent", f"  chain chance {{ {chance}\n  }}\n  chain sent", 1)
         _run("nft", "-f", "-", stdin=text)
 

@@ -1,4 +1,4 @@
-"""Our agents: `python -m kairos_testing.gossiper`, driven by lines of JSON."""
+"""The Kairos agent of the gossip benchmarks: `python -m kairos_testing.gossiper`, controlled by JSON lines."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def fresh_token() -> str:
 
 
 class Gossiper(Agent):
-    """One of ours."""
+    """A Kairos gossip process."""
 
     def __init__(self, number: int, token: str, entries: Path | None = None) -> None:
         super().__init__(number)
@@ -63,7 +63,7 @@ class Gossiper(Agent):
         return State(answer["alive"], frozenset(answer["dead"]))
 
     async def ask(self) -> dict[str, Any]:
-        """Ask for all that it says of itself."""
+        """Return the agent's full status."""
         self._asks += 1
         answer = self._asked[self._asks] = asyncio.get_running_loop().create_future()
         self._say({"ask": self._asks})

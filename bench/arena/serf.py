@@ -1,6 +1,6 @@
-"""serf's agents (https://www.serf.io, the Debian package `serf`), driven by their RPC (serf/docs/agent/rpc).
+"""serf agents (https://www.serf.io, Debian package `serf`), controlled by RPC (serf/docs/agent/rpc).
 
-LAN profile, encrypted, all else as it is by default. Events are not coalesced, which would hold them back.
+They use the LAN profile with encryption, and defaults otherwise. Events are not coalesced, which would delay them.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def fresh_key() -> str:
 
 
 class Serf(Agent):
-    """One of serf's."""
+    """A serf process."""
 
     def __init__(self, number: int, key: str, directory: Path) -> None:
         super().__init__(number)
@@ -64,11 +64,11 @@ class Serf(Agent):
             with suppress(ConnectionRefusedError):
                 return await asyncio.open_connection("127.0.0.1", _RPC + self.number)
             await asyncio.sleep(0.05)
-        raise RuntimeError(f"serf ended with {self.process.returncode}")
+        raise RuntimeError(f"serf exited with code {self.process.returncode}")
 
     async def join(self, seed: Agent) -> None:
         assert isinstance(seed, Serf)
-        # Its answer comes when the first exchange of states is over; with loss that may fail, so once more.
+        # serf replies after the first state exchange. That may fail under packet loss, so retry.
         asyncio.get_running_loop().create_task(self._join(seed.bind))
 
     async def _join(self, bind: str) -> None:
@@ -108,7 +108,7 @@ class Serf(Agent):
         return await asyncio.wait_for(answer, 60.0)
 
     async def _read(self, reader: asyncio.StreamReader) -> None:
-        # Old msgpack: addresses and names are both `raw`; only names are looked at.
+        # Old msgpack encodes both addresses and names as `raw`. Only names are read.
         unpacker = msgpack.Unpacker(raw=False, unicode_errors="surrogateescape", strict_map_key=False)
         head: dict[str, Any] | None = None
         while data := await reader.read(1 << 16):

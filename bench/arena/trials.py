@@ -1,9 +1,9 @@
-"""One round of the benchmark: both kinds of agents up at once, measured in turns, first one first, then the other.
+"""One round of the gossip benchmark. Both kinds of agents run concurrently, and are measured in turn.
 
-join      from the order to all agents to join the first, until every one sees every one
-updates   one agent after the other writes a small update; when does each other agent have it?
-rest      nothing happens but failure detection; both kinds at the same time, each counted for itself
-kill      one agent of each kind gets SIGKILL at the same time; when do all survivors know?
+join      time from the join command until every agent sees every other
+updates   agents write a small update in turn; time until each other agent has it
+rest      idle cost, with failure detection only; both kinds run concurrently and are counted separately
+kill      one agent of each kind gets SIGKILL; time until all survivors detect it
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ from arena.meters import cpu_seconds, resident_bytes
 from arena.namespace import Wire
 
 LOOK = 0.1
-"""Seconds between two questions to an agent. Less is a finer clock and costs the agents more."""
+"""Seconds between polls of an agent. A lower value is more precise, but loads the agents more."""
 
 SETTLE = 5.0
-"""Seconds after a join until updates are measured, so that what the join left to do is done."""
+"""Seconds from a join until updates are measured, so that the join's traffic is over."""
 
 UPDATE_TIMEOUT = 10.0
 """Seconds after which an update counts as not delivered."""
 
 PAUSE = 0.3
-"""Seconds between an update that all have and the next, so that its echoes are counted and disturb nobody."""
+"""Seconds between a delivered update and the next, so that its duplicates are counted and do not interfere."""
 
 MEMBERSHIP_TIMEOUT = 180.0
-"""Seconds for a join, and for a death to be known, until the benchmark gives up."""
+"""Timeout in seconds for a join, and for failure detection."""
 
 
 @dataclass
 class Sample:
-    """What one kind of agents did in one round. Times are seconds; `undelivered` counts (update, agent) pairs."""
+    """The results of one kind of agent in one round. Times are seconds; `undelivered` counts (update, agent) pairs."""
 
     deliveries: list[float] = field(default_factory=list)
     reaches: list[float] = field(default_factory=list)
@@ -53,7 +53,7 @@ class Sample:
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """The agents of one kind, and what is noted of them."""
+    """The agents of one kind, and their results."""
 
     name: str
     agents: Sequence[Agent]
@@ -62,7 +62,7 @@ class Side:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How much is measured: updates in a round, seconds of rest, percent of all packets lost."""
+    """The parameters of a round: number of updates, idle seconds, and packet loss in percent."""
 
     updates: int
     rest: float
@@ -85,22 +85,22 @@ async def run_round(sides: Sequence[Side], wire: Wire, plan: Plan, tell: Callabl
         note_bytes(side, each, plan.updates)
         tell(f"{side.name}: {side.sample.bytes_per_update:.0f} B/update, {side.sample.idle_bytes:.0f} B/s idle")
     await asyncio.gather(*[_measure_kill(side) for side in sides])
-    tell(", ".join(f"{side.name}: kill known after {side.sample.kill_detect:.2f} s" for side in sides))
+    tell(", ".join(f"{side.name}: failure detected after {side.sample.kill_detect:.2f} s" for side in sides))
 
 
 async def join(agents: Sequence[Agent], joined: int = 1) -> float:
-    """Let all agents but those that have joined already join the first; return the seconds until all see all."""
+    """Make the remaining agents join the first, and return the seconds until all see each other."""
     began = time.monotonic()
     await asyncio.gather(*[agent.join(agents[0]) for agent in agents[joined:]])
     return await _when_all(agents, lambda state: state.alive >= len(agents)) - began
 
 
 async def _when_all(agents: Sequence[Agent], is_so: Callable[[State], bool]) -> float:
-    """Ask each agent until it is so once; return when the last one said it."""
+    """Poll each agent until it meets the condition once, and return when the last one did."""
 
     async def watch(agent: Agent) -> float:
-        await asyncio.sleep(random.uniform(0, LOOK))  # not all at the same moment
-        while not is_so(await agent.state()):  # noqa: ASYNC110 - it is another process
+        await asyncio.sleep(random.uniform(0, LOOK))  # spread the polls
+        while not is_so(await agent.state()):  # noqa: ASYNC110 - polls another process
             await asyncio.sleep(LOOK)
         return time.monotonic()
 
@@ -109,7 +109,7 @@ async def _when_all(agents: Sequence[Agent], is_so: Callable[[State], bool]) -> 
 
 
 class Arrivals:
-    """When each agent has heard of the update that is on its way."""
+    """The arrival times of the current update, by agent."""
 
     def __init__(self, agents: Sequence[Agent]) -> None:
         self._agents = agents
@@ -120,13 +120,13 @@ class Arrivals:
             agent.heard = self._heard
 
     async def spread(self, update: str, origin: Agent) -> list[float]:
-        """Let one agent write; return the seconds until each other one that came to know had it."""
+        """Write an update on one agent, and return its delay in seconds to each agent that received it."""
         self._update, self._origin = update, origin
         self.times.clear()
         self._complete.clear()
         began = time.monotonic()
         await origin.write(update)
-        with suppress(TimeoutError):  # who asked counts what is missing
+        with suppress(TimeoutError):  # the caller counts missing deliveries
             await asyncio.wait_for(self._complete.wait(), UPDATE_TIMEOUT)
         return [when - began for when in self.times.values()]
 
@@ -153,13 +153,13 @@ async def measure_updates(side: Side, wire: Wire, plan: Plan) -> tuple[int, floa
 
 
 def note_bytes(side: Side, spent: tuple[int, float], updates: int) -> None:
-    """Note the bytes for each update and agent: what was sent meanwhile, less what is sent at rest."""
+    """Record the bytes per update and agent: the traffic during the updates minus idle traffic."""
     sent, seconds = spent
     side.sample.bytes_per_update = (sent / len(side.agents) - side.sample.idle_bytes * seconds) / updates
 
 
 async def measure_rest(sides: Sequence[Side], wire: Wire, seconds: float) -> None:
-    """Note what all kinds cost while nothing happens, and how many agents are thought dead that are not."""
+    """Record each kind's idle cost, and how many live agents are wrongly declared dead."""
     before, cpu, began = wire.sent(), [_cpu(side) for side in sides], time.monotonic()
     await asyncio.sleep(seconds)
     after, took = wire.sent(), time.monotonic() - began

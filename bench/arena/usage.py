@@ -1,4 +1,4 @@
-"""Reads the processor time and memory of a group of processes, each given as its directory in /proc."""
+"""Reads the CPU time and memory of a group of processes, each given as its directory in /proc."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _MAPPING = re.compile(r"^(\w+)-(\w+) \S+ (\w+) (\S+ [1-9]\d*)", re.MULTILINE)
 
 
 def cpu_seconds(processes: Iterable[Path]) -> float:
-    """Return the user and system time of processes and their ended children (proc(5), stat, fields 14 to 17)."""
+    """Return the user and system time of processes and their exited children (proc(5), stat, fields 14 to 17)."""
     rows = [(process / "stat").read_text().rpartition(")")[2].split() for process in processes]
     return sum(int(ticks) for row in rows for ticks in row[11:15]) / os.sysconf("SC_CLK_TCK")
 

@@ -1,4 +1,4 @@
-"""Programs that do the least a userspace VPN can do, in C and in Python: what the machine allows, to compare with."""
+"""Minimal userspace tunnels in C and Python, which show the upper limit of a VPN's speed on this machine."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from tunnels.tunnel import Tunnel, address_of, appeared, output_of
 _SOURCE = Path(__file__).with_suffix(".c")
 _LOOP = Path(__file__).with_name("copier_loop.py")
 _GSO = ("gso_max_size", "64800")
-"""So that a super-packet fits one send, as those of ours do."""
+"""Chosen so that a GSO packet fits one send, as in Kairos."""
 
 
 class Copier(Tunnel):
-    """Between TUN and UDP by the same system calls as ours, and nothing else."""
+    """Copies between TUN and UDP with the same system calls as Kairos, without encryption."""
 
     name, interface = "copier", "veth-copy"
     prefix, port, cipher = "10.24.0", 7777, "none"
@@ -35,7 +35,7 @@ class Copier(Tunnel):
         await machine.run("ip", "link", "set", self.interface, "mtu", "1420", *_GSO, "up")
 
     def _command(self, machine: Machine, words: tuple[str, ...]) -> tuple[str, ...]:
-        """Return what to run on a machine. Raises LabError."""
+        """Return the command to run on a machine. Raises LabError."""
         program = machine.path(f"/run/bench/{self.name}")
         program.parent.mkdir(parents=True, exist_ok=True)
         try:
@@ -46,14 +46,14 @@ class Copier(Tunnel):
 
 
 class SealingCopier(Copier):
-    """The same with AES-256-GCM, one record for each super-packet."""
+    """The C copier with AES-256-GCM, one record per GSO packet."""
 
     name, interface = "copier-aes", "veth-copyaes"
     prefix, port, cipher = "10.25.0", 7778, "aes"
 
 
 class PythonCopier(Copier):
-    """What SealingCopier does, in Python, as bare as it can be written."""
+    """The encrypting copier in minimal Python."""
 
     name, interface = "copier-py", "veth-copypy"
     prefix, port = "10.26.0", 7779

@@ -1,10 +1,10 @@
-"""What copier.c does with `aes`, in Python, as bare as it can be written.
+"""A minimal Python version of copier.c in `aes` mode.
 
     python copier_loop.py INTERFACE OUR_IPV4 THEIR_IPV4 PORT
 
 One thread, one record of AES-256-GCM for each packet of the TUN device, sealed and opened in place; one system call
-each way. No handshake, no peers, no replay window, no loss handled but by forgetting a packet, and the key is known to
-all: it is a ruler, not a VPN. What it reaches on a machine, no program in Python exceeds that goes the same way.
+each way. No handshake, no peers, no replay window, no loss recovery, and a hard-coded key.
+It is a baseline, not a VPN: no Python tunnel that uses the same system calls can be faster.
 
 A record: magic u32, length u32 of what follows without the tag, number u64 | ciphertext | tag 16, all little endian;
 magic, length and the low half of the number are the nonce.
@@ -44,7 +44,7 @@ def open_tun(name: str) -> int:
 
 
 def open_udp(ours: str, theirs: str, port: int) -> socket.socket:
-    """Return a socket that is connected to the other one."""
+    """Return a UDP socket connected to the peer."""
     udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     udp.setsockopt(socket.SOL_SOCKET, SO_SNDBUFFORCE, BUFFER)
     udp.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER)
@@ -55,7 +55,7 @@ def open_udp(ours: str, theirs: str, port: int) -> socket.socket:
 
 
 def copy(tun: int, udp: socket.socket) -> None:
-    """Copy without end. One function, since a call costs as much as what it does."""
+    """Copy packets forever. This is one function, because a call costs as much as the work."""
     cipher = AESGCM(KEY)
     seal, unseal, readv, write = cipher.encrypt_into, cipher.decrypt_into, os.readv, os.write
     send, receive, pack, unpack = udp.sendmsg, udp.recv_into, HEADER.pack_into, HEADER.unpack_from
@@ -78,7 +78,7 @@ def copy(tun: int, udp: socket.socket) -> None:
                     continue
                 for _ in range(TURN):
                     came = receive(coming[gathered:])
-                    if gathered and came >= 16 and unpack(coming, gathered)[0] == MAGIC:  # the last one's rest is lost
+                    if gathered and came >= 16 and unpack(coming, gathered)[0] == MAGIC:  # the previous tail was lost
                         coming[:came] = bytes(coming[gathered : gathered + came])
                         gathered = 0
                     gathered += came

@@ -1,4 +1,4 @@
-"""From samples to figures: medians of same-round values and ratios, and the bounds they are held to. Pure."""
+"""Statistics of the VPN benchmarks: medians of values and of same-round ratios, and their targets. Pure."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from tunnels.trials import ROUND_TRIPS, Sample
 OURS, BARE, WIREGUARD, PODS = "ours", "bare", "wireguard-go", "pods"
 
 Round = Mapping[str, Mapping[str, Sample]]
-"""What one round gave, by VPN and test."""
+"""The samples of one round, by VPN and test."""
 
 Figures = dict[str, float]
 
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """One figure and its limit: the ratio of ours to a peer's is at least `limit`.
+    """A target: the ratio of Kairos to another VPN is at least `limit`.
 
-    At most that it is for round trips, and beside pods, which ours carries and may cost little.
+    The limit is a maximum for round-trip times, and for the comparison with pod traffic, which Kairos itself carries.
     """
 
     peer: str
@@ -40,7 +40,7 @@ class Goal:
 
 
 Bound = tuple[Goal, ...]
-"""Goals of which one has to be reached."""
+"""Alternative targets, of which one must be met."""
 
 WITHOUT_LOSS: Sequence[Bound] = (
     (Goal(WIREGUARD, "udp64", 4.0),),
@@ -56,12 +56,12 @@ BOUNDS_AT_LOSS: Mapping[float, Sequence[Bound]] = {1.0: ((Goal(BARE, "tcp1", 1.2
 
 
 def bounds_of(profile: str, loss: float) -> Sequence[Bound]:
-    """Return the bounds that a run of this kind is held to; none for a share of loss that was not agreed upon."""
+    """Return the targets for this kind of run. Other loss rates have none."""
     return BOUNDS_AT_LOSS.get(loss, ()) if loss else BOUNDS[profile]
 
 
 def values(rounds: Sequence[Round]) -> dict[str, Figures]:
-    """Return the median of each test of each VPN; of round trips what they take beyond the bare cable's."""
+    """Return the median of each test of each VPN. Round-trip times exclude the bare link's."""
     return {
         name: {test: round(median(_value(each, name, test) for each in rounds), 4) for test in tests}
         for name, tests in rounds[0].items()
@@ -69,7 +69,7 @@ def values(rounds: Sequence[Round]) -> dict[str, Figures]:
 
 
 def ratios(rounds: Sequence[Round], subject: str = OURS) -> dict[str, Figures]:
-    """Return the median of ours divided by each peer's of the same round; of round trips the whole ones."""
+    """Return the median of the same-round ratios of Kairos to each other VPN. Round-trip times include the link's."""
     ours = [each[subject] for each in rounds]
     return {
         peer: {test: round(median(_ratio(a[test], b[peer][test]) for a, b in zip(ours, rounds, strict=True)), 4)
@@ -80,8 +80,7 @@ def ratios(rounds: Sequence[Round], subject: str = OURS) -> dict[str, Figures]:
 
 
 def costs(rounds: Sequence[Round]) -> dict[str, dict[str, Figures]]:
-    """Return by VPN and test how many processors its daemons kept busy, both machines together, and for tests of
-    throughput the gigabits that they move in one second of a processor."""
+    """Return, by VPN and test, the cores that its daemons used on both machines, and the gigabits per CPU second."""
     return {
         name: {test: _cost([each[name][test] for each in rounds], test) for test in tests}
         for name, tests in rounds[0].items()
@@ -90,12 +89,12 @@ def costs(rounds: Sequence[Round]) -> dict[str, dict[str, Figures]]:
 
 
 def verdicts(found: Mapping[str, Figures], bounds: Sequence[Bound]) -> list[dict[str, object]]:
-    """Say for each bound what was found and whether it is met; None where it was not measured."""
+    """Return each target's measured value and whether it is met, or None if it was not measured."""
     return [_verdict(found, bound) for bound in bounds]
 
 
 def table(medians: Mapping[str, Figures], found: Mapping[str, Figures], spent: Mapping[str, dict[str, Figures]]) -> str:
-    """Write the rows of a table: value, and in brackets ours divided by it."""
+    """Format a table of the values, with the ratio of Kairos to each in brackets."""
     tests = list(next(iter(medians.values())))
     lines = ["| | " + " | ".join(_HEADS[test] for test in tests) + " | Gbit/s per daemon core |"]
     lines.append("|---" * (len(tests) + 2) + "|")
@@ -107,7 +106,7 @@ def table(medians: Mapping[str, Figures], found: Mapping[str, Figures], spent: M
 
 
 def told(verdict: Mapping[str, object]) -> str:
-    """Write a verdict as one line."""
+    """Format a checked target as one line."""
     found = verdict["met"]
     met = "not measured" if found is None else "met" if found else "MISSED"
     return f"{met:>12}  {verdict['bound']}: {verdict['found']}"

@@ -1,4 +1,4 @@
-"""What iperf3 (its JSON) and ping print, as numbers. Pure."""
+"""Parses the output of iperf3 (JSON) and ping. Pure."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Any
 
 
 def gbits(document: Mapping[str, Any]) -> float:
-    """Return what the receiver got, in Gbit/s, all streams together. Raises ValueError."""
+    """Return the received Gbit/s of all streams together. Raises ValueError."""
     return float(_received(document)["bits_per_second"]) / 1e9
 
 
 def kpps(document: Mapping[str, Any], payload: int) -> float:
-    """Return the datagrams that arrived, in thousands each second; `payload` is their size. Raises ValueError."""
+    """Return thousands of received datagrams per second. `payload` is their size. Raises ValueError."""
     received = _received(document)
     seconds = float(received["seconds"])
     if seconds <= 0:
@@ -23,7 +23,7 @@ def kpps(document: Mapping[str, Any], payload: int) -> float:
 
 
 def refusal(document: Mapping[str, Any]) -> str | None:
-    """Return why iperf3 could not measure, None when it has."""
+    """Return iperf3's error message, or None if it succeeded."""
     error = document.get("error")
     return None if error is None else str(error)
 
@@ -34,7 +34,7 @@ def round_trips(text: str) -> list[float]:
 
 
 def median_round_trip(text: str) -> float:
-    """Return the median round trip in microseconds. Raises ValueError when nothing came back."""
+    """Return the median round-trip time in microseconds. Raises ValueError if there was no reply."""
     if not (times := round_trips(text)):
         raise ValueError(f"ping got no answer: {text.strip()[-200:]}")
     return median(times)

@@ -3,12 +3,12 @@
     python mixture.py serve ADDRESS SECONDS       prints {"received": datagrams, "by_size": {size: datagrams}}
     python mixture.py offer ADDRESS SECONDS       prints {"sent": datagrams, "transactions": number}
 
-Deterministic and the same for all: eight UDP flows, each from a port of its own, with payloads of SIZES, one datagram
-of each in turn, as fast as the socket takes them; so neighbours never belong to one flow and never have one size.
-Beside them four TCP connections, each with one request of 64 bytes under way, answered with 256. `serve` counts the
-datagrams of the SECONDS that begin with the first, so what lies in queues afterwards is not counted.
+The load is deterministic: eight UDP flows, each from a port of its own, with payloads of SIZES, one datagram
+of each in turn, as fast as the socket accepts them. Consecutive datagrams always differ in flow and size.
+Four TCP connections each keep one 64-byte request in flight, with a 256-byte reply. `serve` counts the
+datagrams for SECONDS from the first one, so those still queued afterwards are not counted.
 
-Needs nothing but Python, and is not imported by the benchmark: what it costs, it costs every VPN alike.
+A standalone script that needs only Python. Its overhead is the same for every VPN.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ PORT = 5301
 CONNECTIONS = 4
 REQUEST, ANSWER = 64, 256
 START_TIMEOUT = 10.0
-"""Seconds until the first datagram."""
+"""Timeout in seconds for the first datagram."""
 STRIDE = 64
-"""Datagrams between two looks at the clock."""
+"""Datagrams between two clock readings."""
 
 
 def serve(address: str, seconds: float) -> None:
@@ -96,7 +96,7 @@ def offer(address: str, seconds: float) -> None:
 
 
 def fork_asker(address: str, seconds: float, tell: int) -> int:
-    """Connect, then start a process that asks without pause and tells how many answers came; return its number."""
+    """Connect, then fork a process that sends requests continuously and reports the reply count. Return its PID."""
     connection = connect(address)
     pid = os.fork()
     if not pid:
@@ -132,7 +132,7 @@ def connect(address: str) -> socket.socket:
 
 
 def flood(address: str, seconds: float) -> int:
-    """Send one datagram of each flow in turn; return how many the kernel took."""
+    """Send one datagram of each flow in turn, and return how many the kernel accepted."""
     flows = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in SIZES]
     for flow in flows:
         flow.connect((address, PORT))

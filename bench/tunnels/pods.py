@@ -1,8 +1,7 @@
-"""Pods of the same two machines: routed by our VPN, and through flannel's VXLAN above it.
+"""Pod-to-pod traffic, routed directly by the VPN or through flannel's VXLAN on top of it.
 
-Ours then runs beside the stand-in for k3s, which makes flannel's part (`kairos_testing.k3s.flannel`) and a pod on
-each machine. The pod has a second address, whose packets a rule of the kernel leaves to flannel: so both ways are there
-in one run.
+The fake k3s emulates flannel (`kairos_testing.k3s.flannel`) and creates a pod on each machine. Each pod has a second
+address, which a routing rule sends through flannel, so one run measures both paths.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ _TABLE = "99"
 class OursWithPods(Ours):
     """Two agents that run Kubernetes, with a pod each; it is measured from VPN address to VPN address."""
 
-    is_quiet = False  # Kubernetes talks through it all the time
+    is_quiet = False  # Kubernetes has constant traffic
 
     def __init__(self, lab: Lab) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""How the benchmarks that make network devices begin and end."""
+"""Signal and error handling for the benchmarks that create network devices."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ T = TypeVar("T")
 
 
 def tell(line: str) -> None:
-    """Say how far it is, beside the figures."""
+    """Print a progress line."""
     click.echo(line, err=True)
 
 
 def run_to_the_end(work: Coroutine[Any, Any, T]) -> T:
-    """Run until done; Ctrl-C and SIGTERM clean up and exit with 130 and 143, a KairosError becomes one line.
+    """Run a coroutine. Ctrl-C and SIGTERM clean up and exit with 130 and 143; a KairosError becomes one line.
 
-    Both are handled here: whoever starts us in the background may have had SIGINT ignored for us.
+    Both signals get handlers, because a background job may start with SIGINT ignored.
     """
     caught: list[signal.Signals] = []
 
@@ -42,12 +42,12 @@ def run_to_the_end(work: Coroutine[Any, Any, T]) -> T:
 
     if os.geteuid() != 0:
         work.close()
-        raise click.ClickException("this benchmark makes network devices: run it as root: sudo ./run bench NAME")
+        raise click.ClickException("this benchmark needs root to create network devices. Run: sudo ./run bench NAME")
     try:
         return asyncio.run(interruptible())
     except KairosError as error:
         raise click.ClickException(str(error)) from error
-    except KeyboardInterrupt:  # before the handlers were there
+    except KeyboardInterrupt:  # before the handlers were installed
         sys.exit(128 + signal.SIGINT)
     except asyncio.CancelledError:
         if not caught:

@@ -1,13 +1,13 @@
-"""The steady load of the soak, run on the two machines, and how long it was ever interrupted.
+"""Generates the soak test's steady load on the two machines, and records its interruptions.
 
     python pulse.py serve ADDRESS                         prints {"tcp": [[unix time, seconds], ...], "bytes": number}
     python pulse.py beat ADDRESS SECONDS MBITS            prints {"udp": [[unix time, seconds], ...], "broken": reason}
 
-Every BEAT the second sends a datagram, which the first sends back, and as much of a TCP stream as makes MBITS.
+Every BEAT seconds, `beat` sends a datagram that `serve` echoes, and enough TCP data to reach MBITS.
 A silence is the time between two echoes, or between two arrivals of the stream, longer than NOTED. With one percent
-of loss each way, 50 datagrams are lost in a row never, so a silence of a second is the path's and not the loss's.
+of loss each way, 50 datagrams are never lost in a row, so a silence of a second means that the path failed.
 
-Needs nothing but Python, and is not imported by the benchmark.
+A standalone script that needs only Python.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ CONNECT_TIMEOUT = 20.0
 
 
 class Silences:
-    """Notes how long nothing came."""
+    """Records gaps in the traffic."""
 
     def __init__(self) -> None:
         self.found: list[tuple[float, float]] = []
         self._last = time.monotonic()
 
     def end(self) -> None:
-        """Note that something came, or that the watch is over."""
+        """Record an arrival, or the end of the measurement."""
         now = time.monotonic()
         if now - self._last > NOTED:
             self.found.append((round(time.time() - (now - self._last), 3), round(now - self._last, 3)))
@@ -40,7 +40,7 @@ class Silences:
 
 
 def serve(address: str) -> None:
-    """Send datagrams back and take a stream until it ends."""
+    """Echo datagrams and receive a stream until it closes."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp, socket.create_server((address, PORT)) as listener:
         udp.bind((address, PORT))
         listener.settimeout(CONNECT_TIMEOUT)
@@ -61,7 +61,7 @@ def serve(address: str) -> None:
 
 
 def take(stream: socket.socket, buffer: bytearray) -> int:
-    """Receive a part of the stream; 0 when it is over, in order or not."""
+    """Receive part of the stream. Return 0 if it was closed or reset."""
     try:
         return stream.recv_into(buffer)
     except OSError:
@@ -69,7 +69,7 @@ def take(stream: socket.socket, buffer: bytearray) -> int:
 
 
 def beat(address: str, seconds: float, mbits: float) -> None:
-    """Send both for some seconds and listen for the echoes."""
+    """Send datagrams and the stream for some seconds, and receive the echoes."""
     chunk = bytes(int(mbits * 1e6 / 8 * BEAT))
     udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     udp.setblocking(False)
@@ -111,10 +111,10 @@ def send(udp: socket.socket, datagram: bytes, target: tuple[str, int]) -> None:
 
 
 def push(stream: socket.socket, chunk: bytes) -> str:
-    """Send what the stream takes of a chunk; return why it is broken, if it is."""
+    """Send as much of a chunk as the stream accepts. Return the error if the stream is broken."""
     try:
         stream.send(chunk)
-    except BlockingIOError:  # full: it will be behind its rate, and whoever listens hears the silence
+    except BlockingIOError:  # the buffer is full; the receiver records the gap
         pass
     except OSError as error:
         return str(error)
@@ -122,7 +122,7 @@ def push(stream: socket.socket, chunk: bytes) -> str:
 
 
 def listen(udp: socket.socket, silences: Silences) -> None:
-    """Take an echo."""
+    """Receive an echo."""
     try:
         udp.recv(2048)
     except OSError:  # the peer's machine refused a datagram

@@ -1,4 +1,4 @@
-"""Our VPN under attack: a third machine that floods the second, and what is read of the target meanwhile."""
+"""The flood benchmark's setup: two agents, a third machine that floods the second, and the target's counters."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ from tunnels.tunnel import Ours, data_plane
 
 SPOOF = str(Path(__file__).with_name("spoof.py"))
 SOURCES = "10.66.0.0/16"
-"""Where the spoofed sources lie. The attacker's machine is the way there, and forgets what comes."""
+"""The range of spoofed sources. It is routed to the attacker's machine, which discards the replies."""
 SINK = 9
-"""The port of the control (discard, RFC 863)."""
+"""The target port of the `control` condition (discard, RFC 863)."""
 SETTLE = 1.0
-"""Seconds of flood before anything is measured, in which the target notices it and the attacker finds its pace."""
+"""Seconds of flood before measuring, for the target to detect it and the attacker to reach its rate."""
 UPKEEP = 6.0
-"""Seconds until an agent has surely asked its data plane for the counters."""
+"""Seconds within which an agent refreshes its data plane's counters."""
 START_TIMEOUT = 15.0
 
 
 @dataclass(frozen=True, slots=True)
 class Flood:
-    """How many frames in a second, and from how many sources in turn."""
+    """The flood's frames per second and number of sources."""
 
     rate: int
     sources: int
@@ -46,8 +46,8 @@ class Flood:
 
 @dataclass(slots=True)
 class Siege:
-    """Two agents, the second of which is the target, and the attacker. `rates` are those that it reached, `frames` is
-    how many it has sent under each condition."""
+    """Two agents, of which the second is the target, and the attacker. `rates` are the rates that it reached, and
+    `frames` its totals by condition."""
 
     bed: Testbed
     ours: Ours
@@ -57,7 +57,7 @@ class Siege:
     frames: Counter[str] = field(default_factory=Counter)
 
     async def measure(self, test: str, seconds: float) -> trials.Sample:
-        """Run a test; the processor time is that of the target's data plane. Raises LabError."""
+        """Run a test. The CPU time is that of the target's data plane. Raises LabError."""
         plane = await data_plane(self.ours.daemons[1])
         before = cpu_seconds(plane)
         sample = await trials.measure(test, self.bed, self.ours, (), seconds)
@@ -65,7 +65,7 @@ class Siege:
 
     @asynccontextmanager
     async def attack(self, condition: str) -> AsyncIterator[None]:
-        """Attack while this is entered: `flood` the VPN, as `control` a port that nobody reads, `quiet` nothing."""
+        """Send during the block: to the VPN for `flood`, to an unread port for `control`, and nothing for `quiet`."""
         if condition == "quiet":
             yield
             return
@@ -86,23 +86,23 @@ class Siege:
         self.frames[condition] += told["sent"]
 
     async def age(self) -> float:
-        """Return how old the session is, by what the first agent has last asked its data plane. Raises LabError."""
+        """Return the session's age, from the first agent's latest statistics. Raises LabError."""
         deadline = time.monotonic() + START_TIMEOUT
         while (age := self.member()["handshake"]) is None:
             if time.monotonic() > deadline:
-                raise LabError("the first agent does not know of a session with the target")
+                raise LabError("the first agent has no session with the target")
             await asyncio.sleep(0.1)
         return float(age)
 
     def member(self) -> Mapping[str, Any]:
-        """Return what the first agent says of the target: its key, its endpoint, the age of their session."""
+        """Return the first agent's view of the target: its key, its endpoint and their session's age."""
         client = ApiClient(f"unix://{self.bed.one.path(SOCKET)}", {})
         [member] = client.get("networks", "vpn")["members"]
         found: Mapping[str, Any] = member
         return found
 
     async def drops(self) -> dict[str, int]:
-        """Return what the target's VPN has dropped so far, by name."""
+        """Return the target's VPN drop counters, by reason."""
         await asyncio.sleep(UPKEEP)
         status = await self.ours.agents[1].status() or {}
         return {name: count for name, count in status.get("drops", {}).items() if name.startswith("vpn_")}
@@ -112,6 +112,6 @@ async def _begun(attack: Process) -> None:
     deadline = time.monotonic() + START_TIMEOUT
     while "begun" not in attack.last_lines():
         if not attack.is_running or time.monotonic() > deadline:
-            raise LabError(f"the attack does not begin: {attack.last_lines(3)}")
+            raise LabError(f"the flood did not start: {attack.last_lines(3)}")
         await asyncio.sleep(0.05)
     await asyncio.sleep(SETTLE)

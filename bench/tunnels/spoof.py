@@ -4,12 +4,12 @@
     python spoof.py sink PORT                                             until SIGTERM
 
 `flood` sends handshake initiations for the node with this public KEY (hexadecimal) to the hardware address MAC and
-ADDRESS:PORT, RATE in each second, in turn from SOURCES addresses and ports that are nobody's. Each has a right mac1 of
-its own; what is sealed in it is not, since the attacker is no member. It says `begun` when it starts to send, and
-{"sent": frames, "seconds": for how long, "cpu": its processor time} at the end. `sink` holds a UDP port that it never
-reads, so the kernel drops there what comes: all that a frame costs except what the target does with it.
+ADDRESS:PORT, RATE in each second, in turn from SOURCES addresses and ports that are unused. Each has a valid mac1 of
+its own; its encrypted fields are invalid, as from a non-member. It prints `begun` when it starts to send, and
+{"sent": frames, "seconds": for how long, "cpu": its CPU time} at the end. `sink` holds a UDP port that it never
+reads, so the kernel drops the datagrams. That shows the cost of a frame without the data plane's work.
 
-Needs nothing but Python, and is not imported by the benchmark.
+A standalone script that needs only Python.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ SOURCE = 0x0A420000
 """The first spoofed address, 10.66.0.0."""
 FIRST_PORT = 1024
 STEP = 0.001
-"""Seconds between two bursts. Less is more even, and costs the attacker more of the processor."""
+"""Seconds between bursts. A lower value is smoother, but costs the attacker more CPU time."""
 ENDS = {signal.SIGTERM}
 
 
 def initiation(key: bytes, number: int) -> bytes:
-    """Return an initiation whose mac1 is right for the node with this key (paper, section 5.4.4)."""
+    """Return an initiation with a valid mac1 for the node with this key (WireGuard paper, section 5.4.4)."""
     head = bytes([1, 0, 0, 0]) + struct.pack("<I", number) + hashlib.shake_128(struct.pack("<I", number)).digest(108)
     mac1 = hashlib.blake2s(head, key=hashlib.blake2s(b"mac1----" + key).digest(), digest_size=16).digest()
     return head + mac1 + bytes(16)
@@ -55,9 +55,9 @@ def checksum(data: bytes) -> int:
 
 
 def flood(tap: socket.socket, frames: list[bytes], rate: int) -> None:
-    """Send the frames in turn until SIGTERM; what falls behind the rate is made up for in the next step.
+    """Send the frames in turn until SIGTERM. Any shortfall in the rate is made up in the next burst.
 
-    SIGTERM is blocked and only looked for between two bursts, so that each frame that has left is counted.
+    SIGTERM is blocked and checked only between bursts, so that every sent frame is counted.
     """
     endless, began, sent = cycle(frames), time.monotonic(), 0
     print("begun", flush=True)
@@ -71,7 +71,7 @@ def flood(tap: socket.socket, frames: list[bytes], rate: int) -> None:
 
 
 def sink(port: int) -> None:
-    """Hold a port and read nothing, with the smallest buffer there is."""
+    """Bind a port with the smallest buffer, and never read it."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)
         udp.bind(("0.0.0.0", port))
@@ -79,7 +79,7 @@ def sink(port: int) -> None:
 
 
 def main(words: list[str]) -> None:
-    """Make the frames, then send them."""
+    """Build the frames, then send them."""
     signal.pthread_sigmask(signal.SIG_BLOCK, ENDS)
     interface, mac, address, port, key, sources, rate = words
     knocks = (initiation(bytes.fromhex(key), number) for number in range(int(sources)))

@@ -1,4 +1,4 @@
-"""From two readings of the probe (probe/sitecustomize.py) to where the time went between them. Pure."""
+"""Computes the time per stage from two readings of the probe (probe/sitecustomize.py). Pure."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ STAGES = {
     "wait": "poll", "tun_read": "TUN read", "seal": "AEAD seal", "udp_send": "UDP send",
     "udp_receive": "UDP receive", "open": "AEAD open", "tun_write": "TUN write",
 }  # fmt: skip
-"""In the order of a packet's journey, first out and then in. The time in `wait` is idle, and is left out."""
+"""The stages in packet order, outbound first. Time in `wait` is idle and is excluded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """What one stage cost, for each unit of what was carried: microseconds in its calls, microseconds of the
-    interpreter from there to the next call, and the number of calls."""
+    """One stage's cost per unit of traffic: microseconds in its calls, microseconds in the interpreter until the next
+    call, and the number of calls."""
 
     inside: float
     python: float
@@ -24,7 +24,7 @@ class Stage:
 
 
 def between(before: Mapping[str, Any], after: Mapping[str, Any], units: float) -> dict[str, Stage]:
-    """Return what each stage cost between two readings for each of `units`, the probe's own cost taken off."""
+    """Return each stage's cost per unit between two readings, without the probe's overhead."""
     inside_cost, after_cost = after["own_cost"]
     found = {}
     for name in STAGES:
@@ -47,7 +47,7 @@ def share_idle(before: Mapping[str, Any], after: Mapping[str, Any]) -> float:
 
 
 def table(sides: Mapping[str, Mapping[str, Stage]], unit: str) -> str:
-    """Write microseconds for each unit; in each cell the call, + the interpreter until the next, and the calls."""
+    """Format a table of microseconds per unit. Each cell has call time + interpreter time, and the call count."""
     lines = [f"| us for each {unit} | " + " | ".join(sides) + " |", "|---" * (len(sides) + 1) + "|"]
     for name, title in STAGES.items():
         lines.append(f"| {title} | " + " | ".join(_cell(side[name]) for side in sides.values()) + " |")

@@ -1,12 +1,11 @@
-"""The testbed: two machines of a lab and the cable between them.
+"""The testbed: two lab machines and the link between them.
 
-Without loss the cable is one veth pair. With loss a bridge in a namespace of its own is between the two, and drops
-there, each way: at the sender nftables would act before segmentation and at the receiver after GRO, where one drop
-takes a whole buffer of 64 KiB. For the same reason loss implies the profile `wire`. On the bridge there is room for a
-third machine too.
+Without loss, the link is one veth pair. With loss, a bridge in its own namespace drops frames in both directions. At
+the sender nftables would act before segmentation, and at the receiver after GRO, so one drop would lose a whole 64 KiB
+buffer. For the same reason, loss implies the profile `wire`. A third machine can join the bridge.
 
-default   the cable as the kernel makes it: buffers of 64 KiB cross it whole
-wire      TSO, GSO and USO off and GRO on, at both ends: nothing longer than 1500 bytes crosses it
+    default   the kernel's default veth: 64 KiB buffers cross it whole
+    wire      TSO, GSO and USO off and GRO on, at both ends: no frame is longer than 1500 bytes
 """
 
 from __future__ import annotations
@@ -22,24 +21,24 @@ from kairos_testing.lab.namespaces import must_run
 PROFILES = ("default", "wire")
 CABLE = "eth0"
 _WIRE = ("tso", "off", "gso", "off", "tx-udp-segmentation", "off")
-"""For each end of a cable. A veth hands on to GRO only what comes from an end without TSO
-(drivers/net/veth.c, veth_skb_is_eligible_for_gro), so the bridge's ends need it too."""
+"""The offload settings for each end of a link. A veth applies GRO only to packets from an end without TSO
+(drivers/net/veth.c, veth_skb_is_eligible_for_gro), so the bridge's ends need them too."""
 
 _NO_FIREWALL = 'for switch in /proc/sys/net/bridge/bridge-nf-call-*; do [ ! -e "$switch" ] || echo 0 >"$switch"; done'
-"""Where the kernel has br_netfilter, each frame would pass iptables, which is no part of a cable."""
+"""With br_netfilter, every frame would pass through iptables, unlike on a real link."""
 
 
 _NEIGHBOURS = ("meta protocol arp accept", "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept")
-"""Never lost: where a machine has a new address, the kernel asks who has its neighbour's, and again after a second
-(retrans_time_ms). That second is the kernel's, whatever runs above it."""
+"""Neighbour discovery is never dropped. The kernel retries it only after a second (retrans_time_ms), a delay that no
+VPN could avoid after an address change."""
 
 
 @dataclass(frozen=True, slots=True)
 class Testbed:
-    """Two machines that reach each other by `CABLE`; the first is the client of each test.
+    """Two machines connected by `CABLE`. The first is the client of each test.
 
-    `congestion` is the congestion control of TCP streams, `window` the buffer of UDP sockets as iperf3 takes it (2M);
-    nothing takes the machine's.
+    `congestion` is the TCP congestion control, and `window` the UDP socket buffer in iperf3's syntax (2M). Empty values
+    use the machine's defaults.
     """
 
     one: Machine
@@ -58,12 +57,12 @@ class Testbed:
 
 
 def congestion_here() -> str:
-    """Return the congestion control that this machine's TCP takes unless told otherwise (tcp(7))."""
+    """Return this machine's default TCP congestion control (tcp(7))."""
     return Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
 
 
 async def lay(lab: Lab, profile: str, *, lossy: bool, congestion: str = "", window: str = "") -> Testbed:
-    """Add two machines to the lab and lay the cable. Raises LabError."""
+    """Add two machines to the lab and connect them. Raises LabError."""
     bed = Testbed(await lab.add("left"), await lab.add("right"), congestion, window)
     if not lossy:
         await _join_directly(bed)
@@ -79,14 +78,14 @@ async def lay(lab: Lab, profile: str, *, lossy: bool, congestion: str = "", wind
 
 
 async def lose(bed: Testbed, percent: float) -> None:
-    """Lose this share of the frames that enter the bridge from either machine, but for `_NEIGHBOURS`; 0 ends it.
+    """Drop this percentage of both machines' frames at the bridge, except `_NEIGHBOURS`. 0 turns loss off.
 
-    Handshakes that are answered (WireGuard's type 2) are counted on the way, before the loss; see `answers`.
-    Raises LabError on a testbed that was laid without loss in mind.
+    Handshake responses (WireGuard's type 2) are counted before the drop; see `answers`. Raises LabError if the testbed
+    was created without `lossy`.
     """
     ports = [f'"{port}"' for port in await _ports(bed)]
     if len(ports) != len(bed.machines):
-        raise LabError(f"the testbed has {len(ports)} ports on its bridge, not two: lay it with lossy=True")
+        raise LabError(f"the testbed has {len(ports)} ports on its bridge, not two: create it with lossy=True")
     # Declaring the table first lets the delete succeed when there was none; nft applies a file as one change.
     rules = (
         "table netdev testbed",
@@ -113,7 +112,7 @@ async def answers(bed: Testbed) -> int:
 
 
 async def roam(machine: Machine, old: int, new: int) -> None:
-    """Give a machine other addresses on its cable, as a new lease does; it is without any for some milliseconds."""
+    """Change a machine's addresses, like a new DHCP lease. It has no address for a few milliseconds."""
     commands = [
         f"address del {ipv4_of(old)}/24 dev {CABLE}",
         f"address del {ipv6_of(old)}/64 dev {CABLE}",
@@ -135,7 +134,7 @@ def _in_hub(bed: Testbed, *words: str) -> list[str]:
 
 
 async def _join_directly(bed: Testbed) -> None:
-    """Replace the cables to the bridge by one between the two machines."""
+    """Replace the links to the bridge with a direct link between the two machines."""
     ends = []
     for machine in bed.machines:
         await machine.run("ip", "link", "delete", CABLE)

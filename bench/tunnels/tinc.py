@@ -30,21 +30,21 @@ class Tinc(Tunnel):
         self.hosts = address_of(one, _PREFIX), address_of(two, _PREFIX)
         cards = [await self._prepare(one, self.hosts[0], ""), await self._prepare(two, self.hosts[1], one.name)]
         for machine in bed.machines:
-            for each, card in zip(bed.machines, cards, strict=True):
-                write_secret(machine, f"{_HOME}/hosts/{each.name}", card)
+            for each, host_file in zip(bed.machines, cards, strict=True):
+                write_secret(machine, f"{_HOME}/hosts/{each.name}", host_file)
             words = ("tincd", "-c", _HOME, "-D", "--pidfile=/run/bench/tinc.pid")
             self.daemons.append(await machine.start(*words))
 
     async def _prepare(self, machine: Machine, host: str, partner: str) -> str:
-        """Write the configuration; return the card by which the other knows this machine."""
+        """Write the configuration, and return the host file that the peer needs."""
         connect = f"ConnectTo = {partner}\n" if partner else ""
         settings = f"Name = {machine.name}\nMode = router\nDeviceType = tun\nInterface = {self.interface}\n"
         settings += f"BindToAddress = {machine.ipv4} {_PORT}\nUDPRcvBuf = 1048576\nUDPSndBuf = 1048576\n{connect}"
         write_secret(machine, f"{_HOME}/tinc.conf", settings)
         up = write_secret(machine, f"{_HOME}/tinc-up", _UP.format(host=host))
         await machine.run("chmod", "0700", up)
-        card = f"Address = {machine.ipv4} {_PORT}\nSubnet = {host}/32\n"
-        file = write_secret(machine, f"{_HOME}/hosts/{machine.name}", card)
+        host_file = f"Address = {machine.ipv4} {_PORT}\nSubnet = {host}/32\n"
+        file = write_secret(machine, f"{_HOME}/hosts/{machine.name}", host_file)
         await machine.run("tincd", "-c", _HOME, "-K2048")  # appends the public key
         return (await machine.run("cat", file)).stdout
 

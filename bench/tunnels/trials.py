@@ -1,10 +1,10 @@
-"""The tests, each for one VPN at a time while all are up.
+"""The VPN tests. Each runs over one VPN at a time, while all VPNs are up.
 
 tcp1     one TCP stream, Gbit/s received              rev      the same, from the second machine to the first
-tcp4     four at once, together                       udp64    datagrams of 64 bytes at any rate: thousands each second
-udpmix   mixed small flows (mixture.py): datagrams received, and two for each transaction, in thousands each second
-rtt      the median round trip of a ping after a pause, in microseconds: what a request meets whose peer has slept
-storm    the same without a pause between pings: nobody sleeps, so it shows what the work alone takes
+tcp4     four parallel streams, in total              udp64    64-byte datagrams, thousands received per second
+udpmix   mixed small flows (mixture.py): datagrams received, plus two per transaction, in thousands per second
+rtt      the median round-trip time of a ping after a pause, in microseconds; includes wake-up latency
+storm    the same without pauses, so no process sleeps and only processing time counts
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ from tunnels.tunnel import Traffic, Tunnel
 
 PORT = 5201
 PINGS = 4000
-"""Of a storm, at most."""
+"""The most pings in the `storm` test."""
 PAUSE = 0.01
 """Seconds between pings of `rtt`: long enough that every process on the way has gone to sleep."""
 PAYLOAD = 64
 GRACE = 30.0
-"""Seconds beyond its own that a test may take until it counts as failed."""
+"""Seconds by which a test may exceed its duration before it fails."""
 
 STRAY = 0.1
-"""The share of a test's bytes that may cross another VPN meanwhile (keepalives, probes); more, and one VPN runs through
-another, which would be measured instead."""
+"""The fraction of a test's bytes that may cross another VPN meanwhile (keepalives, probes). More means that one VPN
+runs through another, which would distort the result."""
 
 _MIXTURE = str(Path(__file__).with_name("mixture.py"))
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What one test of one VPN gave: its value, the seconds of load, and the processor seconds of all daemons."""
+    """The result of one test of one VPN: its value, the seconds of load, and the CPU seconds of all daemons."""
 
     value: float
     seconds: float
@@ -88,7 +88,7 @@ async def rtt(bed: Testbed, tunnel: Tunnel, seconds: float) -> float:
 
 
 async def storm(bed: Testbed, tunnel: Tunnel, seconds: float) -> float:
-    # -i 0 is the pace of -f (the next as soon as the last is back), but prints each round trip.
+    # -i 0 sends as fast as -f (on each reply), but prints each round trip.
     return await _pings(bed, tunnel, seconds, 0, PINGS)
 
 
@@ -102,7 +102,7 @@ async def _pings(bed: Testbed, tunnel: Tunnel, seconds: float, pause: float, cou
 Test = Callable[[Testbed, Tunnel, float], Awaitable[float]]
 TESTS: dict[str, Test] = {test.__name__: test for test in (tcp1, tcp4, rev, udp64, udpmix, rtt, storm)}
 ROUND_TRIPS = frozenset({"rtt", "storm"})
-"""Tests of which less is better."""
+"""Tests in which lower is better."""
 
 
 async def measure(name: str, bed: Testbed, tunnel: Tunnel, others: Sequence[Tunnel], seconds: float) -> Sample:
@@ -117,12 +117,12 @@ async def measure(name: str, bed: Testbed, tunnel: Tunnel, others: Sequence[Tunn
     after = {each.name: await each.traffic(bed) for each in (tunnel, *others)}
     if stray := strays(tunnel.name, before, after):
         raise LabError(f"{name} over {tunnel.name} went through {stray} too: its underlay must be the cable alone")
-    # iperf3 and its like need a while to start and end, in which nothing is carried; ping ends when it has its answers.
+    # iperf3's startup and shutdown carry no traffic; ping exits when it has its replies.
     return Sample(value, took if name in ROUND_TRIPS else seconds, after[tunnel.name].cpu - before[tunnel.name].cpu)
 
 
 def strays(name: str, before: dict[str, Traffic], after: dict[str, Traffic]) -> str | None:
-    """Return the VPN that carried a part of what was meant for another, None when none has; bare carries all."""
+    """Return the VPN that carried part of another's traffic, or None. The bare link carries all traffic."""
     grown = {each: after[each].octets - before[each].octets for each in before}
     suspects = {each: octets for each, octets in grown.items() if each not in (name, "bare")}
     return next((each for each, octets in suspects.items() if octets > STRAY * grown[name]), None)
@@ -144,7 +144,7 @@ async def _iperf(bed: Testbed, tunnel: Tunnel, seconds: float, *options: str) ->
 
 
 async def _client(client: Machine, server: Process, patience: float, *words: str) -> Any:
-    """Run the client, again while the server is starting."""
+    """Run the client, retrying while the server starts."""
     deadline = time.monotonic() + 10.0
     while True:
         output = await client.run("iperf3", "--json", "--port", str(PORT), *words, check=False, timeout=patience)

@@ -1,4 +1,4 @@
-"""What runs between the two machines: the interface of each VPN here, the bare cable, and ours as a product."""
+"""The interface of the benchmarked VPNs, and its implementations for the bare link and for Kairos."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from kairos_testing.mesh import ping
 from tunnels.testbed import CABLE, Testbed
 
 TUNNEL_TIMEOUT = 30.0
-"""Seconds that a VPN has to carry its first ping."""
+"""Timeout in seconds for a VPN's first ping."""
 
 
 @dataclass(frozen=True, slots=True)
 class Traffic:
-    """What crossed an interface of the first machine so far, both ways, and the processor time of the daemons."""
+    """The bytes through an interface of the first machine in both directions, and the daemons' CPU time."""
 
     octets: int
     cpu: float
@@ -37,9 +37,9 @@ class Tunnel(ABC):
     name: str
     interface: str
     below: frozenset[str] = frozenset()
-    """Those of the same run by which this one is carried."""
+    """The other tunnels of the run that carry this one."""
     is_quiet = True
-    """Whether it carries next to nothing while it is not measured."""
+    """True if it has almost no traffic while it is not measured."""
 
     def __init__(self) -> None:
         self.hosts: tuple[str, str] = ("", "")
@@ -50,7 +50,7 @@ class Tunnel(ABC):
         """Configure and start it on both machines. Sets `hosts` and `daemons`. Raises LabError."""
 
     def ends(self, bed: Testbed) -> Testbed:
-        """Return where the programs of a test run."""
+        """Return the machines or pods on which tests run."""
         return bed
 
     async def is_up(self, bed: Testbed) -> None:
@@ -61,10 +61,10 @@ class Tunnel(ABC):
             while await ping(source, target) is None:
                 for daemon in self.daemons:
                     if not daemon.is_running:
-                        raise LabError(f"{self.name} has ended:\n{daemon.last_lines()}")
+                        raise LabError(f"{self.name} has exited:\n{daemon.last_lines()}")
                 if time.monotonic() > deadline:
                     said = "\n".join(daemon.last_lines(5) for daemon in self.daemons)
-                    raise LabError(f"{self.name} carries no ping within {TUNNEL_TIMEOUT:g} s:\n{said}")
+                    raise LabError(f"{self.name} did not answer a ping within {TUNNEL_TIMEOUT:g} s:\n{said}")
 
     async def traffic(self, bed: Testbed) -> Traffic:
         """Return the counters now."""
@@ -84,10 +84,7 @@ class Bare(Tunnel):
 
 
 class Ours(Tunnel):
-    """Two agents that find each other, without Kubernetes: discovery, gossip, ledger, leases and all.
-
-    Its processor time is that of the agents and of their data planes.
-    """
+    """Two complete Kairos agents without Kubernetes. The CPU time includes their data planes."""
 
     name, interface = "ours", "kairos0"
     agents: list[Agent]
@@ -95,7 +92,7 @@ class Ours(Tunnel):
     def __init__(self) -> None:
         super().__init__()
         self.block: dict[str, Any] = {"auto": {"enable": False}}
-        """What the agents are configured with beside the token."""
+        """The agents' settings, in addition to the token."""
 
     async def start(self, bed: Testbed) -> None:
         network = Network.new(2)
@@ -118,7 +115,7 @@ class Ours(Tunnel):
 
 
 async def data_plane(agent: Process) -> int:
-    """Return the process of an agent's data plane. Raises LabError."""
+    """Return the PID of an agent's data plane. Raises LabError."""
     for pid in descendants(await agent.pid()):
         if "kairos_net_vpn.dataplane" in command_line(pid):
             return pid
@@ -140,7 +137,7 @@ def write_secret(machine: Machine, inside: str, text: str) -> str:
 
 
 def output_of(*words: str, stdin: str | None = None) -> str:
-    """Run a program here and return what it prints. Raises LabError with what it said."""
+    """Run a command on the host and return its output. Raises LabError with its error output."""
     done = subprocess.run(words, input=stdin, capture_output=True, text=True, check=False, timeout=60)
     if done.returncode:
         raise LabError(f"{words[0]} failed ({done.returncode}): {' '.join((done.stderr or done.stdout).split())}")
@@ -148,7 +145,7 @@ def output_of(*words: str, stdin: str | None = None) -> str:
 
 
 async def appeared(machine: Machine, interface: str) -> None:
-    """Wait until a daemon has made its device. Raises LabError."""
+    """Wait until a daemon has created its device. Raises LabError."""
     deadline = time.monotonic() + TUNNEL_TIMEOUT
     while (await machine.run("ip", "link", "show", "dev", interface, check=False)).code:
         if time.monotonic() > deadline:
@@ -157,7 +154,7 @@ async def appeared(machine: Machine, interface: str) -> None:
 
 
 def cpu_of_tree(pid: int) -> float:
-    """Return the processor time of a process and its descendants in seconds, ended threads and children included."""
+    """Return the CPU seconds of a process and its descendants, including exited threads and children."""
     return sum(cpu_seconds(each) for each in (pid, *descendants(pid)))
 
 
@@ -169,7 +166,7 @@ def cpu_seconds(pid: int) -> float:
 
 
 def descendants(pid: int) -> Iterator[int]:
-    """Yield the processes that a process has started, and those that they have."""
+    """Yield the PIDs of a process's descendants."""
     parents: dict[int, list[int]] = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():
@@ -183,12 +180,12 @@ def descendants(pid: int) -> Iterator[int]:
 
 
 def command_line(pid: int) -> list[str]:
-    """Return the words with which a process was started; none when it has ended."""
+    """Return a process's arguments, or none if it has exited."""
     with suppress(OSError):
         return Path(f"/proc/{pid}/cmdline").read_text().split("\0")
     return []
 
 
 def _stat(pid: int) -> list[str]:
-    # The name in parentheses may hold anything, so fields are counted from its end.
+    # The name in parentheses may contain anything, so count fields from its end.
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()

@@ -34,8 +34,8 @@ def one_round(bench: Any, **values: float) -> Any:
 
 def document(bench: Any, *rounds: Any, oldest: float | None = 121.0, renewal: bool = True) -> Any:
     noted = bench.flood.Noted(list(rounds), [4990.0, 5001.0, 4999.6], {"flood": 9}, {"vpn_cookie": 7}, oldest)
-    wish = bench.flood.Wish("default", 5000, 10_000, len(rounds), 2.0, renewal)
-    return json.loads(json.dumps(bench.flood.report(noted, wish)))
+    options = bench.flood.Options("default", 5000, 10_000, len(rounds), 2.0, renewal)
+    return json.loads(json.dumps(bench.flood.report(noted, options)))
 
 
 def verdicts(found: Any) -> dict[str, bool | None]:

@@ -40,7 +40,7 @@ def test_memory_growth_compares_the_first_tenth_with_the_last_and_ignores_spikes
     [
         ({"rss": {"agent": [100] * 40, "data plane": [100] * 20 + [106] * 20}}, "RSS"),
         ({"udp": [(5.0, 0.4), (9.0, 1.1)]}, "echo"),
-        ({"tcp": [(9.0, 1.1)]}, "stream stands"),
+        ({"tcp": [(9.0, 1.1)]}, "stream stalls"),
         ({"broken": "Connection timed out"}, "never broken"),
         ({"answers": 27}, "28 to 38 handshakes"),
         ({"answers": 39}, "28 to 38 handshakes"),

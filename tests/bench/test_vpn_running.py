@@ -27,14 +27,14 @@ def bench(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
 
 def test_one_round_reports_results_for_the_vpn_and_the_bare_link(tmp_path: Path) -> None:
     file = tmp_path / "figures.json"
-    wish = ("--peers", "bare", "--tests", "rtt,tcp1,udpmix", "--rounds", "1", "--seconds", "1", "--json", str(file))
-    process = bench(tmp_path, *wish)
+    options = ("--peers", "bare", "--tests", "rtt,tcp1,udpmix", "--rounds", "1", "--seconds", "1", "--json", str(file))
+    process = bench(tmp_path, *options)
     stdout, stderr = process.communicate(timeout=110)
     assert process.returncode == 0, stderr
     document = json.loads(file.read_text())
     assert set(document["ours"]) == set(document["ratio"]["bare"]) == {"rtt", "tcp1", "udpmix"}
     assert document["ratio"]["bare"]["rtt"] > 1 > document["ratio"]["bare"]["tcp1"] > 0
-    assert document["cpu"]["ours"]["tcp1"]["cores"] > 0.1, "the data planes' processor time was not seen"
+    assert document["cpu"]["ours"]["tcp1"]["cores"] > 0.1, "the data planes' CPU time was not seen"
     assert "tcp1 >= 0.25 x bare" in stdout
     assert not list(tmp_path.glob("kairos-lab-*"))
 

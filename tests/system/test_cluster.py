@@ -159,7 +159,7 @@ async def test_two_machines_that_start_together_never_both_initialise(lab: Lab, 
     assert roles(seen) == ["master", "worker"]
 
 
-async def test_no_cluster_forms_until_enough_machines_are_online(lab: Lab) -> None:
+async def test_two_equal_partitions_wait_and_form_one_cluster_after_healing(lab: Lab) -> None:
     install_engine(lab)
     machines = [await lab.add(f"node-{number + 1}") for number in range(4)]
     await lab.partition(machines[:2], machines[2:])
@@ -185,9 +185,9 @@ async def test_a_single_machine_forms_a_cluster_if_the_minimum_is_one(lab: Lab) 
 async def test_a_machine_with_another_token_cannot_join(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
     stranger = await joins(lab, "stranger", Network.new(2))
-    [alone] = await until([stranger], lambda seen: True, 10, "the stranger answers")
+    [alone] = await until([stranger], lambda seen: True, 10, "the non-member responds")
     await asyncio.sleep(3)  # check that nothing happens
-    [alone] = await until([stranger], lambda seen: True, 10, "the stranger answers")
+    [alone] = await until([stranger], lambda seen: True, 10, "the non-member responds")
     assert [machine["name"] for machine in alone["machines"]] == ["stranger"]
     await until(agents, lambda seen: all_see(2, seen), 10, "the two see each other and nobody else")
 

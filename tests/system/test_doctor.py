@@ -126,7 +126,7 @@ async def test_doctor_checks_kubernetes_while_the_agent_is_stopped(lab: Lab) -> 
     [agent] = await launch(lab.machines, Network.new(1))
     await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", 60, "a cluster of one")
     await agent.stop()
-    assert set(await wrong(machine)) == {"agent"}, "Kubernetes goes on without its agent"
+    assert set(await wrong(machine)) == {"agent"}, "Kubernetes keeps running without its agent"
     await machine.run("sh", "-c", "kill -STOP $(cut -d' ' -f1 /run/kairos/k3s.pid)")
     found = await wrong(machine)
     assert set(found) == {"agent", "Kubernetes"}

@@ -212,7 +212,7 @@ async def test_an_exception_tears_the_lab_down() -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGINT])
 async def test_a_lab_stopped_by_a_signal_leaves_nothing_behind(number: signal.Signals) -> None:
-    inhabitant = HERE / "inhabited_lab.py"
+    inhabitant = HERE / "running_lab.py"
     process = subprocess.Popen(
         [sys.executable, inhabitant], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
     )
@@ -264,6 +264,6 @@ def as_nobody(tmp_path: Path, prepare: str) -> subprocess.CompletedProcess[str]:
     script = HERE / "as_nobody.sh"
     command = ["unshare", "--mount", "sh", str(script), prepare, sys.base_prefix, sys.executable]
     return subprocess.run(
-        [*command, str(HERE / "inhabited_lab.py"), "--once"],
+        [*command, str(HERE / "running_lab.py"), "--once"],
         capture_output=True, text=True, timeout=60, check=False, cwd="/", stdin=subprocess.DEVNULL,
     )  # fmt: skip

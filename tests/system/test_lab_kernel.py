@@ -21,7 +21,7 @@ PIDS = CGROUPS if IS_V2 else CGROUPS / "pids"
 """The hierarchy that has the controller `pids`."""
 
 needs_cgroups = pytest.mark.skipif(
-    not os.access(PIDS / "cgroup.procs", os.W_OK), reason="needs root and writable control groups"
+    not os.access(PIDS / "cgroup.procs", os.W_OK), reason="needs root and writable cgroups"
 )
 
 

@@ -110,7 +110,7 @@ async def leaves_and_comes_back(agents: list[Agent], leaving: Agent, master: Age
         await eventually(agent, [other.name for other in rest])
     leases = json.loads((await master.machine.run("kairos", "ledger", "get", "leases", "--json")).stdout)
     assert len(leases) == len(rest), "its address was given back"
-    # Restarting the agent does not rejoin the network. That needs an explicit request.
+    # The machine stays out of the network until `kairos join` is run.
     assert (await leaving.machine.run("kairos", "status", check=False)).code != 0
     assert "can rejoin" in (await leaving.machine.run("kairos", "join")).stdout
     seen = await until(agents, all_ready, FORMED, "it is back")
@@ -189,4 +189,4 @@ async def test_a_first_master_that_is_lost_is_replaced_and_comes_back_as_a_worke
     assert back["cluster_id"] == seen[0]["cluster_id"]
     await eventually(rest[0], [agent.name for agent in agents])
     members = json.loads((await rest[0].machine.run("k3s", "kubectl", "get", "--raw", "/stand-in/members")).stdout)
-    assert sorted(members) == sorted(agent.name for agent in rest), "nobody votes who is off, or a worker"
+    assert sorted(members) == sorted(agent.name for agent in rest), "only running masters are etcd members"

@@ -19,7 +19,7 @@ from kairos_testing.lab import Lab, Machine
 from kairos_testing.lab.site import add_site
 
 pytestmark = pytest.mark.system
-pytest.importorskip("libtorrent", reason="no libtorrent for this processor or this Python")
+pytest.importorskip("libtorrent", reason="no libtorrent for this architecture or this Python")
 
 NODES = 30
 ENTRIES = {"dht.libtorrent.org": 1, "dht.transmissionbt.com": 2, "router.bt.ouinet.work": 3}

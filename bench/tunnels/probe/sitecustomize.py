@@ -1,12 +1,11 @@
-"""Measures a data plane from within, without a word in it: Python imports this first, from PYTHONPATH.
+"""Profiles a data plane without changing its code: Python imports this module first, from PYTHONPATH.
 
-In the process of `kairos_net_vpn.dataplane`, and in no other, the system calls of the packet path and the ciphers are
-replaced by functions that call them and note the time. What lies between two of them is the interpreter's, and is
-noted under the one that came before. On SIGUSR1 all is written to $KAIROS_BENCH_PROBE/PID.json.
+Only in the `kairos_net_vpn.dataplane` process, it wraps the packet path's system calls and ciphers with timers. Time
+between two calls is interpreter time, and is attributed to the earlier call. SIGUSR1 writes the results to
+$KAIROS_BENCH_PROBE/PID.json.
 
-What it costs itself, about half a microsecond for each call, is measured on a function that does nothing and taken
-off. It works for whatever the packet path is made of, as long as that goes through `os`, `io.FileIO`, `socket`,
-`select.poll` and the ciphers of `cryptography`.
+The overhead, about half a microsecond per call, is measured on an empty function and subtracted. It covers any packet
+path that uses `os`, `io.FileIO`, `socket`, `select.poll` and the ciphers of `cryptography`.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ TRIALS = 20_000
 
 
 class Stopwatch:
-    """Notes [calls, ns inside, ns of the interpreter afterwards] under each name."""
+    """Records [calls, ns in the call, ns in the interpreter afterwards] by name."""
 
     def __init__(self) -> None:
         self.stages: dict[str, list[int]] = {}
@@ -34,7 +33,7 @@ class Stopwatch:
         self._ended = time.perf_counter_ns()
 
     def around(self, name: str, call: Callable[..., Any]) -> Callable[..., Any]:
-        """Return a function that calls and notes."""
+        """Wrap a function with a timer."""
         stage = self.stages.setdefault(name, [0, 0, 0])
         clock = time.perf_counter_ns
 
@@ -53,7 +52,7 @@ class Stopwatch:
 
 
 def own_cost() -> tuple[float, float]:
-    """Return the ns that the stopwatch adds to the inside of a call and to what comes after it."""
+    """Return the timer's overhead in ns, inside a call and after it."""
 
     def nothing(_: object) -> None:
         return None
@@ -61,7 +60,7 @@ def own_cost() -> tuple[float, float]:
     began = time.perf_counter_ns()
     for _ in range(TRIALS):
         nothing(None)
-    bare = (time.perf_counter_ns() - began) / TRIALS  # the loop is in it too, which is a few ns
+    bare = (time.perf_counter_ns() - began) / TRIALS  # includes the loop, a few ns
     watch = Stopwatch()
     timed = watch.around("nothing", nothing)
     for _ in range(TRIALS):
@@ -71,7 +70,7 @@ def own_cost() -> tuple[float, float]:
 
 
 def timed_cipher(watch: Stopwatch, kind: type[Any]) -> type[Any]:
-    """Return a class like a cipher's whose work is timed."""
+    """Return a cipher class with timed operations."""
 
     class Timed:
         generate_key = getattr(kind, "generate_key", None)
@@ -117,11 +116,11 @@ def timed_poll(watch: Stopwatch) -> type[Any]:
 
 
 def install(directory: str) -> None:
-    """Put the stopwatch around everything."""
+    """Install the timers."""
     from cryptography.hazmat.primitives.ciphers import aead
     from kairos_net_vpn.dataplane import confinement
 
-    confinement.shut_files = lambda sources: []  # what it measures is written to a file when it is asked
+    confinement.shut_files = lambda sources: []  # the probe must be able to write its results
     watch = Stopwatch()
     vars(io)["FileIO"] = timed_file(watch)
     for module, names, stage in (

@@ -191,7 +191,7 @@ async def test_sigkill_at_any_save_point_of_a_rotation_locks_no_node_out(lab: La
     [steady], fragile = await launch([first], network, **GOSSIP_ONLY), Agent(second)
     fragile.configure(network.cloud_config(**GOSSIP_ONLY))
     agents, fuse, eras = [steady, fragile], second.path("/var/lib/kairos/fuse"), set()
-    program = (sys.executable, "-c", (Path(__file__).parent / "fused_agent.py").read_text())
+    program = (sys.executable, "-c", (Path(__file__).parent / "crashing_agent.py").read_text())
     for step in count(1):
         fragile.process = await second.start(*program, "start", "--config", CONFIG, log="kairos")
         await together(agents, f"one network after {step - 1} kills")

@@ -118,7 +118,7 @@ async def test_three_masters_and_two_workers_survive_the_loss_of_a_master(lab: L
     assert all_ready([status for status in await statuses(left) if status])
 
 
-async def test_a_machine_without_a_token_runs_k3s_alone_and_keeps_its_state_after_a_restart(lab: Lab) -> None:
+async def test_a_machine_without_p2p_runs_k3s_alone_and_keeps_its_state_after_a_restart(lab: Lab) -> None:
     install_engine(lab)
     agent = Agent(await lab.add("single"))
     agent.configure("#cloud-config\nk3s:\n  enabled: true\n  args:\n  - --disable=traefik\n")

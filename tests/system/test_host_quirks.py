@@ -89,7 +89,7 @@ async def test_cloned_disks_get_new_identities_at_their_first_start(lab: Lab) ->
     seen = await until(agents, lambda seen: agree(seen) and len(seen[0]["machines"]) == 3, STEP, "three nodes")
     assert len({each["me"]["peer"] for each in seen}) == 3
     assert seen[0]["me"]["peer"] == before.strip(), "the original keeps its identity"
-    assert [each["warnings"] for each in seen] == [[], [], []], "nobody is told to remove a copy that gave way"
+    assert [each["warnings"] for each in seen] == [[], [], []], "no advice to remove a clone that took a new identity"
 
 
 async def test_all_nodes_report_two_machines_with_the_same_identity(lab: Lab) -> None:

@@ -223,7 +223,10 @@ async def take_out(operator: Operator, idle: Machine, leaver: Machine) -> None:
 
 
 async def test_300_machines_with_malicious_names_render_as_text_without_a_memory_leak(operator: Operator) -> None:
-    page, crowd = operator.page, await operator.start(sys.executable, str(Path(__file__).with_name("crowd.py")))
+    page, crowd = (
+        operator.page,
+        await operator.start(sys.executable, str(Path(__file__).with_name("large_network_api.py"))),
+    )
     await page.goto(URL)
     await operator.sees("^All 300 machines are ready$")
     await operator.sees(r"102\d\d entries", "#facts")
