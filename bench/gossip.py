@@ -83,7 +83,9 @@ def main(file: Path | None, **options: Any) -> None:
     namespace.need(serf="serf")
     namespace.enter()
     rows = {
-        f"{nodes}/{loss}": asyncio.run(measure(nodes, Plan(options["updates"], options["rest"], loss), options["rounds"]))
+        f"{nodes}/{loss}": asyncio.run(
+            measure(nodes, Plan(options["updates"], options["rest"], loss), options["rounds"])
+        )
         for nodes in options["nodes"]
         for loss in options["loss"]
     }

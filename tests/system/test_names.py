@@ -52,7 +52,7 @@ async def test_machines_and_records_resolve_everywhere_until_kairos_is_uninstall
     refusals = {
         "add node-2 ::1": "a machine has",
         "add a_b ::1": "letters",
-        "add a b": "no IP",
+        "add a b": "not a valid IP address",
         "remove a": "no record",
     }
     for words, why in refusals.items():
