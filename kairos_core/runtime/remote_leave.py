@@ -30,7 +30,9 @@ def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> 
     if peer not in situation.nodes:
         raise ControlError(f"{name} is not a machine of this cluster. See: kairos status")
     if peer not in view.alive:
-        raise ControlError(f"{name} does not answer, so it cannot leave by itself. See: docs/how-to/remove-a-machine.md")
+        raise ControlError(
+            f"{name} does not answer, so it cannot leave by itself. See: docs/how-to/remove-a-machine.md"
+        )
     if not _may_ask(view, decision, view.me):
         raise ControlError(f"only a master or a bridge can ask another machine to leave. On {name}: kairos leave")
     is_master = decision is not None and peer in roles.masters(view, decision)

@@ -256,7 +256,7 @@ class K3sEngine(Engine):
         if begins and is_gone and has_run and argument_value(launch.effective, "server") is None:
             raise EngineError(
                 f"a cluster was created on this machine, but its data in {server}/db is gone, so k3s would create "
-                "a new one. Restore the data, or start another master to join: see docs/how-to/new-address.md"
+                "a new one. Restore the data, or start another master to join: see docs/how-to/lost-master.md"
             )
 
     async def _needs_restart(self, launch: Launch, tokens: TokenState) -> bool:

@@ -16,7 +16,7 @@ from kairos_engine_k3s.launch import Launch
 keep_old_names(__name__)
 
 _NOT_A_MEMBER = re.compile(r"not a member of the etcd cluster\. Found \[(.*)\], expect: (\S+=\S+)")
-_PAGE = "docs/how-to/new-address.md"
+_PAGE = "docs/how-to/lost-master.md"
 
 
 def address_change_advice(complaint: str, launch: Launch) -> str:
