@@ -275,7 +275,7 @@ def _documented_keys() -> set[str]:
 def rows(page: Path) -> dict[str, list[str]]:
     """Return the cells of each table row that begins with one name in backquotes."""
     found = {}
-    for line in prose(page).splitlines():
+    for line in re.sub(r"\[(`\w+`)\]\(#[\w-]+\)", r"\1", prose(page)).splitlines():  # a name may link to its section
         cells = [cell.strip() for cell in line.strip("|").split(" | ")]
         if line.startswith("| `") and re.fullmatch(r"`[\w.()-]+`", cells[0]):
             found[cells[0].strip("`")] = [cell.rstrip("| ") for cell in cells[1:]]
@@ -298,7 +298,10 @@ def test_every_hook_is_in_the_reference() -> None:
 
 @pytest.mark.parametrize(
     "name",
-    ["Discovery", "Transport", "Stream", "LedgerStore", "Network", "Engine", "Beacon", "TransportHost", "NetworkHost"],
+    [
+        *("Discovery", "Transport", "Stream", "LedgerStore", "Network", "Engine"),
+        *("DiscoveryHost", "TransportHost", "NetworkHost"),
+    ],
 )
 def test_every_method_of_the_interfaces_is_in_the_reference(name: str) -> None:
     (methods, *_) = rows(DOCS / "reference" / "plugins.md")[name]
@@ -310,7 +313,7 @@ def test_every_method_of_the_interfaces_is_in_the_reference(name: str) -> None:
 
 def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> None:
     checks = rows(DOCS / "reference" / "plugins.md")
-    for kind in set(Kind) - {Kind.COMMANDS}:
+    for kind in set(Kind) - {Kind.COMMANDS, Kind.ROUTES, Kind.PEER_SERVICE}:  # these have no conformance check
         module, _, function = checks[kind.value][0].strip("`").rpartition(".")
         assert callable(getattr(import_module(module), function))
 
