@@ -184,10 +184,10 @@ async def test_a_single_machine_forms_a_cluster_if_the_minimum_is_one(lab: Lab) 
 
 async def test_a_machine_with_another_token_cannot_join(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
-    stranger = await joins(lab, "stranger", Network.new(2))
-    [alone] = await until([stranger], lambda seen: True, 10, "the non-member responds")
+    non_member = await joins(lab, "stranger", Network.new(2))
+    [alone] = await until([non_member], lambda seen: True, 10, "the non-member responds")
     await asyncio.sleep(3)  # check that nothing happens
-    [alone] = await until([stranger], lambda seen: True, 10, "the non-member responds")
+    [alone] = await until([non_member], lambda seen: True, 10, "the non-member responds")
     assert [machine["name"] for machine in alone["machines"]] == ["stranger"]
     await until(agents, lambda seen: all_see(2, seen), 10, "the two see each other and nobody else")
 

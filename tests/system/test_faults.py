@@ -115,13 +115,13 @@ def agent_log(agent: Agent) -> str:
 
 async def test_a_machine_with_another_token_is_counted_and_never_listed(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
-    stranger = Agent(await lab.add("stranger"))
-    stranger.configure(Network.new(2).cloud_config(peers=[f"{agent.machine.ipv4}:{PORT}" for agent in agents]))
-    await stranger.start()
+    non_member = Agent(await lab.add("stranger"))
+    non_member.configure(Network.new(2).cloud_config(peers=[f"{agent.machine.ipv4}:{PORT}" for agent in agents]))
+    await non_member.start()
     # It rejects our certificate before sending its own, which we count as an aborted handshake.
     seen = await until(agents, counted("abandoned"), 20, "the non-member is counted")
     assert all(living(status) == {"node-1", "node-2"} for status in seen)
-    [alone] = await until([stranger], lambda _: True, 10, "the non-member runs")
+    [alone] = await until([non_member], lambda _: True, 10, "the non-member runs")
     assert [machine["name"] for machine in alone["machines"]] == ["stranger"]
 
 

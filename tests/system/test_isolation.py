@@ -54,12 +54,12 @@ async def test_a_test_agent_with_only_a_token_contacts_no_outside_host(lab: Lab)
     gateway = await lab.add("gateway")
     gateway.path("/run/watch.nft").write_text(WATCH)
     await gateway.run("nft", "-f", "/run/watch.nft")
-    kit, lone, bridge, pytests, door = [
-        await add_watched(lab, gateway, name) for name in ("kit", "lone", "bridge", "pytests", "door")
+    kit, lone, bridge, pytests, via_run = [
+        await add_watched(lab, gateway, name) for name in ("kit", "lone", "bridge", "pytests", "via-run")
     ]
     agents = await launch([kit], Network.new(2))  # as the demo and the benchmarks do
 
-    for machine in (lone, pytests, door):  # as an administrator writes it
+    for machine in (lone, pytests, via_run):  # as an administrator writes it
         agents.append(Agent(machine))
         agents[-1].configure(f"p2p: {{network_token: {Network.new(2).token}}}\n")
     await agents[1].start()
@@ -68,7 +68,7 @@ async def test_a_test_agent_with_only_a_token_contacts_no_outside_host(lab: Lab)
     bare = ("env", *(f"--unset={name}" for name in ISOLATED))
     given = [f"{name}={os.environ[name]}" for name in ISOLATED]
     await pytests.start(*bare, *given, "kairos", "start", "--config", CONFIG)
-    await door.start(*bare, f"KAIROS_VENV={sys.prefix}", f"{ROOT}/run", "kairos", "start", "--config", CONFIG)
+    await via_run.start(*bare, f"KAIROS_VENV={sys.prefix}", f"{ROOT}/run", "kairos", "start", "--config", CONFIG)
 
     await until(agents, lambda seen: all(status["me"]["name"] for status in seen), 60, "all agents run")
     await asyncio.sleep(LISTENING)

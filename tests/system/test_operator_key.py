@@ -67,26 +67,26 @@ async def fleet(lab: Lab) -> Fleet:
 
 
 async def test_a_compromised_worker_cannot_set_roles_start_a_generation_or_get_the_kubeconfig(fleet: Fleet) -> None:
-    thief, honest = fleet.stolen, [fleet.master, fleet.worker]
+    attacker, honest = fleet.stolen, [fleet.master, fleet.worker]
     for agent in (fleet.laptop, fleet.master):
         assert "client-key-data" in await kairos(agent, "get-kubeconfig")
     assert "kairos/1" in await kairos(fleet.laptop, "operator orders")
-    assert "kairos operator recover" in await kairos(thief, f"role set {thief.name} master", 1)
+    assert "kairos operator recover" in await kairos(attacker, f"role set {attacker.name} master", 1)
 
     # With the attacker's own key in its config, the agent accepts and spreads whatever the attacker signs.
-    own = yaml.safe_load(await kairos(thief, "operator create"))["p2p"]
-    await thief.stop()
-    thief.configure(fleet.network.cloud_config(**own))
-    await bridge(thief)
-    before = await until([*honest, thief], settled, DEADLINE, "the attacker's bridge")
-    assert "no master has shared" in await kairos(thief, "get-kubeconfig", 1)
-    await kairos(thief, f"role set {fleet.master.name} none")
-    await thief.stop()
-    thief.configure(fleet.network.cloud_config(role="master", **own))
-    await thief.start()
-    await until([thief], lambda seen: bool(seen[0]["cluster_id"]), DEADLINE, "the attacker's agent")
-    await kairos(thief, f"role set {(await kairos(thief, 'uuid')).strip()} master")
-    await kairos(thief, "cluster new-generation --yes --force")
+    own = yaml.safe_load(await kairos(attacker, "operator create"))["p2p"]
+    await attacker.stop()
+    attacker.configure(fleet.network.cloud_config(**own))
+    await bridge(attacker)
+    before = await until([*honest, attacker], settled, DEADLINE, "the attacker's bridge")
+    assert "no master has shared" in await kairos(attacker, "get-kubeconfig", 1)
+    await kairos(attacker, f"role set {fleet.master.name} none")
+    await attacker.stop()
+    attacker.configure(fleet.network.cloud_config(role="master", **own))
+    await attacker.start()
+    await until([attacker], lambda seen: bool(seen[0]["cluster_id"]), DEADLINE, "the attacker's agent")
+    await kairos(attacker, f"role set {(await kairos(attacker, 'uuid')).strip()} master")
+    await kairos(attacker, "cluster new-generation --yes --force")
     for agent in honest:
         await eventually(agent, "kairos ledger get decisions", "kairos/2/")
     for was, now in zip(before, await until(honest, settled, DEADLINE, "the cluster"), strict=False):

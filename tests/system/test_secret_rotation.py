@@ -71,12 +71,14 @@ async def together(agents: Sequence[Agent], what: str) -> list[Status]:
     return await until(agents, holds, STEP, what)
 
 
-async def at_the_door(*agents: Agent) -> list[Status]:
+async def until_pending(*agents: Agent) -> list[Status]:
     return await until(agents, lambda seen: all(s["verdict"]["check"] == "door" for s in seen), STEP, "kept out")
 
 
-async def knocking(member: Agent, name: str) -> None:
-    await until([member], lambda seen: f"door: {name}" in str(seen[0]["warnings"]), STEP, f"{name} knocks")
+async def until_listed_as_pending(member: Agent, name: str) -> None:
+    await until(
+        [member], lambda seen: f"pending approval: {name}" in str(seen[0]["warnings"]), STEP, f"{name} is pending"
+    )
 
 
 async def era_of(agents: Sequence[Agent]) -> str:
@@ -118,11 +120,11 @@ async def test_after_a_rotation_new_machines_need_the_new_config_an_approval_or_
     assert "Left out: node-2" in await operate(first, "rotate", "--yes", "--without", "node-2")
     await deaf.stop()
     [late] = await launch(machines[1:2], network, **GOSSIP_ONLY)
-    [status] = await at_the_door(late)
+    [status] = await until_pending(late)
     for command in ("status", "doctor"):
         shown = (await late.machine.run("kairos", command, check=False)).stdout
         assert f"kairos admit {status['me']['peer']}" in " ".join(shown.split()), shown
-    await knocking(first, "node-2")
+    await until_listed_as_pending(first, "node-2")
     assert status["me"]["peer"] in await operate(first, "admit")
     await operate(first, "admit", "node-2", "--yes")
 
@@ -149,12 +151,12 @@ async def test_machines_that_require_approval_form_no_cluster_until_they_are_app
     for agent in agents:
         agent.configure(f"{file}  minimum_nodes: 1\n  disable_dht: true\n")
         await agent.start()
-    await at_the_door(*agents)
+    await until_pending(*agents)
     await operate(one, "admit", "node-1", "--yes")
     await until([one], all_ready, STEP, "a cluster of the admitted machine")
-    [status] = await at_the_door(other)
+    [status] = await until_pending(other)
     assert (status["cluster_id"], status["me"]["address"]) == (None, None)
-    await knocking(one, "node-2")
+    await until_listed_as_pending(one, "node-2")
     await operate(one, "admit", status["me"]["peer"])
     seen = await until(agents, all_ready, STEP, "both are ready")
     assert [status["me"]["role"] for status in seen] == ["master", "worker"]
@@ -277,10 +279,10 @@ async def test_a_node_revoked_under_load_stays_excluded_while_the_other_four_kee
     assert "revoked" in stolen.machine.path("/var/lib/kairos/left").read_text(), "so that its status says why"
     await is_out(stolen)
     await stolen.machine.run("kairos", "join")
-    await at_the_door(stolen)
+    await until_pending(stolen)
     await is_out(stolen)
     [copy] = await launch([spare], network)
-    await at_the_door(copy)
+    await until_pending(copy)
     await is_out(copy)
     print(f"out after a restart, with a new identity, and on another machine; the four have era {await era_of(others)}")
 
