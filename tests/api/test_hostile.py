@@ -21,7 +21,7 @@ PATH = st.one_of(
     st.lists(SEGMENT, max_size=6).map(lambda parts: "/" + "/".join(parts)),
     st.lists(SEGMENT, max_size=4).map(lambda parts: "/api/v1/" + "/".join(parts)),
     st.lists(st.one_of(SEGMENT, st.just("%ff"), st.just("..")), max_size=4).map(lambda p: "/api/ledger/" + "/".join(p)),
-    st.sampled_from([each.path for each in OPERATIONS if "events" not in each.path]),
+    st.sampled_from([each.path for each in OPERATIONS if each.media != "text/event-stream"]),
 )
 METHOD = st.sampled_from(["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH", "OPTIONS", "TRACE", "QUERY"])
 JSON = st.recursive(
