@@ -1,1 +1,1 @@
-"""The decisions of a node about its cluster. Pure: a view of the ledger in, actions out."""
+"""Decides what a node must do in its cluster: reads a view of the ledger and returns actions. No I/O."""

@@ -18,7 +18,7 @@ _LARGE_POD_NETWORK = IPv4Network("10.48.0.0/15")
 
 
 def capacity(pool: IPv4Network) -> int:
-    """Return the number of addresses that machines can lease."""
+    """Return the number of addresses in the VPN's pool that machines can lease."""
     return pool.num_addresses - 2
 
 
@@ -48,7 +48,7 @@ def how_to_grow(pool: IPv4Network) -> str:
 
 
 def examine_pool(pool: IPv4Network, in_use: int, reserved: int) -> tuple[Finding, ...]:
-    """Return a finding if the pool is nearly full."""
+    """Return a health finding if the VPN's address pool is nearly full."""
     if in_use + reserved < WARN_AT * capacity(pool):
         return ()
     message = f"{in_use + reserved} of the {capacity(pool)} VPN addresses in {pool} are taken"

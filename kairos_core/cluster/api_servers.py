@@ -1,4 +1,4 @@
-"""Decides which API servers a client should use, which are lost, and the port of the local load balancer. Pure."""
+"""Decides which API servers a client should use, which are lost, and the local load balancer's port. No I/O."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def balancer_port(cluster_id: str) -> int:
 
 
 def ranked_servers(view: View, decision: Decision) -> list[ApiServer]:
-    """Return the API servers of all masters: ready ones first, and among those this node's, then the first master's.
+    """Return the masters' API servers, ready ones first. Among equals, prefer this node, then the first master.
 
     Those of dead masters come last, because an API server keeps running while its agent is stopped.
     """
@@ -58,7 +58,7 @@ class ApiAddresses:
 
 
 def api_addresses(view: View, decision: Decision) -> ApiAddresses:
-    """Sort the addresses of all API servers by the state of their masters.
+    """Group the addresses of all API servers by whether their master is alive or dead.
 
     An elastic IP is live while any master is. A master's own address behind it is listed too, since k3s connects to
     that one directly.

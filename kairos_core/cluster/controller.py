@@ -1,4 +1,4 @@
-"""The controller of one node: `reconcile(view, spec, local, moment) -> actions`, level-triggered.
+"""The level-triggered controller of one node: `reconcile` computes the node's actions from the current state.
 
 The controller looks at the whole state each time and returns the next actions. Equal states give equal actions, and
 carrying them out twice changes nothing. State that must survive a crash (`DurableState`) is saved before anything that
@@ -42,7 +42,7 @@ with a lower one, two may join concurrently when images load slowly, so etcd rej
 
 
 def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Actions:
-    """Return the actions that this node should take in a state, at a moment."""
+    """Return the actions that this node should take, given the cluster's view, its own state and the time."""
     local = leaving_if_revoked(local, view)
     if not spec.automatic:
         return _manual(view, spec, local) if not local.durable.leaving else _leave(Actions(local), view, spec, moment)
@@ -97,7 +97,7 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
 
 
 def _step_down(base: Actions, view: View, decision: Decision) -> Actions:
-    """Remove a replaced master's remains from the cluster, so that it can rejoin as a worker."""
+    """Stop this replaced master and request its removal from the cluster, so that it can rejoin as a worker."""
     if base.local.is_stopped and node_removal.is_over(view, decision, base.local.durable):
         return _with_durable(base, serves=False)
     message = "this master was replaced while it was unreachable: it joins again as a worker"
@@ -124,7 +124,7 @@ def _since(before: float | None, moment: Moment) -> float:
 def _generation(
     view: View, spec: Spec, local: LocalState, decision: Decision | None, moment: Moment
 ) -> tuple[tuple[Publication, ...], float]:
-    """Return the entry for the generation that this node supports, and when to check again.
+    """Return the ledger entry that names the cluster generation this node supports, and when to check again.
 
     Every node republishes a later generation, so that it outlives the entry of its first author.
     """
@@ -142,7 +142,7 @@ def _generation(
 
 
 def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
-    """Take part in the elected cluster, unless a stronger cluster fences it off (`fencing`)."""
+    """Return the actions to join the elected cluster, or to fence this node if a rival cluster wins (`fencing`)."""
     durable = base.local.durable
     if durable.runs != decision.cluster_id and is_disputed(view, decision):
         return replace(base, phase="waiting", message=DISPUTED)
@@ -163,7 +163,7 @@ def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
 
 
 def _fence(base: Actions, view: View, rival: Decision) -> Actions:
-    """Fence this node off: Kubernetes keeps running, no other node may join it, and the status names the fix."""
+    """Fence this node: Kubernetes keeps running, no new node may join it, and the status explains the fix."""
     assert base.decision is not None
     ours = base.decision.cluster_id
     publish = [p for p in base.publish if p.bucket not in (buckets.CLUSTERS, buckets.ASSIGNMENTS)]
@@ -209,7 +209,7 @@ def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment
 
 
 def _record_intent(base: Actions, spec: Spec, decision: Decision) -> Actions:
-    """Record the intent to initialise the cluster, with new join tokens unless it was recorded before."""
+    """Record that this node will initialise the cluster. The first time, also create the join tokens."""
     if base.local.durable.intent == decision.cluster_id or spec.make_token is None:
         return _with_durable(base, intent=decision.cluster_id)
     tokens = ClusterTokens(decision.cluster_id, masters=spec.make_token(), workers=spec.make_token())
@@ -227,7 +227,7 @@ def _wait_for_earlier_masters(base: Actions, view: View, decision: Decision, mom
 
 
 def _is_other_disk(decision: Decision, durable: DurableState) -> bool:
-    """Return True if the first master was elected with an earlier disk, so it must never initialise again."""
+    """Return True if the first master's disk was replaced after its election, so it must never initialise again."""
     return durable.incarnation != decision.incarnation
 
 
@@ -271,7 +271,7 @@ def _run(base: Actions, view: View, spec: Spec, decision: Decision, join: Join |
 
 
 def _cluster_token(local: LocalState, spec: Spec, decision: Decision) -> SecretStr:
-    """Return the secret with which the initialiser starts the cluster: the first one, until it was rotated."""
+    """Return the token with which the first master starts Kubernetes: the rotated one if any, else the original."""
     rotated, tokens = local.join_token, _tokens_of(local, decision)
     if rotated and rotated.rotation:
         return rotated.text
@@ -296,7 +296,7 @@ def _with_engine_phase(base: Actions) -> Actions:
 
 
 def _manual(view: View, spec: Spec, local: LocalState) -> Actions:
-    """Return the actions without automatic roles: the configuration names one server, an agent, or nothing."""
+    """Return the actions for a node with automatic roles off: it runs the role in its configuration, if any."""
     base = Actions(local, role=spec.wish)
     if spec.kind != "node" or spec.wish in (None, Role.NONE):
         return replace(base, phase="ready", message="automatic roles are off and no role is set")
@@ -314,7 +314,7 @@ def _manual(view: View, spec: Spec, local: LocalState) -> Actions:
 
 
 def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
-    """Republish the assignment of HA masters; update it if a master is missing and this master is the assigner."""
+    """Republish the list of HA masters. If this master maintains the list, also replace missing masters in it."""
     if decision.masters is None:
         return base
     silent = master_replacement.missing(view, decision)
@@ -364,7 +364,7 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
 
 
 def _remove_leaving_nodes(base: Actions, view: View, decision: Decision) -> Actions:
-    """On a ready master, add the removal of the nodes that have asked to leave."""
+    """On a ready master, add actions that remove the nodes that have asked to leave the cluster."""
     deletions = tuple(Publication(*entry) for entry in node_removal.forgotten(view, decision))
     is_ready = base.local.engine.state is EngineState.READY
     leaving = node_removal.nodes_to_remove(view, decision) if is_ready else ()

@@ -11,7 +11,7 @@ from kairos_core.settings import SecretStr
 
 
 class Leaving(StrEnum):
-    """Whether a machine is leaving, and whether it first waits for a master to remove it from the cluster."""
+    """Whether this machine is leaving the cluster, and whether it must wait for a master to remove it."""
 
     NO = ""
     ORDERLY = "orderly"
@@ -44,7 +44,7 @@ class DurableState:
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:
-        """Return the first state of a voter that has lost its promises: it must recover them before it votes."""
+        """Return the initial state of a voter that lost its Paxos promises. It must recover them before it votes."""
         return cls(incarnation, Ballots(recovery=Recovery()), generation=0)
 
     @property
@@ -54,7 +54,7 @@ class DurableState:
 
 
 def in_generation(durable: DurableState, generation: int) -> DurableState:
-    """Return the state for taking part in a generation, without the ballots and intent of earlier ones.
+    """Return the node's state for a new cluster generation, without the ballots and intent of earlier generations.
 
     The node never votes or initialises in those again. The cluster on its disk stays until it joins another.
     """
@@ -68,7 +68,7 @@ def in_generation(durable: DurableState, generation: int) -> DurableState:
 
 
 def forgotten(durable: DurableState, published_incarnation: str) -> DurableState:
-    """Return the state of a node whose `peers` entry in the ledger names another incarnation than its disk.
+    """Start voter recovery if the ledger shows that this node had another disk before. Return the resulting state.
 
     With a fresh election file the promises of the earlier disk are lost, and the node must recover. Otherwise the state
     does not change.
@@ -84,7 +84,7 @@ def _new_incarnation(draw: Callable[[], float]) -> str:
 
 
 def fenced_off(before: DurableState, after: DurableState, draw: Callable[[], float]) -> DurableState:
-    """Return the state with a new incarnation if voter recovery has just started, so the node never initialises twice.
+    """Give the state a new disk ID (incarnation) when voter recovery starts, so the node never initialises twice.
 
     A node that still has its intent keeps its incarnation, and continues with the cluster on its disk.
     """
@@ -95,7 +95,7 @@ def fenced_off(before: DurableState, after: DurableState, draw: Callable[[], flo
 
 
 def adopted(durable: DurableState, decision: Decision) -> DurableState:
-    """Return the state of a node that gives up the cluster it has and joins this one, whatever is on its disk."""
+    """Return the state of a node that abandons its current cluster and joins the cluster in `decision`."""
     ballots = replace(durable.ballots, decided=decision)
     intent = durable.intent if durable.intent == decision.cluster_id else None
     mine = durable.runs == decision.cluster_id and intent is not None

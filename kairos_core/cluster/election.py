@@ -1,4 +1,4 @@
-"""One node's part in electing the initialiser (the first master): when it votes, leads a round, or waits.
+"""Decides when a node votes, leads a round or waits in the election of the first master (the initialiser).
 
 Waiting for the network to settle makes a good choice likely. `paxos` guarantees a single result, whatever the timing.
 """
@@ -49,7 +49,7 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class Candidacy:
-    """The election state that is kept only in memory. Times are monotonic seconds."""
+    """The part of a node's election state that is kept only in memory. Times are monotonic seconds."""
 
     seen: tuple[PeerId, ...] = ()
     since: float = 0.0
@@ -77,7 +77,7 @@ class Moment:
 
 
 def elect(view: View, rules: Rules, ballots: Ballots, candidacy: Candidacy, moment: Moment) -> Election:
-    """Vote, learn the decision, lead a round if it is our turn. Save `ballots` (fsync) before publishing anything."""
+    """Run one step of the election on this node. Save the returned `ballots` (fsync) before publishing anything."""
     if rules.votes:
         ballots = _take_part(view, rules, ballots)
     registers = dict(view.registers)
@@ -101,7 +101,7 @@ def elect(view: View, rules: Rules, ballots: Ballots, candidacy: Candidacy, mome
 
 
 def _take_part(view: View, rules: Rules, ballots: Ballots) -> Ballots:
-    """Vote; a voter that has lost its promises recovers first."""
+    """Cast this node's vote. If the node has lost its Paxos promises, recover them first."""
     if ballots.recovery is None and is_outranked(ballots, view.registers.get(view.me)):
         ballots = replace(ballots, recovery=Recovery())
     if ballots.recovery is None:
@@ -114,7 +114,7 @@ def _take_part(view: View, rules: Rules, ballots: Ballots) -> Ballots:
 
 
 def _with_late_vote(view: View, rules: Rules, ballots: Ballots) -> Ballots:
-    """Let a node that has never voted vote for the decided proposal, even if only the votes remain in the ledger.
+    """If this node has never voted, vote for the proposal that already won, even if that proposal has expired.
 
     A proposal expires a day after its proposer has gone. Without these late votes, the proof of the decision would
     disappear with a cluster's first machines, and later ones could hold a second election.
@@ -146,7 +146,7 @@ def _recovery_message(view: View, rules: Rules) -> str:
 
 
 def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
-    """Open a round or propose a value if this node is the first eligible initialiser."""
+    """Open a Paxos round or propose a value, if this node is the preferred choice for first master."""
     # minimum_nodes applies only to the first start: a new generation usually follows the loss of a machine.
     least = rules.nodes_to_start if view.generation == 1 else 1
     here, needed = len(election.candidacy.seen), max(rules.quorum, least)
@@ -169,7 +169,7 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
 
 
 def _ends_at(view: View, round: Round) -> float:
-    """Return when the leader abandons a round."""
+    """Return the time at which the leader gives up an election round."""
     is_superseded = any(paxos.supersedes(ballot, round.ballot) for ballot in _ballots(view))
     return round.started + (round.patience if is_superseded else STALLED)
 
@@ -231,7 +231,7 @@ def _wanted(view: View, rules: Rules, round: Round, moment: Moment) -> Decision:
 
 
 def _own_entries(view: View, rules: Rules, ballots: Ballots) -> tuple[tuple[str, str, Any], ...]:
-    """Return this voter's ledger entries: its register, or its barrier during recovery.
+    """Return this voter's ledger entries: its promise and vote or, during voter recovery, its barrier ballot.
 
     The register from before the state loss stays unchanged: it is signed, and still true.
     """

@@ -1,4 +1,4 @@
-"""Fencing: when two clusters of one network meet, one wins and the other is fenced off until an administrator acts.
+"""Decides which of two clusters in one network wins. The loser is fenced (gets no new nodes) until an admin acts.
 
 Two clusters can form if there are more voters than the quorum covers, and two partitions elect independently. Merging
 them would lose data, so nothing is deleted: the fenced cluster's nodes keep Kubernetes running, let no other node join,
@@ -22,13 +22,13 @@ DISPUTED = f"members claim different clusters. Confirm yours by naming a node th
 
 
 def is_disputed(view: View, decision: Decision) -> bool:
-    """Return True if a member claims a different cluster and no signed order has confirmed one yet."""
+    """Return True if members disagree about the elected cluster, and no signed order has confirmed a cluster yet."""
     is_open = view.mandate is not None and view.confirmed is None
     return is_open and any(claim != decision for claim in view.claims.values())
 
 
 def stronger(view: View, decision: Decision, has_begun: bool) -> Decision | None:
-    """Return the cluster that fences this decision off, or None if this decision wins.
+    """Return the rival cluster that wins against the cluster in `decision`, or None if there is no such rival.
 
     `has_begun`: this node is the initialiser of `decision` and has started it; the ledger may not show that yet.
     """

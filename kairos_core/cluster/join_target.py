@@ -1,4 +1,4 @@
-"""Chooses the API server and the join token with which a node joins the cluster. Pure."""
+"""Chooses the API server and the join token with which a node joins the cluster. No I/O."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kairos_core.model import Address, EngineState, Join, Role
 
 
 def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> tuple[Join | None, str]:
-    """Return the server and the token with which a node joins in this role, or None and what is missing."""
+    """Return the API server and join token for a node in this role, or None and a message on what is missing."""
     masters = roles.masters(view, decision) - {view.me}
     servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
     first = view.nodes.get(decision.init)
@@ -37,7 +37,7 @@ def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> 
 
 
 def find_rejoin(view: View, decision: Decision, local: LocalState) -> str | None:
-    """Return another master's API server for the first master to rejoin, a live one if possible, or None.
+    """Return the API server of another master (preferably live) through which the first master rejoins, or None.
 
     The choice is kept while that master is up, so that the plan does not change. It is also kept while no other master
     answers, because the others may then remove this node.
@@ -48,7 +48,7 @@ def find_rejoin(view: View, decision: Decision, local: LocalState) -> str | None
 
 
 def live_servers(view: View, decision: Decision) -> tuple[Address, ...]:
-    """Return the API servers of the masters that are alive, at their own addresses, the first master's first."""
+    """Return the live masters' API servers, each at the master's own address. The first master comes first."""
     masters = roles.masters(view, decision) & (view.alive | {view.me})
     servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
     servers.sort(key=lambda s: (s.peer != decision.init, s.peer))
@@ -61,7 +61,7 @@ def _url(server: ApiServer) -> str:
 
 
 def remembered(local: LocalState, server: str | None, view: View, decision: Decision) -> LocalState:
-    """Remember the API server through which this node joins, and the other servers that Kubernetes learns of there."""
+    """Return the local state, updated with the API server used for joining and the others that Kubernetes knows."""
     if server is None:
         return replace(local, joined=None, known=frozenset())
     offered = frozenset(_url(s) for s in view.servers if s.cluster_id == decision.cluster_id)

@@ -1,4 +1,4 @@
-"""Numbers the join tokens that masters share, to identify the newest. Pure.
+"""Gives version numbers to the join tokens that masters share, so that nodes can identify the newest. No I/O.
 
 An administrator may rotate the join token on any master (`k3s token rotate`). The other masters keep the old token on
 disk until they restart, and clocks cannot order the two. So a master whose own token changes gives it a number above
@@ -26,19 +26,19 @@ class JoinToken:
     rotation: int = 0
 
     def encode(self) -> str:
-        """Return the text to seal: the token, with the number of its rotation on a line above if it is not 0."""
+        """Return the token as text to encrypt. After a rotation, a first line holds the rotation number."""
         text = self.text.get_secret_value()
         return f"{self.rotation}\n{text}" if self.rotation else text
 
     @classmethod
     def decode(cls, sealed: str) -> JoinToken:
-        """Parse the result of `encode`."""
+        """Parse a join token and its rotation number from the text that `encode` returns."""
         match = _NUMBERED.fullmatch(sealed)
         return cls(SecretStr(match[2]), int(match[1])) if match else cls(SecretStr(sealed))
 
 
 def own_token(text: SecretStr, before: JoinToken | None, others: Iterable[JoinToken]) -> JoinToken:
-    """Number the token that a master's engine reports. `before` is the last one it shared; `others` are other masters'.
+    """Give this master's join token a rotation number, based on its previous token and other masters' tokens.
 
     A master that has never shared a token does not start a new number, because its disk may be outdated.
     """
@@ -52,7 +52,7 @@ def own_token(text: SecretStr, before: JoinToken | None, others: Iterable[JoinTo
 
 
 def newest(tokens: Mapping[PeerId, JoinToken], me: PeerId, init: PeerId) -> JoinToken | None:
-    """Return the token of the last rotation; among equals another's before ours, and the initialiser's first."""
+    """Return the most recently rotated join token. On a tie, prefer other masters, above all the first master."""
     if not tokens:
         return None
     return tokens[min(tokens, key=lambda peer: (-tokens[peer].rotation, peer == me, peer != init, peer))]

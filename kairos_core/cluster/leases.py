@@ -42,7 +42,7 @@ class Holding(NamedTuple):
 
 
 class Standing(NamedTuple):
-    """The rank of one of several claims to an address. Compared field by field."""
+    """The rank of a claim among competing claims to one VPN address. Ranks are compared field by field."""
 
     is_master: bool = False
     is_node: bool = True
@@ -51,7 +51,7 @@ class Standing(NamedTuple):
 
     @property
     def precedence(self) -> tuple[bool, bool]:
-        """The fields that do not depend on witnesses."""
+        """The part of the rank that does not depend on confirmations by other nodes (witnesses)."""
         return self.is_master, self.is_node
 
 
@@ -72,7 +72,7 @@ class Claim:
 
     @property
     def value(self) -> Mapping[str, Any]:
-        """The value of the claim's entry."""
+        """The value that is stored in the ledger for this address claim."""
         return {"renewals": self.renewals, **({"guest": self.guest} if self.guest else {})}
 
     @property
@@ -82,7 +82,7 @@ class Claim:
 
 
 def read_claims(entries: Iterable[Entry]) -> list[Claim]:
-    """Read the claims among a ledger's visible entries; malformed ones are left out."""
+    """Return the address claims in the given ledger entries, skipping malformed ones."""
     claims = []
     for entry in entries:
         if entry.bucket != LEASES:
@@ -97,19 +97,19 @@ def read_claims(entries: Iterable[Entry]) -> list[Claim]:
 
 
 def encode_holdings(holdings: Iterable[Holding]) -> bytes:
-    """Encode each holding as 4 bytes of address and 32 bytes of public key."""
+    """Encode each (address, peer) pair as 4 bytes of address and 32 bytes of public key."""
     return b"".join(each.address.packed + each.peer.public_key for each in holdings)
 
 
 @lru_cache(maxsize=16)
 def decode_holdings(raw: bytes) -> tuple[Holding, ...]:
-    """Decode holdings; an incomplete last one is ignored."""
+    """Decode (address, peer) pairs from bytes, ignoring an incomplete pair at the end."""
     rows = (raw[end - _HOLDING_BYTES : end] for end in range(_HOLDING_BYTES, len(raw) + 1, _HOLDING_BYTES))
     return tuple(dict.fromkeys(Holding(IPv4Address(row[:4]), PeerId(row[4:])) for row in rows))
 
 
 def read_lists(entries: Iterable[Entry]) -> dict[PeerId, tuple[Holding, ...]]:
-    """Read the holders that each node lists; malformed entries are left out."""
+    """Return the address holders that each node has published in the ledger, skipping malformed entries."""
     return {
         entry.author: decode_holdings(raw)
         for entry in entries
@@ -119,7 +119,7 @@ def read_lists(entries: Iterable[Entry]) -> dict[PeerId, tuple[Holding, ...]]:
 
 
 def disputes(claims: Iterable[Claim]) -> dict[IPv4Address, list[Claim]]:
-    """Return the claims of each address that has more than one."""
+    """Return the competing claims for each address that is claimed more than once."""
     by_address: dict[IPv4Address, list[Claim]] = {}
     for claim in claims:
         by_address.setdefault(claim.address, []).append(claim)
@@ -134,7 +134,7 @@ def standings(
     *,
     is_within_cluster: bool = True,
 ) -> dict[Holding, Standing]:
-    """Return the standing of each claim of one address. A claimant is not a witness.
+    """Rank the competing claims to one address. Only nodes that do not claim the address count as witnesses.
 
     Masters outrank other witnesses only within their cluster, because nodes of another cluster do not know them.
     """
@@ -152,7 +152,7 @@ def standings(
 def holders(
     claims: Iterable[Claim], pool: IPv4Network, support: Mapping[Holding, Standing] | None = None
 ) -> dict[IPv4Address, PeerId]:
-    """Return the holder of each claimed address of the pool. `support` has the standings of disputed claims."""
+    """Return the holder of each claimed address in the pool. `support` gives the ranks of competing claims."""
 
     def rank(claim: Claim) -> tuple[Standing, tuple[int, int, bytes]]:
         return (support or {}).get(claim.holding, Standing()), claim.weight
@@ -166,7 +166,7 @@ def holders(
 
 
 def without_guests(held: Mapping[IPv4Address, PeerId], claims: Iterable[Claim]) -> dict[IPv4Address, PeerId]:
-    """Return the addresses that nodes hold for themselves."""
+    """Return the addresses that nodes lease for themselves, without those that they lease for guests."""
     guests = {(claim.address, claim.peer) for claim in claims if claim.guest}
     return {address: peer for address, peer in held.items() if (address, peer) not in guests}
 
@@ -193,7 +193,7 @@ def free_address(pool: IPv4Network, peer: PeerId, held: Mapping[IPv4Address, Pee
 
 
 def renewed(entry: Entry) -> Entry:
-    """Return the entry to sign at a renewal: a claim counts its renewals, which adds to its weight."""
+    """Return the entry to sign at renewal. An address claim gets a higher renewal count, which adds to its weight."""
     if entry.bucket != LEASES or not isinstance(entry.content, dict):
         return entry
     renewals = entry.content.get("renewals")

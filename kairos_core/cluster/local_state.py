@@ -14,7 +14,7 @@ from kairos_core.settings import SecretStr
 
 @dataclass(frozen=True, slots=True)
 class LocalState:
-    """The local state of this process. `reconcile` returns the next one."""
+    """The controller's state in this process. Each call of `reconcile` returns an updated copy."""
 
     durable: DurableState
     candidacy: Candidacy = field(default_factory=Candidacy)

@@ -1,4 +1,4 @@
-"""Replaces a permanently lost master: it is first removed from the cluster, then another node joins. Pure.
+"""Replaces a permanently lost master: removes it from the cluster, then makes another node a master. No I/O.
 
 The order matters, because etcd accepts no new member while an old one is unreachable ("unhealthy cluster":
 etcd-io/etcd, server/etcdserver/server.go, mayAddMember). More than half of the masters must be ready: otherwise no
@@ -28,7 +28,7 @@ while it is listed; each costs 32 bytes in every master's entry."""
 
 
 def renewed(view: View, decision: Decision) -> roles.Assignment:
-    """Return the up-to-date assignment, with replacements for the masters removed since the last one."""
+    """Return the updated list of HA masters, in which other nodes replace the recently removed masters."""
     last, out = roles.assigned(view, decision), _removed_masters(view, decision)
     ha = roles.assignment(view, decision, out, _awaited(view, decision, out))
     others = [peer for peer in (*last.expelled, *sorted(out)) if peer != decision.init and peer not in ha]
@@ -38,7 +38,7 @@ def renewed(view: View, decision: Decision) -> roles.Assignment:
 
 
 def _removed_masters(view: View, decision: Decision) -> frozenset[PeerId]:
-    """Return the masters that were removed permanently, before or since the last assignment."""
+    """Return all masters that were removed permanently, even if the list of HA masters is not updated yet."""
     members = roles.masters(view, decision)
     return roles.assigned(view, decision).replaced | (_reported_removed(view, decision, members) & members)
 
@@ -58,7 +58,7 @@ def _reported_removed(view: View, decision: Decision, authors: Collection[PeerId
 
 
 def missing(view: View, decision: Decision) -> set[PeerId]:
-    """Return the masters that are unreachable, or that returned during a failed removal and do not become ready.
+    """Return the masters that are unreachable, or that are back but not ready after their removal failed.
 
     The removal may have deleted such a master's etcd member before it failed; then it must be replaced.
     """
@@ -97,13 +97,13 @@ def is_replaced(view: View, decision: Decision, durable: DurableState) -> bool:
 
 
 def last_request(view: View, durable: DurableState) -> Entry:
-    """Return the departure entry of a replaced master whose server has stopped: a request to remove it again."""
+    """Return the ledger entry with which a replaced master, once stopped, asks to be removed from the cluster again."""
     reported: dict[str, Any] = {"node": durable.node_name or "", "stopped": True, "stays": True}
     return buckets.DEPARTURES, f"{durable.runs}/{view.me}", reported
 
 
 def withdrawn(view: View, decision: Decision) -> tuple[Entry, ...]:
-    """Return the deletions of a replaced master's departures, now that it is a worker."""
+    """Return the deletions that withdraw a replaced master's removal requests, after it has become a worker."""
     asked = (place for place, departure in view.departures.items() if place[1] == view.me and departure.stays)
     entries = [(buckets.DEPARTURES, f"{cluster_id}/{peer}", None) for cluster_id, peer in asked]
     if view.me not in roles.masters(view, decision):
@@ -120,7 +120,7 @@ def has_majority(view: View, decision: Decision) -> bool:
 
 
 def _name_of(view: View, peer: PeerId) -> str:
-    """Return the Kubernetes name of a node; "" where it is unknown, or another node has it too."""
+    """Return a node's Kubernetes name, or "" if the name is unknown or another node has the same name."""
     node = view.nodes.get(peer)
     name = (node.node or node.name) if node else ""
     owners = [other for other, each in view.nodes.items() if name in (each.node, each.node or each.name)]

@@ -1,4 +1,4 @@
-"""How a node leaves the cluster: it asks, a master drains and removes it, and only then does Kubernetes stop. Pure.
+"""Decides how a node leaves: the node asks, a master drains and removes it, and then Kubernetes stops. No I/O.
 
     departures/<cluster id>/<leaving node>            the request: its node name, and whether Kubernetes has stopped
     farewells/<cluster id>/<leaving node>/<master>    the removal status: done (or why not), and whether it had stopped
@@ -51,7 +51,7 @@ class NodeRemoval:
 
 
 def request(view: View, durable: DurableState, *, stopped: bool = False) -> tuple[Entry, ...]:
-    """Return a leaving node's entries: its departure, and the deletion of its API server's entry.
+    """Return the ledger entries of a leaving node: its request to leave, and the deletion of its API server entry.
 
     `stopped` is true once Kubernetes has stopped on it.
     """
@@ -67,7 +67,7 @@ def request(view: View, durable: DurableState, *, stopped: bool = False) -> tupl
 
 
 def deletion_order(bucket: str) -> int:
-    """Return the order in which a leaving node deletes its buckets: `peers` late, and its departure last."""
+    """Return the order in which a leaving node deletes its ledger entries: `peers` late, its leave request last."""
     return {buckets.PEERS: 1, buckets.DEPARTURES: 2}.get(bucket, 0)
 
 
@@ -78,7 +78,7 @@ def _withdrawn(view: View) -> Iterator[Entry]:
 
 
 def is_out(view: View, decision: Decision | None, durable: DurableState) -> bool:
-    """Return True if a leaving node was removed from the cluster or need not wait for that, so Kubernetes may stop."""
+    """Return True if a leaving node may stop Kubernetes: it was removed from the cluster, or need not wait."""
     if durable.runs is None or durable.leaving is Leaving.AT_ONCE:
         return True
     if decision is None or decision.cluster_id != durable.runs:
@@ -87,7 +87,7 @@ def is_out(view: View, decision: Decision | None, durable: DurableState) -> bool
 
 
 def is_over(view: View, decision: Decision | None, durable: DurableState) -> bool:
-    """Return True if the removal of a node whose Kubernetes has stopped is complete."""
+    """Return True if this node's removal from the cluster is complete. Call this after Kubernetes has stopped."""
     if durable.leaving is Leaving.AT_ONCE or decision is None or decision.cluster_id != durable.runs:
         return True
     return any(status.is_done and status.stopped for status in _removal_statuses(view, decision))
@@ -158,7 +158,7 @@ def _revoked(view: View) -> list[tuple[PeerId, str]]:
 
 
 def _is_its_name(view: View, peer: PeerId, name: str) -> bool:
-    """Return True if only the leaving node has the name in its request, so that it cannot get another node removed."""
+    """Return True if no other node has the name in a leave request. This prevents the removal of the wrong node."""
     return [other for other, node in view.nodes.items() if node.node == name] == [peer]
 
 
@@ -168,7 +168,7 @@ def _is_done(view: View, cluster_id: str, peer: PeerId, asked: Departure) -> boo
 
 
 def with_secrets_of(farewell: RemovalStatus, earlier: RemovalStatus | None) -> RemovalStatus:
-    """Return a removal status that keeps the Secrets of an earlier one, because the pods that used them are gone."""
+    """Add the Secret names of an earlier removal status to a new one, because the pods that used them are gone."""
     lists = [each.secrets for each in (farewell, earlier) if each and each.secrets is not None]
     if not lists:
         return farewell
@@ -178,7 +178,7 @@ def with_secrets_of(farewell: RemovalStatus, earlier: RemovalStatus | None) -> R
 
 
 def forgotten(view: View, decision: Decision) -> tuple[Entry, ...]:
-    """Return the deletions of this master's removal statuses that are no longer needed.
+    """Return deletions for the node removal statuses that this master published and that are no longer needed.
 
     The status of a removed master stays until its replacement is assigned; that of a revoked node stays permanently.
     """

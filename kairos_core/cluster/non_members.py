@@ -1,4 +1,4 @@
-"""Hides ledger authors that are not members under the current secret: they get no role, tunnel or secret. Pure."""
+"""Hides ledger authors that lack the current network secret, so they get no role, tunnel or secret. No I/O."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_core.trust.secret_rotation import SecretRotation
 
 
 class NonMembers:
-    """Once a secret version exists, adds non-members to the `PeerFilter` before their entries are read."""
+    """Hides non-members through the `PeerFilter` before their entries are read. Active once a secret version exists."""
 
     def __init__(self, holder: SecretRotation, ledger: Ledger, screen: PeerFilter) -> None:
         self._rotation, self._ledger, self._filter = holder, ledger, screen
@@ -22,7 +22,7 @@ class NonMembers:
         self._is_following = False
 
     def update(self) -> None:
-        """Check all authors again, after the secret or its recipients have changed."""
+        """Recheck which ledger authors are members, after the network secret or its recipients have changed."""
         if self._rotation.eras and not self._is_following:
             self._is_following = True
             self._ledger.follow(self._note)

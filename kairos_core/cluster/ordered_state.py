@@ -1,4 +1,4 @@
-"""Reads the state that signed orders set for one cluster, and drafts the cluster of a new generation. Pure."""
+"""Reads the cluster settings made by signed orders, and drafts the cluster of a new generation. No I/O."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class OrderedStateReader:
         self._version, self._state = -1, OrderedState()
 
     def read(self) -> OrderedState:
-        """Return the ordered state, ignoring orders whose bodies this version cannot parse."""
+        """Return the cluster settings made by signed orders, ignoring orders that this Kairos version cannot parse."""
         if self._version != self._book.version:
             self._version = self._book.version
             self._state = OrderedState(
@@ -53,7 +53,7 @@ class OrderedStateReader:
 
 
 def draft_generation(view: View, cluster_id: str, ha_masters: int | None) -> Decision | None:
-    """Return the next generation's cluster for the administrator to sign; None if no node can initialise it.
+    """Draft a new cluster for the administrator to sign. Return None if no node can be its first master.
 
     The order replaces an election, which fake voters could win. The masters are the live nodes named in signed orders,
     if there are any. A node's own request for a master role is ignored.

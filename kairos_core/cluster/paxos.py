@@ -1,4 +1,4 @@
-"""Register-Paxos over the ledger: decides once per generation which node initialises the cluster.
+"""Runs Paxos over the ledger to decide, once per cluster generation, which node initialises the cluster.
 
 Every message is an entry that one node writes and that only grows, so gossip may lose, repeat and reorder them:
 
@@ -41,18 +41,18 @@ fewer recoveries (now over 100)."""
 
 @dataclass(frozen=True, slots=True, order=True)
 class Ballot:
-    """A round number and the proposer that opened it; ordered, and never equal for two proposers."""
+    """A Paxos ballot: a round number and its proposer. Ballots are ordered, and two proposers never share one."""
 
     round: int
     peer: PeerId
 
     def encode(self) -> bytes:
-        """Return 40 bytes that sort as ballots do."""
+        """Encode the ballot as 40 bytes that sort in the same order as the ballots."""
         return self.round.to_bytes(8) + self.peer.public_key
 
     @classmethod
     def decode(cls, raw: bytes) -> Ballot:
-        """Raises ValueError."""
+        """Decode a ballot from bytes. Raises ValueError."""
         if len(raw) != _BALLOT:
             raise ValueError(f"a ballot has {_BALLOT} bytes, not {len(raw)}")
         return cls(int.from_bytes(raw[:8]), PeerId(raw[8:]))
@@ -60,7 +60,7 @@ class Ballot:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The elected value: the cluster's id, the one (node, incarnation) that initialises it, and the HA masters."""
+    """The election result: the cluster ID, the node and disk (incarnation) that initialise it, and the HA masters."""
 
     cluster_id: str
     init: PeerId
@@ -85,7 +85,7 @@ class Decision:
 
     @classmethod
     def decode(cls, content: Mapping[str, Any]) -> Decision:
-        """Raises ValueError, KeyError or TypeError."""
+        """Decode an election result from a ledger value. Raises ValueError, KeyError or TypeError."""
         cluster_id, incarnation = content["cluster_id"], content["incarnation"]
         if not (isinstance(cluster_id, str) and 0 < len(cluster_id) <= 64 and isinstance(incarnation, str)):
             raise ValueError("a decision needs a cluster id and an incarnation")
@@ -98,20 +98,20 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class VoterRegister:
-    """The register of a voter: its promise (no ballot below gets its vote) and its last vote."""
+    """A Paxos voter's state: the ballot that it has promised (it rejects lower ones) and its last vote."""
 
     promised: Ballot
     ballot: Ballot | None = None
     value: Decision | None = None
 
     def encode(self) -> list[Any]:
-        """Return `[rank, value]` for a bucket of policy mono: the rank grows with each promise and vote."""
+        """Encode the register as `[rank, value]` for a `mono` bucket. Each promise or vote raises the rank."""
         voted = self.ballot.encode() if self.ballot else bytes(_BALLOT)
         return [self.promised.encode() + voted, self.value.encode() if self.value else None]
 
     @classmethod
     def decode(cls, rank: bytes, value: Mapping[str, Any] | None) -> VoterRegister:
-        """Raises ValueError, KeyError or TypeError."""
+        """Decode a voter's register from a ledger value. Raises ValueError, KeyError or TypeError."""
         promised = Ballot.decode(rank[:_BALLOT])
         if not any(rank[_BALLOT:]):
             return cls(promised)
@@ -130,7 +130,7 @@ class Recovery:
 
 @dataclass(frozen=True, slots=True)
 class Ballots:
-    """The durable state of one voter and proposer. Save it (fsync) before publishing anything that it implies."""
+    """A node's durable Paxos state, as voter and proposer. Save it (fsync) before publishing entries based on it."""
 
     register: VoterRegister | None = None
     max_round: int = 0
@@ -168,7 +168,7 @@ def vote(state: Ballots, prepares: Iterable[Ballot], proposals: Iterable[tuple[B
 
 
 def next_ballot(me: PeerId, state: Ballots, seen: Iterable[Ballot]) -> Ballot:
-    """Return a ballot above all that this node has opened, or seen within MAX_ROUND_LEAP. It may exceed LAST_ROUND."""
+    """Return a ballot above this node's own and those seen up to MAX_ROUND_LEAP ahead. It may exceed LAST_ROUND."""
     last = state.max_round + MAX_ROUND_LEAP
     return Ballot(max([state.max_round, *(ballot.round for ballot in seen if ballot.round <= last)]) + 1, me)
 
@@ -179,7 +179,7 @@ def supersedes(ballot: Ballot, ours: Ballot) -> bool:
 
 
 def propose(round: Round, registers: Mapping[PeerId, VoterRegister], quorum: int, wanted: Decision) -> Decision | None:
-    """Return the value to ask votes for under our ballot, None while too few have promised.
+    """Return the value to propose under this node's ballot, or None until enough voters have promised that ballot.
 
     `quorum` is how many registers must be read; `wanted` is our own value, used only where none can have been
     decided before.
@@ -195,7 +195,7 @@ def propose(round: Round, registers: Mapping[PeerId, VoterRegister], quorum: int
 
 
 def decided(registers: Mapping[PeerId, VoterRegister], quorum: int) -> Decision | None:
-    """Return the decision that the votes prove; see `proven`."""
+    """Return the election result if a quorum has voted for it, otherwise None; see `proven`."""
     return next((value for _, value in proven(registers, quorum)), None)
 
 
@@ -209,5 +209,5 @@ def proven(registers: Mapping[PeerId, VoterRegister], quorum: int) -> list[tuple
 
 
 def read_quorum(quorum: int, voters: int) -> int:
-    """Return how many registers a proposer reads so that it sees one of any `quorum` among `voters`."""
+    """Return how many of `voters` a proposer must read, so that they overlap with every set of `quorum` voters."""
     return max(quorum, voters - quorum + 1)

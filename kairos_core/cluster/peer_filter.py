@@ -1,4 +1,4 @@
-"""Hides peers from ledger readers: a hidden peer is not listed, holds no lease and gets no secret. Pure.
+"""Hides peers from ledger readers: a hidden peer is not listed, holds no lease and gets no secret. No I/O.
 
 Its entries stay in the ledger until they expire, so digests agree with nodes that do not hide it.
 """
@@ -19,7 +19,7 @@ _Row = TypeVar("_Row")
 
 
 class PeerFilter:
-    """The hidden peers of one node, which never hides itself."""
+    """The peers whose ledger entries this node hides from its readers. A node never hides itself."""
 
     def __init__(self, me: PeerId) -> None:
         self.hidden: frozenset[PeerId] = frozenset()

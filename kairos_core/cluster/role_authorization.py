@@ -1,4 +1,4 @@
-"""Authorizes role changes after the election. A worker cannot promote any node, including itself. Pure.
+"""Authorizes role changes after the election. A worker cannot promote any node, including itself. No I/O.
 
 Before the election, every requested role counts. After it, the masters are the elected ones and those that they assign:
 
@@ -48,7 +48,7 @@ def authorized_view(view: View, decision: Decision | None) -> View:
 
 
 def following_confirmed_cluster(local: LocalState, view: View) -> LocalState:
-    """Return the state that follows the cluster confirmed by a signed order, unless this node runs another cluster."""
+    """Return the local state, switched to the cluster that a signed order confirms, unless this node runs another."""
     durable, confirmed = local.durable, view.confirmed
     decided = durable.ballots.decided
     if confirmed is None or confirmed == decided or confirmed.generation != durable.generation:
@@ -59,7 +59,7 @@ def following_confirmed_cluster(local: LocalState, view: View) -> LocalState:
 
 
 def leaving_if_revoked(local: LocalState, view: View) -> LocalState:
-    """Return the state with an immediate leave if this node is revoked, so that it removes Kubernetes and its keys."""
+    """If this node is revoked, return a state that makes it leave at once and remove Kubernetes and its keys."""
     return replace(local, durable=replace(local.durable, leaving=Leaving.AT_ONCE)) if view.me in view.revoked else local
 
 
@@ -83,14 +83,14 @@ def _is_authorized(view: View, masters: set[PeerId], peer: PeerId, role: Role) -
 
 
 def is_served(view: View, decision: Decision | None) -> bool:
-    """Return True if a master is alive and ready. Before the decision is known, any self-reported master counts."""
+    """Return True if a master is alive and ready. Until the election result is known, self-reported masters count."""
     masters = roles.masters(view, decision) if decision else view.reports.keys()
     reports = (view.reports[peer] for peer in masters & view.alive if peer in view.reports)
     return any(each.engine == EngineState.READY and each.role.startswith(Role.MASTER) for each in reports)
 
 
 def generation_to_support(view: View, decision: Decision | None, unserved: float | None, outage: float) -> int:
-    """Return the generation that this node supports: its current one, or a requested one after a long outage.
+    """Return the cluster generation that this node supports: the current one or, after a long outage, a requested one.
 
     `unserved` is the seconds without a ready master. Without a decision there is nothing to lose, so the wait is only
     SETTLE, the time that a new node needs to learn of an existing cluster.

@@ -1,4 +1,4 @@
-"""Computes the role of each node. Pure functions of the view and the decision: every node gets the same result."""
+"""Computes each node's role from the cluster view and the election result. All nodes get the same result. No I/O."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _SETTLED = frozenset((EngineState.READY, EngineState.FAILED, EngineState.STOPPED
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """The masters besides the first one; `epoch` counts how often the list has changed.
+    """The list of masters other than the first master. `epoch` counts how often the list has changed.
 
     `expelled` are the masters that were removed from the cluster; if they return, they are ordinary workers. The first
     master stays in that list even if it becomes a master again, because it must never initialise a second time.
@@ -45,7 +45,7 @@ def _rank(public_key: bytes, generation: int) -> bytes:
 
 
 def initialisers(view: View, generation: int) -> list[PeerId]:
-    """Return the nodes that may initialise the cluster, best first: forced masters if any, otherwise unforced nodes.
+    """Rank the nodes that may become first master: those forced to be masters or, if none, those with no set role.
 
     The site with the most machines comes first, because the other masters are chosen from the same site.
     """
@@ -59,24 +59,24 @@ def initialisers(view: View, generation: int) -> list[PeerId]:
 
 
 def first_ha(view: View, init: PeerId, wanted: int, generation: int) -> tuple[PeerId, ...]:
-    """Return the HA masters to decide together with the initialiser: those forced first, then by hash."""
+    """Choose the additional masters of a new HA cluster: first nodes forced to be masters, then others by hash."""
     others = [p for p in order(view.candidates(), generation) if p != init]
     return _fill((), view, _nearest(view, others, init), wanted)
 
 
 def _nearest(view: View, peers: Sequence[PeerId], master: PeerId) -> list[PeerId]:
-    """Sort the nodes at a master's site first, because etcd's latency depends on the links within its majority."""
+    """Put the nodes at a master's site first, because etcd is only as fast as the links between most masters."""
     home = view.nodes[master].site if master in view.nodes else ""
     return sorted(peers, key=lambda peer: view.nodes[peer].site != home) if home else list(peers)
 
 
 def ha_masters(view: View, decision: Decision) -> tuple[PeerId, ...]:
-    """Return the HA masters: as they were last assigned, else as decided."""
+    """Return the additional (HA) masters from the latest assignment or, without one, from the election result."""
     return assigned(view, decision).ha
 
 
 def assigned(view: View, decision: Decision) -> Assignment:
-    """Return the last assignment.
+    """Return the latest assignment of additional (HA) masters.
 
     An assignment counts if its author was a master at that time: the initialiser, a master of the decision, or one that
     such a master has assigned. All masters repeat the last assignment under their own names, so it outlives its author.
@@ -98,7 +98,7 @@ def assigned(view: View, decision: Decision) -> Assignment:
 
 
 def assigner(view: View, decision: Decision, lost: Collection[PeerId]) -> PeerId | None:
-    """Return the master that assigns the others: the initialiser, or after it the first that is not gone."""
+    """Return the master that maintains the list of masters: the first master or, if it is gone, the next in line."""
     masters = (decision.init, *ha_masters(view, decision))
     return next((peer for peer in masters if not is_gone(view, decision, peer, lost)), None)
 
@@ -116,7 +116,7 @@ def is_without_disk(view: View, decision: Decision, peer: PeerId) -> bool:
 
 
 def joining_before(view: View, decision: Decision, me: PeerId) -> list[PeerId]:
-    """Return the live masters that must finish starting before this one joins: the first, and those listed earlier."""
+    """Return the live masters that must start before this one joins: the first master and those listed earlier."""
     ha = ha_masters(view, decision)
     engines = {peer: report.engine for peer, report in view.reports.items()}
     is_starting = decision.init in view.alive - {me} and engines.get(decision.init) == EngineState.STARTING
@@ -141,7 +141,7 @@ def masters(view: View, decision: Decision) -> set[PeerId]:
 def assignment(
     view: View, decision: Decision, expelled: Collection[PeerId] = (), barred: Collection[PeerId] = ()
 ) -> tuple[PeerId, ...]:
-    """Return the HA masters to assign now: the last list, filled up with nodes that are not workers yet.
+    """Return the new list of HA masters: the previous list, with vacancies filled preferably by non-workers.
 
     A removed (`expelled`) or leaving master is replaced by a node without a role, or else by a worker. If the first
     master is gone, the list grows by one. Nodes in `barred` are never added.
@@ -213,13 +213,13 @@ def _is_worker(view: View, peer: PeerId) -> bool:
 
 
 def _is_leaving(view: View, peer: PeerId) -> bool:
-    """Return True if a node reports that it is leaving. Older versions withdraw their departure entry too early."""
+    """Return True if a node reports that it is leaving. Older Kairos versions delete their leave request too early."""
     report = view.reports.get(peer)
     return report is not None and report.phase in ("leaving", "left")
 
 
 def role_of(view: View, decision: Decision, peer: PeerId) -> Role | None:
-    """Return the role of a node; None while it waits for an assignment or an administrator."""
+    """Return a node's role, or None while the node waits for the list of masters or for an administrator."""
     requested = view.wish_of(peer)
     if requested is Role.NONE:
         return Role.NONE

@@ -1,4 +1,4 @@
-"""Chooses the secrets that a master shares in encrypted form, and their recipients. Pure.
+"""Chooses the secrets that a master shares in encrypted form, and their recipients. No I/O.
 
 If workers have their own join token, only masters get the masters' token, which grants admin access:
 
@@ -28,7 +28,7 @@ Share = Mapping[str, tuple[PeerId, ...]]
 
 
 def tokens_to_share(view: View, decision: Decision, local: LocalState) -> Share:
-    """Return the join tokens that this master seals, each with its recipients."""
+    """Return the join tokens that this master encrypts and shares, each with its recipients."""
     nodes = {peer: node for peer, node in view.nodes.items() if node.kind == "node" and peer != view.me}
     members = {peer for peer in nodes if view.wish_of(peer) is not Role.NONE}
     if local.engine.worker_token is None and local.worker_token is None:
@@ -56,7 +56,7 @@ def text_to_share(name: str, share: Share, engine: EngineStatus, masters: Collec
 
 
 def _worker_token(engine: EngineStatus) -> str:
-    """Return the workers' join token, unless a faulty engine has reported the administrator's credentials as that."""
+    """Return the workers' join token, unless the engine has wrongly reported admin credentials in its place."""
     text = _text(engine.worker_token) or ""
     return "" if text == _text(engine.kubeconfig) or "client-key-data" in text else text
 

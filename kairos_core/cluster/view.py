@@ -1,4 +1,4 @@
-"""The view of one cluster, as values. `view_builder` reads them from the ledger's entries."""
+"""Data classes that describe one cluster as this node sees it. `view_builder` fills them from the ledger."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MAX_OWN = 2048
 
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """A member as it describes itself in `peers`."""
+    """A member's description of itself, from the ledger's `peers` bucket."""
 
     peer: PeerId
     name: str = ""
@@ -54,7 +54,7 @@ class Report:
 
 
 def shortened(message: str) -> str:
-    """Cut a message to MAX_SENTENCE, the length that others read: after a sentence if one fits, else after a word."""
+    """Shorten a status message to MAX_SENTENCE, the most that peers read. Cut after a sentence, or else a word."""
     if len(message) <= MAX_SENTENCE:
         return message
     sentences, stop, _ = message[:MAX_SENTENCE].rpartition(". ")
@@ -64,7 +64,7 @@ def shortened(message: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ApiServer:
-    """A master's API server that is up: the host and the port where it is reached.
+    """The host and port of a master's running API server.
 
     `node_ip` is the master's own address if `endpoint` is an elastic IP, and empty otherwise.
     """
@@ -90,7 +90,7 @@ class Departure:
 
 @dataclass(frozen=True, slots=True)
 class RemovalStatus:
-    """A master's report on a leaving node: it was removed from the cluster, or why not yet.
+    """A master's report that a leaving node was removed from the cluster, or why it has not been removed yet.
 
     `stopped`: Kubernetes had stopped on the node before the removal, so the node cannot have rejoined.
     """
@@ -102,14 +102,14 @@ class RemovalStatus:
 
     @property
     def content(self) -> Mapping[str, Any]:
-        """The value to publish."""
+        """The removal status as a value to publish in the ledger."""
         listed = {} if self.secrets is None else {"secrets": list(self.secrets)}
         return {"done": self.is_done, "message": self.message, "stopped": self.stopped, **listed}
 
 
 @dataclass(frozen=True, slots=True)
 class OrderedState:
-    """The state that signed orders set for one cluster; see `ordered_state`."""
+    """The settings that signed orders have made for one cluster; see `ordered_state`."""
 
     roles: Mapping[PeerId, Role] = field(default_factory=dict)
     spares: frozenset[PeerId] = frozenset()  # may replace a lost master
@@ -161,7 +161,7 @@ class View:
 
     @property
     def confirmed(self) -> Decision | None:
-        """The cluster of this generation, if a signed order has confirmed one."""
+        """The cluster that a signed order has confirmed for the current generation, if any."""
         cluster = self.mandate.cluster if self.mandate else None
         return cluster if cluster and cluster.generation == self.generation else None
 
@@ -170,15 +170,15 @@ class View:
         return self._requested_roles.get(peer)
 
     def candidates(self) -> tuple[PeerId, ...]:
-        """Return the live nodes that count towards the cluster: not bridges, and not nodes with the role `none`."""
+        """Return the live cluster nodes, without bridges and without nodes that have the role `none`."""
         return self._candidates
 
     def members(self) -> frozenset[PeerId]:
-        """Return the nodes that count towards the cluster, dead or alive."""
+        """Return all cluster nodes, dead or alive, without bridges and nodes that have the role `none`."""
         return frozenset(self._members)
 
     def voters(self) -> frozenset[PeerId]:
-        """Return all nodes that may have voted, dead or alive: the read quorum must allow for unseen votes."""
+        """Return all nodes, dead or alive, that may have voted. The Paxos read quorum must cover their votes."""
         return self._voters
 
     @cached_property

@@ -49,7 +49,7 @@ EVER = float("inf")
 
 @dataclass(frozen=True, slots=True)
 class Electorate:
-    """The members that can start a new generation: a quorum, or one of the masters.
+    """Defines who may start a new cluster generation: a quorum of members, or any one master.
 
     With an `OrderedState` (the network has an operator key), only signed orders start generations and set roles.
     """
@@ -91,7 +91,7 @@ class ViewBuilder:
         self._alive: frozenset[PeerId] | None = None  # the live peers of that view
 
     def note(self, entry: Entry, *, stands: bool) -> None:
-        """Note an entry that was added to the ledger, or removed."""
+        """Record that a ledger entry was added or removed, so that the next view includes the change."""
         if entry.bucket in self._rows:
             place = (entry.bucket, entry.key)
             self._changed.add(place)
@@ -108,7 +108,7 @@ class ViewBuilder:
         generation: int = 1,
         electorate: Electorate = ANYBODY,
     ) -> View:
-        """Return the view at a wall time (None: all entries are visible); the same object if nothing has changed."""
+        """Return the cluster view at a given time (None: ignore time). If nothing changed, return the cached view."""
         if unix_now is not None and not self._from <= unix_now < self._until:
             self._from, self._until = -EVER, EVER
             self._changed.update(self._entries)
@@ -129,7 +129,7 @@ class ViewBuilder:
         return view
 
     def _read_again(self, unix_now: float | None, least: int, electorate: Electorate) -> set[str]:
-        """Read the changed entries; return the buckets whose rows have changed."""
+        """Parse the changed ledger entries, and return the buckets whose parsed data has changed."""
         changed, self._changed = self._changed, set()
         asked = {place for place in changed if place[0] == buckets.GENERATIONS}
         stale = {bucket for bucket, key in asked if self._read(bucket, key, unix_now)}
@@ -143,7 +143,7 @@ class ViewBuilder:
         return stale
 
     def _latest(self, least: int, electorate: Electorate) -> int:
-        """Return the latest generation in effect for a node that is at least in generation `least`."""
+        """Return the latest cluster generation in effect, given that this node has reached generation `least`."""
         if mandate := electorate.mandate:
             return max(1, least, mandate.cluster.generation if mandate.cluster else 1)
         asked = {peer: number for peer, number in self._asked.items() if number <= least + GENERATION_REACH}
@@ -154,7 +154,7 @@ class ViewBuilder:
         return max([1, least, *by_masters, *by_many[:1]])
 
     def _read(self, bucket: str, key: str, unix_now: float | None) -> bool:
-        """Parse one entry; return True if its row has changed."""
+        """Parse one ledger entry; return True if the parsed data differs from the cached data."""
         rows, entry = self._rows[bucket], self._entries.get((bucket, key))
         before, row = rows.get(key), None
         if entry is not None and self._is_visible(entry, unix_now):
@@ -213,12 +213,12 @@ class ViewBuilder:
 
 
 def _is_of(entry: Entry, prefix: str) -> bool:
-    """Return True if an entry's key is exactly `<prefix>/<author>`. Any other key would add a second row."""
+    """Return True if an entry's key is exactly `<prefix>/<author>`. This limits each author to one entry."""
     return entry.key == f"{prefix}/{entry.author}"
 
 
 def _read_generation(entry: Entry, election: str) -> Row | None:
-    """Read which generation an entry asks for."""
+    """Return the number of the cluster generation that a ledger entry requests."""
     rank, _ = entry.content
     is_asked = isinstance(rank, bytes) and len(rank) == GENERATION_BYTES
     return (int.from_bytes(rank), entry.author) if is_asked and _is_of(entry, election.rpartition("/")[0]) else None

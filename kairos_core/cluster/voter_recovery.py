@@ -1,4 +1,4 @@
-"""Recovery of a voter that keeps its identity but has lost its promises and votes, or was restored from an old disk.
+"""Recovers a Paxos voter that has kept its identity but lost its promises and votes, or now has an outdated disk.
 
 A forgotten vote may be part of a decision. So the voter does not vote until `enough` OTHER voters have promised a
 ballot (the barrier) above every ballot that it can have promised or voted for before the loss:
@@ -34,7 +34,7 @@ are 2^64); a smaller one lets a long-isolated partition overtake the barrier unn
 
 
 def is_outranked(state: Ballots, published: VoterRegister | None) -> bool:
-    """Return True if our register in the ledger is newer than the one on disk, which means the disk is an old copy.
+    """Return True if the ledger has a newer Paxos state for this node than its disk, so the disk is an old copy.
 
     A register is saved before it is published, so nothing else can cause this.
     """
@@ -46,7 +46,7 @@ def is_outranked(state: Ballots, published: VoterRegister | None) -> bool:
 def recover(
     me: PeerId, state: Ballots, registers: Mapping[PeerId, VoterRegister], seen: Iterable[Ballot], enough: int
 ) -> Ballots:
-    """Return the next state of a voter in recovery; its barrier is to be published as a prepare.
+    """Run one step of voter recovery and return the new state. Publish its barrier ballot as a Paxos prepare.
 
     `registers` are those in the ledger; `enough` is the read quorum.
     """

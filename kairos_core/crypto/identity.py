@@ -16,10 +16,10 @@ _PRIME = 2**255 - 19
 
 
 class Identity:
-    """A node's private key, with signatures and keys derived from it. Its repr shows only the peer id."""
+    """A node's private key, which signs messages and derives other keys. Its repr shows only the peer ID."""
 
     def __init__(self, seed: bytes) -> None:
-        """`seed` is the 32-byte Ed25519 seed (RFC 8032, section 5.1.5)."""
+        """Create the identity from a 32-byte Ed25519 seed (RFC 8032, section 5.1.5)."""
         self._seed = seed
         self.private_key = Ed25519PrivateKey.from_private_bytes(seed)
         self.peer_id = PeerId(self.private_key.public_key().public_bytes_raw())
@@ -32,11 +32,11 @@ class Identity:
         return self.private_key.sign(message)
 
     def exchange_key(self, purpose: str) -> X25519PrivateKey:
-        """Return this node's static X25519 key for a purpose (sealing, VPN); the same at every start."""
+        """Derive this node's X25519 key for a purpose (encrypting secrets, VPN). It is the same after a restart."""
         return X25519PrivateKey.from_private_bytes(hkdf(self._seed, b"", "x25519 " + purpose))
 
     def secret(self, purpose: str, salt: bytes = b"") -> bytes:
-        """Return 32 bytes for a purpose that only the holder of this key can compute."""
+        """Derive a 32-byte secret for the given purpose. Only the holder of this private key can compute it."""
         return hkdf(self._seed, salt, "secret " + purpose)
 
     def recipient_key(self) -> X25519PrivateKey:

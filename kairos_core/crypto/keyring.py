@@ -31,7 +31,7 @@ JOIN = "join"
 
 @dataclass(frozen=True, slots=True)
 class NetworkKey:
-    """The secret of one epoch. `label` is public and names it on the wire (`e493827`, or `join`).
+    """The network's key for one epoch (key period). Its public name `label` is, for example, `e493827` or `join`.
 
     After a rotation the label has a suffix (`e493827-5f0c21d9a6b3`): no two keys of a network share a label.
     """
@@ -57,7 +57,7 @@ def _key_id(key: NetworkKey) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Rendezvous:
-    """The rendezvous names to announce and to accept: 26 lower-case base32 characters each."""
+    """The rendezvous names under which members find each other. Each has 26 lower-case base32 characters."""
 
     announce: tuple[str, ...]
     accept: frozenset[str]
@@ -82,11 +82,11 @@ class Keyring:
         return f"Keyring(network={self.network.hex()})"
 
     def secret(self, purpose: str) -> bytes:
-        """Derive 32 bytes for a purpose. A rotation does not change them, so revoked machines know them too."""
+        """Derive a 32-byte secret for a purpose. It survives secret rotation, so revoked machines know it too."""
         return hkdf(self._secret, b"", purpose)
 
     def current_secret(self, purpose: str) -> bytes:
-        """Derive 32 bytes for a purpose that only current members know; equal to `secret` until a rotation."""
+        """Derive a 32-byte secret that only current members know. It equals `secret` until the first rotation."""
         return hkdf(self._current, b"", purpose)
 
     def switch(self, secret: bytes) -> None:
@@ -108,7 +108,7 @@ class Keyring:
         )
 
     def accepted(self, unix_now: float) -> tuple[NetworkKey, ...]:
-        """Return the accepted keys, the one to use first: current, next, previous epoch, join key."""
+        """Return the accepted keys in order of preference: current epoch, next epoch, previous epoch, join key."""
         now = self.epoch(unix_now)
         keys = self._accepted.get(now)
         if keys is None:  # needed for each datagram, and constant for an epoch
@@ -119,7 +119,7 @@ class Keyring:
         return keys
 
     def key(self, epoch: int | None) -> NetworkKey:
-        """Return the key of one epoch, or the join key for None."""
+        """Return the key of the given epoch, or the time-independent join key if the epoch is None."""
         if epoch is None:
             label, salt = JOIN, b"clock-free join"
         else:
@@ -129,7 +129,7 @@ class Keyring:
         return NetworkKey(label, self._current, salt)
 
     def rendezvous(self, unix_now: float, *, join: bool = False) -> Rendezvous:
-        """Return the rendezvous names to announce and to accept; `join` also announces the clock-free name."""
+        """Return the rendezvous names to announce and to accept. `join` adds a time-independent name to announce."""
         now = int(unix_now) // self._dht.interval
         names = [self._name(str(max(0, n))) for n in (now, now + 1, now - 1)]
         clock_free = self._name(JOIN)

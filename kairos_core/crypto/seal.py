@@ -1,4 +1,4 @@
-"""Encryption ("sealing") of datagrams, which every member can decrypt, and of secrets for specific peers.
+"""Encrypts ("seals") datagrams for all members of the network, and secrets for specific peers.
 
 A datagram is `version u8 | key id u32 | nonce 12 B | AES-256-GCM ciphertext | tag 16 B`, big endian; the first five
 bytes are authenticated too. The nonce is random instead of a counter, because all members share the key.
@@ -54,7 +54,7 @@ class DatagramSeal:
         return head + nonce + self._ciphers[self._current].encrypt(nonce, plaintext, head)
 
     def open(self, datagram: bytes) -> bytes:
-        """Return the plaintext. Raises ProtocolError (truncated, version, unknown_key, unseal)."""
+        """Decrypt a datagram to its plaintext. Raises ProtocolError (truncated, version, unknown_key, unseal)."""
         if len(datagram) <= SEAL_OVERHEAD:
             raise ProtocolError(Drop.TRUNCATED)
         version, key_id = _HEAD.unpack_from(datagram)
@@ -81,7 +81,7 @@ def nonce_of(datagram: bytes) -> bytes:
 
 
 def seal_to(recipients: Mapping[str, bytes], plaintext: bytes, context: bytes, random: bytes) -> dict[str, object]:
-    """Seal a secret to peers: `recipients` maps a name to its X25519 public key (32 bytes).
+    """Encrypt a secret for the given peers. `recipients` maps each name to a 32-byte X25519 public key.
 
     `context` binds the secret to its ledger key, so it cannot be copied to another. `random` is 64 fresh
     random bytes. Returns `{"to": {name: wrapped key}, "by": ephemeral public key, "text": ciphertext}`.
@@ -108,7 +108,7 @@ def is_exchange_key(public_key: bytes) -> bool:
 
 @cache
 def _throwaway_key() -> X25519PrivateKey:
-    """Create a throwaway key. Done lazily, because the library then loads another 1.5 MB."""
+    """Create a throwaway key on first use, because creating it makes the crypto library load another 1.5 MB."""
     return X25519PrivateKey.from_private_bytes(bytes(range(32)))
 
 

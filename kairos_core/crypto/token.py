@@ -66,7 +66,7 @@ class Otp:
 
 @dataclass(frozen=True, slots=True)
 class OtpPair:
-    """The rotating secrets: one for the rendezvous, one for the encryption."""
+    """A token's two rotating secrets: one for peer discovery (rendezvous), and one for encryption."""
 
     dht: Otp
     crypto: Otp
@@ -90,7 +90,7 @@ class Terms:
 
     @property
     def expected(self) -> int | None:
-        """The number of nodes to wait for: `nodes` if it matches the quorum, otherwise 2 x quorum - 1."""
+        """The number of nodes that the election waits for: `nodes` if it fits the quorum, else 2 x quorum - 1."""
         if self.quorum is None or (self.nodes is not None and self.nodes // 2 + 1 == self.quorum):
             return self.nodes
         return 2 * self.quorum - 1
@@ -172,7 +172,7 @@ class _Part:
             self._refuse(name, "input should be a public key")
 
     def secrets(self, name: str) -> tuple[bytes, ...]:
-        """Return the secrets in a list of hexadecimal words."""
+        """Parse a token field that holds secrets as hexadecimal strings separated by spaces."""
         if not _SECRETS.fullmatch(self.text(name)):
             self._refuse(name, "a character was changed")
         return tuple(map(bytes.fromhex, self.text(name).split()))
@@ -287,7 +287,7 @@ def _placeholder(token: str) -> str:
 
 
 def token_in(text: str) -> str | None:
-    """Return the token of a file that holds nothing but a token, None for any other file.
+    """Return the token if the file contains only a token, otherwise None.
 
     Such files come from `edgevpn -g`, which prints the YAML of a token, and from `kairos generate-token`. The token is
     not checked.
@@ -299,7 +299,7 @@ def token_in(text: str) -> str | None:
 
 
 def format_token(token: Token) -> str:
-    """Write a token as one line of base64: the key `kairos` first, then the keys in EdgeVPN's order."""
+    """Encode a token as one line of base64. The YAML key `kairos` comes first, then the others in EdgeVPN's order."""
     document = asdict(token)
     ours = document.pop("kairos")
     if ours:

@@ -59,7 +59,7 @@ MAX_WANTED = 64
 
 @dataclass
 class Comparison:
-    """A comparison in progress: the sketch cells received so far, all from the peer's ledger with this `digest`."""
+    """A running comparison with a peer's ledger: the sketch cells received so far, and that ledger's `digest`."""
 
     member: MemberState
     address: Address
@@ -70,7 +70,7 @@ class Comparison:
     blocks: dict[int, list[int]] = field(default_factory=dict)
 
     def missing(self) -> list[tuple[int, int]]:
-        """Return the blocks (start, count) of the prefix that have not arrived yet."""
+        """Return the blocks of sketch cells, as (start, count), that are needed but have not arrived yet."""
         small = range(FIRST_CELLS, min(self.size, MAX_CELLS), FIRST_CELLS)
         starts = [0, *small, *range(MAX_CELLS, self.size, MAX_CELLS)]
         return [(at, FIRST_CELLS if at < MAX_CELLS else MAX_CELLS) for at in starts if at not in self.blocks]
@@ -98,13 +98,13 @@ class AntiEntropy:
     # -- events -------------------------------------------------------------------------------------------------
 
     def changed(self, sender: PeerId | None, now: float) -> None:
-        """Note that an entry of `sender` (None: of this node) has changed the ledger."""
+        """Record that an entry from `sender` has changed the ledger. A `sender` of None means this node."""
         self._last_change = now
         if sender in self._backoff:
             self._backoff[sender] = (0, min(self._backoff[sender][1], now + RETRY_AFTER))
 
     def filled(self, now: float) -> None:
-        """Record that a stream delivered many new entries and may deliver more, which pauses comparisons."""
+        """Pause ledger comparisons, because a stream has delivered many new entries and may deliver more."""
         self._filling_until = now + FILL_TIMEOUT
 
     def synced(self) -> None:
@@ -116,7 +116,7 @@ class AntiEntropy:
         self._backoff.pop(peer, None)
 
     def compare(self, member: MemberState, digest: bytes, address: Address, now: float) -> None:
-        """Check the digest in a peer's ACK, and start a comparison if packet loss has made the ledgers differ."""
+        """Check the ledger digest in a peer's ACK, and start a comparison if lost packets left the ledgers unequal."""
         if digest == self._ledger.digest:
             self._backoff.pop(member.peer, None)
             self._differed, self._is_new = None, False
@@ -131,7 +131,7 @@ class AntiEntropy:
             self._ask(self._current, now)
 
     def may_stream(self, now: float) -> bool:
-        """Return True if a sync stream may be opened now, and record it as in progress."""
+        """Return True if a sync stream may be opened now. If so, also mark the sync as in progress."""
         if now < max(self._streaming_until, self._filling_until):
             return False
         self._streaming_until = now + STREAM_TIMEOUT
@@ -140,7 +140,7 @@ class AntiEntropy:
     # -- messages -----------------------------------------------------------------------------------------------
 
     def receive_compare(self, member: MemberState, asked: Compare, source: Address, now: float) -> None:
-        """Answer a COMPARE with cells of our sketch. Raises ProtocolError (greedy, malformed)."""
+        """Answer a COMPARE request with cells of our ledger's sketch. Raises ProtocolError (greedy, malformed)."""
         cells = self._ledger.sketch.encode(asked.start, asked.count)
         if now < self._filling_until:
             self._send(Cells(self._ledger.digest, asked.start, b""), source)
@@ -189,7 +189,7 @@ class AntiEntropy:
             self._ask(current, now)
 
     def _exchange_difference(self, current: Comparison, difference: set[bytes], now: float) -> None:
-        """Send the entries that the peer lacks and ask for those that we lack: by datagrams if they are few."""
+        """Send the entries that the peer lacks, and request those that we lack. Use datagrams if there are few."""
         self._is_new = False
         ids = sorted(difference)  # set order differs between processes, and a simulation seed must be repeatable
         held = {short_id: entry for short_id in ids if (entry := self._ledger.find(short_id))}
@@ -201,7 +201,7 @@ class AntiEntropy:
             self._stream(current, tuple(held), lacking, now)
 
     def _yield_to(self, member: MemberState, now: float) -> None:
-        """Defer to a peer that is comparing with us. If both started concurrently, the lower tag continues."""
+        """Delay our ledger comparison while the peer runs its own. If both have started, the lower peer tag wins."""
         times, due = self._backoff.get(member.peer, (0, 0.0))
         self._backoff[member.peer] = (times, max(due, now + CELLS_TIMEOUT))
         if self._current is not None and self._current.member is member and member.tag < self._ours:
@@ -210,7 +210,7 @@ class AntiEntropy:
     # -- time ---------------------------------------------------------------------------------------------------
 
     def handle_timer(self, now: float) -> None:
-        """Ask again for cells that were lost; after MAX_TRIES requests, ask for a stream."""
+        """Request lost sketch cells again. After MAX_TRIES requests, ask for a sync over a stream instead."""
         current = self._current
         if current is None or now < current.deadline:
             return

@@ -1,4 +1,4 @@
-"""The blocklist: peers and addresses whose entries are temporarily rejected because they sent forged ones.
+"""Temporarily rejects ledger entries from peers and addresses that have sent forged entries.
 
 Honest members verify each entry before forwarding it, so they never send a forged one; each costs us a signature check.
 On a stream we block the peer, which TLS has authenticated. A datagram proves only that its sender has the network key,

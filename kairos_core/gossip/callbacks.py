@@ -14,7 +14,7 @@ Send = Callable[[Datagram, Address], None]
 
 @dataclass(frozen=True, slots=True)
 class ProbeCallbacks:
-    """The functions that a `FailureDetector` calls. They must not call back into it."""
+    """The functions that a `FailureDetector` calls. They must not call the detector's own methods."""
 
     send: Send
     lived: Callable[[MemberState], None]

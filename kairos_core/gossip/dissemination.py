@@ -1,4 +1,4 @@
-"""Spreads new entries: pushes them to a few peers, and announces their IDs to a few more, which pull what they lack.
+"""Spreads new ledger entries. A few peers get the entries; a few others get the IDs and request missing entries.
 
 Each node forwards a new entry to random peers and to its neighbours in the ring of live peers
 (`Membership.neighbours`). Random peers make it fast. The ring makes it complete: without packet loss every node gets
@@ -79,7 +79,7 @@ class Disseminator:
         self._fetched: dict[bytes, float] = {}  # over a stream: id, and until when not to ask again
 
     def disseminate(self, entry: Entry, sender: PeerId | None, now: float) -> None:
-        """Queue a new entry that was written here, or came in a datagram, for `push_new`."""
+        """Queue a new entry, written locally or received by datagram, so that `push_new` sends it to peers."""
         holders = {sender, entry.author}
         self.newcomers.note(entry.short_id, holders, now)
         self._new.append((entry, holders, now))
@@ -106,7 +106,7 @@ class Disseminator:
                 self._late.extend((due, address, entry.short_id) for entry in small)
 
     def announce(self, entries: list[Entry], sender: PeerId, now: float) -> None:
-        """Announce the ids of entries that came over a stream: there may be thousands, and most peers hold them."""
+        """Announce only the IDs of entries received over a stream: there may be thousands, and most peers have them."""
         for entry in entries:
             self.newcomers.note(entry.short_id, {sender, entry.author}, now)
         if self._announced.has(None, len(entries), now):
@@ -119,7 +119,7 @@ class Disseminator:
         return self._asked.get(short_id, now) > now
 
     def ask(self, ids: Iterable[bytes], source: Address, now: float) -> None:
-        """Ask a peer by datagram for those entries that we lack and have not just asked for."""
+        """Request missing entries from a peer by datagram, unless they were requested recently."""
         missing = self._missing(ids, now, self._asked, self._fetched)
         self._asked.update(dict.fromkeys(missing, now + PULL_AGAIN))
         for at in range(0, len(missing), _IDS):
@@ -140,7 +140,7 @@ class Disseminator:
         self.give(member, [entry for short_id in ids if (entry := self._ledger.find(short_id))], source, now)
 
     def give(self, member: MemberState, entries: Iterable[Entry], to: Address, now: float) -> None:
-        """Send entries to a peer that lacks them, within its budget. Raises ProtocolError (greedy)."""
+        """Send missing entries to a peer, up to the limit for that peer. Raises ProtocolError (greedy)."""
         large: list[bytes] = []
         for push in in_datagrams(self._small(entries, large)):
             if not self.budget.has(member.peer, 0.0, now):
@@ -176,7 +176,7 @@ class Disseminator:
         return min(self._late[0][0] if self._late else inf, self.newcomers.due)
 
     def _missing(self, ids: Iterable[bytes], now: float, *asked: dict[bytes, float]) -> tuple[bytes, ...]:
-        """Return the ids of entries that we lack and have not just asked for, up to MAX_ASKED at a time."""
+        """Return up to MAX_ASKED IDs of entries that this node lacks and has not requested recently."""
         lacking = (i for i in ids if not self._ledger.knows(i) and all(each.get(i, 0.0) <= now for each in asked))
         return tuple(islice(lacking, MAX_ASKED - len(asked[0])))
 
@@ -192,7 +192,7 @@ class Disseminator:
             self._send(kind(tuple(ids[at : at + _IDS])), address)
 
     def _targets(self, without: set[PeerId | None]) -> tuple[list[_Target], list[_Target]]:
-        """Return the peers to push a new entry to, and those to announce it to; in small networks that is everybody."""
+        """Return the peers that get a new entry, and those that get only its ID. Small networks use all peers."""
         before, after = self._membership.neighbours()
         picked = {m.peer: m for m in (after, before) if m is not None and m.peer not in without}
         wanted = PUSH_FANOUT + ANNOUNCE_FANOUT - len(picked)

@@ -1,4 +1,4 @@
-"""The failure detector: one probe per second, indirect probes if it fails, and suspicion before a member is dead.
+"""Detects failed members: sends one probe per second, retries through peers, and suspects before it declares dead.
 
 Source: Das, Gupta, Motivala 2002, "SWIM", sections 3.1 and 4.2. Each second this node pings one live member, in the
 order of `probe_targets`. A member that does not answer is pinged again, also through HELPERS other members. After one
@@ -91,7 +91,7 @@ class FailureDetector:
         self._schedule(member)
 
     def saw(self, member: MemberState, address: Address | None, now: float, incarnation: int | None = None) -> None:
-        """Record proof that a member is alive. `address` is its source, or None for an indirect answer."""
+        """Record that a member is alive. `address` is where its answer came from, or None if it came indirectly."""
         was_alive, was_dead = member.alive, member.life is Life.DEAD
         if self._table.saw(member, now, incarnation):
             self._broadcast(member.update, now)
@@ -120,7 +120,7 @@ class FailureDetector:
         self._relayed.test(member, source)
 
     def receive_push(self, member: MemberState, source: Address, now: float) -> None:
-        """Probe the source address of pushed entries if their sender is not known to be alive.
+        """Probe the address from which a PUSH message came, unless its sender is already known to be alive.
 
         The addresses that a member behind a NAT publishes in the ledger may be unreachable from here.
         """
@@ -147,7 +147,7 @@ class FailureDetector:
         self.receive_updates(ack.updates, now)
 
     def _accept_late(self, member: MemberState, ack: Ack, now: float) -> None:
-        """Accept the answer to a probe that has ended, once. Raises ProtocolError (replayed)."""
+        """Accept the first late answer to a probe that has already ended. Raises ProtocolError (replayed)."""
         delay = now - dict(member.overdue).get(ack.nonce, -inf)
         if delay > MAX_DELAY or ack.incarnation < member.incarnation:
             raise ProtocolError(Drop.REPLAYED, "ack")
@@ -213,7 +213,7 @@ class FailureDetector:
         self._schedule(member)
 
     def _recheck_outdated(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
-        """Probe a member that peers report as suspect or dead with an outdated incarnation.
+        """Probe a member that peers report as suspect or dead, if their report has an old incarnation number.
 
         The member has refuted the report, but may have died since. A node that received the refutation rejects the
         older update, and would otherwise detect the death only in its own round: after up to one second per member.
@@ -227,20 +227,20 @@ class FailureDetector:
             self._schedule(member)
 
     def _compare(self, sender: MemberState, ping: Ping, now: float) -> None:
-        """Probe a member if the census in a ping shows that its sender disagrees about whether that member is alive."""
+        """Probe a member if a ping's checksum of live nodes (census) shows that its sender disagrees about it."""
         member = self._table.odd_one(ping.nonce, ping.census)
         if member is not None and member is not sender and not member.alive:
             member.witness = sender
         self._probe_later(member, now)
 
     def _probe_later(self, member: MemberState | None, now: float) -> None:
-        """Probe a member in doubt, after a wait in which an update or an ACK may arrive and cancel the probe."""
+        """Schedule a probe of a member whose state is uncertain. An update or ACK that arrives first cancels it."""
         if member is not None and member.probe is None and member.next_probe == inf:
             member.next_probe = now + self._table.suspicion * (1.0 + self._random.random())
             self._schedule(member)
 
     def _probe_all_dead(self, now: float, witness: MemberState | None = None) -> None:
-        """Probe all dead members, since one has returned: the same broken link may have cut off others too."""
+        """Probe all dead members after one comes back, because the same link failure may have affected others."""
         if now < self._tried_dead + DEAD_PROBE_PAUSE:
             return
         self._tried_dead = now
@@ -301,7 +301,7 @@ class FailureDetector:
             self._start(member, now)
 
     def _run_due(self, member: MemberState, now: float) -> None:
-        """Run the actions that are due for one member, and schedule its next timer."""
+        """Run the probe and timeout actions that are due for one member, and schedule its next timer."""
         late = now - member.due
         if late > MAX_TIMER_DELAY and (member.probe or member.life is Life.SUSPECT):
             member.suspected = max(member.suspected, now - self._table.suspicion + PROBE_INTERVAL)
@@ -402,5 +402,5 @@ class FailureDetector:
 
 
 def _update_of(member: MemberState) -> MembershipUpdate | None:
-    """Return the update that a suspect or dead member needs first, to refute it in time; None for other members."""
+    """If a member is suspect or dead, return the update that says so, for the member to refute. Otherwise None."""
     return member.update if member.life in (Life.SUSPECT, Life.DEAD) else None

@@ -28,7 +28,7 @@ from kairos_core.model import Address, PeerId
 
 
 class Introducer:
-    """Makes this node known to others, by its entry in `peers`."""
+    """Introduces this node to other nodes by sending them its entry from the `peers` bucket."""
 
     def __init__(
         self, me: PeerId, ledger: Ledger, prober: FailureDetector, disseminator: Disseminator, send: Send
@@ -36,13 +36,13 @@ class Introducer:
         self._me, self._ledger, self._detector, self._disseminator, self._send = me, ledger, prober, disseminator, send
 
     def hail(self, address: Address) -> None:
-        """Send a hello: push this node's own `peers` entry to an address."""
+        """Introduce this node by sending its `peers` entry to an address."""
         own = self._ledger.held(PEERS, str(self._me))
         if own is not None and len(own.raw) <= MAX_PUSH:
             self._send(Push((own.raw,)), address)
 
     def receive_who(self, member: MemberState, asked: Who, source: Address, now: float) -> None:
-        """Handle a WHO by sending our `peers` entry to its sender. Raises ProtocolError (replayed, greedy)."""
+        """Answer a WHO request with this node's `peers` entry. Raises ProtocolError (replayed, greedy)."""
         self._detector.receive_ack(member, Ack(asked.nonce, asked.incarnation, asked.digest), source, now)
         own = self._ledger.held(PEERS, str(self._me))
         if own is not None:

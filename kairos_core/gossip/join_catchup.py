@@ -1,4 +1,4 @@
-"""Announces to a new peer the IDs of all entries that this node receives in the first second after that peer joined.
+"""Helps a new peer catch up: for one second after it joins, this node sends it the ID of every entry received.
 
 The new peer has our ledger, but few nodes know it yet, so new entries reach it only by chance (`dissemination`).
 Without these announcements, two peers that join through the same node at the same time would miss each other.
@@ -25,7 +25,7 @@ MAX_ANNOUNCED = 1024
 
 
 class JoinCatchup:
-    """The newcomers of the last second, and the ids to announce to each."""
+    """The peers that joined in the last second, and the IDs of the ledger entries to announce to each."""
 
     def __init__(self) -> None:
         self._newcomers: dict[PeerId, tuple[MemberState, float]] = {}
@@ -39,7 +39,7 @@ class JoinCatchup:
             self._newcomers[member.peer] = (member, now + CATCHUP_TIME)
 
     def note(self, short_id: bytes, without: set[PeerId | None], now: float) -> None:
-        """Queue the id of a new entry for all newcomers but those in `without`."""
+        """Queue a new entry's ID for announcement to all recently joined peers, except those in `without`."""
         for peer, (_, until) in self._newcomers.items():
             ids = self._ids.setdefault(peer, [])
             if until > now and peer not in without and len(ids) < MAX_ANNOUNCED:
@@ -47,7 +47,7 @@ class JoinCatchup:
                 self.due = min(self.due, now + BATCH_DELAY)
 
     def to_send(self, now: float) -> Iterator[tuple[Address, list[bytes]]]:
-        """Yield the address and the ids for each newcomer, if announcements are due."""
+        """Yield each recently joined peer's address and the entry IDs for it, if announcements are due."""
         if now < self.due:
             return
         queued, self._ids, self.due = self._ids, {}, float("inf")

@@ -37,13 +37,13 @@ class LateAnswers:
         self._slow: dict[PeerId, tuple[float, float]] = {}  # scale, and until when it applies
 
     def record(self, member: MemberState, delay: float, now: float) -> None:
-        """Record an answer that took `delay`, a multiple of the normal timeout."""
+        """Record a late answer to a probe. `delay` is its response time as a multiple of the normal timeout."""
         if delay > 1.0:
             member.timeout_scale = min(MAX_SCALE, MARGIN * delay)
             self._slow[member.peer] = (member.timeout_scale, now + MEMORY)
 
     def update(self, members: Iterable[MemberState], now: float) -> None:
-        """Forget old answers and set the scales of all members. Costs nothing while no peer is slow."""
+        """Forget old late answers, and update each member's `timeout_scale`. Costs nothing if no peer is slow."""
         if not self._slow:
             return
         self._slow = {peer: slow for peer, slow in self._slow.items() if slow[1] > now}

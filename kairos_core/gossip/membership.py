@@ -95,7 +95,7 @@ class MemberState:
 
     @property
     def address(self) -> Address | None:
-        """The address that answered last, else the first to try."""
+        """The peer's address that answered most recently or, if none has, the first address to try."""
         return self.candidates[0] if self.candidates else None
 
     @property
@@ -104,12 +104,12 @@ class MemberState:
         return MembershipUpdate(self.life, self.incarnation, self.tag)
 
     def learn(self, addresses: Iterable[Address]) -> None:
-        """Add addresses to try, behind those known."""
+        """Append new addresses to the list of addresses at which to try this peer."""
         known = dict.fromkeys((*self.candidates, *addresses))
         self.candidates = list(known)[:MAX_CANDIDATES]
 
     def prefer(self, address: Address, now: float) -> None:
-        """Put the address that just worked first; a relayed one only if no direct address has worked recently."""
+        """Move an address that just worked to the front. A relayed one moves only if no direct one worked lately."""
         if address.is_detour and now < self.direct_at + PROOF:
             self.learn([address])
             return
@@ -121,7 +121,7 @@ class MemberState:
 
 
 class Membership:
-    """The table of peers, without this node. `ours` is the tag of this node, its place in the ring."""
+    """The table of peers, without this node. `ours` is this node's tag (short ID), its position in the ring."""
 
     def __init__(self, ours: bytes) -> None:
         self.members: dict[PeerId, MemberState] = {}
@@ -133,7 +133,7 @@ class Membership:
         self._alive_peers: frozenset[PeerId] | None = None  # a cache; None after a peer died or returned
 
     def add(self, peer: PeerId, tag: bytes, addresses: Sequence[Address]) -> tuple[MemberState, bool]:
-        """Add a peer, or further addresses of a known one; return it, and whether it is new."""
+        """Add a peer, or new addresses of a known peer. Return its state, and whether the peer is new."""
         member = self.members.get(peer)
         is_new = member is None
         if member is None:
@@ -157,7 +157,7 @@ class Membership:
 
     @property
     def alive_peers(self) -> frozenset[PeerId]:
-        """The ids of the peers that are alive, as far as we know; the same object until that changes."""
+        """The IDs of the peers that are believed to be alive. The set is cached until it changes."""
         if self._alive_peers is None:
             self._alive_peers = frozenset(member.peer for member in self.alive())
         return self._alive_peers
@@ -168,11 +168,11 @@ class Membership:
         return len(self._ring) + 1
 
     def living(self, place: int) -> MemberState:
-        """Return the live peer at an index from 0 to size - 2 in tag order, in constant time."""
+        """Return the live peer at an index (0 to size - 2) in the list sorted by tag. Takes constant time."""
         return self._by_tag[self._ring[place]]
 
     def ahead(self, distance: int) -> MemberState:
-        """Return the live peer that follows this node in the ring after `distance` others. There must be one."""
+        """Return the next live peer in the ring, skipping `distance` peers. At least one peer must be alive."""
         return self.living((bisect_left(self._ring, self._ours) + distance) % len(self._ring))
 
     def neighbours(self) -> tuple[MemberState | None, MemberState | None]:
@@ -187,7 +187,7 @@ class Membership:
         return self.living(at - 1), self.living(at % len(self._ring))
 
     def census(self, nonce: int) -> bytes:
-        """Return the XOR of the tags of the live nodes, including this one, in the sample that a nonce selects.
+        """Return a checksum (XOR of tags) of a sample of the live nodes, this one included. The nonce picks the sample.
 
         The nonce's lowest three bits are the sample's depth; the other bits, with a 1 appended, are a factor. A tag is
         in the sample if tag x factor modulo 2^64 is below 2^(64 - depth). Takes 0.1 us per live node.
@@ -204,7 +204,7 @@ class Membership:
         return counted.to_bytes(TAG)
 
     def odd_one(self, nonce: int, census: bytes) -> MemberState | None:
-        """Return the one member about whose liveness the sender of a census disagrees with us.
+        """Compare a peer's checksum of live nodes with ours, and return the one member on which they differ.
 
         Returns None if there is no such member, or several. The chance that two differences look like the tag of a
         third member is the number of members in 2^64.
@@ -214,11 +214,11 @@ class Membership:
 
     @property
     def suspicion(self) -> float:
-        """Seconds that a suspect has to refute, in a network of the present size."""
+        """The seconds that a suspected member has to prove that it is alive. Depends on the network size."""
         return max(MIN_SUSPICION, SUSPICION * log10(self.size + 1))
 
     def become(self, member: MemberState, life: Life) -> None:
-        """Set the state of a member, in the table, the ring and the census."""
+        """Set a member's state, and update the ring and the checksum of live nodes (census) to match."""
         was_alive, member.life = member.alive, life
         if member.alive is not was_alive:
             self._alive_peers = None
@@ -233,7 +233,7 @@ class Membership:
             self.dead.pop(member.peer, None)
 
     def saw(self, member: MemberState, now: float, incarnation: int | None = None) -> bool:
-        """Record proof that a member is alive. Return True if it refutes a suspicion, which peers must then be told."""
+        """Record that a member is alive. Return True if this refutes a suspicion, so that peers must be informed."""
         was, then = member.life, member.incarnation
         member.heard, member.misses = now, 0
         if incarnation is not None:

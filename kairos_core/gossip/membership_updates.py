@@ -22,7 +22,7 @@ PUSH_DELAY = 0.02
 
 
 class UpdateQueue:
-    """The membership updates that a node has yet to send. One for each peer: the newest."""
+    """The membership updates that this node still has to send. Only the newest update about each peer is kept."""
 
     def __init__(self) -> None:
         self._waiting: dict[bytes, tuple[MembershipUpdate, int]] = {}  # with sends left; least sent ones first
@@ -30,7 +30,7 @@ class UpdateQueue:
         self.due = float("inf")
 
     def add(self, update: MembershipUpdate, members: int, now: float) -> None:
-        """Send this update from now on; it replaces an older one about the same peer."""
+        """Queue a membership update for sending. It replaces any older update about the same peer."""
         self._waiting.pop(update.tag, None)
         self._waiting[update.tag] = (update, REPEATS * ceil(log10(members + 1)))
         self._fresh[update.tag] = update
@@ -50,7 +50,7 @@ class UpdateQueue:
         return (first, *piggybacked) if first is not None else tuple(piggybacked)
 
     def to_push(self, now: float) -> Iterable[tuple[MembershipUpdate, ...]]:
-        """Yield the updates that are new since the last push, if a push is due, in as few messages as hold them."""
+        """If a push is due, yield the membership updates added since the last push, in as few messages as possible."""
         if now < self.due:
             return
         items, self._fresh, self.due = list(self._fresh.values()), {}, float("inf")

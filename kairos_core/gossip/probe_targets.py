@@ -1,4 +1,4 @@
-"""The order in which live members are probed. All nodes share it, so each member is probed in every turn. Pure.
+"""Defines the order of probes. All nodes use the same order, so every live member is probed in each turn. No I/O.
 
 If each node shuffles independently, as in SWIM, a member goes unprobed for a whole turn with a chance of 1/e, and for
 three with 5 %. Here the wall clock numbers the turns, and in each turn every node probes the member at the same
@@ -18,7 +18,7 @@ from kairos_core.model import Address
 
 
 def distances(turn: int, peers: int) -> tuple[int, ...]:
-    """Return each distance from 0 to `peers` - 1 once: that of this turn, then those to take if its member is busy."""
+    """Return the ring distances (0 to `peers` - 1) of the members to probe: this turn's target, then fallbacks."""
     number, at = divmod(turn, peers)
     order = _round(number, peers)
     return order[at:] + order[:at]
@@ -46,14 +46,14 @@ WITNESS_MISSES = 4
 def ask_for_help(
     member: MemberState, nonce: int, send: Callable[[Datagram, Address], None], drawn: Iterable[MemberState] = ()
 ) -> None:
-    """Request an indirect probe of a member from its witness and from the random peers in `drawn`, once each."""
+    """Ask other peers to probe a member: its usual helper (`witness`) and the random peers in `drawn`, once each."""
     for helper in dict.fromkeys((member.witness, *drawn)):
         if helper is not None and helper.alive and helper.address is not None:
             send(Probe(nonce, member.tag), helper.address)
 
 
 def review_witness(member: MemberState, table: Membership) -> None:
-    """Guess a witness for a new member that has missed probes, or drop the witness of a dead member."""
+    """Pick a helper for indirect probes (`witness`) if a new member misses probes; drop it if the member is dead."""
     if member.life is Life.DEAD and member.misses % WITNESS_MISSES == 0:
         member.witness = None
     elif member.life is Life.UNKNOWN and member.witness is None and member.misses >= MISSES_BEFORE_GUESS:

@@ -14,7 +14,7 @@ from kairos_core.model import Address, PeerId
 
 
 class RelayedProber:
-    """Finds a member's alternative path: a relay if it does not answer, or a direct path if it is relayed."""
+    """Looks for another path to a member: a relay if the member is silent, or a direct path if it is relayed."""
 
     def __init__(
         self,
@@ -27,7 +27,7 @@ class RelayedProber:
         self._random, self._ping, self._find, self._ours = random, ping, find, ours
 
     def begin(self, member: MemberState) -> Address | None:
-        """Start a probe and return the address to ping. If it is relayed, also test a direct path."""
+        """Start a probe and return the address to ping. If that address is relayed, also test a direct path."""
         if member.address is None and (relayed := self._find(member.peer)) is not None:
             member.learn([relayed])
         self._search(member)

@@ -43,7 +43,7 @@ OriginalHash = int
 
 
 class Republisher:
-    """Decides which originals this node republishes. Tracks the ledger; call `plan` once a minute."""
+    """Chooses the offline authors' entries that this node republishes. Call `plan` once a minute."""
 
     def __init__(self, ledger: Ledger, me: PeerId) -> None:
         self._ledger, self._me = ledger, me
@@ -64,7 +64,7 @@ class Republisher:
         return tuple(hash(raw) for raw in originals_in(entry, self._ledger.held))
 
     def plan(self, living: Iterable[bytes], unix_now: float) -> dict[str, Any]:
-        """Return the values that this node must publish in `carried`, by key; None deletes an entry.
+        """Return this node's changes to the `carried` bucket (republished entries), by key. None deletes an entry.
 
         `living` are the tags of the live peers. Takes 5 us per original.
         """
@@ -79,7 +79,7 @@ class Republisher:
     # -- choosing the originals -----------------------------------------------------------------------------------
 
     def _wanted(self, ring: list[int], unix_now: float) -> dict[OriginalHash, Entry]:
-        """Return the originals that this node must republish now."""
+        """Return the entries of offline authors that this node must republish now."""
         republishers, before = self._republishers(unix_now), self._rounds
         self._rounds = {}
         wanted = {}
@@ -99,12 +99,12 @@ class Republisher:
         return wanted
 
     def _author_may_renew(self, entry: Entry, unix_now: float) -> bool:
-        """Return True if the ledger holds the original and its author still has time to renew it."""
+        """Return True if an entry is still in the ledger and its author still has time to renew it."""
         held = self._ledger.held(entry.bucket, entry.key)
         return held is not None and held.id == entry.id and _is_young(entry, unix_now)
 
     def _republishers(self, unix_now: float) -> dict[OriginalHash, list[int]]:
-        """Return the tags of the republishers of each original. This node's batches always count: it renews them."""
+        """Return the tags of the nodes that republish each entry. This node always counts, as it renews its copies."""
         republishers: dict[OriginalHash, list[int]] = {}
         tags: dict[PeerId, int] = {}
         for entry, hashes in self._batches.values():
@@ -116,7 +116,7 @@ class Republisher:
         return republishers
 
     def _candidate_count(self, entry: Entry, ring: list[int], rounds: int) -> int:
-        """Return the number of candidate republishers of an original after this many rounds without one."""
+        """Return how many nodes should try to republish an entry, after `rounds` rounds in which no node did."""
         if rounds == 0 and not entry.is_deleted:
             author = self._tag_of(entry.author)
             if ring[bisect_left(ring, author) % len(ring)] == author:
@@ -124,16 +124,16 @@ class Republisher:
         return FIRST_CANDIDATES << 2 * min(rounds, 16)
 
     def _position(self, entry: Entry) -> int:
-        """Return the ring position at which the candidates for republishing an original start."""
+        """Return an entry's position in the ring of members. The members after that position may republish it."""
         place = f"{entry.bucket}/{entry.key}".encode()
         return int.from_bytes(hashlib.blake2b(place, digest_size=8, key=self._ledger.network).digest())
 
     def _distance(self, ring: list[int], entry: Entry) -> int:
-        """Return how many live members precede this node as candidates for republishing an original."""
+        """Return how many live members are ahead of this node in the line to republish an entry."""
         return (bisect_left(ring, self._tag) - bisect_left(ring, self._position(entry))) % len(ring)
 
     def _first(self, tags: list[int], entry: Entry) -> int:
-        """Return the one of several republishers of an original that must continue."""
+        """If several nodes republish the same entry, return the tag of the node that must continue to do so."""
         if len(tags) == 1:
             return tags[0]
         at = self._position(entry)
@@ -155,7 +155,7 @@ def _is_young(entry: Entry, unix_now: float) -> bool:
 
 
 def _repack(mine: Mapping[str, tuple[OriginalHash, ...]], wanted: Mapping[OriginalHash, Entry]) -> dict[str, Any]:
-    """Return the batches that must change, by name, so that each wanted original is in one batch of this node.
+    """Return the batches to rewrite, by name, so that each entry that this node republishes is in one batch.
 
     A batch is repacked if half of its originals are no longer wanted, or if it is half empty and more are waiting.
     """

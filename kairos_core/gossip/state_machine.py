@@ -1,4 +1,4 @@
-"""One node's gossip as a state machine: datagrams, clock readings and entries in; datagrams and events out.
+"""The gossip state machine of one node. It takes datagrams, times and entries, and emits datagrams and events.
 
 `Gossip` only dispatches messages: `dissemination` spreads new entries, `anti_entropy` repairs differences,
 `failure_detector` and `membership` detect failures, and `join` introduces unknown nodes.
@@ -239,7 +239,7 @@ class Gossip:
             self._disseminator.announce([change.entry for change in merged], sender, now)
 
     def ban(self, peers: Collection[PeerId]) -> None:
-        """Forget revoked peers and refuse their datagrams and streams. Their entries stay, so that digests agree."""
+        """Forget revoked peers and refuse their traffic. Keep their entries, so that ledger digests still match."""
         self._banned = {tag_of(peer, self.ledger.network): peer for peer in peers}
         for peer in peers:
             self._forget(peer)
@@ -280,7 +280,7 @@ class Gossip:
             return None
 
     def expire(self, unix_now: float) -> list[Entry]:
-        """Forget entries past their lease, and the silent peers whose `peers` entries expired; return the entries."""
+        """Remove and return expired ledger entries. Also forget silent peers whose `peers` entry has expired."""
         over = self.ledger.expire(unix_now)
         for entry in over:
             member = self.membership.members.get(entry.author) if entry.bucket == PEERS else None
@@ -297,7 +297,7 @@ class Gossip:
         return change
 
     def hail(self, address: Address, unix_now: float) -> None:
-        """Send a hello datagram to an address that a discovery found."""
+        """Send a hello datagram to an address that a discovery plugin has found."""
         self._use_keys(unix_now)
         self._introducer.hail(address)
 

@@ -19,18 +19,18 @@ from kairos_core.ledger.quota import MAX_ENTRIES
 
 
 def offer(ledger: Ledger) -> Offer:
-    """Return the caller's first message: its entry IDs, up to the listener's limit."""
+    """Return the first message of the peer that starts a sync: its entry IDs, up to the receiver's limit."""
     return Offer(b"".join(islice(ledger.short_ids(), MAX_ENTRIES)))
 
 
 def settle(ledger: Ledger, give: Iterable[bytes], want: Iterable[bytes]) -> Iterator[Message]:
-    """Yield the messages of a caller that knows which entries differ: ids of entries to send, and ids to ask for."""
+    """Yield the messages that send the entries with the IDs in `give`, and request those in `want`."""
     yield from _entries(ledger, give)
     yield Want(b"".join(want))
 
 
 def answer(ledger: Ledger, message: Message) -> Iterator[Message]:
-    """Yield the answers to a peer's message; none for ENTRIES and DONE.
+    """Yield the responses to a peer's sync message. ENTRIES and DONE messages get no response.
 
     Raises ProtocolError (oversized, malformed).
     """

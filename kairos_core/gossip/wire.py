@@ -73,7 +73,7 @@ BATCH_BYTES = 256 * 1024
 
 
 class Life(IntEnum):
-    """The state of a peer, as far as we know. Only the last three are sent."""
+    """The liveness state of a peer, as this node sees it. Only the last three states are sent to other nodes."""
 
     UNKNOWN = 0  # in the ledger, but has not answered yet
     ALIVE = 1
@@ -83,7 +83,7 @@ class Life(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class MembershipUpdate:
-    """The state of a peer in one of its incarnations, as a member reports it (see `membership`)."""
+    """A member's report on a peer's liveness, with that peer's incarnation number (see `membership`)."""
 
     life: Life
     incarnation: int
@@ -168,12 +168,12 @@ Datagram = Ping | Ack | Push | Have | Pull | Bulk | Compare | Cells | Updates | 
 
 
 def tag_of(peer: PeerId, network: bytes) -> bytes:
-    """Return the eight bytes that stand for a peer in datagrams of this network."""
+    """Return a peer's tag: the 8-byte short ID that identifies it in this network's datagrams."""
     return hashlib.blake2b(peer.public_key, digest_size=TAG, key=network).digest()
 
 
 def encode_datagram(tag: bytes, message: Datagram) -> bytes:
-    """Write a datagram's plaintext."""
+    """Encode a gossip message as the plaintext of a datagram."""
     kind, body = _body(message)
     return bytes((kind,)) + tag + body
 
@@ -296,7 +296,7 @@ _DECODERS: dict[int, Callable[[bytes], Datagram]] = {
 
 
 def split_ids(joined: bytes) -> Iterator[bytes]:
-    """Split concatenated short IDs."""
+    """Split a byte string into the short entry IDs that it contains."""
     return (joined[at : at + SHORT_ID] for at in range(0, len(joined), SHORT_ID))
 
 
@@ -344,7 +344,7 @@ Message = Hello | Offer | Entries | Want | Done
 
 
 def encode_message(message: Message) -> bytes:
-    """Write a stream message."""
+    """Encode a message for sending over a stream."""
     match message:
         case Hello(port, unix_ms):
             return pack([1, HELLO_VERSION, port, unix_ms])
@@ -359,7 +359,7 @@ def encode_message(message: Message) -> bytes:
 
 
 def decode_message(raw: bytes) -> Message:
-    """Read a stream message. Raises ProtocolError (malformed, version, unknown_kind)."""
+    """Decode a message that was received over a stream. Raises ProtocolError (malformed, version, unknown_kind)."""
     match unpack(raw):
         case [1, int(version), int(port), int(unix_ms)]:
             if version != HELLO_VERSION:

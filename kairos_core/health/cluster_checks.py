@@ -37,7 +37,7 @@ class ClusterFacts:
 
     @property
     def situation(self) -> Situation:
-        """The facts that the summary needs: which machines answer."""
+        """The facts that the status summary needs, such as which machines are responding."""
         return Situation(self.view, self.actions.decision, self.arriving, self.is_linked)
 
     def name_of(self, peer: PeerId) -> str:
@@ -45,7 +45,7 @@ class ClusterFacts:
 
 
 def examine(facts: ClusterFacts) -> tuple[Finding, ...]:
-    """Return the findings of all checks, in reading order.
+    """Run all cluster checks, and return their findings in the order in which they are shown.
 
     A disconnected machine reports nothing about other machines: see `health.summary`.
     """
@@ -55,7 +55,7 @@ def examine(facts: ClusterFacts) -> tuple[Finding, ...]:
 
 
 def _revocations(it: ClusterFacts) -> Finding | None:
-    """Check that no master fails to remove a revoked node."""
+    """Report revoked nodes that a master has failed to remove from the cluster."""
     failed = list(node_removal.failed_removals(it.view, it.actions.decision)) if it.actions.decision else []
     if not failed:
         return None
@@ -210,7 +210,7 @@ def _engines(it: ClusterFacts) -> Finding | None:
 
 
 def _held(it: ClusterFacts) -> Finding | None:
-    """Check whether this disk holds the control plane of a cluster that the network has abandoned."""
+    """Check whether this machine's disk holds the control plane of an abandoned cluster."""
     served, decision = it.actions.local.durable.served, it.actions.decision
     if decision is None or it.actions.phase != "waiting" or not served:
         return None

@@ -1,4 +1,4 @@
-"""Describes which machines a node's tunnels do not reach directly. Pure.
+"""Describes which machines a node cannot reach through a direct VPN tunnel. No I/O.
 
 Nodes publish only these exceptions, so a network in which all tunnels work sends nothing about them.
 """
@@ -26,13 +26,13 @@ class Connectivity:
 
     @classmethod
     def of_members(cls, members: Iterable[Mapping[str, Any]]) -> Connectivity:
-        """Find the unreached and relayed peers among the `members` of a network's state."""
+        """Find the unreachable and the relayed peers in the `members` list of a network plugin's status."""
         ways = [(way_to(member), member.get("peer")) for member in members]
         return cls(*(_peers(peer for way, peer in ways if way == kind) for kind in ("waiting", "relayed")))
 
     @classmethod
     def decode(cls, content: object) -> Connectivity:
-        """Decode a peer's entry, skipping malformed parts. Never raises."""
+        """Decode the connectivity that a peer has published, skipping malformed parts. Never raises."""
         fields = content if isinstance(content, Mapping) else {}
         lists = (fields.get("unreached"), fields.get("relayed"))
         return cls(*(_peers(each[:MAX_NAMED] if isinstance(each, list | tuple) else ()) for each in lists))
@@ -46,12 +46,12 @@ class Connectivity:
         return Connectivity(self.unreached & other.unreached, self.relayed & other.relayed)
 
     def among(self, peers: frozenset[PeerId]) -> Connectivity:
-        """Return a copy that is limited to these peers."""
+        """Return a copy of this connectivity report that includes only the given peers."""
         return self & Connectivity(peers, peers)
 
 
 def members_of(state: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    """Return the `members` of a network's state, one per tunnel; empty if the network lists no tunnels."""
+    """Return the `members` list of a network plugin's status (one item per tunnel), or an empty list."""
     members = state.get("members")
     return [each for each in members if isinstance(each, Mapping)] if isinstance(members, list) else []
 
@@ -64,7 +64,7 @@ def way_to(member: Mapping[str, Any]) -> str:
 
 
 def examine_reach(it: Situation, reaches: Mapping[PeerId, Connectivity]) -> Iterator[Finding]:
-    """Report the other machine that lacks the most tunnels. The network plugin checks this node's own tunnels."""
+    """Report the peer with the most missing tunnels. This node's own tunnels are checked by the network plugin."""
     me = it.view.me
     lacking = {peer: lost for peer, reach in reaches.items() if peer != me and (lost := reach.unreached - {me})}
     if lacking:

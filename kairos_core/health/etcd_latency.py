@@ -15,7 +15,7 @@ round trip (etcd.io, Tuning). k3s uses 0.5 s, which leaves a margin."""
 
 
 def examine_distance(view: View, decision: Decision | None, round_trips: Mapping[PeerId, float]) -> Iterator[Finding]:
-    """Yield a finding if this node is a master with high latency to others. `round_trips` are measured from here."""
+    """Yield a finding if this node is a master and its `round_trips` to the other masters are slow."""
     masters = roles.masters(view, decision) if decision is not None else set()
     if view.me not in masters:
         return

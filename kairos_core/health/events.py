@@ -1,4 +1,4 @@
-"""Records the recent events of a cluster, by comparing each view with the one before. Pure."""
+"""Records the recent events of a cluster, by comparing each view of the cluster with the previous one. No I/O."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class History:
         self._before: Situation | None = None
 
     def note(self, now: Situation, unix_now: float) -> None:
-        """Record the changes since the previous situation. Unchanged tables of the view are skipped."""
+        """Record the cluster's changes since the previous call as events. Unchanged parts of the view are skipped."""
         before, self._before = self._before, now
         if before is not None:
             changes = (*self._liveness(before, now, unix_now), *_decision(before, now), *_reports(before, now))

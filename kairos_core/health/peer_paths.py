@@ -20,7 +20,7 @@ _FORWARD = "enable PCP or NAT-PMP on one of the routers, or forward the UDP port
 
 @dataclass(frozen=True, slots=True)
 class PathFacts:
-    """The facts about the path to one live peer. `ours` and `theirs` are `Reachability` values, or empty."""
+    """The facts about the path to a live peer. `ours` and `theirs` hold each side's `Reachability`, or are empty."""
 
     endpoint: Address | None = None  # where the peer answers
     relay: str = ""
@@ -41,7 +41,7 @@ class PeerPath:
 
 
 def explain_path(facts: PathFacts) -> PeerPath:
-    """Return the kind of a path and its reason."""
+    """Describe how this node reaches a peer (directly, by hole punching or by relay), and why."""
     if facts.relay:
         reason, remedy = _obstacle(facts)
         return PeerPath(RELAYED, reason, facts.relay, remedy)
@@ -68,7 +68,7 @@ def _opening(facts: PathFacts, endpoint: Address) -> str:
 
 
 def _is_translated(facts: PathFacts, endpoint: Address) -> bool:
-    """Return True if an IPv4 endpoint is the peer's router. Peers behind a symmetric NAT publish no such address."""
+    """Return True if an IPv4 endpoint belongs to the peer's NAT router. A symmetric NAT's address is not published."""
     hosts = [text.rpartition(":")[0] for text in facts.published]
     has_external = len(hosts) > 1 and facts.theirs != Reachability.SYMMETRIC
     return endpoint.host not in (hosts[:-1] if has_external else hosts)

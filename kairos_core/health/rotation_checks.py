@@ -1,4 +1,4 @@
-"""The findings of `kairos status` and `kairos doctor` on secret rotation and enrollment. Pure."""
+"""The findings of `kairos status` and `kairos doctor` on secret rotation and enrollment. No I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ MAX_NAMED = 3
 
 
 def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
-    """Return a finding on why this machine may not join, or None if it is a member."""
+    """Return a finding that explains why this machine may not join the network, or None if it is a member."""
     if not holder.is_waiting:
         return None
     if me in holder.book.revoked:
@@ -27,7 +27,7 @@ def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
 
 
 def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> Iterator[Finding]:
-    """Yield the findings on the network secret and on pending machines that need the administrator's action."""
+    """Yield findings about the network secret, and about machines that wait for the administrator's approval."""
     revoked, lineage = holder.book.revoked, holder.lineage
     if revoked & lineage.recipients or (revoked and not holder.eras):
         message = "a revoked machine still has the network's secret, and can come back under a new identity"

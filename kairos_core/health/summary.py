@@ -1,4 +1,4 @@
-"""Summarizes the state of the network in one finding, which `kairos status` and `kairos doctor` show first. Pure.
+"""Summarizes the network's state in one finding, which `kairos status` and `kairos doctor` show first. No I/O.
 
 Unresponsive machines have the highest priority. A machine that reaches no other is probably disconnected itself, so its
 summary blames no other machine and gives no advice that would create a second cluster.
@@ -43,7 +43,7 @@ _HOST_NAME = re.compile(r"\w[\w.-]*")
 
 
 class MachineState(StrEnum):
-    """The state of one machine in a word."""
+    """A one-word description of a machine's state."""
 
     ARRIVING = "arriving"  # in the ledger, but has not had time to answer yet
     WAITING = "waiting"
@@ -107,7 +107,7 @@ class Situation:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether this machine is probably disconnected, rather than all the others.
+        """True if this machine has probably lost its connection, rather than all other machines being down.
 
         With only one other machine that cannot be determined, unless this machine's link is down.
         """
@@ -167,7 +167,7 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
 
 
 def _if_gone(it: Situation) -> str:
-    """Return advice on deleting a single unresponsive worker; "" unless its node name is unique and safe."""
+    """Return advice on deleting a single unresponsive worker, or "" if its node name is ambiguous or unsafe."""
     peer, *others = it.silent
     name = it.view.nodes[peer].node
     is_worker = it.view.reports.get(peer, Report()).role == "worker"

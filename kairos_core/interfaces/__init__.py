@@ -59,12 +59,12 @@ class DiscoveryHost(DiscoveryResources, ABC):
 
     @property
     def is_waiting(self) -> bool:
-        """True if the node needs more peers to make progress. A discovery should then search every few seconds."""
+        """True if the node is waiting for more peers. A discovery plugin should then search every few seconds."""
         return False
 
     @abstractmethod
     def names(self) -> RendezvousNames:
-        """Return the rendezvous names of the current epoch."""
+        """Return the current rendezvous names: the rotating names under which members find each other."""
 
     @abstractmethod
     async def changed(self) -> None:
@@ -134,7 +134,7 @@ class LedgerStore(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Release the files."""
+        """Close the files of the ledger store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +154,7 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
 
     @property
     def is_needed(self) -> bool:
-        """True if only the agent is stopping, and Kubernetes continues to use this network.
+        """True if Kubernetes will keep using this network after the agent has stopped.
 
         The plugin should then leave the network and its interface in place for the next agent, because pods use them.
         """
@@ -170,15 +170,15 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
 
     @abstractmethod
     def secret(self, purpose: str) -> bytes:
-        """Derive 32 bytes from the token for a purpose; the same on every node, independent of the epoch."""
+        """Derive a 32-byte secret for a purpose from the token. It is the same on all nodes and does not rotate."""
 
     def current_secret(self, purpose: str) -> bytes:
-        """Like `secret`, but unknown to revoked machines: it changes at each rotation, when `changes` yields."""
+        """Like `secret`, but revoked machines do not know it. Each secret rotation changes it and wakes `changes`."""
         return self.secret(purpose)
 
     @abstractmethod
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
-        """Write this node's own entry of a topic (a ledger bucket of policy `own`); None deletes it.
+        """Write this node's ledger entry in a topic (a bucket with one key per node). None deletes the entry.
 
         Raises NetworkError for a value over the ledger's limits (16 KiB).
         """
@@ -193,7 +193,7 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
 
     @abstractmethod
     async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None, *, guest: str = "") -> IPv4Address:
-        """Lease an address from the pool that no other node holds; the previous address if possible.
+        """Lease a free address from the pool, preferably the same address as last time.
 
         With `guest`, lease an additional address for that guest (a device that is not a node) until `release`. The loss
         of a guest's lease is only visible in `leases`.
@@ -216,10 +216,10 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
 
     @abstractmethod
     def dropped(self, drop: str, count: int = 1) -> None:
-        """Count dropped input under the reason `drop`."""
+        """Increment the counter of discarded input for the reason `drop`."""
 
     def renew(self) -> None:
-        """Ask the node to exit and re-enter the `attach` context, for example after the interface was recreated."""
+        """Ask the node to detach this network and attach it again, for example after the interface was recreated."""
 
 
 class Network(ABC):
@@ -328,7 +328,7 @@ class Engine(ABC):
         """Remove everything that `apply` created. Raises EngineError."""
 
     def use_servers(self, servers: Sequence[Address]) -> None:  # noqa: B027 - k3s finds the other masters by itself
-        """Receive the API servers of the live masters, the preferred one first. The list is never empty.
+        """Tell the engine the API servers of the live masters, the preferred one first. The list is never empty.
 
         `NodePlan.join` names only one, and does not change when that master is lost. This is called on every node
         whenever the list changes, possibly before `apply`. It must not block, and must not restart Kubernetes.
@@ -359,7 +359,7 @@ class Engine(ABC):
         raise EngineError(f"{type(self).__name__} does not support a preview. See its log for what it runs.")
 
     async def service(self) -> EngineService | None:
-        """Return the service that `apply` created, in this or an earlier process, or None. Raises EngineError.
+        """Return the Kubernetes service that `apply` created, even in an earlier run, or None. Raises EngineError.
 
         An engine without a service has no logs, and cannot be stopped or started manually.
         """

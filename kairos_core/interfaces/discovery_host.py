@@ -34,7 +34,7 @@ class ExternalAddressSource:
         return None
 
     def reachability(self) -> Reachability | None:
-        """Return the kind of NAT or firewall in front of the node's own socket; None: unknown. Cheap."""
+        """Return the kind of NAT or firewall in front of the node's socket, or None if unknown. Returns quickly."""
         return None
 
     def mapped(self, port: int) -> Address | None:
@@ -58,18 +58,18 @@ class RelayHints:
     """Called when `found` has changed; set by the discovery that uses relays."""
 
     def report(self, found: tuple[str, ...]) -> None:
-        """Replace the relays that were found. Cheap."""
+        """Replace the list of discovered relay addresses. Returns quickly."""
         if found != self.found:
             self.found = found
             self.changed()
 
 
 class DiscoveryResources:
-    """The part of `DiscoveryHost` that only discovery outside the LAN needs. The defaults provide no resources."""
+    """The `DiscoveryHost` features needed only for discovery outside the LAN. By default, they provide nothing."""
 
     @cached_property
     def relay_hints(self) -> RelayHints:
-        """The relays that this node's discoveries know of; one object for all of them."""
+        """The relay addresses that are known to this node. All its discovery plugins share this object."""
         return RelayHints()
 
     @property
@@ -84,7 +84,7 @@ class DiscoveryResources:
 
     @property
     def peers(self) -> Collection[PeerId]:
-        """The other nodes that this node already knows, alive or not. A discovery need not search for them."""
+        """The peers that this node already knows, alive or not. A discovery plugin need not search for them."""
         return ()
 
     @property
@@ -99,7 +99,7 @@ class DiscoveryResources:
 
     @property
     def state_directory(self) -> Path | None:
-        """The directory in which a discovery may save a file for the next start, or None."""
+        """The directory in which a discovery plugin may keep files across agent restarts, or None."""
         return None
 
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
@@ -110,10 +110,10 @@ class DiscoveryResources:
         return {}
 
     def dropped(self, drop: str) -> None:
-        """Count dropped input under the reason `drop`."""
+        """Increment the counter of discarded input for the reason `drop`."""
 
     def secret(self, purpose: str) -> bytes:
-        """Derive 32 bytes from the token for a purpose; the same on every node, independent of the epoch.
+        """Derive a 32-byte secret for a purpose from the token. It is the same on all nodes and does not rotate.
 
         Raises NetworkError if the host provides no secrets.
         """
@@ -126,7 +126,7 @@ class DiscoveryResources:
         """
 
     def lane(self, receive: Receive) -> AbstractContextManager[Send]:
-        """Share the node's UDP socket for KRPC (BEP 5), so that DHT nodes see the address at which peers can reach it.
+        """Share the node's UDP socket with the DHT (KRPC, BEP 5), so that DHT nodes see the address that peers can use.
 
         The context manager yields the send function. Inside it, `receive` gets each datagram whose first byte is `d`;
         it may raise ProtocolError, which is counted.

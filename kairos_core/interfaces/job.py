@@ -39,7 +39,7 @@ class JobHost(ABC):
     @property
     @abstractmethod
     def me(self) -> Member:
-        """This node; its address is None until its networks are up."""
+        """This node as a member of the network. Its address is None until its networks are up."""
 
     @property
     @abstractmethod
@@ -49,7 +49,7 @@ class JobHost(ABC):
     @property
     @abstractmethod
     def is_needed(self) -> bool:
-        """True if Kubernetes keeps running after the agent exits. A cancelled job may then keep its results."""
+        """True if Kubernetes keeps running after the agent exits. A cancelled job then need not undo its changes."""
 
     @abstractmethod
     def members(self) -> Sequence[Member]:
@@ -73,7 +73,7 @@ class JobHost(ABC):
 
     @abstractmethod
     def changes(self) -> AsyncIterator[None]:
-        """Yield immediately, then whenever this host's data may have changed. Several changes may yield once."""
+        """Yield immediately, then whenever the job's data may have changed. Several changes may cause one yield."""
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
         """Open a stream to a `PeerService` of another member; the caller closes it.

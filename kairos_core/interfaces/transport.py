@@ -43,7 +43,7 @@ class TransportHost(ABC):
 
     @abstractmethod
     def network_keys(self) -> tuple[NetworkKey, ...]:
-        """Return the accepted keys in order of preference: current epoch, next, previous, clock-free join key.
+        """Return the accepted keys in order of preference: current, next and previous epoch, then the join key.
 
         Call this for each handshake: a secret rotation replaces all keys and their labels immediately.
         """
@@ -54,11 +54,11 @@ class TransportHost(ABC):
 
     @abstractmethod
     def stream_accepted(self, stream: Stream) -> None:
-        """Pass an incoming stream to the node, which then owns it."""
+        """Pass an incoming stream to the node, which becomes responsible for closing it."""
 
     @abstractmethod
     def dropped(self, drop: str) -> None:
-        """Count dropped input under the reason `drop`."""
+        """Increment the counter of discarded input for the reason `drop`."""
 
 
 class Transport(ABC):

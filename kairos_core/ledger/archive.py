@@ -28,10 +28,10 @@ MAX_KEPT_BYTES = 8 << 20
 
 
 class Archive:
-    """The archived entries by bucket and key."""
+    """Stores persistent ledger entries by bucket and key, even after they have expired."""
 
     def __init__(self, tell: Callable[[Entry, Entry | None], None]) -> None:
-        """`tell(new, previous)` is called whenever an entry is archived."""
+        """Create an empty archive. It calls `tell(new, previous)` whenever it stores an entry."""
         self._on_archived = tell
         self._entries: dict[Place, Entry] = {}
         self._count, self._bytes = 0, 0  # expired originals, without deletions; `trim` recounts them
@@ -50,7 +50,7 @@ class Archive:
         return (entry.bucket, entry.key) in self._entries or is_kept(entry)
 
     def is_news(self, entry: Entry, unix_now: float) -> bool:
-        """Return True if the entry would replace the archived one. An entry dated too far ahead loses to any other."""
+        """Return True if the entry would replace the archived one. An entry dated too far in the future loses."""
         if not self.keeps(entry):
             return False
         current = self._entries.get((entry.bucket, entry.key))
@@ -69,7 +69,7 @@ class Archive:
         return not is_new or (self._count < MAX_KEPT and self._bytes + len(entry.raw) <= MAX_KEPT_BYTES)
 
     def uses(self) -> tuple[Use, ...]:
-        """Return the usage of each archive limit."""
+        """Return how much of each of the archive's limits is in use."""
         size, limit = self._bytes / (1 << 20), MAX_KEPT_BYTES / (1 << 20)
         return (
             Use("values of machines that are away", self._count, MAX_KEPT),
@@ -86,7 +86,7 @@ class Archive:
         self._on_archived(entry, previous)
 
     def trim(self, unix_now: float) -> list[Entry]:
-        """Evict and return the expired originals that exceed the limits. The ledger limits the unexpired ones.
+        """Evict and return expired entries until the archive is within its limits. Unexpired entries do not count.
 
         The `values` bucket is evicted first. Its deletions go first, oldest first: only a machine that was offline for
         longer could restore such a value. Then the newest values go, so that new data cannot displace existing data.

@@ -68,7 +68,7 @@ _POLICIES = {
 
 
 def policy_of(bucket: str) -> Policy:
-    """Return a bucket's policy. Plugins' buckets (topics) are `own`: each node writes only its own key."""
+    """Return a bucket's policy. Plugin buckets (topics) have the policy `own`: each node writes only its own key."""
     return _POLICIES.get(bucket, Policy.OWN)
 
 
@@ -80,7 +80,7 @@ def is_writer(bucket: str, key: str, author: PeerId) -> bool:
 
 
 def check_value(entry: Entry) -> None:
-    """Refuse a value that the policy of the bucket cannot compare. Raises ProtocolError (malformed)."""
+    """Raise ProtocolError (malformed) if the bucket's merge policy cannot compare this value with others."""
     if entry.is_deleted or policy_of(entry.bucket) is not Policy.MONO:
         return
     content = entry.content
@@ -89,7 +89,7 @@ def check_value(entry: Entry) -> None:
 
 
 def rank(entry: Entry) -> tuple[Any, ...]:
-    """Return the sort key that decides between two entries for one key; equal only for equal entries."""
+    """Return the sort key that picks the winner of two entries for one key. Different entries never tie."""
     match policy_of(entry.bucket):
         case Policy.CLAIM:
             # A renewal or a release (a tombstone: it reserves the key until it expires) beats only its own claim.
@@ -101,7 +101,7 @@ def rank(entry: Entry) -> tuple[Any, ...]:
 
 
 def is_kept(entry: Entry) -> bool:
-    """Return True if an entry is persistent: visible after its lease expires, because its author may be offline.
+    """Return True if an entry is persistent: it stays visible after expiry, because its author may be offline.
 
     A guest's address lease is persistent too, because it is part of the guest's admission; `epoch` marks its release.
     """
@@ -114,7 +114,7 @@ def is_kept(entry: Entry) -> bool:
 
 
 def written_at(entry: Entry) -> int:
-    """Return when the value of a `lww` entry was written (unix seconds). Renewing the signature does not change it.
+    """Return the Unix time at which a last-writer-wins value was written. Renewing the entry does not change it.
 
     For entries from older versions, which have no `epoch`, this is the time of the signature.
     """

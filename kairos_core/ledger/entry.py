@@ -70,17 +70,17 @@ class Entry:
 
     @property
     def signed_at(self) -> float:
-        """When the author signed the entry, in wall seconds of the author's clock."""
+        """The Unix time at which the author signed the entry, according to the author's clock."""
         return unix_time(self.hlc)
 
     @property
     def expires_at(self) -> float:
-        """When the lease ends (wall seconds): from then on all nodes refuse the entry."""
+        """The Unix time at which the entry expires. From then on, all nodes reject it."""
         return self.signed_at + self.ttl
 
     @property
     def body(self) -> bytes:
-        """The signed bytes, encoded on each call. A flat list has no maps to sort, so the encoding is canonical."""
+        """The bytes that are signed, encoded on each call. The body is a flat list, so its encoding is canonical."""
         fields = (self.bucket, self.key, self.value, self.author.public_key, self.hlc)
         return _encode([FORMAT, *fields, self.flags, self.ttl, self.epoch])
 
@@ -95,7 +95,7 @@ class Entry:
         return self.decoded()
 
     def decoded(self) -> Any:
-        """Decode the value; None for a tombstone or a value that is not msgpack, or nested over MAX_DEPTH."""
+        """Decode the entry's value. Return None for a deletion, invalid msgpack, or nesting deeper than MAX_DEPTH."""
         try:
             value = None if self.is_deleted else unpack(self.value)
         except ProtocolError:
@@ -137,7 +137,7 @@ def _sorted(value: Any) -> Any:
 
 
 def unpack(raw: bytes) -> Any:
-    """Decode one msgpack value. Raises ProtocolError (malformed). Bounded by the length of `raw`."""
+    """Decode one msgpack value, with sizes limited by the length of `raw`. Raises ProtocolError (malformed)."""
     limit = len(raw)
     try:
         return msgpack.unpackb(

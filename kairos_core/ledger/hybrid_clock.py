@@ -1,4 +1,4 @@
-"""A hybrid logical clock: 48 bits of milliseconds, 16 of counter.
+"""A hybrid logical clock. Each timestamp has 48 bits for milliseconds and 16 bits for a counter.
 
 Source: Kulkarni et al. 2014, "Logical Physical Clocks". A value never goes back, stays near the wall clock, and
 orders what one node wrote after it saw something else, even where the wall clocks disagree.
@@ -28,7 +28,7 @@ class HybridClock:
         return self._last
 
     def observe(self, hlc: int, unix_now: float) -> None:
-        """Advance to a peer's timestamp. One too far in the future is ignored, so a wrong clock does not spread."""
+        """Advance the clock to a peer's timestamp. Ignore one far in the future, so a wrong clock does not spread."""
         if hlc <= stamp(unix_now + MAX_AHEAD):
             self._last = max(self._last, hlc)
 

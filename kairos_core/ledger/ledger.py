@@ -67,7 +67,7 @@ class Change:
 
 
 class Follower(Protocol):
-    """A callback for each added (`stands=True`) or removed entry. It must neither raise nor write to the ledger."""
+    """A callback for each added (`stands=True`) or removed ledger entry. It must not raise or write to the ledger."""
 
     def __call__(self, entry: Entry, *, stands: bool) -> None: ...
 
@@ -105,7 +105,7 @@ class Ledger:
 
     @property
     def digest(self) -> bytes:
-        """Eight bytes that two ledgers share if (and practically only if) they hold the same entries."""
+        """An 8-byte checksum of the ledger. In practice, two ledgers have the same one only if their entries match."""
         return self._digest.to_bytes(SHORT_ID)
 
     def short_ids(self) -> Iterator[bytes]:
@@ -159,7 +159,7 @@ class Ledger:
         return self._place(entry, unix_now)
 
     def _check(self, entry: Entry, unix_now: float, *, is_ours: bool) -> None:
-        """Run all checks except the signature check. Raises ProtocolError."""
+        """Validate an entry, except for its signature. Raises ProtocolError."""
         if not is_ours and _is_ahead(entry, unix_now):
             raise ProtocolError(Drop.AHEAD, entry.bucket)
         if not is_writer(entry.bucket, entry.key, entry.author):
@@ -167,7 +167,7 @@ class Ledger:
         check_value(entry)
 
     def _archive_entry(self, entry: Entry, unix_now: float, *, is_ours: bool = False) -> None:
-        """Put an original into the archive only, if it replaces the one there. Raises ProtocolError."""
+        """Store an entry only in the archive, if it wins against the archived version. Raises ProtocolError."""
         self._check(entry, unix_now, is_ours=is_ours)  # first, because a malformed entry has no rank
         if not self.archive.is_news(entry, unix_now):
             return
@@ -193,7 +193,7 @@ class Ledger:
                     return
 
     def write(self, identity: Identity, entry: Entry, unix_now: float) -> Change:
-        """Sign an entry of our own with a new stamp, and put it into the ledger.
+        """Sign an entry of this node with a new timestamp, and store it in the ledger.
 
         Raises ValueError when the bucket's policy or a limit forbids it.
         """
@@ -218,7 +218,7 @@ class Ledger:
         return self._place(signed, unix_now)
 
     def _exceeded_local_limit(self, entry: Entry, current: Entry | None, original: Entry | None) -> str:
-        """Return the limit that a local entry would exceed, or "". New values must leave spare room in the ledger."""
+        """Return the limit that a local write would exceed, or "". New values must leave spare room in the ledger."""
         demand, replaced = Demand.of(entry), Demand.of(current) if current else None
         is_again = original is not None and not original.is_deleted and original.value == entry.value
         if not is_again and (use := self.quota.refusal(demand, replaced)):
@@ -226,7 +226,7 @@ class Ledger:
         return self.quota.obstacle(demand, replaced) if self.archive.has_room(entry) else "values of offline machines"
 
     def held(self, bucket: str, key: str) -> Entry | None:
-        """Return the ledger's own entry for a key, ignoring the archive and visibility."""
+        """Return the entry stored for a key, even if it is not visible. The archive is not searched."""
         return self._entries.get((bucket, key))
 
     def get(self, bucket: str, key: str, unix_now: float) -> Entry | None:
@@ -244,7 +244,7 @@ class Ledger:
         yield from self.archive
 
     def follow(self, note: Follower) -> None:
-        """Call `note(entry, stands=...)` for each present entry, and from now on for each that is added or removed."""
+        """Register a callback: `note` is called for each existing entry, and later for each added or removed one."""
         for entry in self.standing():
             note(entry, stands=True)
         self._followers.append(note)
@@ -279,11 +279,11 @@ class Ledger:
         return not entry.is_deleted and (unix_now > entry.signed_at + entry.ttl / 4 or _is_ahead(entry, unix_now))
 
     def _has_room_again(self, entry: Entry) -> bool:
-        """Return True if the ledger has room to renew an archived entry; otherwise other members republish it."""
+        """Return True if the ledger has room to renew an archived entry. If not, other members republish the entry."""
         return self.held(entry.bucket, entry.key) is not None or not self.quota.obstacle(Demand.of(entry))
 
     def _epoch(self, entry: Entry, hlc: int) -> int:
-        """Return the `epoch` to sign: in a `lww` bucket, and for a deletion of a kept entry, the time of writing."""
+        """Return an entry's `epoch` field. It is the write time for `lww` entries and deletions of persistent ones."""
         is_dated = policy_of(entry.bucket) is Policy.LWW or (entry.is_deleted and self.archive.keeps(entry))
         return int(unix_time(hlc)) if is_dated and not entry.epoch else entry.epoch
 
@@ -308,7 +308,7 @@ class Ledger:
         return obstacle
 
     def _decline(self, entry: Entry) -> None:
-        """Remember a declined entry by its id, and drop the one that it replaces, which is out of date."""
+        """Remember the ID of an entry that exceeds a quota, and drop the outdated entry with the same key."""
         if (previous := self.held(entry.bucket, entry.key)) is not None:
             self._remove(previous)
         self._declined.add(entry)
@@ -362,13 +362,13 @@ class Ledger:
 
 
 def is_visible(entry: Entry, unix_now: float) -> bool:
-    """Return True if an entry is not deleted, not dated too far ahead, and either unexpired or persistent."""
+    """Return True if an entry is unexpired or persistent, and is neither deleted nor dated too far in the future."""
     at = entry.signed_at
     return not entry.is_deleted and at - MAX_AHEAD <= unix_now and (unix_now < at + entry.ttl or is_kept(entry))
 
 
 def shown_from(entry: Entry) -> float:
-    """Return the wall time from which an entry is no longer hidden for being dated too far ahead."""
+    """Return the time at which an entry that is dated in the future becomes visible."""
     return entry.signed_at - MAX_AHEAD
 
 

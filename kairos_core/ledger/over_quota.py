@@ -23,7 +23,7 @@ Place = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class Stub:
-    """The parts of a declined entry that are remembered."""
+    """The fields that the ledger remembers of an entry that it declined for exceeding a quota."""
 
     short_id: bytes
     rank: tuple[Any, ...]
@@ -32,7 +32,7 @@ class Stub:
 
 
 class OverQuota:
-    """Declined entries by bucket and key. `toggle(id, sign)` is called for each one added (1) or removed (-1)."""
+    """The entries declined for exceeding a quota. Calls `toggle(id, sign)` on each addition (1) or removal (-1)."""
 
     def __init__(self, toggle: Callable[[bytes, int], None]) -> None:
         self._toggle = toggle
@@ -70,7 +70,7 @@ class OverQuota:
             self._toggle(stub.short_id, -1)
 
     def trim(self, quota: Quota, unix_now: float) -> None:
-        """Forget declined entries that have expired or now fit, so that this node requests the latter again."""
+        """Forget declined entries that have expired or now fit the quota. Those that fit are then requested again."""
         over = [place for place, stub in self._stubs.items() if stub.expires_at <= unix_now]
         for place in over:
             self.remove(*place)

@@ -50,7 +50,7 @@ _MIB = 1 << 20
 
 @dataclass(slots=True)
 class Share:
-    """The entries and bytes that one author has in the ledger."""
+    """The number of entries and bytes that one author has in the ledger."""
 
     values: int = 0  # without deleted ones
     deleted: int = 0
@@ -80,7 +80,7 @@ class Demand(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """The current usage of one limit on setting values."""
+    """The current usage of one of the ledger's limits on stored values."""
 
     what: str
     used: float
@@ -109,7 +109,7 @@ class Quota:
         self._shares: dict[PeerId, Share] = {}
 
     def share(self, author: PeerId) -> Share:
-        """Return the share of an author. The caller must not change it."""
+        """Return the ledger space that an author uses. The caller must not modify the result."""
         return self._shares.get(author) or Share()
 
     def largest(self) -> tuple[PeerId, Share] | None:
@@ -117,7 +117,7 @@ class Quota:
         return max(self._shares.items(), key=lambda item: item[1].value_bytes, default=None)
 
     def account(self, demand: Demand, sign: int) -> None:
-        """Count an entry that was added (1) or removed (-1)."""
+        """Update the quota usage for an entry that was added (1) or removed (-1)."""
         size = sign * demand.size
         self.entries, self.size = self.entries + sign, self.size + size
         share = self._shares.setdefault(demand.author, Share())
@@ -147,7 +147,7 @@ class Quota:
         return ""
 
     def _exceeds_count(self, demand: Demand) -> bool:
-        """Return True if the author has reached its limit on the number of such entries."""
+        """Return True if the author has reached its limit on the number of entries of this kind."""
         share = self.share(demand.author)
         if not demand.is_value:
             return share.others >= MAX_PER_AUTHOR
@@ -155,7 +155,7 @@ class Quota:
         return is_over or share.values + share.deleted >= MAX_WITH_TOMBSTONES
 
     def _exceeds_bytes(self, demand: Demand, current: Demand | None) -> bool:
-        """Return True if the author would exceed its limit on the bytes of such entries."""
+        """Return True if the entry would exceed its author's limit on the bytes for entries of this kind."""
         if demand.is_trace:
             return False
         share = self.share(demand.author)

@@ -34,7 +34,7 @@ def weight(original: Entry) -> int:
 
 
 def is_halved(name: str) -> bool:
-    """Return True if a batch name denotes one half of a split entry."""
+    """Return True if a batch with this name holds one half of an entry that was too large for one batch."""
     return name.endswith((".1", ".2"))
 
 
@@ -59,7 +59,7 @@ def batches(originals: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 
 def originals_in(entry: Entry, held: Held) -> Iterator[bytes]:
-    """Yield the originals in a `carried` entry; a split one only if both halves are `held`. Never raises."""
+    """Yield the entries republished in a `carried` entry. A split entry needs both halves in `held`. Never raises."""
     payload = _payload(entry)
     if isinstance(payload, list):
         yield from (original for original in payload if isinstance(original, bytes))

@@ -1,4 +1,4 @@
-"""A sketch of a set of IDs. Two sketches reveal the difference of their sets, at a cost proportional to it.
+"""A sketch (compact summary) of a set of IDs. Comparing two costs in proportion to the difference that they reveal.
 
 Source: Yang, Gilad, Alizadeh 2024, "Practical Rateless Set Reconciliation" (SIGCOMM; arXiv:2402.02668). A sketch is an
 infinite row of cells, each the sum of the IDs mapped to it; an ID maps to cell i with probability 1 / (1 + i / 2). A
@@ -31,20 +31,20 @@ _MASK = (1 << 64) - 1
 
 
 class Sketch:
-    """The first CELLS cells of a changing set of IDs. `network` keys the mapping, so only members can predict it."""
+    """The first CELLS cells of a sketch of entry IDs. The hash is keyed with `network`, so only members know it."""
 
     def __init__(self, network: bytes) -> None:
         self._network = network
         self._cells = [0] * CELLS
 
     def toggle(self, short_id: bytes) -> None:
-        """Add an id, or remove one that is in the set. Costs about 11 cells, 5 us."""
+        """Add an ID to the sketch, or remove it if it is present. Updates about 11 cells in 5 us."""
         word, places = _map(short_id, self._network, CELLS)
         for place in places:
             self._cells[place] ^= word
 
     def encode(self, start: int, count: int) -> bytes:
-        """Encode `count` cells from `start` on, 16 bytes each; fewer at the end of the sketch."""
+        """Encode up to `count` sketch cells, beginning at index `start`. Each cell takes 16 bytes."""
         return b"".join(cell.to_bytes(CELL) for cell in self._cells[start : start + count])
 
     def difference(self, theirs: Sequence[int]) -> set[bytes] | None:
@@ -58,7 +58,7 @@ class Sketch:
 
 
 def decode_cells(raw: bytes) -> list[int]:
-    """Decode cells; an incomplete one at the end is left out."""
+    """Decode sketch cells from bytes, ignoring an incomplete cell at the end."""
     return [int.from_bytes(raw[at : at + CELL]) for at in range(0, len(raw) - CELL + 1, CELL)]
 
 
@@ -84,7 +84,7 @@ def _peel(cells: list[int], network: bytes) -> set[bytes] | None:
 
 @lru_cache(maxsize=1024)  # a renewed entry leaves the cells it was in; nodes of one process share entries
 def _map(short_id: bytes, network: bytes, size: int) -> tuple[int, tuple[int, ...]]:
-    """Return an id with its check, as a cell holds it, and the cells below `size` that it is in, in order.
+    """Return an ID combined with its checksum, and the sorted indexes (below `size`) of the cells that hold it.
 
     The steps of the paper's section 5.3, in floating point as IEEE 754 rounds it, the same everywhere.
     """

@@ -42,7 +42,7 @@ WHOLE = SyncRequest()
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """A stream to open."""
+    """A request to open a stream to an address."""
 
     address: Address
     errand: SyncRequest | None  # the sync request; None if the address was only discovered
@@ -64,7 +64,7 @@ class Dialer:
         self._within_limit: Address | None = None  # the last address that the limit let through
 
     def found(self, address: Address, now: float) -> bool:
-        """Dial a discovered address, unless its peer is already known or will be found without a dial.
+        """Dial a discovered address, unless the peer there is already known or will become known through gossip.
 
         Returns True if a hello should be sent to the address.
         """
@@ -90,7 +90,7 @@ class Dialer:
         self._begin(address, errand, is_heard=errand != WHOLE or self.lives(address))
 
     def not_before(self, address: Address) -> float:
-        """Return the time until which discoveries of an address are ignored, since a dial there has failed."""
+        """Return the time until which an address is ignored when discovered, because dialing it has failed."""
         return self._not_before.get(address, 0.0)
 
     def lives(self, address: Address) -> bool:
@@ -117,7 +117,7 @@ class Dialer:
         remember(self._not_before, dial.address, now + DIAL_AGAIN)
 
     def ended(self, dial: Dial) -> None:
-        """End a dial, whatever its outcome, and start the sync request queued behind it."""
+        """Finish a dial, successful or not, and start the next sync request that is queued for its address."""
         self._dialling.pop((dial.address, dial.is_heard), None)
         if dial.is_heard and dial.address in self._waiting:
             self._begin(dial.address, self._waiting.pop(dial.address), is_heard=True)
@@ -159,7 +159,7 @@ _Value = TypeVar("_Value")
 
 
 def remember(table: dict[Address, _Value], address: Address, value: _Value) -> None:
-    """Put a value into a table that keeps the last MAX_REMEMBERED addresses."""
+    """Store a value for an address, in a table that keeps only the last MAX_REMEMBERED addresses."""
     table.pop(address, None)
     table[address] = value
     if len(table) > MAX_REMEMBERED:

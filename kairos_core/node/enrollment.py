@@ -1,4 +1,4 @@
-"""Runs a node's enrollment protocol, tracks the known members, and switches to the secret in the signed orders."""
+"""Runs a node's enrollment protocol, tracks known members, and switches to the network secret in signed orders."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Enrollment:
     def __init__(
         self, replica: Replica, charter: TrustState, name: str, random: Random, take: Callable[[Iterable[bytes]], None]
     ) -> None:
-        """Switch the keyring to the secret in the saved orders. `take` receives the orders fetched from other nodes."""
+        """Switch to the network secret in the saved signed orders. `take` receives orders fetched from peers."""
         self.holder = holder = charter.holder
         self.door = EnrollmentProtocol(
             holder.keyring, random, replica.gossip.drops, lambda bundle: take(decode_bundle(bundle))
@@ -69,7 +69,7 @@ class Enrollment:
         return is_taken
 
     def follow_orders(self, introduce: Callable[[], None]) -> None:
-        """Switch to a new secret, if the orders name one, and tell peers. `introduce` publishes our `peers` entry."""
+        """Switch to a new network secret if signed orders set one, and tell peers. `introduce` writes to `peers`."""
         if not self._read_orders():
             return
         replica, now = self._replica, self._replica.now
@@ -88,7 +88,7 @@ class Enrollment:
         return min(self._request_at, self._join_at(), self._update_members_at)
 
     def handle_timer(self) -> None:
-        """Retry enrollment while pending, join once approved, and update the known members."""
+        """Retry enrollment while approval is pending, join after approval, and update the list of known members."""
         now = self._replica.now
         if now >= self._request_at:
             self._request_enrollment(now)
@@ -99,7 +99,7 @@ class Enrollment:
             self._update_members()
 
     def roll_saved(self) -> None:
-        """Publish the offline members. Call this after `Ready.roll` was saved."""
+        """Publish the list of offline members. Call this after the known members (`Ready.roll`) were saved."""
         self._saved_members = self.roll.memory
         self._replica.publish_or_log(AWAY, str(self._replica.me), self._away)
 
@@ -124,7 +124,7 @@ class Enrollment:
             self._request_at, self._join_by = inf, now + INTRODUCTION
 
     def _join_at(self) -> float:
-        """Return when an approved machine may start acting: it must first sync, to see any existing cluster."""
+        """Return when a newly approved machine may start to act. It must sync first, to see any existing cluster."""
         return -inf if self._join_by < inf and self._replica.is_introduced else self._join_by
 
     def _update_members(self) -> None:
@@ -135,7 +135,7 @@ class Enrollment:
             self._replica.output.roll = memory
 
     def _next_members_update(self) -> float:
-        """Return a random time for the next update, so that usually only one node lists an offline machine."""
+        """Return a random time for the next member list update, so that usually one node lists an offline machine."""
         return self._replica.now + HOUSEKEEPING * self._random.uniform(0.2, 1.8)
 
     def _send(self) -> None:

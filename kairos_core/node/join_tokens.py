@@ -37,7 +37,7 @@ class JoinTokens:
         return cls({peer: token for peer, token in found.items() if token}, SecretStr(workers) if workers else None)
 
     def newest(self, me: PeerId, decision: Decision | None) -> JoinToken | None:
-        """Return the token with which a master joins now."""
+        """Return the newest of the join tokens with which a master can join the cluster."""
         return newest(self.of_masters, me, decision.init) if decision else None
 
     def text(self, name: str, share: Share, engine: EngineStatus, me: PeerId, masters: set[PeerId]) -> str | None:
@@ -49,7 +49,7 @@ class JoinTokens:
 
 
 def _of_worker(vault: SealedSecrets, cluster_id: str, masters: Sequence[PeerId]) -> str | None:
-    """Return the worker token of the first master that shares a token; None if it uses one token for all roles."""
+    """Return the worker token of the first listed master that shares a token; None if it has no separate one."""
     for author in masters:
         text = vault.open(cluster_id, WORKER_TOKEN, [author])
         if text or vault.open(cluster_id, JOIN_TOKEN, [author]):
@@ -58,7 +58,7 @@ def _of_worker(vault: SealedSecrets, cluster_id: str, masters: Sequence[PeerId])
 
 
 def _of_master(vault: SealedSecrets, cluster_id: str, author: PeerId) -> JoinToken | None:
-    """Return the masters' join token that one master shares; after a rotation, the later of its two.
+    """Return the join token for masters that `author` shares. If it shares two, return the more recently rotated.
 
     The server token counts only together with the worker token, because a master starts its server with both.
     """

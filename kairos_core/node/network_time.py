@@ -69,7 +69,7 @@ class NetworkTime:
         return self._high - zero if zero - self._high > TOLERANCE else 0.0
 
     def heard(self, peer: PeerId, unix_ms: int, alive: Container[PeerId] | None = None) -> bool:
-        """Record the time of a peer's clock; return True if that changes this node's network time.
+        """Record a peer's clock reading; return True if this changes the corrected (network) time of this node.
 
         If all peers that are `alive` agree with our clock, absent ones that were behind no longer count: they cannot
         report that their clocks were set.
@@ -87,12 +87,12 @@ class NetworkTime:
         return abs(self.offset - before) > TOLERANCE
 
     def take_jump(self) -> bool:
-        """Return True once after the wall clock was set or the machine slept; all peers are then to be asked again."""
+        """Return True once after a clock change or a system sleep. All peers must then be asked for the time again."""
         has_jumped, self._has_jumped = self._has_jumped, False
         return has_jumped
 
     def recheck(self) -> bool:
-        """Return True if our clock is outvoted and all peers are due to be asked again. Call it regularly."""
+        """Return True if peers disagree with our clock and it is time to ask them all again. Call this regularly."""
         if not self.offset:
             self._recheck_after = FIRST_RECHECK
             return False

@@ -1,4 +1,4 @@
-"""The output of the pure node: what to persist, what to send and what to do.
+"""The output of the node's state machine: what its driver must save, send and do.
 
 A driver fetches one `Ready` after each input, and starts its parts in that order. Safety does not depend on the driver:
 anything that requires a save is in a later `Ready`, which the node creates only after the driver has confirmed the
@@ -25,7 +25,7 @@ Place = tuple[str, str]
 
 
 class Level(IntEnum):
-    """The severity of a log line, with the numbers of `logging`."""
+    """The severity of a log line. The values match the levels of Python's `logging` module."""
 
     INFO = 20
     WARNING = 30
@@ -34,7 +34,7 @@ class Level(IntEnum):
 
 @dataclass(slots=True, repr=False)
 class Ready:
-    """The work that the inputs since the last `Ready` have caused."""
+    """The work that the node's driver must do, as a result of all inputs since the previous `Ready`."""
 
     # 1. Persist.
     durable: DurableState | None = None

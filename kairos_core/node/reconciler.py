@@ -1,4 +1,4 @@
-"""Runs the controller of a node and keeps the order of its actions: save, then publish, share, report and apply.
+"""Runs a node's controller, and carries out its actions in a fixed order: save, publish, share, report, apply.
 
     step, recall, adopt, leave ──> Ready.durable ──> saved ───────> entries, datagrams, Ready.actions
                                                  └─> save_failed ─> nothing: the node is as it was
@@ -50,7 +50,7 @@ SAVE_AGAIN = 5.0
 
 
 def pause_after(took: float) -> float:
-    """Return the seconds from a change to the next run of the controller, given the duration of the last."""
+    """Return how many seconds the controller waits after a change before it runs, given how long its last run took."""
     return max(MERGE_CHANGES, RESTS * took)
 
 
@@ -107,7 +107,7 @@ class Reconciler:
     # -- save before publish --------------------------------------------------------------------------------------
 
     def _after_save(self, durable: DurableState, effects: Callable[[], None]) -> None:
-        """Ask the driver to save a state, and defer its effects. All durable changes go through here."""
+        """Ask the driver to save a state, and defer the effects until it is saved. All durable changes use this."""
         if self._deferred is not None:
             raise RuntimeError("a save is in progress. First call `saved` or `save_failed`")
         self._replica.output.durable, self._deferred = durable, effects
@@ -119,14 +119,14 @@ class Reconciler:
         effects()
 
     def save_failed(self) -> None:
-        """Discard `Ready.durable` with its effects. The driver steps again after SAVE_AGAIN seconds."""
+        """Discard the unsaved `Ready.durable` and its effects. The driver retries after SAVE_AGAIN seconds."""
         self._deferred = None
 
     # -- inputs ---------------------------------------------------------------------------------------------------
 
     @property
     def may_step(self) -> bool:
-        """False during a save, and while pending approval, when `step` would create a separate cluster."""
+        """Whether `step` may run: not during a save, nor before approval, when it would create a separate cluster."""
         durable = self.actions.local.durable
         is_enrolled = self._replica.is_admitted or durable.ballots.decided or durable.leaving.value
         return self._deferred is None and bool(is_enrolled)
@@ -155,14 +155,14 @@ class Reconciler:
             self._after_save(actions.local.durable, lambda: self._act(actions, tokens, seen))
 
     def recall(self) -> None:
-        """Check this node's old entries for signs of a lost disk, before new ones replace them."""
+        """Check this node's old ledger entries for signs that it lost its disk, before new entries replace them."""
         before, node = self.actions.local.durable, self.look().nodes.get(self._replica.me)
         durable = forgotten(before, node.incarnation if node else "")
         if durable != before:
             self._after_save(durable, lambda: self._keep(durable))
 
     def adopt(self, decision: Decision) -> None:
-        """Give up the cluster that this node has, and join this one."""
+        """Make this node abandon its current cluster and join the given cluster."""
         durable = adopted(self.actions.local.durable, decision)
 
         def join() -> None:
@@ -245,14 +245,14 @@ class Reconciler:
             self._log_once(error)
 
     def _log_once(self, error: ValueError) -> None:
-        """Log a rejected ledger write only once, because each run repeats it. The status shows it meanwhile."""
+        """Log a rejected ledger write only once, although each controller run repeats it. The status also shows it."""
         self.refusal = str(error)
         if str(error) not in self._logged_errors:
             self._logged_errors.add(str(error))
             self._replica.log(Level.ERROR, str(error))
 
     def _report(self, actions: Actions, seen: Observation) -> float:
-        """Publish this node's report, for the status tables of others and for the assignment of masters.
+        """Publish this node's status report. Other nodes display it, and use it to choose masters.
 
         Returns when to run again for a report that has to wait.
         """
@@ -280,7 +280,7 @@ class Reconciler:
 
 
 def _essentials(report: Any) -> tuple[object, ...]:
-    """Return the parts of a report that are never delayed: whether the node is ready or failed, and a master's role."""
+    """Return the parts of a status report that are published without delay: ready or failed, and a master's role."""
     if not isinstance(report, dict):
         return ()
     role, engine = report.get("role"), report.get("engine")
@@ -288,5 +288,5 @@ def _essentials(report: Any) -> tuple[object, ...]:
 
 
 def _introduction(durable: DurableState) -> tuple[str, str, str | None]:
-    """Return the parts of the durable state that the `peers` entry shows."""
+    """Return the parts of the durable state that this node publishes in its `peers` entry."""
     return durable.incarnation, durable.served, durable.node_name

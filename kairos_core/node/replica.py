@@ -1,4 +1,4 @@
-"""A node's replica of the ledger: reads, writes, gossip, network time and housekeeping. It collects the `Ready`."""
+"""A node's ledger replica: handles reads, writes, gossip, network time and cleanup, and collects output in `Ready`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Replica:
     """The ledger and the gossip of one node. Its driver calls `tick` before each input, and `ready` after it."""
 
     def __init__(self, gossip: Gossip, clock: NetworkTime, *, carries: bool = False) -> None:
-        """`carries`: republish the entries of offline authors. Set it for long-running nodes."""
+        """Create the replica. With `carries` (for long-running nodes), it republishes offline authors' entries."""
         self.gossip, self.ledger, self.me = gossip, gossip.ledger, gossip.identity.peer_id
         self.clock, self.now, self.unix_now = clock, 0.0, 0.0
         self.screen, self.dialler = PeerFilter(self.me), Dialer(gossip)
@@ -50,7 +50,7 @@ class Replica:
         self._written: set[Place] = set()  # the `lww` keys that were written here since the start
 
     def tick(self, now: float, unix_now: float) -> None:
-        """Set the time of the next input, for all parts of the node; `unix_now` comes from `NetworkTime.read`."""
+        """Set the current time for all parts of the node, before an input. `unix_now` is from `NetworkTime.read`."""
         self.now, self.unix_now = now, unix_now
         if self.clock.take_jump():
             self._query_clocks()
@@ -100,7 +100,7 @@ class Replica:
         return None if entry is None or self.screen.is_revoked_value(entry) else entry
 
     def publish(self, bucket: str, key: str, value: Any, *, epoch: int = 0) -> bool:
-        """Write an entry of this node, unless the ledger has its value already. None deletes it.
+        """Write a ledger entry as this node, unless it already has this value. A value of None deletes the entry.
 
         Raises ValueError when the bucket's policy or a limit forbids it.
         """
@@ -124,12 +124,12 @@ class Replica:
             self.log(Level.ERROR, str(error))
 
     def republish(self) -> None:
-        """Publish this node's own entries again if a clone has overwritten them."""
+        """Publish this node's own entries again if a cloned machine with the same identity has overwritten them."""
         for (bucket, key), value in list(self._published.items()):
             self.publish_or_log(bucket, key, value)
 
     def retire(self) -> None:
-        """Delete this node's own entries. Shared entries that it has set (roles, values, orders) stay."""
+        """Delete this node's own ledger entries, but keep the shared ones it wrote (roles, values, signed orders)."""
         mine: list[Entry] = [
             entry
             for entry in self.entries()
@@ -152,12 +152,12 @@ class Replica:
         self.gossip.hail(address, self.unix_now)
 
     def found(self, address: Address) -> None:
-        """Send a hello to a discovered address and dial it, if the dialer needs it."""
+        """Send a hello datagram to a discovered address, and open a stream to it if the dialer decides so."""
         if self.dialler.found(address, self.now):
             self.hail(address)
 
     def greeted(self, peer: PeerId, unix_ms: int, address: Address | None) -> None:
-        """Handle a peer's HELLO: mark it alive and, if its clock changes network time, renew earlier entries."""
+        """Handle a peer's HELLO: mark the peer alive, and renew our entries if its clock corrects our time."""
         before, self.dialler.has_greeted = self.clock.offset, True
         has_time_changed = self.clock.heard(peer, unix_ms, self.gossip.membership.alive_peers)
         self.unix_now = self.clock.unix_now
@@ -205,7 +205,7 @@ class Replica:
                     yield (entry.bucket, entry.key), raw
 
     def snapshot(self) -> dict[Place, bytes]:
-        """Return all entries that belong on the disk."""
+        """Return all ledger entries that must be saved on disk."""
         return {(entry.bucket, entry.key): entry.raw for entry in self.ledger.standing()} | self._late
 
     def next_timer(self) -> float:
@@ -216,7 +216,7 @@ class Replica:
         self.gossip.handle_timer(self.now, self.unix_now)
 
     def keep_house(self) -> None:
-        """Remove expired entries, republish offline authors' and renew ours. Call every HOUSEKEEPING seconds."""
+        """Drop expired entries, republish those of offline authors, renew our own. Call every HOUSEKEEPING seconds."""
         over = self.gossip.expire(self.unix_now)
         self.output.entries.update(dict.fromkeys([*((entry.bucket, entry.key) for entry in over), *self._late]))
         self.output.is_changed |= bool(over)
@@ -227,7 +227,7 @@ class Replica:
             self._query_clocks()
 
     def _republish_offline(self) -> None:
-        """Publish this node's share of offline authors' entries, and delete those that are no longer needed."""
+        """Republish the offline authors' entries assigned to this node, and delete copies that are no longer needed."""
         if self.carrier is None:
             return
         live = [member.tag for member in self.gossip.membership.alive()]
@@ -235,7 +235,7 @@ class Replica:
             self.publish_or_log(CARRIED, key, value)
 
     def _renew(self, lag: float = 0.0) -> None:
-        """Renew our due entries; values that were written by a clock `lag` seconds behind get a later time."""
+        """Renew this node's entries that are due. Add `lag` seconds to write times that came from a slow clock."""
         for entry in self.ledger.renewals(self.me, self.unix_now):
             is_younger = (entry.bucket, entry.key) in self._written
             again = replace(renewed(entry), author=self.me, epoch=entry.epoch + ceil(lag * is_younger))

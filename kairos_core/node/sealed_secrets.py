@@ -31,10 +31,10 @@ class SecretLedger(Protocol):
 
 
 class SealedSecrets:
-    """This node's view of the sealed secrets, under the keys `<cluster id>/<name>/<author>`."""
+    """Reads and writes the encrypted secrets in the ledger. Their keys are `<cluster id>/<name>/<author>`."""
 
     def __init__(self, shelf: SecretLedger, random: Callable[[int], bytes]) -> None:
-        """`random` gives cryptographically random bytes."""
+        """Set up access to the encrypted secrets. `random` must return cryptographically secure random bytes."""
         self._replica, self._random = shelf, random
         self._key = shelf.gossip.identity.exchange_key("seal")
         self._public_key = self._key.public_key().public_bytes_raw()
@@ -44,7 +44,7 @@ class SealedSecrets:
 
     @property
     def public_key(self) -> bytes:
-        """The key to which others seal secrets for this node, from its `peers` entry."""
+        """The public key, published in `peers`, with which other nodes encrypt secrets for this node."""
         return self._public_key
 
     def share(self, cluster_id: str, name: str, plaintext: str, recipients: Iterable[PeerId], view: View) -> None:
@@ -64,7 +64,7 @@ class SealedSecrets:
         self._replica.publish(SECRETS, place, sealed)
 
     def open(self, cluster_id: str, name: str, authors: Iterable[PeerId]) -> str | None:
-        """Return the secret of the first of these authors that has encrypted one for this node, or None."""
+        """Decrypt a secret from the first of `authors` that has shared it with this node; None if none has."""
         for author in authors:
             entry = self._replica.get(SECRETS, f"{cluster_id}/{name}/{author}")
             plaintext = self._open(entry) if entry else None

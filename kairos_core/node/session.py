@@ -1,4 +1,4 @@
-"""One end of a sync session: the hello, then the exchange that makes both ledgers equal to their union."""
+"""One end of a sync session: two peers exchange HELLOs, then entries, until each has the entries of both ledgers."""
 
 from __future__ import annotations
 
@@ -30,24 +30,24 @@ class SyncSession:
         self._has_request = False
 
     def hello(self, port: int) -> Hello:
-        """Return the first message of either end. Raises ProtocolError for a revoked or blocklisted peer."""
+        """Return the HELLO message that starts a session. Raises ProtocolError for a revoked or blocklisted peer."""
         self._check_not_blocked()
         return Hello(port, self._replica.clock.own_ms())
 
     def receive_hello(self, message: Message, locate: Callable[[int], Address | None]) -> None:
-        """Handle the peer's first message; `locate` turns its port into its address. Raises ProtocolError."""
+        """Handle the peer's HELLO. `locate` maps the port in it to the peer's address. Raises ProtocolError."""
         if not isinstance(message, Hello):
             raise ProtocolError(Drop.BAD_HELLO)
         self._replica.greeted(self._peer, message.unix_ms, locate(message.port))
 
     def choose(self, errand: SyncRequest | None) -> SyncRequest | None:
-        """Return the sync request to run, given the one with which the peer was dialed; None if the hello is enough."""
+        """Decide what to sync after the HELLOs, given the request that caused the dial. None means no sync."""
         if errand is None and (len(self._replica.ledger) <= OFFERED_UNASKED or not self._replica.is_introduced):
             return WHOLE
         return errand
 
     def begin(self, errand: SyncRequest | None) -> Iterator[Message]:
-        """Yield the caller's messages after the hello, for the sync request that `choose` returned."""
+        """Yield the messages that start a sync after the HELLOs, for the sync request that `choose` returned."""
         if errand is None:
             self.is_over = True
             yield Done()
@@ -58,7 +58,7 @@ class SyncSession:
             yield from stream_sync.settle(self._replica.ledger, errand.give, errand.want)
 
     def receive(self, message: Message) -> Iterator[Message | None]:
-        """Yield the responses to a message, and None where other tasks should run. Raises ProtocolError."""
+        """Yield the responses to a message. A yielded None lets other tasks run. Raises ProtocolError."""
         replica = self._replica
         replica.gossip.heard(self._peer, replica.now)
         if isinstance(message, Entries):

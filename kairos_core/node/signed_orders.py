@@ -22,7 +22,7 @@ class SignedOrders:
     """Stores, publishes and applies the signed orders of one node."""
 
     def __init__(self, replica: Replica, book: OrderBook, obey: Callable[[], None]) -> None:
-        """`book` holds the saved orders. `obey` is called once after each change of it."""
+        """Start with the saved signed orders in `book`. `obey` is called once after each change of the book."""
         self.book, self._replica, self._apply = book, replica, obey
         self._saved = self._applied = book.version
         self._paused_until, self._is_due = -inf, True
@@ -31,7 +31,7 @@ class SignedOrders:
         self._ban()
 
     def take(self, raws: Iterable[bytes]) -> None:
-        """Verify and store untrusted orders. Stop at the first invalid one, to bound signature checks."""
+        """Verify and store untrusted signed orders. Stop at the first invalid one, to limit signature checks."""
         try:
             for raw in raws:
                 self.book.take(raw)
@@ -41,7 +41,7 @@ class SignedOrders:
         self._schedule_check()
 
     def give(self, raws: Sequence[bytes]) -> None:
-        """Accept the administrator's orders, all or none; publish and save them. Raises ControlError."""
+        """Accept, publish and save the administrator's signed orders, either all or none. Raises ControlError."""
         try:
             for raw in raws:
                 self.book.check(raw)
@@ -57,7 +57,7 @@ class SignedOrders:
         self._schedule_check()
 
     def saved(self, *, is_on_disk: bool) -> None:
-        """Apply `Ready.orders` after the attempt to save them. They apply even if it failed; the save is retried."""
+        """Apply the signed orders in `Ready.orders` after saving them, even if the save failed. It is then retried."""
         if is_on_disk:
             self._saved = self.book.version
         if self._applied != self.book.version:
@@ -72,7 +72,7 @@ class SignedOrders:
         return max(self._paused_until, min(self._paused_until + HOUSEKEEPING, self._publisher.next_plan))
 
     def handle_timer(self) -> None:
-        """Publish the orders that the ledger lacks, and save those received through the ledger."""
+        """Publish the signed orders that the ledger lacks, and save those that arrived through the ledger."""
         self._paused_until, self._is_due = self._replica.now + REST, False
         self._publish()
         self._save()

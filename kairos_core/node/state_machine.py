@@ -32,12 +32,12 @@ LOOK_AT_ADDRESSES = 10.0
 
 
 class PureNode:
-    """One node: `replica`, `Reconciler` (`steering`), `SignedOrders` (`governance`) and `Enrollment` (`gate`)."""
+    """The state machine of one node. It combines `Replica`, `Reconciler`, `SignedOrders` and `Enrollment`."""
 
     def __init__(
         self, replica: Replica, spec: Spec, durable: DurableState, sources: Sources, charter: TrustState | None = None
     ) -> None:
-        """Create the parts from the saved state. Only a network with an operator key has a `TrustState`."""
+        """Create the node's components from saved state. `TrustState` exists only if there is an operator key."""
         self.replica = replica
         self.governance: SignedOrders | None = None
         self.gate: Enrollment | None = None
@@ -63,7 +63,7 @@ class PureNode:
             self.replica.receive_datagram(data, source)
 
     def _add_signed_orders(self, trust: TrustState, spec: Spec, sources: Sources) -> Sources:
-        """Create `SignedOrders` and `Enrollment`, and return the sources extended with their data."""
+        """Create `SignedOrders` and `Enrollment`, and return the reconciler's `Sources` with their data added."""
         from kairos_core.cluster.ordered_state import OrderedStateReader  # noqa: PLC0415 - rarely needed
         from kairos_core.node.enrollment import Enrollment  # noqa: PLC0415
         from kairos_core.node.signed_orders import SignedOrders  # noqa: PLC0415

@@ -40,7 +40,7 @@ Forward: TypeAlias = Callable[[socket.socket], Coroutine[Any, Any, None]]
 
 
 class LocalPort:
-    """The listener of one cluster's load balancer. `error` says why kubeconfigs cannot use it; "" if they can.
+    """The listening port of a cluster's load balancer. `error` says why kubeconfigs cannot use it, or is "".
 
     An agent and a bridge of the same cluster may run on one machine, and then either may serve the port. An abstract
     socket named after the cluster distinguishes that case from an unrelated process that uses the port.
@@ -53,7 +53,7 @@ class LocalPort:
         self._sockets = contextlib.ExitStack()
 
     def open(self) -> None:
-        """Listen, unless this or another process of the cluster already does."""
+        """Listen on the load balancer's port, unless this or another process of the cluster already listens there."""
         if self.listener is not None:
             return
         error = ""
@@ -75,7 +75,7 @@ class LocalPort:
         self.error = error
 
     def close(self) -> None:
-        """Release the port."""
+        """Close the load balancer's listening port."""
         self.listener = None
         self._sockets.close()
 
@@ -92,7 +92,7 @@ class LocalPort:
 
 
 class Failover:
-    """Follows the masters of the cluster, which `look` returns.
+    """Keeps local Kubernetes API clients connected to a live master. `look` returns the cluster's current state.
 
     With `closes_all` it closes every process's connections to a dead master, else only the load balancer's.
     `find_forward` returns a function that serves the listener if this machine has no route to a server, else None.
@@ -142,7 +142,7 @@ class Failover:
             self._port = None
 
     async def _serve(self) -> None:
-        """Serve the local port until the cluster changes or, for a forward, another master is better."""
+        """Serve the local API port until the cluster changes or, in a port forward, a better master is available."""
         view, decision = self._read_view()
         if self._port is not None and (decision is None or decision.cluster_id != self._port.cluster_id):
             self._release()
@@ -169,7 +169,7 @@ class Failover:
         return server in servers and (is_ready(view, server) or server == servers[0])
 
     async def _close_lost(self) -> None:
-        """Watch the addresses of dead masters, and for a while those of masters that were revoked or replaced."""
+        """Close connections to dead masters whose API is down. Also watch revoked or replaced masters for a while."""
         seen: dict[Address, float] = {}  # when each address was last live, or first known
         relaxed_at = 0.0
         while True:
@@ -189,7 +189,7 @@ class Failover:
                 await asyncio.gather(*(self._close_if_down(address, addresses.remote) for address in lost))
 
     async def _close_if_down(self, lost: Address, live: Sequence[Address]) -> None:
-        """Close the connections to a dead master if its API server is down too, and another one can be reached.
+        """Close the connections to a dead master if its API server is down and another API server is reachable.
 
         Gossip alone cannot tell a power cut from a stopped agent, or from this machine losing its own link.
         """

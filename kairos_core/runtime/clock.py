@@ -9,7 +9,7 @@ from kairos_core.node.network_time import NetworkTime
 
 
 class SystemClock(NetworkTime):
-    """Network time that reads the system clocks itself."""
+    """A `NetworkTime` (wall clock corrected by peers) that takes its readings from the system clocks."""
 
     def __init__(self, wall: Callable[[], float] = time.time) -> None:
         super().__init__()

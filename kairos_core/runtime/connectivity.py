@@ -22,7 +22,7 @@ would report handshakes that are merely slow."""
 
 
 async def publish_reach(driver: GossipDriver, networks: Sequence[Network], look: Callable[[], View]) -> None:
-    """Keep this node's entry in the bucket `reach` up to date, until cancelled."""
+    """Keep publishing this node's down and relayed tunnels in the ledger bucket `reach`, until cancelled."""
     before = Connectivity()
     while True:
         await asyncio.sleep(TUNNEL_CHECK_INTERVAL)

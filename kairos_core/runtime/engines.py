@@ -31,10 +31,10 @@ APPLY_AGAIN = 10.0
 
 
 class EngineRunner:
-    """Makes one engine follow the plan it is given."""
+    """Makes a Kubernetes engine plugin apply the desired state (the plan) that it is given."""
 
     def __init__(self, engine: Engine, changed: Callable[[], None] = lambda: None) -> None:
-        """`changed` is called after each change of the status."""
+        """Create the runner. It calls `changed` after each change of the engine's status."""
         self.status = EngineStatus(EngineState.ABSENT)
         self.pods: PodNetworks | None = None
         """The networks of pods, as the engine last reported them; None while it has not."""
@@ -55,7 +55,7 @@ class EngineRunner:
         return self._plan is not None or (self._was_installed and not self._is_dismissing)
 
     def follow(self, plan: NodePlan) -> None:
-        """Set the plan that the node must run from now on."""
+        """Set the desired Kubernetes state (the plan) that the engine must apply from now on."""
         if plan != self._plan:
             if self._plan is not None and (plan.role, plan.join) != (self._plan.role, self._plan.join):
                 self.status = EngineStatus(EngineState.STARTING)  # a ready Kubernetes still runs the old plan
@@ -85,7 +85,7 @@ class EngineRunner:
             self._new_plan.set()
 
     async def run(self) -> None:
-        """Run until cancelled. Kubernetes keeps running after the agent exits."""
+        """Apply plans and poll the engine until cancelled. Kubernetes keeps running after the agent exits."""
         with contextlib.suppress(Exception):  # engine errors are reported when a plan is applied
             self._was_installed = await self._engine.service() is not None
         await self._new_plan.wait()
@@ -138,7 +138,7 @@ class EngineRunner:
             await service.stop()
 
     async def _attempt(self, work: Awaitable[None]) -> bool:
-        """Await work of the engine; a failure becomes its status. Return whether the work succeeded."""
+        """Await an engine operation and return whether it succeeded. A failure is stored as the engine's status."""
         try:
             await work
         except EngineError as error:
@@ -158,7 +158,7 @@ class EngineRunner:
             await asyncio.gather(watching, return_exceptions=True)
 
     async def _watch(self) -> None:
-        """Copy the engine's status while it is `starting`; other states may still describe the old plan."""
+        """Copy the engine's status while it is `starting`. Ignore other states, which may describe the old plan."""
         while True:
             await asyncio.sleep(LOOK_APPLYING)
             with contextlib.suppress(Exception):  # engine errors are reported when the plan is applied
@@ -183,7 +183,7 @@ class EngineRunner:
             return failure
 
     async def _pause(self, seconds: float) -> None:
-        """Wait, but not longer than until the next plan."""
+        """Sleep for a while, but wake up early if a new plan arrives."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._new_plan.wait()

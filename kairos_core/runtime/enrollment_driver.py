@@ -1,4 +1,4 @@
-"""Drives the pure node's `Enrollment`, saves the known members in a file, and describes both for the API."""
+"""Runs the node's `Enrollment` state machine, saves the known members in a file, and reports both to the API."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class EnrollmentDriver:
 
 
 def load_trust_state(holder: SecretRotation, state: Path) -> TrustState:
-    """Return the trust state: `holder` with the known members from the state directory."""
+    """Load the known members from the state directory, and return them with `holder` as a `TrustState`."""
     file = _members_file(holder, state)
     try:
         return TrustState(holder, unpack(file.read_bytes()))

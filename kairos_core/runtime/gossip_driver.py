@@ -1,4 +1,4 @@
-"""Drives the pure node's replica: feeds it datagrams and timers, sends its datagrams and saves its ledger.
+"""Does the I/O for the node's ledger replica: receives and sends datagrams, runs timers and saves the ledger.
 
 Everything runs in the event loop's thread, except the ledger store, which has its own.
 """
@@ -35,7 +35,7 @@ seconds at most. So an overloaded node prioritises gossip and the election, and 
 
 
 class Streams(Protocol):
-    """The part of the sessions that the driver uses."""
+    """The methods of `Sessions` that the gossip driver calls."""
 
     def dial(self, dial: Dial) -> None: ...
 
@@ -54,7 +54,7 @@ class GossipDriver:
         *,
         carries: bool = False,
     ) -> None:
-        """`carries`: republish the entries of offline authors. Set it for long-running nodes."""
+        """Create the driver. With `carries` (for long-running nodes), it republishes offline authors' entries."""
         self.gossip, self.ledger, self.clock = gossip, gossip.ledger, clock
         self.replica = Replica(gossip, clock, carries=carries)
         self.me, self.screen = self.replica.me, self.replica.screen
@@ -92,7 +92,7 @@ class GossipDriver:
         return self.replica.get(bucket, key)
 
     def publish(self, bucket: str, key: str, value: Any, *, epoch: int = 0) -> bool:
-        """Write an entry of this node, unless the ledger has its value already. None deletes it.
+        """Write a ledger entry as this node, unless it already has this value. A value of None deletes the entry.
 
         Raises ValueError when the bucket's policy or a limit forbids it.
         """
@@ -103,13 +103,13 @@ class GossipDriver:
         return is_new
 
     def republish(self) -> None:
-        """Publish this node's own entries again if a clone has overwritten them."""
+        """Publish this node's own entries again if a cloned machine with the same identity has overwritten them."""
         self.tick()
         self.replica.republish()
         self.flush()
 
     def retire(self) -> None:
-        """Delete this node's own entries when it leaves."""
+        """Delete this node's own ledger entries when the node leaves the network."""
         self.tick()
         self.replica.retire()
         self.flush()
@@ -132,7 +132,7 @@ class GossipDriver:
         return self.gossip.is_shunned(peer, time.monotonic())
 
     def flush(self) -> Ready:
-        """Carry out the node's `Ready` and return it. The caller handles its actions, and its non-ledger saves."""
+        """Do the node's pending work (`Ready`) and return it. The caller handles its actions and non-ledger saves."""
         ready = self.replica.ready()
         if ready.entries:
             self._unsaved.update(ready.entries)
@@ -190,7 +190,7 @@ class GossipDriver:
                     await asyncio.sleep(rest)
 
     async def until(self, next_timer: Callable[[], float]) -> None:
-        """Wait until `next_timer()`, which is read again after each change. Always yields to the event loop."""
+        """Wait until the time from `next_timer()`, rereading it after each change. Always lets other tasks run."""
         await asyncio.sleep(0)
         with self._listening() as listener:
             while (delay := next_timer() - time.monotonic()) > 0.0:
@@ -245,7 +245,7 @@ class GossipDriver:
             await self._rewrite()
 
     async def _rewrite(self) -> None:
-        """Replace the saved ledger by its undamaged entries, so that the next start finds no damage."""
+        """Rewrite the saved ledger without its damaged entries, so that the agent's next start finds no damage."""
         assert self._store is not None
         whole = self.replica.snapshot()
         try:
@@ -296,7 +296,7 @@ class GossipDriver:
                 await asyncio.sleep(SAVE_AGAIN)
 
     async def saved(self) -> None:
-        """Return when all present entries of the ledger are saved. Raises StoreError."""
+        """Wait until all current ledger entries are saved on disk. Raises StoreError."""
         # One save at a time: a second caller waits for the batch of the first, and takes it over if that save fails.
         async with self._saving:
             batch, self._unsaved = self._unsaved, {}

@@ -15,13 +15,13 @@ logger = logging.getLogger(__name__)
 
 
 class LastLease:
-    """The address that one identity last held."""
+    """The file that stores the VPN address that this node last held."""
 
     def __init__(self, state: Path, me: PeerId) -> None:
         self._file, self._me = state / FILE, me
 
     def load(self) -> IPv4Address | None:
-        """Return the address; None if the file is missing or damaged, or belongs to another identity."""
+        """Return the saved VPN address, or None if the file is missing, damaged or from another node identity."""
         try:
             address, peer = self._file.read_text().split()
             return IPv4Address(address) if peer == str(self._me) else None
@@ -29,7 +29,7 @@ class LastLease:
             return None
 
     def save(self, address: IPv4Address) -> None:
-        """Save the address. A failure is only logged, since the network works without the file."""
+        """Save the VPN address to the file. A failure is only logged, since the network works without the file."""
         if address != self.load():
             try:
                 write_whole(self._file, f"{address} {self._me}\n".encode())

@@ -47,7 +47,7 @@ _EVERYWHERE = IPv4Network("0.0.0.0/0")
 
 
 class Leases:
-    """One node's knowledge of the VPN's addresses. `run` makes the node a witness."""
+    """Tracks which machine holds each VPN address. `run` also publishes this knowledge, to settle conflicts."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class Leases:
         masters: Callable[[], Collection[PeerId]] = frozenset,
         revoked: Callable[[], Collection[PeerId]] = frozenset,
     ) -> None:
-        """Load the remembered holders from `file`. `masters` returns the decided masters of this node's cluster."""
+        """Load the saved address holders from `file`. `masters` returns the elected masters of this node's cluster."""
         self.pool: IPv4Network | None = None  # known once a network has asked for an address
         self.is_bridge, self._masters = is_bridge, masters
         self._driver, self._file, self._revoked = driver, file, revoked
@@ -70,7 +70,7 @@ class Leases:
         self._outweighed: set[Holding] = set()
 
     def claims(self) -> list[Claim]:
-        """Return all claims in the ledger."""
+        """Return all claims to VPN addresses in the ledger."""
         return leases.read_claims(self._driver.entries(LEASES))
 
     def holders(self, pool: IPv4Network = _EVERYWHERE) -> dict[IPv4Address, PeerId]:
@@ -88,7 +88,7 @@ class Leases:
         return leases.without_guests(self.holders(), self.claims())
 
     def reserved(self, pool: IPv4Network) -> dict[IPv4Address, PeerId]:
-        """Return the unclaimed addresses of the pool that belong to absent machines."""
+        """Return the unclaimed VPN addresses that are reserved for offline machines."""
         claims = self.claims()
         claimed, is_released = {claim.address for claim in claims}, self._release_check(claims)
         listed = (each for holdings in self._lists().values() for each in holdings)
@@ -106,14 +106,14 @@ class Leases:
         ]
 
     def examine(self) -> Sequence[Finding]:
-        """Return a finding if the pool is nearly full."""
+        """Return a health finding if the VPN's address pool is nearly full."""
         if self.pool is None:
             return ()
         in_use = len(self.holders(self.pool)) - len(self.abandoned(self.pool))
         return examine_pool(self.pool, in_use, len(self.reserved(self.pool)))
 
     def would_regain(self, address: IPv4Address) -> bool:
-        """Return True if this node's former address is unclaimed, or if this node would win it against other claims."""
+        """Return True if this node can get its previous address back: it is free, or this node's claim would win."""
         mine = Claim(address, self._driver.me, 0, 0)
         rivals = [claim for claim in self.claims() if claim.address == address]
         if not rivals:
@@ -143,7 +143,7 @@ class Leases:
         logger.warning("the static address %s is reserved for the absent node %s, which may reclaim it", wanted, owner)
 
     def last_resort(self, pool: IPv4Network) -> IPv4Address:
-        """Return the address of a dead bridge, or else of an absent worker. Raises NetworkError."""
+        """Return an address to take over: that of a dead bridge, or else of an offline worker. Raises NetworkError."""
         if abandoned := self.abandoned(pool):
             return abandoned[0]
         masters, reserved = self._masters(), self.reserved(pool)
@@ -154,7 +154,7 @@ class Leases:
         return address
 
     def outweigh(self, mine: Claim, rivals: Iterable[Claim]) -> None:
-        """Publish our claim with a greater weight than its rivals have: older versions compare only the weights."""
+        """Publish our address claim with more weight than rival claims. Older Kairos versions compare only weights."""
         epoch = max(claim.epoch for claim in (mine, *rivals)) + 1
         value = replace(mine, renewals=mine.renewals + 1).value
         self._driver.publish(LEASES, mine.holding.key, value, epoch=min(epoch, leases.MAX_EPOCH))
@@ -163,7 +163,7 @@ class Leases:
         return self.is_bridge if peer == self._driver.me else self._described(peer, "kind") == "operator"
 
     async def run(self) -> None:
-        """Remember holders, publish those that others need to know, and defend our claims, until cancelled."""
+        """Track address holders, publish those that peers need, and defend this node's claims, until cancelled."""
         async for _ in self._driver.changes():
             is_pending = True
             while is_pending:
@@ -191,7 +191,7 @@ class Leases:
         return standings
 
     def _grace_periods(self, disputes: Collection[IPv4Address]) -> set[IPv4Address]:
-        """Note when each dispute began, and return the addresses whose dispute is younger than GRACE."""
+        """Record when each address conflict began, and return the addresses whose conflict is newer than GRACE."""
         now = time.monotonic()
         self._disputed_since = {address: self._disputed_since.get(address, now) for address in disputes}
         return {address for address, since in self._disputed_since.items() if now - since < GRACE}
@@ -199,7 +199,7 @@ class Leases:
     def _holder_during_grace(
         self, winner: PeerId, rivals: Sequence[Claim], standings: Mapping[Holding, Standing]
     ) -> PeerId:
-        """Return the remembered holder if witnesses could still decide for it, otherwise the winner."""
+        """Return a disputed address's known holder if peers may still confirm it, otherwise the winning claimant."""
         known = self._earliest(rivals)
         if known is None or winner == self._driver.me:
             return winner
@@ -213,7 +213,7 @@ class Leases:
         return next((each for each in self._remembered if each in holdings), None)
 
     def _defend(self, disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Outbid each rival for an address of ours, but only once, so that two nodes never do so endlessly."""
+        """Outbid each rival claim to this node's addresses only once, so that two nodes cannot compete forever."""
         ours = {address: rivals for address, rivals in disputes.items() if self._driver.me in (c.peer for c in rivals)}
         standings = self._standings(ours)
         self._outweighed &= standings.keys()
@@ -227,7 +227,7 @@ class Leases:
     # -- remembering ----------------------------------------------------------------------------------------------
 
     def _update(self) -> bool:
-        """Follow the ledger once. Return whether another update is due even if nothing changes."""
+        """Update the address holders from the ledger. Return True if another update is due even without changes."""
         claims = self.claims()
         disputes = leases.disputes(claims)
         self._forget(claims)
@@ -270,14 +270,14 @@ class Leases:
         return leases.free_address(self.pool, self._driver.me, self.holders() | self.reserved(self.pool)) is None
 
     def _release_check(self, claims: Sequence[Claim]) -> Callable[[Holding], bool]:
-        """Return a predicate: has an unclaimed holding's machine released it, moved, left or been revoked?"""
+        """Return a function that tests if an address's former holder released it, moved, left or was revoked."""
         gone = {claim.peer for claim in claims if not claim.guest}.union(self._revoked())
         return lambda each: (
             each.peer in gone or self._is_deleted(LEASES, each.key) or self._is_deleted(PEERS, str(each.peer))
         )
 
     def _publish(self, claims: Sequence[Claim], disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Publish the first holder seen for each disputed address, and the reservations that too few others publish."""
+        """Publish the first known holder of each disputed address, and any reservation that too few peers publish."""
         me, claimed = self._driver.me, {claim.holding for claim in claims}
         witnessed = (self._earliest(rivals) for address, rivals in disputes.items() if self._is_witness(address))
         listed = [known for known in witnessed if known and known.peer != me]
@@ -293,7 +293,7 @@ class Leases:
         return is_drawn or me in self._masters() or now - self._disputed_since.get(address, now) >= LASTING_DISPUTE
 
     async def _save(self) -> None:
-        """Save the holders that are machines. A failure is only logged, since the network works without the file."""
+        """Save the address holders, except bridges. A failure is only logged: the network works without the file."""
         machines = tuple(each for each, is_bridge in self._remembered.items() if not is_bridge)
         if self._file is None or machines == self._saved:
             return

@@ -50,7 +50,7 @@ async def connect_first(servers: Sequence[Address], timeout: float) -> tuple[Add
 
 
 class Balancer:
-    """Forwards connections to `servers`, which is called for each connection and returns the preferred one first."""
+    """Forwards TCP connections to a server. For each connection, `servers()` lists them, the preferred one first."""
 
     def __init__(self, servers: Callable[[], Sequence[Address]]) -> None:
         self._servers = servers
@@ -100,7 +100,7 @@ class Balancer:
 
 
 async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
-    """Copy one direction of a connection and pass on its end. An error on either side aborts the target."""
+    """Copy data in one direction of a connection, and forward the EOF. Any error aborts the target side."""
     target.transport.set_write_buffer_limits(high=0)  # after `drain`, the kernel has it all and abort loses nothing
     try:
         while data := await source.read(_CHUNK):

@@ -18,7 +18,7 @@ GOSSIP = "gossip"
 
 
 class NatTraversal:
-    """Returns the answer of the first discovery that has one."""
+    """Asks the discovery plugins about relays and port mappings, and returns the first answer."""
 
     def __init__(self, discoveries: Mapping[str, Discovery]) -> None:
         self._discoveries, self._failed = discoveries, set[str]()
@@ -37,7 +37,7 @@ class NatTraversal:
         return next(self._ask(lambda discovery: discovery.relay_to(peer)), None)
 
     def reachability(self, port: int) -> Reachability | None:
-        """Return how UDP from other networks reaches the node's socket, which has this port."""
+        """Return how reachable the node's UDP socket on this port is from other networks."""
         found = next(self._ask(lambda discovery: discovery.reachability()), None)
         return Reachability.FORWARDED if found is not Reachability.BLOCKED and self.mapped(port) else found
 

@@ -1,4 +1,4 @@
-"""Attaches the node to its networks, in order, and again whenever an address is lost."""
+"""Attaches the node to its networks in order, and attaches it again whenever it loses an address."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ATTACH_AGAIN = 5.0
 
 @dataclass
 class Attachments:
-    """The attachments of this node so far. `used` leaves out the networks that Kubernetes shall not use."""
+    """The networks that this node has attached so far. `used` has only those that Kubernetes should use."""
 
     used: Attachment | None = None
     lan: tuple[str, ...] = ()  # this machine's address in its LAN, once it is known
@@ -47,7 +47,7 @@ class NetworkRunner:
         state: Path,
         around: NodeCallbacks = BARE,
     ) -> None:
-        """`networks` are in order, each with whether Kubernetes uses it."""
+        """Create the runner. `networks` lists the networks in order, each with a flag for use by Kubernetes."""
         self.attachments = Attachments(changed=driver.wake, settle=self._settle)
         self._callbacks = around
         self._driver, self._keyring, self._networks, self._state = driver, keyring, networks, state
@@ -88,7 +88,7 @@ class NetworkRunner:
         self._complete(lan)
 
     def _complete(self, lan: Attachment) -> None:
-        """Set the attachment of the node, completed by its LAN address."""
+        """Add the node's LAN address to its network attachment, and store the result."""
         assert self._given is not None
         used, address = self._given
         self.attachments.lan = (lan.node_ip,) if lan.node_ip else ()
@@ -107,7 +107,7 @@ class NetworkRunner:
             self.node_address.keep(Attachment(node_ip=self.attachments.lan[0]))
 
     async def _lan(self) -> Attachment:
-        """Return the attachment to the LAN; waits until there is an address."""
+        """Wait until this machine has a LAN address, and return the LAN attachment."""
         while True:
             lan = self.node_address.choose()
             if lan.node_ip is not None:

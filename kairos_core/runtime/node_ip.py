@@ -36,7 +36,7 @@ class NodeAddress:
     def __init__(
         self, driver: GossipDriver, state: Path, is_in_use: Callable[[], bool], wanted: tuple[str, ...] = ()
     ) -> None:
-        """`is_in_use` returns True if Kubernetes is running here, or is about to."""
+        """Set up the choice of node IP. `is_in_use` returns True if Kubernetes is running here, or is about to."""
         self.wanted = wanted
         """The `--node-ip` addresses from the configured Kubernetes arguments."""
         self._driver, self._file, self._is_in_use = driver, state / _FILE, is_in_use
@@ -59,7 +59,7 @@ class NodeAddress:
         return self._driver.gossip.membership.alive_peers is not self._seen and not self._is_in_use()
 
     def keep(self, attachment: Attachment) -> None:
-        """Save the address once Kubernetes uses it."""
+        """Save the node IP to disk once Kubernetes uses it."""
         if attachment.node_ip and attachment.node_ip != self._kept and self._is_in_use():
             self._kept = attachment.node_ip
             try:
@@ -68,14 +68,14 @@ class NodeAddress:
                 logger.warning("cannot write %s: %s. The node IP may change at the next restart", self._file, error)
 
     def _remembered(self) -> str:
-        """Return the node IP that the previous agent gave to Kubernetes, or ""."""
+        """Return the node IP that the agent gave to Kubernetes in its previous run, or ""."""
         try:
             return self._file.read_text()[:64].strip()
         except (OSError, ValueError):
             return self._reported()
 
     def _reported(self) -> str:
-        """Return the address in this node's last report (older agents saved no file), or "" if a peer has it too."""
+        """Return the node IP in this node's last report, or "" if a peer has it too. Older agents saved no file."""
         report = self._driver.get(REPORTS, str(self._driver.me))
         content = report.content if report is not None and isinstance(report.content, dict) else {}
         host = str(content.get("address", "")) if content.get("engine") in ("starting", "ready") else ""

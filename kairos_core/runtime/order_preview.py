@@ -21,14 +21,14 @@ from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
 
 class OrderPreview:
-    """Answers the queries that precede a signed order, in JSON types for the HTTP API."""
+    """Answers the CLI's queries before it signs an order. The answers are JSON types for the HTTP API."""
 
     def __init__(self, driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
         self._driver, self._reconciler = driver, reconciler
         self._network_id = reconciler.spec.rules.network_id
 
     def subject(self, peer: PeerId) -> dict[str, Any]:
-        """Describe a node: its names, the cluster that it follows, and its removal status (`expulsion`)."""
+        """Describe a node: its names, the cluster that it has joined, and its removal status (`expulsion`)."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
         node, masters = view.nodes.get(peer), roles.masters(view, decision) if decision else set()
         statuses = (row for (_, leaver, author), row in view.farewells.items() if leaver == peer and author in masters)
@@ -48,14 +48,14 @@ class OrderPreview:
         }
 
     def undisputed(self) -> dict[str, Any] | None:
-        """Describe the cluster if all nodes follow it and no signed order has confirmed one yet."""
+        """Describe the cluster if all nodes agree on it and no signed order has confirmed a cluster yet."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
         if decision is None or view.confirmed is not None or set(view.claims.values()) != {decision}:
             return None
         return self._described(view, decision)
 
     def next_generation(self, *, force: bool) -> dict[str, Any]:
-        """Describe a new cluster in place of a lost one. Raises ControlError."""
+        """Describe the new cluster that would replace a lost cluster. Raises ControlError."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
         if not force:
             check_is_lost(view, decision)
@@ -68,7 +68,7 @@ class OrderPreview:
         return self._described(view, draft)
 
     def _latest_claim(self, peer: PeerId) -> Decision | None:
-        """Return a node's latest cluster of any generation. The view omits those older than the operator key."""
+        """Return the last cluster that a node has joined. The view omits clusters that predate the operator key."""
         claims = []
         for entry in self._driver.entries(DECISIONS):
             if (entry.author, entry.key.partition("/")[0]) == (peer, self._network_id):

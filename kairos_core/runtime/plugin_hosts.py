@@ -64,7 +64,7 @@ class SharedResources:
 
     @contextlib.contextmanager
     def lane(self, receive: Receive) -> Iterator[Send]:
-        """Share the node's UDP socket. Raises NetworkError if another discovery uses it."""
+        """Share the node's UDP socket with a discovery plugin. Raises NetworkError if another plugin uses it."""
         with self.host.lane(receive):
             yield self.send
 
@@ -95,7 +95,7 @@ BARE = NodeCallbacks()
 
 
 class NodeDiscoveryHost(DiscoveryHost):
-    """Announces this node's port under the names of the epoch."""
+    """The node's `DiscoveryHost`: gives discovery plugins the port and the current rendezvous names to announce."""
 
     def __init__(  # noqa: PLR0913 - the last two are optional
         self,
@@ -178,7 +178,7 @@ class NodeDiscoveryHost(DiscoveryHost):
 
 
 def publish_topic(driver: GossipDriver, topic: str, value: Mapping[str, Any] | None) -> None:
-    """Write this node's entry of a topic. Raises NetworkError."""
+    """Write this node's ledger entry in a topic (a plugin's bucket). Raises NetworkError."""
     try:
         driver.publish(topic, str(driver.me), value)
     except ValueError as error:  # a limit of the ledger
@@ -186,7 +186,7 @@ def publish_topic(driver: GossipDriver, topic: str, value: Mapping[str, Any] | N
 
 
 def read_topic(driver: GossipDriver, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
-    """Return each node's entry of a topic."""
+    """Return each node's ledger entry in a topic (a plugin's bucket)."""
     return {entry.author: entry.content for entry in driver.entries(topic) if isinstance(entry.content, dict)}
 
 
@@ -206,7 +206,7 @@ class NodeTransportHost(TransportHost):
 
     @contextlib.contextmanager
     def lane(self, receive: Receive) -> Iterator[None]:
-        """Route KRPC datagrams to a discovery. Raises NetworkError if another one already receives them."""
+        """Route DHT (KRPC) datagrams to a discovery plugin. Raises NetworkError if another plugin receives them."""
         if self._krpc_receiver is not None:
             raise NetworkError(
                 "another discovery already uses the node's socket for KRPC. Add one of the two to p2p.plugins.disabled"
@@ -325,7 +325,7 @@ class NodeNetworkHost(NetworkHost):
         self._driver.wake()
 
     async def guard(self) -> None:
-        """Return when a lease is lost to another node, or the attachment must be renewed."""
+        """Wait until another node takes one of our leased addresses, or the network must be attached again."""
         async for _ in self._driver.changes():
             if self.is_outdated:
                 return
@@ -334,13 +334,13 @@ class NodeNetworkHost(NetworkHost):
                 return
 
     async def _wait_for_first_sync(self) -> None:
-        """Wait for the first peer's ledger, so that we see the leases that exist."""
+        """Wait for the first ledger sync with a peer, so that this node sees the existing address leases."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(INTRODUCTION):
                 await self._driver.introduced.wait()
 
     def _candidate(self, pool: IPv4Network, wanted: IPv4Address | None, guest: str) -> IPv4Address:
-        """Withdraw the claims that we have lost, and return the address to claim. Raises NetworkError."""
+        """Withdraw the address claims that this node has lost, and return the address to claim. Raises NetworkError."""
         me, held = self._driver.me, self.leases(pool)
         for address in self._claimed(pool, guest):
             if held.get(address) != me:
@@ -363,7 +363,7 @@ class NodeNetworkHost(NetworkHost):
         return own or addresses.free_address(pool, me, {**reserved, **held}) or self._leases.last_resort(pool)
 
     def _claim(self, pool: IPv4Network, address: IPv4Address, guest: str) -> bool:
-        """Publish a claim unless we have one; return whether it is new."""
+        """Publish a claim to an address, unless this node already has one. Return True if the claim is new."""
         if address in self._claimed(pool, guest):
             return False
         # Older versions compare only weights. This keeps them from giving a node's address to a bridge.

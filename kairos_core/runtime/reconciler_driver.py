@@ -1,4 +1,4 @@
-"""Drives the pure node's `Reconciler`: gives it observations, saves its state, and passes its plans to the engine."""
+"""Does the I/O for the node's `Reconciler`: supplies observations, saves its state, and passes plans to the engine."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 
 class ReconcilerDriver:
-    """Runs the controller of one node whenever something has changed, or when it asked to be woken."""
+    """Runs a node's controller after every change, and at the times that the controller requests."""
 
     def __init__(
         self,
@@ -62,17 +62,17 @@ class ReconcilerDriver:
 
     @property
     def view(self) -> View:
-        """The view of the controller's last run."""
+        """The view of the cluster that the controller used in its last run."""
         return self.steering.view
 
     @property
     def report(self) -> Report:
-        """This node's report, with its whole message."""
+        """This node's status report, with the message not shortened."""
         return self.steering.report
 
     @property
     def refusal(self) -> str | None:
-        """The reason why an entry for other nodes could not be written."""
+        """The reason why this node could not write one of its ledger entries."""
         return self.steering.refusal
 
     async def run(self) -> None:
@@ -96,7 +96,7 @@ class ReconcilerDriver:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether this node votes, and no cluster is decided yet."""
+        """True if this node is a voter and no cluster has been elected yet."""
         return self.spec.rules.votes and self.actions.decision is None
 
     def look(self) -> View:
@@ -105,14 +105,14 @@ class ReconcilerDriver:
         return self.steering.look()
 
     async def recall(self) -> None:
-        """Check this node's old entries for signs of a lost disk, before new ones replace them. Raises StoreError."""
+        """Check old ledger entries for signs that this node lost its disk, before replacing them. Raises StoreError."""
         async with self._lock:
             self._driver.tick()
             self.steering.recall()
             await self._flush()
 
     async def adopt(self, decision: Decision) -> None:
-        """Give up the cluster that this node has, and join this one. On return that is saved. Raises StoreError."""
+        """Make this node abandon its cluster and join the given one, and save that decision. Raises StoreError."""
         async with self._lock:
             self._driver.tick()
             self.steering.adopt(decision)
@@ -142,7 +142,7 @@ class ReconcilerDriver:
         return replace(seen, engine=runner.status, is_dismissed=runner.is_dismissed, is_stopped=runner.is_stopped)
 
     async def _flush(self) -> Ready:
-        """Save the state that the last input asks for, if any, and return the `Ready` after it. Raises StoreError."""
+        """Save the node's state if the last input changed it, and return the next `Ready`. Raises StoreError."""
         try:
             ready = self._driver.flush()
             if ready.durable is None:

@@ -24,7 +24,7 @@ LEAVE_REQUEST = {"role": Role.NONE.value, "leave": True}
 
 
 def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> None:
-    """Refuse a request that the machine would not obey, or that would end the cluster. Raises ControlError."""
+    """Raise ControlError if the target machine would ignore a leave request, or the cluster would not survive it."""
     situation = Situation(view, decision)
     name = situation.name_of(peer)
     if peer not in situation.nodes:
@@ -41,7 +41,7 @@ def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> 
 
 
 async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
-    """Let this machine leave when a master or a bridge asks for that. Each request is tried once."""
+    """Make this machine leave the network when a master or a bridge requests it. Each request is tried once."""
     key, tried = str(driver.me), None
     async for _ in driver.changes():
         entry = driver.get(ROLES, key)

@@ -62,7 +62,7 @@ class Sessions:
         transport: Transport,
         serve: Callable[[str, Stream], Awaitable[None]] = lambda _, stream: stream.close(),
     ) -> None:
-        """`serve` gets the name of a requested peer service and the stream, and serves it until it ends."""
+        """Set up the sessions. `serve` is called with a peer service's name and stream, and serves the stream."""
         self._driver, self._transport, self._serve = driver, transport, serve
         self._dialer, self._port = driver.replica.dialler, 0
         self._is_running = False
@@ -115,7 +115,7 @@ class Sessions:
         self._driver.flush()
 
     def dial(self, dial: Dial) -> None:
-        """Open a stream that the node asks for."""
+        """Open an outgoing stream that the node's state machine has requested."""
         if self._is_running:
             self._spawn(self._dial(dial))
 
@@ -132,7 +132,7 @@ class Sessions:
         self._spawn(self._answer(stream))
 
     def hang_up(self, but: Collection[PeerId]) -> None:
-        """Close the sessions with all peers except `but`, because the secret that authenticated them was replaced."""
+        """Close the sessions with all peers except `but`, because the network secret has been replaced."""
         for stream in self._open:
             if stream.peer not in but:
                 self._spawn(stream.close())
@@ -206,7 +206,7 @@ class Sessions:
             self._inbound -= 1
 
     async def _run(self, stream: Stream, work: Coroutine[Any, Any, str | None]) -> None:
-        """Run one session, then the peer service whose name it returns. Protocol errors and timeouts are counted."""
+        """Run a sync session, then any peer service that the caller requests. Count protocol errors and timeouts."""
         drops = self._driver.gossip.drops
         self._open.add(stream)
         try:
@@ -269,7 +269,7 @@ class Sessions:
             self._offering.release()
 
     async def _respond(self, stream: Stream) -> str | None:
-        """Answer a session; if the peer requests a service instead, return its name."""
+        """Answer an incoming sync session. If the peer requests a service instead, return the service's name."""
         session = await self._greet(stream)
         first = await stream.receive()
         if (service := requested_service(first)) is not None:
@@ -282,7 +282,7 @@ class Sessions:
         return None
 
     def _bounded(self, outgoing: Message, stream: Stream) -> Message:
-        """Allow a large request to only one peer at a time; later digests reveal any entries that are still missing."""
+        """Request many entries from only one peer at a time. Later digest checks find any that are still missing."""
         if not isinstance(outgoing, Want) or len(outgoing.ids) <= MUCH * SHORT_ID:
             return outgoing
         if self._joining is not None or self._offering.locked():
@@ -291,7 +291,7 @@ class Sessions:
         return outgoing
 
     async def _exchange(self, stream: Stream, session: SyncSession, first: bytes | None = None) -> None:
-        """Answer the peer's messages until either side is done; `first` is one that was read already."""
+        """Answer the peer's messages until either side is done. `first` is a message that was already received."""
         while not session.is_over:
             message, first = decode_message(await stream.receive() if first is None else first), None
             try:

@@ -1,4 +1,4 @@
-"""Drives the pure node's `SignedOrders`, and saves the orders in a file."""
+"""Runs the node's `SignedOrders` state machine, and saves the signed orders in a file."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ logger = logging.getLogger(__name__)
 
 
 class OrderFile:
-    """A machine's saved orders, one per line, so that a damaged line does not affect the others."""
+    """The file that stores signed orders, one per line, so that a damaged line does not affect the others."""
 
     def __init__(self, state: Path, network: bytes, operator: PeerId, former: Iterable[PeerId] = ()) -> None:
-        """Load the orders into `book`. Raises StoreError when their file is there and cannot be read."""
+        """Load the saved signed orders into `book`. Raises StoreError if the file exists but cannot be read."""
         self.book = OrderBook(operator, network, former)
         self.error: str | None = None  # of the last save
         self._file = state / f"orders-{network.hex()[:8]}"
         self._load()
 
     def save(self, raws: Iterable[bytes]) -> bool:
-        """Replace the saved orders; return True on success."""
+        """Overwrite the file with the given signed orders; return True on success."""
         try:
             write_whole(self._file, "".join(f"{raw.hex()}\n" for raw in raws).encode())
         except OSError as error:
@@ -56,7 +56,7 @@ class OrderFile:
 
 
 def record_operator(state: Path, network: bytes, operator: PeerId, of_token: PeerId | None) -> list[PeerId]:
-    """Return all operator keys that this machine has trusted, and save `operator` among them. Raises StoreError.
+    """Save `operator` as a trusted operator key, and return all keys that this machine has trusted. Raises StoreError.
 
     The key in the token need not be saved.
     """
@@ -85,7 +85,7 @@ class SignedOrdersDriver:
 
     @property
     def save_error(self) -> str | None:
-        """The reason why the orders are not on disk."""
+        """The reason why the signed orders could not be saved on disk."""
         return self._file.error
 
     def drafts(self, reconciler: ReconcilerDriver) -> OrderPreview:
@@ -93,7 +93,7 @@ class SignedOrdersDriver:
         return OrderPreview(self._driver, reconciler)
 
     def give(self, raws: Sequence[bytes]) -> None:
-        """Accept the administrator's orders, all or none; publish and save them. Raises ControlError, StoreError."""
+        """Accept, publish and save the administrator's signed orders, all or none. Raises ControlError, StoreError."""
         self._driver.tick()
         self._orders.give(raws)
         self.flush()
@@ -101,7 +101,7 @@ class SignedOrdersDriver:
             raise StoreError(f"the order was accepted, but {self.save_error}")
 
     def flush(self) -> None:
-        """Carry out the node's `Ready` after an input that may have brought orders."""
+        """Do the node's pending work (`Ready`) after an input that may have contained signed orders."""
         if (raws := self._driver.flush().orders) is not None:
             is_on_disk = self._file.save(raws)
             self._driver.tick()

@@ -1,4 +1,4 @@
-"""After the first revocation, makes a ready master delete Kubernetes nodes that belong to no member."""
+"""Makes a ready master delete Kubernetes nodes that belong to no member, once any machine has been revoked."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MAX_AGE = LEASE / 2
 
 
 def sweep_start(book: OrderBook, known_for: float, unix_now: float, offset: float = 0.0) -> float:
-    """Return the creation time from which unknown nodes are deleted: the time of the first revocation.
+    """Return the time of the first revocation. Only unknown nodes created since then are deleted.
 
     The result and `unix_now` use this machine's clock, like Kubernetes' timestamps; adding `offset` gives network time.
     Whatever time a revocation states, it is at least as old as the `known_for` seconds since this node saw it.
@@ -35,7 +35,7 @@ def sweep_start(book: OrderBook, known_for: float, unix_now: float, offset: floa
 
 
 async def sweep_unknown_nodes(reconciler: ReconcilerDriver, book: OrderBook, clock: NetworkTime | None = None) -> None:
-    """Delete unknown nodes periodically until cancelled. Start this once the book holds a revocation."""
+    """Periodically delete Kubernetes nodes that belong to no member. Start this after the first revocation."""
     unknown_nodes, started = UnknownNodes(), time.monotonic()
     while True:
         await asyncio.sleep(SWEEP_INTERVAL)

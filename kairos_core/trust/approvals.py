@@ -1,4 +1,4 @@
-"""Hides unapproved guests and routes from network plugins. Pure.
+"""Hides unapproved guests and routes from network plugins. No I/O.
 
 The node applies the filter, so that signed orders also take effect in plugins that do not support them.
 """
@@ -29,7 +29,7 @@ class Approvals:
     guards_routes: bool = False
 
     def filter(self, topic: str, entries: Topic) -> Topic:
-        """Return the entries of a topic with their approved parts only."""
+        """Return a topic's entries without the guests and routes that no signed order has approved."""
         if topic == VPN_PEERS:
             return {peer: self._with_guests(value) for peer, value in entries.items()}
         if topic == VPN and self.guards_routes:
@@ -37,12 +37,12 @@ class Approvals:
         return entries
 
     def guest(self, name: object, key: object) -> Order | None:
-        """Return the order that admits a guest of this name and public key (bytes, or base64)."""
+        """Return the signed order that approves the guest with this name and public key (bytes or base64)."""
         order = self.book.get(GUEST, b64encode(key).decode() if isinstance(key, bytes) else str(key))
         return order if order is not None and name and order.body.get("name") == name else None
 
     def _with_guests(self, entry: Mapping[str, Any]) -> dict[str, Any]:
-        """Return an entry with only approved guests. An order's `allow` replaces that of the admitting node."""
+        """Return an entry with only its approved guests. A signed order's `allow` overrides the node's own setting."""
         guests = {
             name: {**_with_routes(guest, order), **({"allow": order.body["allow"]} if "allow" in order.body else {})}
             for name, guest in read_guests(entry).items()

@@ -1,4 +1,4 @@
-"""The enrollment protocol: exchanges signed orders with machines that lack the current secret. Pure.
+"""The enrollment protocol: exchanges signed orders with machines that lack the current network secret. No I/O.
 
 Its key derives from the original token and never changes, so an attacker with that token has it too. The protocol
 therefore serves only signed orders, whose secrets are encrypted, and gives no access to streams or the ledger.
@@ -95,7 +95,7 @@ class _Transfer:
 
     @property
     def request(self) -> tuple[bytes, bytes, int]:
-        """The fields of the next ASK, which its PART repeats."""
+        """The fields of the next ASK message. The PART message that answers it repeats them."""
         return self.cookie, self.digest, len(self.received) // PART_SIZE
 
 
@@ -110,7 +110,7 @@ class EnrollmentProtocol:
     def __init__(
         self, keyring: Keyring, random: Random, drops: Counter[str], fetched: Callable[[bytes], None] = lambda _: None
     ) -> None:
-        """`fetched` is called with each bundle of orders fetched from another node, and may raise ProtocolError."""
+        """Set up the protocol. `fetched` gets each bundle of signed orders from a peer, and may raise ProtocolError."""
         self._fetched = fetched
         self._keyring, self._random, self._drops = keyring, random, drops
         self._cookie_key = random.randbytes(16)
@@ -130,7 +130,7 @@ class EnrollmentProtocol:
         self._seal.use((self._key,))
 
     def offer(self, bundle: bytes) -> None:
-        """Set the bundle of encoded orders that this node serves."""
+        """Set the bundle of encoded signed orders that this node serves to other machines."""
         self._bundle, self._digest = bundle, _digest(bundle)
 
     def receive(self, data: bytes, source: Address, now: float, unix_now: float) -> bool:
@@ -149,7 +149,7 @@ class EnrollmentProtocol:
         return False
 
     def notify(self, address: Address, now: float) -> None:
-        """Send a NOTICE with the digest of this node's orders."""
+        """Send a NOTICE message with the digest of this node's signed orders."""
         self._send(_HEAD.pack(EnrollmentMessageType.NOTICE, self._cookie(address), self._digest, 0), address, now)
 
     def knock(self, me: PeerId, name: str, now: float) -> None:
@@ -262,7 +262,7 @@ def _digest(bundle: bytes) -> bytes:
 
 
 def plain_name(name: str) -> str:
-    """Cut the name that a machine claims to the length and the characters of a host name."""
+    """Reduce a machine's self-reported name to the length and characters that a host name allows."""
     return re.sub(r"[^A-Za-z0-9._-]", "?", name[:MAX_NAME])
 
 

@@ -1,4 +1,4 @@
-"""Tracks all members that must receive the next secret, including those that have been offline for months. Pure.
+"""Tracks all members that must receive the next network secret, even those offline for months. No I/O.
 
 A machine's ledger entries expire after a day. So each node remembers the machines that it has seen, and publishes those
 missing from the ledger (`away/<peer id>`) for bridges and new nodes. The recipients of the latest secret version count
@@ -40,7 +40,7 @@ class KnownMember:
 
 
 class KnownMembers:
-    """The machines that one node remembers. `saved` is the `memory` of its last run."""
+    """The members that this node remembers, even while offline. `saved` is the `memory` from the agent's last run."""
 
     def __init__(self, holder: SecretRotation, ledger: Ledger, me: PeerId, saved: Any = None) -> None:
         self._rotation, self._ledger, self._me = holder, ledger, me
@@ -48,11 +48,11 @@ class KnownMembers:
 
     @property
     def memory(self) -> Mapping[str, Any]:
-        """The state to save on disk."""
+        """The remembered members, in the form that is saved on disk."""
         return _encode(self._versions, self._names.items())
 
     def update(self) -> Mapping[str, Any] | None:
-        """Remember the machines in the ledger, and return the value of this node's `away` entry."""
+        """Remember the machines in the ledger, and return the list of offline members to publish in `away`."""
         present = self._present()
         machines = {peer: _name(entry) for peer, entry in present.items() if not _is_bridge(entry)}
         self._names = dict(islice((self._remembered() | machines).items(), MAX_REMEMBERED))
@@ -86,7 +86,7 @@ class KnownMembers:
         return KnownMember(entry.author, _name(entry), _is_bridge(entry), is_alive, is_new, can_follow, has_secret)
 
     def _remembered(self) -> dict[PeerId, str]:
-        """Return the remembered machines, without those that a rotation has left out since."""
+        """Return the remembered machines, except those that a later secret rotation has excluded."""
         is_current, recipients = self._versions == self._rotation.eras, self._rotation.lineage.recipients
         return {p: name for p, name in self._names.items() if (is_current or p in recipients) and not self._is_gone(p)}
 

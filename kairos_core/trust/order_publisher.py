@@ -1,4 +1,4 @@
-"""Reads signed orders from the ledger, and chooses those that this node publishes there. Pure.
+"""Reads signed orders from the ledger, and chooses those that this node must publish in the ledger. No I/O.
 
 Entries expire after a day, and the operator key is offline. So every node stores all orders and ensures that its ledger
 has a copy of each: `orders/<hash of the order>/<publisher>`. If a copy is missing, the node publishes one after a delay
@@ -48,17 +48,17 @@ class OrderPublisher:
 
     @property
     def next_plan(self) -> float:
-        """The monotonic time at which a missing copy is due."""
+        """The monotonic time at which this node must next publish a signed order that the ledger lacks."""
         return min(self._due.values(), default=float("inf"))
 
     def give(self, raw: bytes) -> Order | None:
-        """Accept an order from the administrator; the next `plan` publishes it without delay. Raises ProtocolError."""
+        """Accept a signed order from the administrator. The next `plan` call publishes it. Raises ProtocolError."""
         order = self.book.take(raw)
         self._due[raw] = float("-inf")
         return order
 
     def plan(self, living: int, now: float, unix_now: float) -> dict[str, bytes | None]:
-        """Return the values to publish in `orders` by key; None deletes. `living` is the number of live peers."""
+        """Return the changes to the `orders` bucket, by key (None deletes). `living` is the number of live peers."""
         self.book.expire(unix_now)
         valid = dict.fromkeys(order.raw for order in self.book if not self.book.is_inherited(order))
         missing = (raw for raw in valid if not self._publishers(raw, unix_now))
@@ -100,7 +100,7 @@ class OrderPublisher:
                 self._due.pop(raw, None)
 
     def _is_exempt(self, entry: Entry, unix_now: float) -> bool:
-        """Return True if even a full ledger must accept this entry. That happens at most twice per order."""
+        """Return True if even a full ledger must accept this entry, which happens at most twice per signed order."""
         raw = _order_in(entry)
         if raw is None or entry.author == self._me:
             return raw is not None

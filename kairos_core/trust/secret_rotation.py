@@ -1,4 +1,4 @@
-"""Switches a node's keyring to the secret in the signed orders, and checks which peers have that secret. Pure.
+"""Switches a node's keyring to the network secret that signed orders set, and checks which peers have it. No I/O.
 
 The node never saves the secret: it decrypts the saved orders at each start. A node that cannot decrypt all current
 secret versions is *pending approval*. It then uses a key of its own, because an attacker may have the old one.
@@ -28,10 +28,10 @@ PROOF = "proof"
 
 
 class SecretRotation:
-    """The secrets that one node has. Call `update` at the start, and whenever new orders are saved."""
+    """Tracks the network secrets that a node has. Call `update` at startup and after new signed orders are saved."""
 
     def __init__(self, keyring: Keyring, book: OrderBook, terms: Terms, *identities: Identity) -> None:
-        """`identities` open secrets: the node's own, and on a bridge the operator's key."""
+        """`identities` are the keys that decrypt secrets: the node's own key and, on a bridge, the operator key."""
         self.book, self.lineage, self.is_waiting = book, SecretHistory(), False
         self.eras: tuple[str, ...] = ()
         """The IDs of the secret versions that form the current secret; empty until the first rotation or approval."""
@@ -42,7 +42,7 @@ class SecretRotation:
         self._of_token = {secret_version_id(secret): secret for secret in terms.secrets}
 
     def update(self) -> bool:
-        """Read the orders again; return whether the keyring has switched to another secret."""
+        """Read the signed orders again; return True if the keyring has switched to another network secret."""
         before = self.keyring.switches
         secrets = self._secrets()
         self.eras, self.is_inherited = tuple(sorted(secrets)), has_inherited_secret(self.book)
@@ -65,7 +65,7 @@ class SecretRotation:
         }
 
     def proof(self, peer: PeerId, operator: PeerId | None = None) -> bytes:
-        """Return the proof that a peer has the current secret, and trusts `operator` (default: this node's key)."""
+        """Return the proof that a peer has the current secret and trusts `operator` (default: our operator key)."""
         subject = (operator or self.book.operator).public_key + peer.public_key
         return hmac.digest(self.keyring.current_secret("membership"), subject, "sha256")[:16]
 
@@ -86,7 +86,7 @@ class SecretRotation:
         return not self.eras or peer in self.lineage.recipients or any(self.is_proven(introduction, k) for k in keys)
 
     def bundle(self) -> bytes:
-        """Encode the orders that the enrollment protocol serves: the current secret versions and the revocations.
+        """Encode the signed orders that enrolling machines fetch: the current secret versions and the revocations.
 
         A reader stops at the first order signed by another key, so inherited orders and others are never mixed.
         """
@@ -98,7 +98,7 @@ class SecretRotation:
 
 
 def decode_bundle(bundle: bytes) -> list[bytes]:
-    """Return the unverified orders in an enrollment bundle. Raises ProtocolError (malformed)."""
+    """Decode an enrollment bundle into signed orders, without verifying them. Raises ProtocolError (malformed)."""
     raws = unpack(bundle)
     if not isinstance(raws, list) or not all(isinstance(raw, bytes) for raw in raws):
         raise ProtocolError(Drop.MALFORMED, "enrollment orders")

@@ -1,4 +1,4 @@
-"""Versions of the network's secret: the signed orders that create them, and which versions are current. Pure.
+"""Creates the signed orders for new versions of the network secret, and finds the current versions. No I/O.
 
     era    VERSION        {hash, nonce, follows, parts}   a new secret; `follows` lists all earlier versions
     seal   VERSION.N      {to, by, text, bridges}         part N of its recipients, in the format of `seal.seal_to`
@@ -50,7 +50,7 @@ def hash_of(secret: bytes) -> bytes:
 
 
 def secret_version_id(secret: bytes) -> str:
-    """Return the ID of the secret version with this secret."""
+    """Return the version ID of the given network secret."""
     return hash_of(secret)[:VERSION_ID_BYTES].hex()
 
 
@@ -72,12 +72,12 @@ class SecretVersion:
 
     @cached_property
     def recipients(self) -> frozenset[PeerId]:
-        """The peers to which the secret is sealed."""
+        """The peers for which this version of the secret is encrypted."""
         return frozenset(peer for seal in self.seals for peer in _peers(seal.body.get("to")))
 
     @cached_property
     def bridges(self) -> frozenset[PeerId]:
-        """The recipients that were bridges. Bridges do not return, so the next version need not include them."""
+        """The recipients that were bridges. Bridges are temporary, so the next secret version need not include them."""
         return frozenset(
             peer for seal in self.seals if seal.body.get("bridges") for peer in _peers(seal.body.get("to"))
         )
@@ -113,21 +113,21 @@ class SecretHistory:
 
 
 def read_secret_history(book: OrderBook) -> SecretHistory:
-    """Return the history of the secret versions whose orders are complete."""
+    """Return the history of the network secret, using only versions whose signed orders have all arrived."""
     versions = [version for _, order in sorted(book.of(ERA).items()) if (version := _read_version(order, book))]
     past = frozenset(name for version in versions for name in version.follows)
     return SecretHistory(tuple(version for version in versions if version.id not in past), past)
 
 
 def has_inherited_secret(book: OrderBook) -> bool:
-    """Return True if a former operator's key made the current secret, so that the present key cannot derive it."""
+    """Return True if the current secret was made with a former operator key, so the current key cannot derive it."""
     return bool(book.former) and any(
         book.is_inherited(book.of(ERA)[version.id]) for version in read_secret_history(book).heads
     )
 
 
 def orders_to_adopt(book: OrderBook) -> list[Order]:
-    """Return the inherited orders that the present key can sign again. A secret is replaced by a rotation instead."""
+    """Return a former operator key's orders that the current key can sign again. Secrets are rotated instead."""
     return [order for order in book if book.is_inherited(order) and order.kind not in SECRET_VERSION_KINDS]
 
 
@@ -158,7 +158,7 @@ class SecretVersionSigner:
     def rotate(
         self, machines: Collection[PeerId], bridges: Collection[PeerId] = (), after: Iterable[str] = ()
     ) -> list[Order]:
-        """Create a secret version for these peers that follows all known versions. Raises ValueError over a limit.
+        """Create a new secret version for these peers, replacing all known versions. Raises ValueError over a limit.
 
         `after` lists versions that have no orders: those in the token of a fleet that was reinstalled.
         """
@@ -186,7 +186,7 @@ class SecretVersionSigner:
         return orders if self.lineage.heads else [*orders, self._begin(heads[0], 0)]
 
     def secrets(self) -> tuple[bytes, ...]:
-        """Return the secrets of all current versions, for the token of new machines."""
+        """Return the secrets of all current secret versions, to include in the token for new machines."""
         return tuple(_secret(self._key, self._network, version.nonce) for version in self.lineage.heads)
 
     def _new_version(self, nonce: bytes) -> SecretVersion:

@@ -1,4 +1,4 @@
-"""Signed orders: statements signed with the operator key, and the `OrderBook` that stores the valid ones. Pure.
+"""Signed orders (instructions signed with the operator key), and the `OrderBook` that stores valid ones. No I/O.
 
     order  = msgpack [1, kind, subject, serial u64, body]
     signed = order | Ed25519("kairos order 1" | network id | order)
@@ -57,13 +57,13 @@ class Order:
     raw: bytes = field(default=b"", repr=False)
 
     def is_over(self, unix_now: float) -> bool:
-        """Return True if the time in the body's `until` has passed. A revocation never expires."""
+        """Return True if the order's expiry time (`until`) has passed. A revocation never expires."""
         until = self.body.get("until")
         return self.kind != REVOKE and isinstance(until, int) and until <= unix_now
 
 
 def sign_order(order: Order, key: Identity, network: bytes) -> Order:
-    """Return the order with its signed bytes. Raises ValueError when it is over a limit."""
+    """Sign an order and return the signed copy. Raises ValueError if the order exceeds a limit."""
     text = pack([FORMAT, order.kind, order.subject, order.serial, dict(order.body)])
     try:
         return decode_order(text + key.sign(_CONTEXT + network + text))
@@ -87,16 +87,16 @@ def secret_version_of(order: Order) -> str:
 
 
 def revoked_at(order: Order) -> float:
-    """Return the network time of a revocation. Older ones have only their serial, from the clock of the signer."""
+    """Return the time of a revocation. Old-format orders have only a serial number, taken from the signer's clock."""
     at = order.body.get("at")
     return at if isinstance(at, int) else order.serial / 1000
 
 
 class OrderBook:
-    """The verified orders of one network. The content does not depend on the sequence in which they arrived."""
+    """Stores a network's verified signed orders. Its content is the same whatever sequence they arrive in."""
 
     def __init__(self, operator: PeerId, network: bytes, former: Iterable[PeerId] = ()) -> None:
-        """`former` are the keys that this node trusted before `operator`."""
+        """Create an empty book. `former` lists the operator keys that this node trusted before `operator`."""
         self.operator, self.network = operator, network
         self.former = tuple(key for key in former if key != operator)
         self._inherited: set[bytes] = set()
@@ -110,11 +110,11 @@ class OrderBook:
         return (order for orders in self._orders.values() for order in orders.values())
 
     def of(self, kind: str) -> Mapping[str, Order]:
-        """Return the orders of one kind by subject."""
+        """Return the signed orders of one kind, keyed by their subject."""
         return self._orders.get(kind, {})
 
     def get(self, kind: str, subject: str) -> Order | None:
-        """Return the current order of this kind for a subject."""
+        """Return the current signed order of this kind for the given subject."""
         return self.of(kind).get(subject)
 
     def signed_values(self, prefix: str = "") -> dict[str, Any]:
@@ -123,11 +123,11 @@ class OrderBook:
         return {order.subject.removeprefix(prefix): order.body["value"] for order in found}
 
     def is_inherited(self, order: Order) -> bool:
-        """Return True if a former key signed this order of the book."""
+        """Return True if this stored order was signed with a former operator key."""
         return order.raw in self._inherited
 
     def restore(self, raw: bytes) -> None:
-        """Load a saved order, which a former key may have signed. Never for a peer's data. Raises ProtocolError."""
+        """Load an order from disk, accepting former operator keys. Never pass a peer's data. Raises ProtocolError."""
         if not any(self._is_signed(key, raw) for key in self.former):
             self.take(raw)
             return
@@ -137,7 +137,7 @@ class OrderBook:
             self._keep(order)
 
     def check(self, raw: bytes) -> Order | None:
-        """Verify and return an order; return None unverified if it or a later one is stored. Raises ProtocolError."""
+        """Verify and return an order. Skip it (None) if it or a newer one is already stored. Raises ProtocolError."""
         order = decode_order(raw)
         held = self.get(order.kind, order.subject)
         if held is not None and held.raw == raw:
@@ -149,18 +149,18 @@ class OrderBook:
         return None if self._is_obsolete(order) else order
 
     def take(self, raw: bytes) -> Order | None:
-        """Verify and store an order; return it if it is new. Raises ProtocolError."""
+        """Verify and store a signed order; return it if it is new. Raises ProtocolError."""
         order = self.check(raw)
         if order is not None:
             self._keep(order)
         return order
 
     def retire(self, past_eras: frozenset[str]) -> None:
-        """Set the IDs of the superseded secret versions, whose orders are no longer accepted or kept."""
+        """Mark these secret versions as superseded, so that their signed orders are no longer accepted or kept."""
         self._past_versions = past_eras
 
     def expire(self, unix_now: float) -> None:
-        """Remove expired and obsolete orders."""
+        """Remove the signed orders that have expired or are obsolete."""
         for order in [order for order in self if order.is_over(unix_now) or self._is_obsolete(order)]:
             del self._orders[order.kind][order.subject]
             self.version += 1
