@@ -16,7 +16,7 @@ from typing import Any
 
 
 class MovedModuleFinder:
-    """Finds and loads the old path of a moved module, as a module that forwards to the new one."""
+    """An import hook that loads the old path of a moved module, and forwards its names to the new module."""
 
     def find_spec(self, fullname: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if not fullname.startswith("kairos_") or fullname not in _renamed():
@@ -35,7 +35,7 @@ class MovedModuleFinder:
 
 
 def keep_old_names(module: str) -> None:
-    """Resolve the names that were renamed in a module that kept its path. Call it there, with `__name__`."""
+    """Keep the old names of a module's renamed functions and classes working. The module passes its `__name__`."""
     vars(sys.modules[module])["__getattr__"] = partial(_forward, module)
 
 
@@ -52,7 +52,7 @@ def _forward(module: str, name: str) -> Any:
 
 
 def _resolve(module: str, name: str) -> tuple[str, str]:
-    """Follow the table to the current module and name."""
+    """Look up an old module path and name in `renamed.txt`, and return the current ones."""
     table = _renamed()
     if (moved := table.get(f"{module}:{name}")) is not None:
         return _resolve(*moved.split(":"))

@@ -1,4 +1,4 @@
-"""The reasons for which input is dropped. Each drop is counted under one of these names; see `kairos status`."""
+"""The reasons why a node drops input from the network. `kairos status` shows a counter for each reason."""
 
 from enum import StrEnum
 

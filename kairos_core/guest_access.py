@@ -1,4 +1,4 @@
-"""Access rules for a guest (a standard WireGuard client), set by `kairos vpn peer add --allow`. Pure.
+"""Access rules for a guest (a standard WireGuard client), set by `kairos vpn peer add --allow`. No I/O.
 
 A rule is `TARGET[:PORTS[/PROTOCOL]]`, such as `nodes:80,443`, `192.168.1.0/24`, `10.1.0.5:5000-5010/udp` or
 `[fd00::/64]:22`. A guest may ping every target that it has a rule for.
@@ -29,7 +29,7 @@ _RULE = re.compile(r"(?:\[(?P<ipv6>.+)\]|(?P<target>[^:]+)):(?P<ports>[^:/]+)(?:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccessRule:
-    """A target (NODES, INTERNET or a network) and its ports. No ports: every protocol. No protocol: TCP and UDP."""
+    """Allows a target (NODES, INTERNET or a network). No ports means all protocols; ports default to TCP and UDP."""
 
     target: str | IPv4Network | IPv6Network
     ports: PortRanges | None = None
@@ -45,7 +45,7 @@ class AccessRule:
 
 @dataclass(frozen=True, slots=True)
 class GuestAccess:
-    """A guest's access rules. `rules` is None for an unrestricted guest, such as one added by an older version."""
+    """A guest's access rules. `rules` is None for an unrestricted guest, such as one that an older Kairos added."""
 
     rules: tuple[AccessRule, ...] | None = None
 
@@ -59,7 +59,7 @@ class GuestAccess:
 
     @classmethod
     def of(cls, guest: Mapping[str, Any]) -> GuestAccess:
-        """Read a guest's field `allow` from the ledger or from a signed order. An invalid rule allows nothing."""
+        """Read the rules in a guest's `allow` field (in the ledger or a signed order). Invalid rules allow nothing."""
         if "allow" not in guest:
             return cls()
         texts, rules = guest["allow"], []
@@ -90,7 +90,7 @@ class GuestAccess:
 
 
 def read_guests(entry: Mapping[str, Any]) -> dict[Any, Any]:
-    """Return all guests of a node's `vpn-peers` entry by name, unchecked."""
+    """Return all guests in a node's `vpn-peers` ledger entry, keyed by name. The guests are not validated."""
     groups = (entry.get(field) for field in ("peers", "restricted"))
     return {name: guest for group in groups if isinstance(group, Mapping) for name, guest in group.items()}
 

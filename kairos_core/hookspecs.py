@@ -40,7 +40,7 @@ hookspec = pluggy.HookspecMarker(PROJECT)
 hookimpl = pluggy.HookimplMarker(PROJECT)
 
 Feature: TypeAlias = Literal["overlay", "elastic-ip", "global-discovery", "relaying", "port-mapping", "dns"]
-"""The purpose of a provider that the node must treat differently from others of its kind.
+"""The purpose of a plugin's provider. It decides when a node uses the provider, and which setting turns it off.
 
     overlay           network    attached first, if `p2p.vpn.create`; Kubernetes uses it if `p2p.vpn.use`
     elastic-ip        network    attached second, if `kubevip.eip` is enabled; never by a bridge
@@ -67,7 +67,7 @@ class Traits(TypedDict, total=False):
 
 
 class Register(Protocol[Provider_contra]):
-    """Registers a provider under a name."""
+    """The type of the `register` function, with which a plugin registers a provider under a name."""
 
     def __call__(
         self,
@@ -82,7 +82,7 @@ class Register(Protocol[Provider_contra]):
 
 @hookspec
 def register_discovery(register: Register[Discovery]) -> None:
-    """Register ways to find peers. A node runs any number of them; `p2p.plugins.discovery` narrows the choice."""
+    """Register ways to find peers. A node runs any number of them; `p2p.plugins.discovery` selects which."""
 
 
 @hookspec
@@ -92,7 +92,7 @@ def register_transport(register: Register[Transport]) -> None:
 
 @hookspec
 def register_ledger_store(register: Register[LedgerStore]) -> None:
-    """Register stores for the ledger. A node uses one: `p2p.plugins.store`; without any, a restart loses its copy.
+    """Register stores that save the ledger. A node uses one (`p2p.plugins.store`); without one, it saves nothing.
 
     The factory is called with the keyword `directory` (a pathlib.Path that exists, 0700) and the settings, if any.
     """
@@ -110,7 +110,7 @@ def register_engine(register: Register[Engine]) -> None:
 
 @hookspec
 def register_job(register: Register[Job]) -> None:
-    """Register background jobs. Agents and bridges run any number; `p2p.plugins.jobs` narrows the choice."""
+    """Register background jobs. Agents and bridges run any number of them; `p2p.plugins.jobs` selects which."""
 
 
 @hookspec

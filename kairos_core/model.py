@@ -1,4 +1,4 @@
-"""Value types that every layer shares. Pure: no clock, no file, no socket."""
+"""Value types that all layers of Kairos share. This module uses no clock, file or socket."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class PeerId:
 
     @property
     def short(self) -> str:
-        """The last eight characters: enough for a log line or a table."""
+        """The last eight characters of the peer id, for log lines and tables."""
         return str(self)[-8:]
 
     def __str__(self) -> str:
@@ -119,7 +119,7 @@ class Address:
 
     @property
     def is_detour(self) -> bool:
-        """True for a relayed address: it forwards to a peer through a relay, and is valid only on this machine."""
+        """True if this is a local address that forwards to a peer through a relay. Other machines cannot use it."""
         return self.host.startswith(DETOURS)
 
     @property
@@ -135,7 +135,7 @@ class Address:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """A Kubernetes manifest for a network: a file name and its YAML.
+    """A Kubernetes manifest that a network plugin needs: a file name and its YAML.
 
     A `static_pod` does not go to the API server: the kubelet of each master runs it by itself.
 
@@ -162,7 +162,7 @@ class Manifest:
 
 @dataclass(frozen=True, slots=True)
 class Attachment:
-    """This node's attachment to a network: the only network data that the engine receives.
+    """The interface and addresses that a network plugin gives this node. The engine gets no other network data.
 
     Kubernetes binds to `interface` and `node_ip`. `endpoint` is the host of the control plane (an elastic IP), or None
     for the master's own address. `manifests` are deployed on masters.
@@ -181,7 +181,7 @@ class Attachment:
     carries_pods: bool = False
 
     def merged(self, later: Attachment) -> Attachment:
-        """Fill unset fields from a network later in the order; manifests of both are kept."""
+        """Return a copy whose unset fields are taken from `later`. The copy has the manifests of both attachments."""
         return Attachment(
             interface=self.interface or later.interface,
             made=self.made if self.interface else later.made,
@@ -194,7 +194,7 @@ class Attachment:
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """The data to join a running cluster: its API server (`https://10.1.0.7:6443`) and the join token."""
+    """The data that a node needs to join a cluster: the API server's URL (`https://10.1.0.7:6443`) and a join token."""
 
     server: str
     token: SecretStr
@@ -223,7 +223,7 @@ class NodePlan:
     revocations: int = 0  # for masters: when it increases, the engine rotates the worker token if it can
 
     def check(self) -> None:
-        """Raise EngineError for a plan that no engine can run, whatever its settings."""
+        """Raise EngineError if this plan is invalid for every Kubernetes engine, whatever the engine's settings are."""
         if self.role is Role.NONE:
             raise EngineError("role 'none' runs no Kubernetes, so there is nothing to apply. Remove the engine.")
         if self.role is Role.CLUSTER_INIT and self.join is not None:
@@ -243,7 +243,7 @@ class StepKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One setting that an engine generates for a plan, and why. Shown to users, with `***` in place of secrets."""
+    """One Kubernetes setting that an engine generates, with the reason. Users see it with `***` in place of secrets."""
 
     kind: StepKind
     text: str
@@ -265,7 +265,7 @@ class Inbound:
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """The preview of a plan: the service, its command without the arguments, and all settings of the engine.
+    """Shows how an engine would run Kubernetes: the service, its command without arguments, and all settings.
 
     `inbound` is the traffic that the engine needs the firewall to allow.
     """
@@ -277,7 +277,7 @@ class Preview:
 
 
 class Severity(StrEnum):
-    """The severity of a finding."""
+    """The severity of a finding, which is the result of one health check."""
 
     OK = "ok"
     NOTE = "note"
@@ -335,7 +335,7 @@ class AddressRange:
 
 
 def _with_first_argument_order(cls: type[_Status]) -> type[_Status]:
-    """Let `EngineStatus` also accept `(state, message, join_token, kubeconfig, nodes)`, its first released order.
+    """Let the `EngineStatus` constructor also accept its old order: `(state, message, join_token, kubeconfig, nodes)`.
 
     In that order the fifth argument is a sequence, not a secret. With only four, the fourth is the kubeconfig if it
     looks like one, or if the state is ready and no kubeconfig keyword is given: a ready master always reports one.

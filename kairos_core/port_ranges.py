@@ -1,4 +1,4 @@
-"""A set of TCP or UDP ports, written as numbers and ranges. Pure."""
+"""A set of TCP or UDP ports, written as numbers and ranges. No I/O."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ MAX_PORT = 65535
 
 @dataclass(frozen=True, slots=True)
 class PortRanges:
-    """Sorted ranges that do not overlap, each as its first and last port."""
+    """A set of ports, stored as sorted (first port, last port) ranges that do not overlap."""
 
     ranges: tuple[tuple[int, int], ...] = ()
 

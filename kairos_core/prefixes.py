@@ -1,4 +1,4 @@
-"""IP prefixes, and longest-prefix match. Pure.
+"""Helpers for IP prefixes, and a table for longest-prefix match. No I/O.
 
 The VPN's data plane uses this module for each packet. It must import only the standard library.
 """

@@ -34,7 +34,7 @@ class RateLimiter:
         return min(self._burst, left + self._rate * max(0.0, now - then)) >= amount
 
     def spend(self, key: Hashable, amount: float, now: float) -> float:
-        """Take `amount` tokens, even if the balance becomes negative. Return the seconds until it is not negative."""
+        """Take `amount` tokens, even if the bucket goes below zero. Return the seconds until it is back at zero."""
         left, then = self._buckets.pop(key, (self._burst, now))
         left = min(self._burst, left + self._rate * max(0.0, now - then)) - amount
         self._buckets[key] = (left, now)

@@ -19,7 +19,7 @@ _REQUIRED: Any = dataclasses.MISSING
 
 
 def setting(default: Any = _REQUIRED, *, default_factory: Any = _REQUIRED, repr: bool = True, **rules: Any) -> Any:
-    """Declare a setting with its default (without one, it is required) and its validation rules.
+    """Declare a setting with its default and its validation rules. A setting without a default is required.
 
     `repr=False` hides a possibly secret value everywhere, including errors. `rules` are arguments of pydantic's
     `Field`: `description`, `examples`, `alias`, `ge`, `le`, `min_length`, `max_length`, `pattern`.
@@ -62,7 +62,7 @@ class Settings:
 
     @classmethod
     def required(cls) -> list[str]:
-        """Return the keys without a default."""
+        """Return the keys of this section that are required because they have no default."""
         return [
             each.name
             for each in settings_fields(cls)
@@ -77,7 +77,7 @@ def settings_fields(model: type[Settings]) -> tuple[dataclasses.Field[Any], ...]
 
 @lru_cache
 def joined(models: tuple[type[Settings], ...]) -> type[Settings]:
-    """Return a subclass of all the given settings classes, which read different keys of one section."""
+    """Combine settings classes that read different keys of one configuration section into one subclass."""
 
     def check(settings: Any) -> None:
         for model in models:
@@ -99,7 +99,7 @@ def _rejoin(models: tuple[type[Settings], ...], values: Mapping[str, Any]) -> Se
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class After:
-    """An annotation with a function that runs after the type check. It returns the value or raises ValueError."""
+    """A type annotation whose function validates a setting after the type check: it returns it or raises ValueError."""
 
     check: Callable[[Any], Any]
 

@@ -1,4 +1,4 @@
-"""The settings `p2p.vpn` and their validation, shared by all VPN plugins. Pure."""
+"""The `p2p.vpn` settings and their validation, shared by all VPN plugins. No I/O."""
 
 from __future__ import annotations
 
@@ -153,12 +153,12 @@ class VpnSettings(Settings):
 
     @property
     def accepted(self) -> tuple[Prefix, ...]:
-        """The networks within which routes are accepted. With `approved`, the agent has already filtered the routes."""
+        """The networks that an accepted route must be inside. With `approved`, the agent filters the routes first."""
         return DEFAULT_ROUTES if self.accept_routes == "approved" else self.accept_routes
 
     @property
     def leases(self) -> bool:
-        """Whether any free address is acceptable (`env.DHCP`)."""
+        """Whether this node accepts any free VPN address (`env.DHCP`)."""
         return self.env.get("DHCP", "true").strip().lower() not in ("false", "0", "f")
 
     @cached_property
@@ -187,12 +187,12 @@ class VpnSettings(Settings):
 
     @property
     def offered(self) -> tuple[Prefix, ...]:
-        """The networks to which this node forwards: `routes`, and for an exit node all of IPv4."""
+        """The networks to which this node forwards VPN traffic: those in `routes`, and all of IPv4 on an exit node."""
         return tuple(dict.fromkeys((DEFAULT_ROUTES[0], *self.routes))) if self.exit_node else self.routes
 
     @property
     def pool(self) -> IPv4Network:
-        """The pool from which addresses are leased: `subnet`, or else the network of `env.ADDRESS`."""
+        """The pool of VPN addresses: the setting `subnet` if it is set, otherwise the network of `env.ADDRESS`."""
         return self.subnet or (self._static.network if self._static else DEFAULT_SUBNET)
 
     def inner_mtu(self, underlay: int) -> int:

@@ -16,7 +16,7 @@ _LINE_BREAKS = "\r\n\x85\u2028\u2029"
 
 
 class _CompatibleScanner(Scanner):
-    """Follows libyaml where PyYAML's scanner differs: tabs within a line are spaces, bad escapes are YAML errors."""
+    """Makes PyYAML's Python parser act like libyaml: tabs in a line are spaces, and bad escapes are YAML errors."""
 
     def scan_to_next_token(self: Any) -> None:
         Scanner.scan_to_next_token(self)
@@ -71,7 +71,7 @@ def load_yaml_strings(text: str | bytes) -> Any:
 
 
 def yaml_events(text: str) -> Iterator[yaml.Event]:
-    """Yield the parser's events. Raises yaml.YAMLError."""
+    """Parse a YAML text and yield the parser's events. Raises yaml.YAMLError."""
     yield from yaml.parse(text, _safe_loader())
 
 

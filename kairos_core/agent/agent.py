@@ -75,12 +75,12 @@ DISCOVER_AGAIN = 5.0
 
 
 class Node:
-    """One node of the network. `run` does all the work."""
+    """One running member of the Kairos network. The method `run` starts and runs all of its parts."""
 
     def __init__(
         self, config: Config, plugins: PluginRegistry, state: Path, kind: str = "node", keys: Sequence[Identity] = ()
     ) -> None:
-        """Open the state directory and create the parts. Raises KairosError. `kind` is "node" or "operator" (a bridge).
+        """Open the state directory and build the node. `kind` is "node" or "operator" (a bridge). Raises KairosError.
 
         `keys` are the operator keys on a bridge: with the right one it can decrypt every secret of the network.
         """
@@ -180,7 +180,7 @@ class Node:
         )
 
     def _masters(self) -> set[PeerId]:
-        """Return the masters of the cluster; if two clusters were elected separately, those of the one that wins."""
+        """Return the masters of the cluster. If two clusters were elected separately, return the winner's masters."""
         actions = self.reconciler.actions
         decision = actions.fenced_by or actions.decision or actions.local.durable.ballots.decided
         return roles.masters(self.reconciler.look(), decision) if decision else set()
@@ -220,7 +220,7 @@ class Node:
                 self._state.release()
 
     async def _run_tasks(self, sessions: Sessions, serve: Callable[[Node], Work]) -> None:
-        """Run all tasks. The gossip driver stops last, so that the final entries of the others are sent and saved."""
+        """Run all tasks of the node. Gossip stops last, so that the other tasks' final entries are sent and saved."""
         driver = asyncio.create_task(self.driver.run(sessions))
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -273,7 +273,7 @@ class Node:
         return [*works, self._dial_seeds(seeds, sessions)]
 
     async def _run_if_not_clone(self, work: Callable[[], Work]) -> None:
-        """Run a task that acts under this machine's identity, after clone detection has confirmed that identity."""
+        """Run a task only after clone detection has confirmed that this machine may use its node identity."""
         await self.twins.is_certain.wait()
         await work()
 
@@ -293,7 +293,7 @@ class Node:
         await self._services.serve(service, stream)
 
     def _find_forward(self, server: ApiServer) -> Forward | None:
-        """Return a port forward to an API server in the VPN, if this is a bridge without a tunnel; else None."""
+        """Return a port forward to an API server in the VPN, or None unless this is a bridge without a tunnel."""
         run_client = getattr(self.parts.peer_services.get(FORWARD_SERVICE), "run_client", None)
         if self.kind != "operator" or self.parts.networks or run_client is None:
             return None
@@ -302,7 +302,7 @@ class Node:
         return partial(run_client, self.job_host, Address(server.endpoint, server.port))
 
     async def _has_kubernetes(self) -> bool:
-        """Return True if a new identity would orphan a Kubernetes node here; also for a bridge, and if unknown."""
+        """Return True if this machine has a Kubernetes service, is a bridge, or cannot be checked for the service."""
         try:
             engine = self.parts.engine
             return self.kind == "operator" or (engine is not None and await engine.service() is not None)
@@ -310,7 +310,7 @@ class Node:
             return True
 
     async def _discover(self, name: str, discovery: Discovery, beacon: NodeDiscoveryHost) -> None:
-        """Run one discovery. If it fails, log the error and retry; other discoveries are not affected."""
+        """Run one peer discovery plugin. If it fails, log the error and retry; the other plugins keep running."""
         while True:
             try:
                 await discovery.run(beacon)
@@ -348,7 +348,7 @@ class Node:
         self.driver.flush()
 
     def _metadata(self) -> dict[str, Any]:
-        """Return the metadata for this machine's `peers` entry: its system and its addresses, external ones last.
+        """Return this machine's system details and addresses for its `peers` entry. External addresses come last.
 
         Peers in the same LAN must not try the router's address first: all their traffic would then cross the router.
         """
@@ -378,7 +378,7 @@ class Node:
 
     @property
     def is_copy(self) -> bool:
-        """Whether this machine has another machine's identity, from a cloned disk. The next start creates a new one."""
+        """Whether this machine is a disk clone with another machine's identity. A restarted agent creates a new one."""
         return self.twins.is_copy.is_set()
 
     def started_at(self) -> float:

@@ -45,7 +45,7 @@ TOKEN_BYTES = 32
 
 @dataclass
 class Parts:
-    """The providers of one node, created but not started. A missing provider turns its feature off."""
+    """The plugin providers of one node, created but not started. If a provider is missing, its feature is off."""
 
     transport: Transport
     store: LedgerStore | None
@@ -97,7 +97,7 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
 
 
 def make_networks(config: Config | None, plugins: PluginRegistry) -> tuple[Network, ...]:
-    """Create all installed networks, to remove the interfaces and files that agents left behind. Raises PluginError."""
+    """Create all installed network plugins, so they can remove leftover interfaces and files. Raises PluginError."""
     settings = config.settings if config is not None else None
     return tuple(offer.create(settings) for offer in plugins.offers(Kind.NETWORK).values())
 
@@ -112,7 +112,7 @@ def remove_jobs(config: Config | None, plugins: PluginRegistry) -> list[str]:
 
 
 def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None:
-    """Create only the engine, for a command that runs outside the agent; None if no engine is installed.
+    """Create only the Kubernetes engine, for a command that runs outside the agent. Return None if none is installed.
 
     Without a configuration it is the default engine, which finds its own files on the disk. Raises PluginError,
     ConfigError.
@@ -124,7 +124,7 @@ def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None
 
 
 def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str]) -> list[str]:
-    """Return a warning for each enabled section of an unused engine, because upstream Kairos would run that engine."""
+    """Return a warning for each engine that is enabled in the configuration but unused; upstream Kairos runs it."""
     return [
         f"{section}.enabled is true, but the engine is {', '.join(names)}. Set p2p.plugins.engine: {offer.name}"
         for offer in plugins.offers(Kind.ENGINE).values()
@@ -137,7 +137,7 @@ def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str
 def _discoveries(
     config: Config, plugins: PluginRegistry, names: Sequence[str]
 ) -> tuple[dict[str, Discovery], list[str]]:
-    """Create the discoveries. If one lacks a setting and was not explicitly selected, skip it with a warning."""
+    """Create the discovery plugins. Skip one that lacks a setting, with a warning, unless the user selected it."""
     made: dict[str, Discovery] = {}
     skipped: list[str] = []
     for offer in plugins.select(Kind.DISCOVERY, names):
@@ -205,7 +205,7 @@ def network_block(config: Config) -> P2P:
 
 
 def operator_of(p2p: P2P) -> PeerId | None:
-    """Return the public key that signs this network's orders: the configuration's, else the token's, else None."""
+    """Return the public operator key from the configuration or, if it has none, from the token. May return None."""
     if p2p.operator:
         return PeerId.parse(p2p.operator)
     terms = parse_token(p2p.network_token.get_secret_value()).kairos
@@ -224,7 +224,7 @@ def guards_routes(config: Config) -> bool:
 
 
 def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str, engine: Provider | None) -> Spec:
-    """Return the controller's input for this node. Without an engine it takes no role, and no node waits for it."""
+    """Return this node's input for the role controller. A node without an engine gets no role and delays no other."""
     p2p = network_block(config)
     token = parse_token(p2p.network_token.get_secret_value())
     automatic = p2p.auto.enabled
@@ -254,7 +254,7 @@ def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str
 
 
 def engine_offer(config: Config, plugins: PluginRegistry) -> Provider | None:
-    """Return the engine that a node uses, None when none is installed. Raises PluginError."""
+    """Return the Kubernetes engine that this node uses, or None if none is installed. Raises PluginError."""
     names = selected_names(Kind.ENGINE, config, network_block(config), plugins)
     return plugins.get(Kind.ENGINE, names[0]) if names else None
 
@@ -295,7 +295,7 @@ def _rules(p2p: P2P, token: Token, durable: DurableState, votes: bool) -> Rules:
 
 
 def host_name(config: Config) -> str:
-    """Return this machine's name: the rendered `hostname` of the configuration, else the system's."""
+    """Return this machine's name: the rendered `hostname` setting if there is one, otherwise the system's host name."""
     if config.hostname is None:
         return plain_hostname(socket.gethostname())
     identifier = machine_id()

@@ -41,10 +41,10 @@ _LONGEST = 64
 
 
 class CloneDetection:
-    """Watches for another machine with this node's identity, and answers it."""
+    """Watches the ledger for another machine with this node's identity (a clone), and responds to that machine."""
 
     def __init__(self, driver: GossipDriver, record: FingerprintFile, introduce: Callable[[], None]) -> None:
-        """`introduce` publishes our `peers` entry, if the ledger has another value."""
+        """`introduce` is a callback that publishes this machine's `peers` entry if the ledger has a different value."""
         self.is_certain = asyncio.Event()
         """Set once this machine may act under its identity."""
         self.is_copy = asyncio.Event()
@@ -55,7 +55,7 @@ class CloneDetection:
         self._is_noticed, self._is_searching = asyncio.Event(), record.is_elsewhere
 
     def begin(self) -> None:
-        """Watch entries that are signed from now on; the saved ones are older."""
+        """Start watching for ledger entries that are signed from now on. Entries loaded from disk are older."""
         self._since = self._driver.ledger.clock.tick(self._driver.clock.now())
         self._driver.ledger.follow(self._note)
 
@@ -72,7 +72,7 @@ class CloneDetection:
         return fields if self._entry.content.get("asks") else fields | {"twin": _described(self._entry)}
 
     async def run(self, has_kubernetes: Callable[[], Awaitable[bool]]) -> None:
-        """Answer clones until cancelled; first determine whether this machine is the copy."""
+        """Determine whether this machine is the original or a disk copy, then respond to clones until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._answer())
             if self._is_searching and not await has_kubernetes():
@@ -105,7 +105,7 @@ class CloneDetection:
                 self._driver.hail(address)
 
     async def _notice(self) -> None:
-        """Wait for an entry of a clone. When the clone goes silent, republish our entries that it has overwritten."""
+        """Wait for a ledger entry from a clone. When the clone goes silent, republish the entries that it overwrote."""
         while not self._is_noticed.is_set():
             try:
                 async with asyncio.timeout(None if self._entry is None else CLONE_LIFETIME):

@@ -38,7 +38,7 @@ NFT_TIMEOUT = 20.0
 
 
 def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]) -> PortFilter:
-    """Return the filter that covers all of these plans, whether or not the setting is on. Raises KairosError."""
+    """Return the port filter that covers all given plans, even if `p2p.vpn.firewall` is off. Raises KairosError."""
     p2p, listed = network_block(config), list(previews)
     offers = plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins))
     overlays = (offer for offer in offers if feature_of(offer) == "overlay" and is_used_by_kubernetes(offer, p2p))
@@ -97,13 +97,13 @@ class PortFilterJob(Job):
             self._loaded = script
 
     def _wanted(self, role: Role | None) -> PortFilter:
-        """Return the filter for the possible roles and the current role, which may have been set manually."""
+        """Return the port filter for all roles that this node may get, and for its current (perhaps manual) role."""
         roles = dict.fromkeys((*possible_roles(self._config, self._plugins), *([role] if role else [])))
         return port_filter_of(self._config, self._plugins, preview_roles(self._config, self._plugins, roles))
 
 
 async def remove_port_filter(state: Path) -> list[str]:
-    """Delete the table if an agent with this state directory has loaded it; return the steps done.
+    """Delete the nftables table if the agent of this state directory loaded it. Return a list of the steps done.
 
     Raises KairosError.
     """
@@ -119,7 +119,7 @@ async def remove_port_filter(state: Path) -> list[str]:
 
 
 async def _wait_for_role_change(host: JobHost, role: Role | None) -> None:
-    """Return when this node has another role, or after CHECK_INTERVAL."""
+    """Wait until this node's role changes, for at most CHECK_INTERVAL seconds."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(CHECK_INTERVAL):
             async for _ in host.changes():
@@ -128,7 +128,7 @@ async def _wait_for_role_change(host: JobHost, role: Role | None) -> None:
 
 
 async def _load(script: str, state: Path) -> None:
-    """Replace the table. Raises KairosError."""
+    """Replace the firewall's nftables table. Raises KairosError."""
     problem = "p2p.vpn.firewall is on, but Kubernetes' ports are open"
     if find_nft() is None:
         raise NetworkError(f"{problem}: nft is missing. To fix it, {INSTALL_NFT}, or set p2p.vpn.firewall: false")

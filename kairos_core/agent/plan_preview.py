@@ -1,4 +1,4 @@
-"""Previews the Kubernetes that this machine would run, from its configuration alone. Opens and starts nothing."""
+"""Shows how this machine would run Kubernetes, based only on its configuration. Opens and starts nothing."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _SECRET = SecretStr("(not known yet)")
 
 
 def possible_roles(config: Config, plugins: PluginRegistry) -> tuple[Role, ...]:
-    """Return the roles that this machine can get: the forced role, else all roles of the HA or single-master mode.
+    """Return the roles that this machine can get: its forced role, or all roles of its mode (HA or single master).
 
     Raises PluginError.
     """
@@ -38,7 +38,7 @@ def possible_roles(config: Config, plugins: PluginRegistry) -> tuple[Role, ...]:
 def preview_roles(
     config: Config, plugins: PluginRegistry, roles: Iterable[Role]
 ) -> tuple[tuple[NodePlan, Preview], ...]:
-    """Return the plan and the engine's preview for each role but `none`. Raises PluginError, EngineError."""
+    """Return the plan and engine preview for each possible role except `none`. Raises PluginError, EngineError."""
     offer = engine_offer(config, plugins)
     if offer is None:
         raise PluginError(
@@ -49,13 +49,13 @@ def preview_roles(
 
 
 def plans_of(config: Config, plugins: PluginRegistry, roles: Iterable[Role]) -> tuple[NodePlan, ...]:
-    """Return the plan for each role but `none`. Raises PluginError."""
+    """Return the Kubernetes plan for each role that this machine can get, except `none`. Raises PluginError."""
     attachment = preview_attachment(config, plugins)
     return tuple(plan_of(config, role, attachment) for role in roles if role is not Role.NONE)
 
 
 def preview_attachment(config: Config, plugins: PluginRegistry) -> Attachment:
-    """Return the merged attachments that the networks would give, completed by the LAN address."""
+    """Return the interface and addresses that Kubernetes would get from the network plugins, or else from the LAN."""
     p2p, used = network_block(config), Attachment()
     for offer in plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins)):
         attachment = offer.create(config.settings).preview()
@@ -64,7 +64,7 @@ def preview_attachment(config: Config, plugins: PluginRegistry) -> Attachment:
 
 
 def plan_of(config: Config, role: Role, attachment: Attachment) -> NodePlan:
-    """Return the plan of a role, with placeholders in brackets for values that other machines will give."""
+    """Return the Kubernetes plan for a role. Values from other machines appear as placeholders in brackets."""
     p2p = network_block(config)
     database = p2p.auto.ha.external_db
     joins = role in (Role.HA, Role.WORKER) and p2p.auto.enabled
@@ -82,7 +82,7 @@ def plan_of(config: Config, role: Role, attachment: Attachment) -> NodePlan:
 
 
 def _lan(config: Config) -> Attachment:
-    """Return the attachment to the LAN, as far as it does not depend on peers."""
+    """Return the LAN interface and address that Kubernetes would use, chosen without knowing any peer."""
     wanted = (attachment for host in wanted_addresses(config) if (attachment := attachment_of(host)).node_ip)
     return next(wanted, None) or lan_attachment()
 

@@ -85,7 +85,7 @@ class StateDirectory:
         return directory
 
     def forget(self, *, is_revoked: bool = False) -> None:
-        """Delete the identity and state, and create the `left` marker, which keeps this machine from rejoining.
+        """Delete this node's identity and state, and create the `left` marker file, which prevents rejoining.
 
         Safe against crashes: the next start deletes what remains. Raises StoreError.
         """
@@ -100,7 +100,7 @@ class StateDirectory:
             ) from error
 
     def renew(self) -> None:
-        """Delete the state that was copied from another machine, so that the next start creates a new identity.
+        """Delete the state that was copied from another machine, so that the agent creates a new identity on restart.
 
         The old identity is deleted last, so after a crash the copy is detected again. Raises StoreError.
         """
@@ -113,7 +113,7 @@ class StateDirectory:
             ) from error
 
     def _clear(self) -> None:
-        """Delete everything except the `left` marker and the lock, the identity last. Raises OSError."""
+        """Delete all state files except the `left` marker and the lock. The identity goes last. Raises OSError."""
         for file in sorted(self.path.iterdir(), key=lambda file: file.name in _IDENTITY):
             if file.is_dir() and not file.is_symlink():
                 shutil.rmtree(file)
@@ -121,12 +121,12 @@ class StateDirectory:
                 file.unlink()
 
     def release(self) -> None:
-        """Unlock the directory for another agent; do not use it afterwards. Exiting the process also unlocks it."""
+        """Unlock the directory so that another agent can use it; this object must not. Process exit unlocks it too."""
         os.close(self._lock)
 
 
 def left_mark(path: Path) -> Path:
-    """Return the file in a state directory that marks a machine that has left."""
+    """Return the path of the marker file which shows that this machine has left its network."""
     return path / _LEFT
 
 
@@ -153,7 +153,7 @@ class ElectionFile:
         self._file, self._marker = file, marker
 
     def load(self) -> DurableState:
-        """Return the saved election state; the first start gets a new random incarnation.
+        """Return the saved election state. On the agent's first start, return a new state with a random incarnation.
 
         If the file is missing although this machine took part before, the state requires voter recovery. Raises
         StoreError.
@@ -173,7 +173,7 @@ class ElectionFile:
             raise StoreError(f"cannot read {self._file}: {error.strerror}. Check its owner and the disk") from error
 
     def save(self, durable: DurableState) -> None:
-        """Save the state with fsync; on return it survives a power cut. Raises StoreError."""
+        """Save the election state with fsync, so that it survives a power cut. Raises StoreError."""
         try:
             write_whole(self._file, json.dumps(_encode(durable), indent=1).encode())
         except OSError as error:
@@ -194,7 +194,7 @@ def _advice(error: OSError) -> str:
 
 
 def _lock(path: Path) -> int:
-    """Lock the directory: two agents with one identity would vote twice."""
+    """Lock the state directory, because two agents with the same identity would vote twice."""
     import fcntl  # noqa: PLC0415 - Linux only, and only here
 
     handle = os.open(path / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

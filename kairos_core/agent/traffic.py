@@ -32,7 +32,7 @@ class Traffic:
 
 
 def total(traffics: Iterable[Traffic | None]) -> Traffic:
-    """Add up traffic; None counts as no traffic."""
+    """Return the sum of several traffic counts. None counts as no traffic."""
     parts = [each for each in traffics if each is not None]
     return Traffic(
         received=sum(part.received for part in parts),
@@ -63,7 +63,7 @@ class Account:
         return Traffic(self.received, self.sent, (self.received - received) / span, (self.sent - sent) / span)
 
     def _snapshot(self, now: float) -> tuple[float, int, int]:
-        """Take a snapshot if one is due, and return the snapshot from which rates are computed."""
+        """Take a snapshot of the counters if one is due, and return the snapshot from which rates are computed."""
         if self._last is None or now >= self._last[0] + RECENT:
             self._before, self._last = self._last, (now, self.received, self.sent)
         return self._before or self._last
@@ -118,7 +118,7 @@ class TunnelMeter:
         self._counters: dict[tuple[str, str], tuple[int, int]] = {}
 
     def read(self, states: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Traffic]]:
-        """Return the traffic by network and peer ID, given each network's `state()`. Guests are summed under ""."""
+        """Return the traffic by network and peer ID, from each network's `state()`. All guests share the key ""."""
         before, self._counters = self._counters, {}
         for network, state in states.items():
             for member in members_of(state):

@@ -22,7 +22,7 @@ VARIABLES = ("KAIROS_API", "EDGEVPN_API")
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """A unix socket, or a TCP address."""
+    """An address of the agent's API: a unix socket or a TCP address."""
 
     socket: str | None
     address: Address | None
@@ -47,7 +47,7 @@ class Endpoint:
         return self.address is None or self.address.is_loopback
 
     def connection(self, timeout: float) -> HTTPConnection:
-        """Return a connection that is not open yet."""
+        """Return an HTTP connection to this endpoint. The connection is not open yet."""
         if self.socket:
             return _UnixConnection(self.socket, timeout)
         assert self.address is not None
@@ -58,7 +58,7 @@ class Endpoint:
 
 
 def find_endpoints(explicit: str | None, environment: Mapping[str, str]) -> tuple[Endpoint, ...]:
-    """Return the endpoints to try, in order: from --api, else from the environment, else the defaults.
+    """Return the API endpoints to try, in order. --api overrides the environment, which overrides the defaults.
 
     An endpoint from --api or the environment is the only one tried. The socket of the user's own bridge, if it
     exists, comes before the port, where writes need a token. Raises ConfigError.
@@ -74,7 +74,7 @@ def find_endpoints(explicit: str | None, environment: Mapping[str, str]) -> tupl
 
 
 def user_run_directory(environment: Mapping[str, str]) -> Path | None:
-    """Return the directory for the socket of a bridge without root; None where the user has no runtime directory.
+    """Return the socket directory for a bridge that runs without root, or None if the user has no runtime directory.
 
     Source: XDG Base Directory Specification, which calls a relative path invalid.
     """

@@ -1,4 +1,4 @@
-"""Access control of the API. A client of the unix socket may do everything; over TCP there are three threats.
+"""Access control for the HTTP API. Unix socket clients may do everything; TCP clients are checked for three threats.
 
 A web page that the administrator visits can reach 127.0.0.1, by DNS rebinding (detected by the Host header) or by
 cross-site requests (detected by Origin and Sec-Fetch-Site). Another user of this machine can connect too, so writes and
@@ -155,7 +155,7 @@ def host_name(header: str) -> str:
 
 
 def make_guard(token_file: Path, bound_to: str | None, names: tuple[str, ...]) -> Authenticator:
-    """Create an authenticator with a new token, for a TCP listener bound to an address (None: no TCP listener)."""
+    """Create an authenticator with a new API token. `bound_to` is the TCP listener's address, or None without TCP."""
     hosts = LOCAL_NAMES | {name.lower() for name in names}
     loopback = bound_to is None or bound_to == "localhost"
     everywhere = False

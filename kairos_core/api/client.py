@@ -53,7 +53,7 @@ class NotFoundError(ControlError):
 
 
 def left_error(mark: Path) -> LeftError:
-    """Return an error that explains, from the marker file, why the machine left and how it can rejoin."""
+    """Return an error that explains why this machine left the network (from its marker file) and how it can rejoin."""
     with suppress(OSError):
         if b"revoked" in mark.read_bytes():
             return LeftError(
@@ -65,7 +65,7 @@ def left_error(mark: Path) -> LeftError:
 
 
 class ApiClient:
-    """A client of the first endpoint that answers; `find_endpoints` lists the candidates."""
+    """A client of the agent's HTTP API. It uses the first endpoint from `find_endpoints` that answers."""
 
     def __init__(self, api: str | None = None, environment: Mapping[str, str] = os.environ) -> None:
         """`api` is the value of --api, if given. Raises ConfigError for an invalid endpoint."""
@@ -73,19 +73,19 @@ class ApiClient:
         self._environment = environment
 
     def get(self, *segments: str) -> Any:
-        """Return the JSON at a path under /api/v1, given by its segments. Raises ControlError."""
+        """Send a GET request to the given path segments under /api/v1, and return the JSON. Raises ControlError."""
         return _json(*self._request("GET", segments))
 
     def text(self, *segments: str, query: Mapping[str, str] | None = None) -> str:
-        """Return the text at a path, with optional query parameters. Raises ControlError."""
+        """Send a GET request with optional query parameters, and return the response text. Raises ControlError."""
         return self._request("GET", segments, query=f"?{urlencode(query)}" if query else "")[0].decode()
 
     def put(self, value: Any, *segments: str) -> Any:
-        """Put a JSON value at a path and return the answer. Raises ControlError when the agent refuses it."""
+        """Send a JSON value in a PUT request, and return the response. Raises ControlError if the agent refuses."""
         return _json(*self._request("PUT", segments, json.dumps(value).encode()))
 
     def post(self, value: Any, *segments: str) -> Any:
-        """Post a JSON value to a path and return the answer. Raises ControlError when the agent refuses it."""
+        """Send a JSON value in a POST request, and return the response. Raises ControlError if the agent refuses."""
         return _json(*self._request("POST", segments, json.dumps(value).encode()))
 
     def delete(self, *segments: str) -> None:
@@ -156,7 +156,7 @@ class ApiClient:
         return connection.getresponse()
 
     def _token(self, endpoint: Endpoint) -> str | None:
-        """Return the token for TCP. The token in the file is sent to this machine only."""
+        """Return the bearer token for TCP requests. A token from the token file is never sent to another machine."""
         if endpoint.socket:
             return None
         given = self._environment.get("KAIROS_API_TOKEN")

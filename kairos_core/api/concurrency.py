@@ -25,7 +25,7 @@ STREAMS = MAX_CONNECTIONS // 2
 
 
 class ConcurrencyLimit:
-    """Slots for long responses; short responses need no slot."""
+    """Limits how many long responses the API sends at the same time. Short responses are not limited."""
 
     def __init__(self) -> None:
         self._large = {is_local: asyncio.Semaphore(LARGE_ANSWERS) for is_local in (False, True)}
@@ -33,7 +33,7 @@ class ConcurrencyLimit:
 
     @asynccontextmanager
     async def slot(self, answer: ASGIApp, *, is_local: bool) -> AsyncIterator[None]:
-        """Wait for a slot for a response, and hold it until the context exits. Raises Refusal (503)."""
+        """Wait until another long response is allowed, and count it until the context exits. Raises Refusal (503)."""
         if isinstance(answer, JsonStream):
             async with _held(self._large[is_local]):
                 yield

@@ -43,7 +43,7 @@ class Connection(H11Protocol):
             transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Cancel the deadlines."""
+        """Cancel the connection's timers when the connection is closed."""
         self._finish_request()
         self._cancel_read_deadline()
         super().connection_lost(exc)
@@ -57,13 +57,13 @@ class Connection(H11Protocol):
             self._finish_request()
 
     def pause_writing(self) -> None:
-        """Start the deadline of a client that has stopped reading. Abort then, because close() would wait forever."""
+        """Start a timer that aborts the connection unless the client resumes reading. close() would wait forever."""
         super().pause_writing()
         if self._read_deadline is None:
             self._read_deadline = self.loop.call_later(SLOW_READER, self.transport.abort)
 
     def resume_writing(self) -> None:
-        """Stop the deadline: the client has read all bytes."""
+        """Cancel the timer for a stalled client, because the client has read all pending bytes."""
         super().resume_writing()
         self._cancel_read_deadline()
 

@@ -1,4 +1,4 @@
-"""Parses and formats the JSON of the API. Input is bounded; output never fails, whatever a peer has written."""
+"""Parses and formats the API's JSON. Parsing enforces limits; formatting accepts any value that a peer has written."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ def inherited_listener(environment: MutableMapping[str, str]) -> socket.socket |
 
 
 def remove_socket(path: Path, identity: os.stat_result) -> None:
-    """Remove our unix socket, unless another agent has replaced it since."""
+    """Delete the API's unix socket file, unless another agent has replaced it with its own."""
     with suppress(OSError):
         if os.path.samestat(path.lstat(), identity):
             path.unlink()

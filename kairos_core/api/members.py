@@ -1,4 +1,4 @@
-"""The route that lists the members of the whole network, and the machines that are pending approval on this node."""
+"""The API route that lists all members of the network, and the machines that this node sees waiting for approval."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A route of the HTTP API, with the request and response helpers for its handler.
+"""Defines a route of the HTTP API, and the request and response helpers that route handlers use.
 
 The route table is the source of the server's routes, of openapi.json, and of a test of docs/reference/api.md.
 """

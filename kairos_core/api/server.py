@@ -45,7 +45,7 @@ class Listen:
 
 @dataclass(frozen=True, slots=True)
 class Served:
-    """The endpoints of the running API, in the format of `--api`, and the TCP port."""
+    """The addresses at which the running API listens (in the format of `--api`), and its TCP port."""
 
     endpoints: tuple[str, ...]
     port: int | None
@@ -101,7 +101,7 @@ class _Server(uvicorn.Server):
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
-        """Leave the signals to the agent."""
+        """Install no signal handlers, because the agent handles signals itself."""
         yield
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
@@ -124,7 +124,7 @@ class _Server(uvicorn.Server):
             running.result()
 
     async def finish(self) -> None:
-        """Cancel the requests that outlived the grace period, so that none is pending when the agent's loop closes."""
+        """Cancel requests that still run after the shutdown grace period, so that the event loop can close cleanly."""
         for connection in list(self.server_state.connections):
             connection.transport.abort()
         tasks = list(self.server_state.tasks)
@@ -149,7 +149,7 @@ def _open(listen: Listen, stack: ExitStack) -> list[socket.socket]:
 
 
 def _write_token(path: Path, token: str) -> None:
-    """Write the token atomically to a file that only the current user can read."""
+    """Write the API token atomically to a file that only the current user can read."""
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

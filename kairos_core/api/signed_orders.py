@@ -1,4 +1,4 @@
-"""The routes that read, draft and submit orders signed with the operator key."""
+"""The API routes that list, prepare and submit signed orders (commands signed with the operator key)."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ async def ledger_events(changes: AsyncIterator[Change], only: str | None) -> Asy
 
 
 def encode_event(name: str, document: Any) -> bytes:
-    """Encode a document as one server-sent event. The JSON has no line break, so a value cannot forge another."""
+    """Encode a JSON document as one server-sent event. The JSON has no line breaks, so it cannot inject an event."""
     return f"event: {name}\ndata: {format_json(document)}\n\n".encode()
 
 

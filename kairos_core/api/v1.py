@@ -166,7 +166,7 @@ async def _leave(call: Call) -> Response:
 
 
 def find_peer(machines: Sequence[MachineStatus], text: str) -> PeerId:
-    """Find a node by its peer id, the last eight characters of that, or its name.
+    """Find a node by its name, its peer id, or the last eight characters of its peer id.
 
     A peer id is accepted also for a node that was never seen, so that its role can be set before it joins.
     Raises Refusal when no node, or more than one, matches.

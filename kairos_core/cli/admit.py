@@ -54,7 +54,7 @@ def admit(nodes: tuple[str, ...], yes: bool, api: str | None) -> None:
 
 
 def _waiting(state: Row) -> list[Row]:
-    """Return the machines that are pending approval at this agent, including the agent's own machine if it is."""
+    """Return the machines that this agent sees waiting for approval. The agent's own machine can be one of them."""
     own = (row for row in state["members"] if state["is_waiting"] and row["peer"] == state["me"])
     return [*state["visitors"], *({**row, "address": "this machine"} for row in own if not row["is_bridge"])]
 

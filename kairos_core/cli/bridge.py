@@ -104,7 +104,7 @@ def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any)
 
 
 def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, Any], plugins: PluginRegistry) -> Config:
-    """Read the files named by `joining_options`, then apply the settings in `flags`. Raises ConfigError."""
+    """Read the configuration files that the command's options name, and apply `flags` on top. Raises ConfigError."""
     from kairos_core.errors import ConfigError
 
     paths = given["paths"]
@@ -120,7 +120,7 @@ def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, A
 
 
 def joining_settings(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield the settings from `joining_options` and the log level, as keys of the block `p2p`."""
+    """Convert the options for joining a network, and the log level, to settings of the `p2p` block."""
     yield from (("loglevel", given["log_level"]), ("role", ""))
     if given["token"]:
         yield "network_token", given["token"]
@@ -132,7 +132,7 @@ def joining_settings(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _p2p(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield the settings from all flags of the bridge, as keys of the block `p2p`."""
+    """Convert all flags of `kairos bridge` to settings of the `p2p` block."""
     yield from joining_settings(given)
     if given["network_id"]:
         yield "network_id", given["network_id"]
@@ -146,7 +146,7 @@ def _p2p(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _documents(paths: tuple[Path, ...]) -> Documents:
-    """Read the files. An EdgeVPN config, or a file with only a token, becomes a cloud-config with that token."""
+    """Read the configuration files. An EdgeVPN config or a token file is converted to a cloud-config with its token."""
     from kairos_core.crypto.token import token_in
     from kairos_core.host.files import read_documents
 

@@ -52,7 +52,7 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
 
 
 def _confirm(client: ApiClient, masters: str) -> None:
-    """Print the consequences of a new generation, and ask for consent. Raises ControlError unless the answer is yes."""
+    """Explain what replacing the cluster does, and ask the user to confirm. Raises ControlError unless they say yes."""
     status = client.get("status")
     names = {"cluster": printable(status["cluster_id"] or "(none yet)"), "generation": status["generation"]}
     click.echo(WHAT_IT_DOES.format(**names), err=True)

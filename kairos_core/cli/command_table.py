@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 
 class Builtin(NamedTuple):
-    """A command: `module:attribute`, and its help in one line."""
+    """A built-in command: its import path (`module:attribute`) and its one-line help."""
 
     target: str
     help: str

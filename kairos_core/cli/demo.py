@@ -1,4 +1,4 @@
-"""The command `kairos demo`. It is implemented in the test kit; without the kit it explains how to install that."""
+"""The command `kairos demo`. It runs the demo from the package kairos-testing, or explains how to install that."""
 
 from importlib.util import find_spec
 

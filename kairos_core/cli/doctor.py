@@ -146,7 +146,7 @@ def _document(finding: Finding) -> dict[str, Any]:
 
 
 def _without_repeats(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Drop the network summary if it only repeats another finding."""
+    """Remove the network's health summary from the findings if it only repeats another finding."""
 
     def content(finding: dict[str, Any]) -> tuple[str, str, str]:
         return finding["verdict"], finding["message"], finding["remedy"]

@@ -1,4 +1,4 @@
-"""The click group: imports a command when it is called, and prints an error in one line."""
+"""The top-level click command group. It imports a subcommand only when it is called, and prints errors in one line."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ WITH_VALUE = frozenset((
 
 
 class GoFlags(click.Command):
-    """A command that also accepts long flags with one dash, as Go programs do: `-config` is not `-c onfig`."""
+    """A command that also accepts long flags with one dash, as Go programs do: `-config` means `--config`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Add the second dash to known long flags, then parse as usual."""

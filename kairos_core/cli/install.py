@@ -100,7 +100,7 @@ def _check_relay(options: tuple[str, ...]) -> None:
 
 
 def _absolute(path: Path, root: Path, option: str) -> Path:
-    """Return the absolute path for the service. In an image a relative path is refused. Raises ConfigError."""
+    """Return a path as an absolute path for the service file. Raises ConfigError for a relative path in an OS image."""
     if root != HERE and not path.is_absolute():
         raise ConfigError(f"{option} {path}: with --root this is a path in the image, and must begin with a slash.")
     return Path(os.path.abspath(path))

@@ -58,7 +58,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
 
 
 def _fetch(client: ApiClient, query: Mapping[str, str]) -> str:
-    """Return the kubeconfig, after signing a grant if the agent lacks one. Raises ControlError."""
+    """Fetch the kubeconfig from the agent. If it has none, first ask the masters to share it. Raises ControlError."""
     try:
         return client.text("kubeconfig", query=query)
     except NotFoundError:
@@ -71,7 +71,7 @@ def _fetch(client: ApiClient, query: Mapping[str, str]) -> str:
 
 
 def default_file() -> Path:
-    """Return the file that kubectl writes: the first of $KUBECONFIG, else ~/.kube/config."""
+    """Return the kubeconfig file that kubectl writes to: the first path in $KUBECONFIG, or else ~/.kube/config."""
     named = [name for name in os.environ.get("KUBECONFIG", "").split(os.pathsep) if name]
     return Path(named[0]) if named else Path.home() / ".kube" / "config"
 
@@ -99,7 +99,7 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
 
 @contextmanager
 def _locked(file: Path) -> Iterator[None]:
-    """Hold the lock that kubectl takes (client-go, tools/clientcmd/config.go: lockFile). Raises ConfigError."""
+    """Lock a kubeconfig file as kubectl does (client-go, tools/clientcmd/config.go: lockFile). Raises ConfigError."""
     lock = file.with_name(f"{file.name}.lock")
     try:
         os.close(os.open(lock, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))

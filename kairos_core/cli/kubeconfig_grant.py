@@ -17,7 +17,7 @@ SEALING_TIMEOUT, POLL_INTERVAL = 15.0, 0.1
 
 
 def fetch_granted(client: ApiClient, query: Mapping[str, str] | None = None) -> str | None:
-    """Sign a grant for a bridge and return the kubeconfig; None if a grant would not help. Raises ControlError."""
+    """Authorize a bridge by signed order and return the kubeconfig; None if that cannot help. Raises ControlError."""
     status, book = client.get("status"), read_book(client)
     me = status["me"]
     if book is None or me["kind"] != "operator" or not status["cluster_id"] or book.get(OPERATOR, me["peer"]):

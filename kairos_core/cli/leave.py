@@ -38,7 +38,7 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
 
 
 def _wait(client: ApiClient, deadline: float, *, is_quiet: bool) -> None:
-    """Wait until the leaving agent has exited, and print its progress. Raises ControlError."""
+    """Print the agent's progress in leaving the network, until the agent has exited. Raises ControlError."""
     printed = ""
     while True:
         try:

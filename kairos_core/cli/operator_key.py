@@ -54,7 +54,7 @@ def _checksum(seed: bytes) -> bytes:
 
 
 def key_files() -> list[Path]:
-    """Return the possible key files: first the path for a new key, then, under sudo, that of the calling user."""
+    """Return the possible operator key files: the path for a new key first, then that of the user who ran sudo."""
     if named := os.environ.get(VARIABLE):
         return [Path(named)]
     own = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), _PLACE)
@@ -76,7 +76,7 @@ def _read(file: Path) -> Identity:
 
 
 def save_key(seed: bytes) -> Path:
-    """Write a key atomically with mode 0600. Never overwrites an existing file. Raises ConfigError."""
+    """Save the operator key atomically with mode 0600. Never overwrites an existing file. Raises ConfigError."""
     file = key_files()[0]
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -92,7 +92,7 @@ def save_key(seed: bytes) -> Path:
 
 
 def ensure_key() -> Identity:
-    """Return the operator key of this machine, or create one and print its phrase to stderr. Raises ConfigError.
+    """Return this machine's operator key, or create one and print its recovery phrase to stderr. Raises ConfigError.
 
     If the new key cannot be saved, a warning says that the phrase is the only copy. Nothing is printed if stderr is
     redirected into the output (`> kairos.yaml 2>&1`), because every machine would then get the key.

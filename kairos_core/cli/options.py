@@ -52,7 +52,7 @@ network_option = click.option(
 
 
 def checked_network(client: ApiClient, wanted: str | None) -> str:
-    """Return the id of the agent's network. Raises ControlError if it is not the wanted one."""
+    """Return the id of the agent's network. Raises ControlError if `wanted` names a different network."""
     from kairos_core.config.values import network_id
 
     actual: str = client.get("status")["network_id"]

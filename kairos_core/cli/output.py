@@ -35,5 +35,5 @@ def format_columns(headers: Sequence[str], rows: Sequence[Sequence[object]]) -> 
 
 
 def print_json(value: Any, *, indent: int | None = 2) -> None:
-    """Print JSON; `indent` None gives one line per value, for streams."""
+    """Print a value as JSON. With `indent=None` the value takes one line, which suits streams of values."""
     click.echo(json.dumps(value, indent=indent))

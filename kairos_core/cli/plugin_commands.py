@@ -26,7 +26,7 @@ def plugin_command_names() -> dict[str, str | None]:
 
 
 def find_plugin_command(name: str) -> Provider | None:
-    """Return the provider of a command. Imports the plugins that declare it, and those that declare nothing."""
+    """Return the provider of a plugin command. Imports only plugins that declare this command or no commands."""
     declaring = (point for point in _declared() if point.name.partition(" - ")[0] == name)
     return _load((*declaring, *_undeclared())).get(name)
 
@@ -62,13 +62,13 @@ def _load(points: tuple[EntryPoint, ...]) -> dict[str, Provider]:
 
 
 def forget_commands() -> None:
-    """Clear the caches, for tests that install plugins."""
+    """Clear the cached lists of plugin commands. Tests call this after they install a plugin."""
     for cached in (_installed, _undeclared, _load):
         cached.cache_clear()
 
 
 def may_offer_commands(point: EntryPoint) -> bool:
-    """Return False if a plugin's module cannot implement `register_commands`, because its text lacks that name.
+    """Return False if a plugin's source file lacks the word `register_commands`, so the plugin has no commands.
 
     Reading the file takes microseconds; importing every plugin would add a quarter of a second to `kairos --help`.
     """

@@ -1,4 +1,4 @@
-"""`kairos create-config --renew`: adds the current secret to a cloud-config, for joining after a rotation."""
+"""`kairos create-config --renew`: adds the current network secret to a cloud-config, so it works after a rotation."""
 
 from __future__ import annotations
 

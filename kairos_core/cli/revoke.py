@@ -83,7 +83,7 @@ def _find(signer: Signer, text: str) -> Subject:
 
 
 def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
-    """Return the body of the revocation order. It uses the agent's time; a repeated revocation keeps the first time."""
+    """Return the body of a signed revocation order. Its time is the agent's time, or that of an earlier revocation."""
     at = subject.get("time", time.time())  # older agents do not report it
     if held := signer.book.get(REVOKE, subject["peer"]):
         at = min(at, revoked_at(held))
@@ -101,7 +101,7 @@ def _check(subject: Subject, *, force: bool) -> None:
 
 
 def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
-    """Plan the rotation; return None if that fails. An attacker can cause the failure, so it must not block the ban."""
+    """Plan a rotation of the network secret. Return None on failure, so an attacker cannot block the revocation."""
     try:
         return plan_rotation(signer, without)
     except ControlError as error:
@@ -120,7 +120,7 @@ def _announcement(subject: Subject, plan: RotationPlan | None) -> Iterator[str]:
 
 
 def _await_report(signer: Signer, subject: Subject) -> Mapping[str, Any]:
-    """Wait for a master's final report on the node's removal. On timeout, return the latest one, possibly empty."""
+    """Wait for a master's final report on the node's removal. On timeout, return the latest (maybe empty) report."""
     deadline = time.monotonic() + (REPORT_TIMEOUT if subject["node"] else 0.0)
     while True:
         report = signer.subject(subject["peer"])["expulsion"] or {}

@@ -33,7 +33,7 @@ def unprivileged(config: Config) -> Config:
 
 
 def make_run_directory(named: Path | None) -> Path:
-    """Create and return the directory for a bridge's socket: the given one, else /run/kairos, else the user's own.
+    """Create and return a bridge's socket directory. The default is /run/kairos, or the user's own as a fallback.
 
     Raises ConfigError.
     """

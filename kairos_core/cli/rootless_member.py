@@ -1,4 +1,4 @@
-"""Lets a command join the network for as long as it runs: without root, a tunnel, jobs or an HTTP API."""
+"""Lets a command join the network while the command runs. It needs no root, and starts no tunnel, jobs or HTTP API."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class RootlessMember:
         self._p2p = network_block(self._config)
 
     def cloud_config(self) -> str:
-        """Return a cloud-config with the token and the discovery settings, and no other secret of the nodes' file."""
+        """Return a cloud-config with only the token and the discovery settings. All other secrets are left out."""
         p2p = self._p2p
         seeds = {name: [str(each) for each in getattr(p2p, name) or ()] for name in ("peers", "relays", "bootstrap")}
         block = {
@@ -60,7 +60,7 @@ class RootlessMember:
         return "#cloud-config\n" + yaml.safe_dump({"p2p": block})
 
     def run(self, work: Callable[[JobHost], Awaitable[None]], state: Path | None = None) -> None:
-        """Join, run `work` until it returns or a signal arrives, and leave. Raises KairosError, also that of `work`.
+        """Join the network, run `work` until it ends or a signal arrives, and leave. Raises any KairosError from these.
 
         `work` starts before any peer is found. `state` keeps the identity; by default each run has a new one.
         """

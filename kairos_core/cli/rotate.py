@@ -32,7 +32,7 @@ LIMITS = (
 
 @dataclass(frozen=True, slots=True)
 class RotationPlan:
-    """The recipients of a new secret, and the lines that describe them to the administrator."""
+    """The machines that will receive a new network secret, and text that describes them to the administrator."""
 
     members: Sequence[Row]
     lines: Sequence[str]
@@ -63,7 +63,7 @@ def rotate_command(without: tuple[str, ...], yes: bool, api: str | None) -> None
 
 
 def plan_rotation(signer: Signer, without: Collection[PeerId] = ()) -> RotationPlan:
-    """Choose the recipients of a new secret; change nothing. Raises ControlError if members would be locked out."""
+    """Choose which machines will receive a new network secret. Raises ControlError if members would be locked out."""
     state = signer.client.get("members")
     _check_agent(state)
     excluded = {*without, *signer.book.revoked}

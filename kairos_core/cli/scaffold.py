@@ -1,4 +1,4 @@
-"""Generates a publishable plugin project from the interface of the plugin's kind.
+"""Generates a new plugin project, ready to publish, from the abstract class that this kind of plugin implements.
 
 The class, its methods and their docstrings are copied from the abstract class, so a new plugin always matches the
 installed version of Kairos.

@@ -1,4 +1,4 @@
-"""Signs orders with the operator key and sends them to an agent, which never sees the key."""
+"""Signs orders (administrator commands) with the operator key and sends them to an agent, which never sees the key."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def read_book(client: ApiClient) -> OrderBook | None:
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """The operator key, the client of the agent that receives its orders, and the orders in effect there."""
+    """Signs orders and sends them to an agent. Holds the operator key, the API client and the current signed orders."""
 
     client: ApiClient
     book: OrderBook
@@ -47,7 +47,7 @@ class Signer:
 
     @classmethod
     def find(cls, client: ApiClient, purpose: str) -> Signer | None:
-        """Return the signer for an agent's network, or None if it has no key. `purpose` completes "needed to …".
+        """Return a Signer, or None if the network has no operator key. `purpose` completes the error "needed to …".
 
         Raises ControlError when the key is not on this machine.
         """
@@ -82,13 +82,13 @@ class Signer:
         return self.book.network
 
     def current_eras(self) -> SecretVersionSigner:
-        """Return a signer that can derive the current secret. Raises ControlError if a former key created it."""
+        """Return a signer for the network secret. Raises ControlError if a former operator key created the secret."""
         if has_inherited_secret(self.book):
             raise ControlError("a former operator key created the network secret. First run: kairos operator adopt")
         return SecretVersionSigner(self.key, self.book, secrets.token_bytes)
 
     def sign(self, kind: str, subject: str, body: Mapping[str, Any]) -> Order:
-        """Sign an order that replaces the current order for its subject. Raises ControlError if it is too large.
+        """Sign an order that replaces any earlier one on the same subject. Raises ControlError if it is too large.
 
         The serial is the time in milliseconds, so the later order wins even if the agent missed the earlier one.
         """
@@ -100,7 +100,7 @@ class Signer:
             raise ControlError(str(error)) from error
 
     def send(self, *orders: Order) -> None:
-        """Send orders to the agent, AT_ONCE per request, and return once it has saved them. Raises ControlError."""
+        """Send signed orders to the agent in batches of AT_ONCE, and wait until it saves them. Raises ControlError."""
         texts = [b64encode(order.raw).decode() for order in orders]
         for at in range(0, len(texts), AT_ONCE):
             self.client.put({"orders": texts[at : at + AT_ONCE]}, "orders")
@@ -109,24 +109,24 @@ class Signer:
 
     @staticmethod
     def signed_values(client: ApiClient, prefix: str) -> Mapping[str, Any]:
-        """Return the signed values, like `JobHost.signed_values`. Needs no key. Raises KairosError."""
+        """Return the values that the operator key has signed (see `JobHost.signed_values`). Raises KairosError."""
         book = read_book(client)
         return book.signed_values(prefix) if book is not None else {}
 
     def set_value(self, key: str, value: Any) -> None:
-        """Sign a value and send it; None withdraws it. Raises ControlError."""
+        """Sign a value with the operator key and send it to the agent. None deletes the value. Raises ControlError."""
         self.send(self.sign(VALUE, key, {} if value is None else {"value": value}))
 
     def subject(self, node: str) -> Mapping[str, Any]:
-        """Describe the node with this name or peer id, as `api.orders.SubjectShape` does. Raises ControlError."""
+        """Ask the agent about the node with this name or peer id (`api.orders.SubjectShape`). Raises ControlError."""
         return dict(self.client.get("drafts", "nodes", node))
 
     def confirm(self, draft: Mapping[str, Any]) -> None:
-        """Send a signed order that makes the drafted cluster the valid one of its generation. Raises ControlError."""
+        """Send a signed order that declares the cluster in `draft` valid for its generation. Raises ControlError."""
         self.send(self.sign(GENERATION, draft["subject"], unpack(b64decode(draft["body"]))))
 
     def confirm_undisputed(self) -> None:
-        """Confirm the cluster if all nodes belong to it, so that a later rival claim cannot block new machines.
+        """Declare the cluster valid if all nodes have joined it, so that a rival cluster cannot block new machines.
 
         The administrator did not request this order, so its serial decreases with time and is below those of `sign`. It
         therefore never replaces an earlier order, even one that an attacker withholds from the agent.

@@ -82,7 +82,7 @@ class Listening:
     """The addresses on which the API of this process listens."""
 
     def __init__(self, run_dir: Path, tcp: str | None) -> None:
-        """`:PORT` means all IPv4 addresses, as in scripts written for EdgeVPN. Raises ConfigError."""
+        """Parse the API addresses. `:PORT` means all IPv4 addresses, as in EdgeVPN scripts. Raises ConfigError."""
         from kairos_core.errors import ConfigError
         from kairos_core.model import Address
 
@@ -153,13 +153,13 @@ def operator_keys(config: Config) -> list[Identity]:
 
 
 def _print_dashboard_link(endpoint: str, token_file: Path) -> None:
-    """Print the dashboard's link, if the API has a TCP address. Only on a terminal, so that the token is not logged."""
+    """Print the dashboard's link if the API listens on TCP. The link has the token, so it goes only to a terminal."""
     if endpoint.startswith("http") and sys.stderr.isatty():
         print(f"Open {endpoint}/#token={token_file.read_text().strip()}", file=sys.stderr)
 
 
 def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
-    """Sleep while the machine is marked as having left. If this process exited, the init system would restart it."""
+    """Sleep while this machine has the `left` marker file. The agent cannot exit: the init system would restart it."""
     from kairos_core.agent.state_directory import has_left, left_mark
 
     if not has_left(state):
@@ -176,7 +176,7 @@ def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
 
 
 def first_error(group: ExceptionGroup[Exception]) -> Exception:
-    """Return the first error of a group, which is the one that cancelled the other tasks."""
+    """Return the first error in an ExceptionGroup, which is the error that cancelled the other tasks."""
     error: Exception = group
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]

@@ -82,7 +82,7 @@ def format_status(status: dict[str, Any]) -> str:
 
 
 def _paths(status: dict[str, Any]) -> list[str]:
-    """Return a table of the path to each peer and its reason. If all peers are alike, the table has one row."""
+    """Return a table that shows how this node reaches each peer, and why. If all rows are alike, it has only one."""
     rows = [
         (machine["name"], " by ".join(filter(None, (machine["path"], machine["relayed_by"]))), machine["path_reason"])
         for machine in status["machines"]
@@ -125,7 +125,7 @@ def format_machines(status: dict[str, Any]) -> str:
 
 
 def _condition(machine: dict[str, Any], status: dict[str, Any]) -> tuple[str, str, str]:
-    """Return three cells for a machine: the state of Kubernetes, whether it answers, and its message.
+    """Return three table cells for a machine: its Kubernetes state, whether it is reachable, and its status message.
 
     The last message of an unresponsive machine is out of date. A disconnected machine has no information about the
     others, and a disconnected worker cannot determine the state of its own Kubernetes either.
@@ -145,7 +145,7 @@ def _metrics(metrics: dict[str, float]) -> str:
 
 
 def _milestones(milestones: dict[str, float]) -> str:
-    """Show each milestone in seconds since the start."""
+    """Format the startup milestones, each with its time in seconds since the agent started."""
     started = milestones.get("started")
     if started is None:
         return ""

@@ -10,7 +10,7 @@ from importlib.util import find_spec
 
 
 def missing_kit(needed_by: str) -> str:
-    """Return the text of the error for a missing kit, with a command that installs it into this environment."""
+    """Return the error message for a missing kairos-testing package, with the command that installs it."""
     installer = [sys.executable, "-m", "pip", "install"]
     if find_spec("pip") is None:  # uv creates environments without pip; --no-sources keeps it from replacing the core
         installer = ["uv", "pip", "install", "--no-sources", "--python", sys.executable]
@@ -24,7 +24,7 @@ def missing_kit(needed_by: str) -> str:
 
 
 def _git_source() -> str | None:
-    """Return the git URL and commit that the core was installed from, or None. The record (PEP 610) has no secret."""
+    """Return the git URL and commit that kairos-core was installed from, or None. This PEP 610 data has no secret."""
     for core in distributions(name="kairos-core"):
         match json.loads(core.read_text("direct_url.json") or "{}"):
             case {"url": url, "vcs_info": {"vcs": "git", "commit_id": commit}}:

@@ -27,7 +27,7 @@ def unify_enable_keys(tree: Migration) -> None:
 
 
 def nest_unindented_keys(tree: Migration, blocks: Mapping[str, Sequence[str]], foreign: frozenset[str]) -> None:
-    """Move unindented keys into the empty block above them, unless they are the names of top-level blocks.
+    """Move keys that the user forgot to indent into the empty block above them. Top-level block names stay in place.
 
     `blocks` maps each of our blocks to its keys. A top-level `network_token` always moves to `p2p`.
     """
@@ -45,7 +45,7 @@ def nest_unindented_keys(tree: Migration, blocks: Mapping[str, Sequence[str]], f
 
 
 def nest_misplaced_keys(tree: Migration, sections: Mapping[str, Model]) -> None:
-    """Move keys one level deeper where a plugin's model expects them (`Settings.STRAYS`)."""
+    """Move misplaced keys one level down, to where a plugin's settings class expects them (`Settings.STRAYS`)."""
     for section, model in sections.items():
         path = tuple(section.split("."))
         block = tree.root.at(path)
@@ -58,7 +58,7 @@ def nest_misplaced_keys(tree: Migration, sections: Mapping[str, Model]) -> None:
 
 
 def repair_arguments(tree: Migration, blocks: Sequence[str]) -> None:
-    """Replace unusual spaces in `args` by plain ones, and typographic dashes before their flags by hyphens."""
+    """In `args` lists, replace unusual Unicode spaces with plain spaces, and typographic dashes with hyphens."""
     for block in blocks:
         path = (block, "args")
         arguments = tree.root.at(path)
@@ -83,7 +83,7 @@ def _repaired(tree: Migration, item: YamlNode, name: str) -> YamlNode:
 
 
 def repair_warnings(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
-    """Yield a warning for each value in our blocks that the YAML reader had to repair."""
+    """Yield a warning for each value in the Kairos blocks that the YAML reader had to repair."""
     for block in blocks:
         node = root.at((block,))
         if node is not None:

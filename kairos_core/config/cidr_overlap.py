@@ -16,7 +16,7 @@ Network: TypeAlias = IPv4Network | IPv6Network
 
 @dataclass(frozen=True, slots=True)
 class KubernetesRange:
-    """A pod or service CIDR of Kubernetes. `who` is "pods" or "services"; `way_out` is the setting that changes it."""
+    """A Kubernetes CIDR. `who` is "pods" or "services", and `way_out` names the setting that changes the CIDR."""
 
     engine: str
     who: str
@@ -78,13 +78,13 @@ def _ours(config: CloudConfig) -> Iterator[tuple[str, Network]]:
 
 
 def _given(config: CloudConfig, flag: str, default: str) -> list[Network]:
-    """Return the networks that a flag in `k3s.args` sets, or else the default."""
+    """Return the CIDRs that a flag in `k3s.args` sets, or the flag's default if it is absent."""
     found = re.findall(rf"--{flag}[= ]+[\"']?([0-9a-fA-F.:/,]{{1,200}})", " ".join(config.k3s.args))
     return _networks(found[-1].split(",") if found else [default])
 
 
 def _networks(texts: Sequence[str]) -> list[Network]:
-    """Parse the valid networks; invalid ones are reported elsewhere."""
+    """Parse CIDR strings and skip the invalid ones, which another check reports."""
     found: list[Network] = []
     for text in texts:
         try:

@@ -79,7 +79,7 @@ class Problem:
 
 
 def raise_any(problems: Iterable[Problem]) -> None:
-    """Raise one ConfigError with a line for each of the first problems, in the order of the files."""
+    """Raise one ConfigError that lists the first few configuration errors, one per line, in file order."""
     first: dict[tuple[Mark, str], Problem] = {}
     for problem in problems:
         first.setdefault((problem.mark, problem.path), problem)
@@ -99,7 +99,7 @@ def dotted(path: Sequence[str | int]) -> str:
 
 
 def unknown_key(node: YamlNode, path: Sequence[str], known: Iterable[str]) -> Problem:
-    """Return the problem of an unknown key, with the known key that was probably meant."""
+    """Return the error for an unknown configuration key. It suggests the key that the user probably meant."""
     close = nearest(path[-1], known)
     inside = dotted(path[:-1])
     advice = f"did you mean {close}?" if close else f"{inside} accepts {', '.join(sorted(known)) or 'no keys'}."
@@ -107,7 +107,7 @@ def unknown_key(node: YamlNode, path: Sequence[str], known: Iterable[str]) -> Pr
 
 
 def nearest(word: str, known: Iterable[str]) -> str | None:
-    """Return the known key that a word was probably meant to be; case, - and _ do not matter."""
+    """Return the known key that is most similar to a misspelled word. Case, `-` and `_` are ignored."""
     plain = {_plain(key): key for key in known}
     close = get_close_matches(_plain(word), plain, 1, 0.7)
     return plain[close[0]] if close else None
@@ -120,7 +120,7 @@ def _plain(word: str) -> str:
 def from_validation(
     error: ValidationError, root: YamlNode, model: Model, prefix: tuple[str, ...] = ()
 ) -> list[Problem]:
-    """Turn the validation error of a model into problems. `root` is the whole tree, `prefix` the model's path in it."""
+    """Convert a pydantic error to configuration errors. `root` is the YAML tree; `prefix` is the model's path."""
     problems = []
     for detail in error.errors(include_url=False, include_input=False):
         path = _existing(root, prefix, detail["loc"])
@@ -131,13 +131,13 @@ def from_validation(
 
 
 def _is_secret(model: Model, path: tuple[str | int, ...], prefix: tuple[str, ...]) -> bool:
-    """Return True if a value must be hidden: a model marks it as secret, or no model has its key."""
+    """Return True if error messages must hide a value, because its setting is secret or its key is unknown."""
     answers = (is_secret(model, path[len(prefix) :]), is_secret(CloudConfig, path))
     return True in answers or False not in answers
 
 
 def _existing(root: YamlNode, prefix: tuple[str, ...], loc: Sequence[str | int]) -> tuple[str | int, ...]:
-    """Remove the names of a union's alternatives, which pydantic adds to a location; keep a missing last key."""
+    """Remove the union type names that pydantic adds to an error's path. The last key is kept even if it is missing."""
     path: tuple[str | int, ...] = prefix
     for part in loc:
         if root.at((*path, part)) is None:
@@ -149,7 +149,7 @@ def _existing(root: YamlNode, prefix: tuple[str, ...], loc: Sequence[str | int])
 
 
 def _found(root: YamlNode, path: tuple[str | int, ...]) -> tuple[YamlNode | None, Mark]:
-    """Return the node of a path, and its mark or that of the nearest parent."""
+    """Return the YAML node at a path and its file position. For a missing node, use its nearest parent's position."""
     for length in range(len(path), -1, -1):
         node = root.at(path[:length])
         if node is not None:
@@ -188,7 +188,7 @@ def _shortened(message: str, node: YamlNode | None, secret: bool) -> str:
 
 
 def _shown(node: YamlNode | None, secret: bool) -> str:
-    """Describe a value: a scalar as it was written unless it is a secret, another value by its type."""
+    """Describe a value for an error message: quote a scalar unless it is secret, and name the type of other values."""
     if node is None or node.value is None:
         return "the value is empty"
     if isinstance(node.value, (dict, list)):

@@ -27,7 +27,7 @@ _VERB = re.compile(r"%(?:0?([0-9]{1,2}))?(?:\.([0-9]{1,3}))?([sdvxq%])")
 
 
 def evaluate(action: str, values: Mapping[str, str]) -> str | None:
-    """Return the result of an action, None for unsupported ones. `values` are the fields: `.MachineID`."""
+    """Evaluate one `{{ … }}` action; return None if it is unsupported. `values` holds fields such as `.MachineID`."""
     words = _WORD.findall(action)
     try:
         found, rest = _pipeline(words, values, MAX_NESTING)
@@ -39,7 +39,7 @@ def evaluate(action: str, values: Mapping[str, str]) -> str | None:
 
 
 def _pipeline(words: Sequence[str], values: Mapping[str, str], depth: int) -> tuple[Value, Sequence[str]]:
-    """Evaluate up to the end or the closing bracket; return the value, and the words from that bracket on."""
+    """Evaluate a template pipeline up to its end or a closing parenthesis. Return its value and the remaining words."""
     if depth == 0:
         raise ValueError("nested too deeply")
     piped: list[Value] = []
@@ -92,7 +92,7 @@ def _call(name: str, operands: list[Value], values: Mapping[str, str]) -> Value:
 
 
 def _random_text(name: str, length: int, seed: str) -> str:
-    """Return letters and digits derived from `.Random`, so that a name is the same each time."""
+    """Return letters and digits derived from `.Random`, so that a template always gives the same host name."""
     digest = sha512(f"{name} {seed}".encode()).digest()
     return "".join(_RANDOM[name][byte % len(_RANDOM[name])] for byte in digest[:length])
 

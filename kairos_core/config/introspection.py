@@ -40,7 +40,7 @@ class Key:
 
 
 def fields(model: Model) -> Mapping[str, Key]:
-    """Return the fields of a model by the keys under which a file may set them."""
+    """Return the fields of a settings model, keyed by the names that a configuration file may use for them."""
     if issubclass(model, Settings):
         hashable: Any = model  # mypy cannot see that a class with __eq__ is hashable
         return _own_fields(hashable)
@@ -86,7 +86,7 @@ def is_open(model: Model) -> bool:
 
 
 def types(annotation: Any) -> Iterator[Any]:
-    """Yield the alternatives of an annotation, without None and without Annotated."""
+    """Yield the member types of a union annotation. None is skipped, and `Annotated` wrappers are removed."""
     origin = get_origin(annotation)
     if origin is Annotated:
         yield from types(get_args(annotation)[0])
@@ -98,7 +98,7 @@ def types(annotation: Any) -> Iterator[Any]:
 
 
 def models(annotation: Any) -> tuple[Model, ...]:
-    """Return the models that a value of this annotation may be, itself or as the items of a list."""
+    """Return the settings models in a type annotation, including those of list items."""
     found: list[Model] = []
     for part in types(annotation):
         if isinstance(part, type) and get_origin(part) is None and issubclass(part, (BaseModel, Settings)):
@@ -109,7 +109,7 @@ def models(annotation: Any) -> tuple[Model, ...]:
 
 
 def select(node: YamlNode, annotation: Any) -> Any:
-    """Convert a node to JSON types, guided by an annotation.
+    """Convert a YAML node to JSON types. The setting's type annotation decides how scalars are read.
 
     Undeclared keys and keys without a value are omitted. If the annotation expects text, an unquoted scalar keeps its
     spelling: `network_id: 007` is "007" and `country: no` is "no".
@@ -140,7 +140,7 @@ def _select_keys(children: Mapping[str, YamlNode], annotation: Any) -> dict[str,
 
 
 def _items(annotation: Any) -> Any:
-    """The annotation of the items of a list, or of the values of a mapping."""
+    """Return the type annotation of a list's items or of a mapping's values."""
     for part in types(annotation):
         arguments = get_args(part)
         if get_origin(part) is not None and arguments:

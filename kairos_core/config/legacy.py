@@ -38,7 +38,7 @@ INSTALLER_KEYS = frozenset(("offline", "reboot", "device", "poweroff"))
 
 
 def modernise(tree: Migration) -> None:
-    """Rewrite the deprecated settings of earlier versions."""
+    """Rewrite the deprecated settings of earlier Kairos versions to their current form."""
     has_old_block = False
     for name in LEGACY_BLOCKS:
         block = tree.root.at((name,))
@@ -61,7 +61,7 @@ def _move(tree: Migration, old: Path, new: Path) -> None:
 
 
 class _Block:
-    """A block with an old name, whose keys move to `p2p`; keys of bundles and of the installer stay."""
+    """Migrates a block with a deprecated name: its keys move to `p2p`, except those for bundles and the installer."""
 
     def __init__(self, tree: Migration, name: str, node: YamlNode) -> None:
         self._tree, self._name, self._node = tree, name, node
@@ -83,7 +83,7 @@ class _Block:
             _move(self._tree, (self._name, key), path)
 
     def _is_known(self, key: str, node: YamlNode) -> bool:
-        """Return True for a valid key. Bundles (entangle, osbuilder …) read their own mappings from this block."""
+        """Return True if a key of the old block is valid. Mappings for bundles (entangle, osbuilder …) are valid."""
         is_bundle = isinstance(node.value, dict) and nearest(key, LEGACY_KEYS) is None
         return key in LEGACY_KEYS or key in INSTALLER_KEYS or is_bundle
 
@@ -95,7 +95,7 @@ class _Block:
             self._warn(node, "skip_auto", f"{dotted(enable)}: {'false' if node.value else 'true'}")
 
     def _hybrid(self) -> None:
-        """`hybrid` meant kube-vip instead of the VPN; with `hybrid_vpn`, both."""
+        """Migrate the old setting `hybrid`. It meant kube-vip without the VPN, unless `hybrid_vpn` was also set."""
         hybrid, both = self._flag("hybrid"), self._flag("hybrid_vpn")
         off = hybrid is not None and hybrid.value is True and not (both is not None and both.value is True)
         if hybrid is not None and off:

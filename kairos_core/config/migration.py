@@ -15,7 +15,7 @@ class Migration:
         self.problems: list[Problem] = []
 
     def move(self, old: Path, new: Path) -> YamlNode | None:
-        """Move a value to another path and return it. Keys move one by one, since the target may already have some."""
+        """Move a setting to a new path and return it. A mapping moves key by key, because the target may exist."""
         node = self.root.at(old)
         if node is None:
             return None

@@ -70,7 +70,7 @@ def parse_config(documents: Sequence[tuple[str, str]], sections: Sections | None
 
 
 def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migration:
-    """Read and merge files, and rewrite old settings to the present ones. Raises ConfigError for invalid YAML."""
+    """Read and merge configuration files, and rewrite deprecated settings. Raises ConfigError for invalid YAML."""
     document = _read(documents)
     tree, blocks = Migration(document.root), _blocks(sections)
     tree.warnings += document.warnings
@@ -141,7 +141,7 @@ def _settings(root: YamlNode, sections: Sections) -> tuple[dict[str, object], li
 
 
 def _validate(model: Model, node: YamlNode) -> Any:
-    """Validate strictly, as JSON: "yes" is not a boolean and "2" is not a number, but "10.1.0.0/24" is a network."""
+    """Validate a section with strict JSON types: the string "yes" is not a boolean, and "2" is not a number."""
     hashable: Any = model  # mypy cannot see that a class with __eq__ is hashable
     return _checker(hashable).validate_json(json.dumps(select(node, model)), strict=True)
 
@@ -159,7 +159,7 @@ def _unknown_keys(root: YamlNode, sections: Sections) -> Iterator[Problem]:
 
 
 def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[Problem]:
-    """Reject an enabled k0s block without its plugin: upstream Kairos would run k0s, but this node would not."""
+    """Reject an enabled `k0s` block if the k0s plugin is missing. Upstream Kairos would run k0s; this node cannot."""
     for block in ("k0s", "k0s-worker"):
         node = root.at((block, "enabled"))
         if block not in sections and node is not None and node.value is True:
@@ -168,7 +168,7 @@ def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[Problem]:
 
 
 def _blocks(sections: Sections) -> tuple[str, ...]:
-    """The top-level keys that are ours or a plugin's."""
+    """Return the top-level configuration keys that the core or a plugin reads."""
     return tuple(dict.fromkeys((*_OURS, *(section.partition(".")[0] for section in sections))))
 
 
@@ -196,7 +196,7 @@ def _known_keys(path: tuple[str, ...], here: Sequence[Model], sections: Sections
 
 
 def _models_at(path: tuple[str, ...], sections: Sections) -> tuple[Model, ...]:
-    """Return the models that read the keys below a path: the core's, a plugin's, or both."""
+    """Return the settings models, from the core and from plugins, that read the keys below a configuration path."""
     found: list[Model] = [CloudConfig]
     for length, key in enumerate(path, 1):
         inner = [fields(model)[key].annotation for model in found if key in fields(model)]

@@ -20,7 +20,7 @@ SCHEMA_ID = "urn:kairos:cloud-config:1"
 
 
 def config_schema(sections: Mapping[str, Model] | None = None) -> dict[str, Any]:
-    """Return the JSON schema (draft 2020-12) of our blocks, with the sections of the installed plugins.
+    """Return the JSON schema (draft 2020-12) of the Kairos configuration, including the installed plugins' sections.
 
     Other tools' blocks are allowed beside ours; unknown keys within ours are not.
     """
@@ -45,7 +45,7 @@ def config_schema(sections: Mapping[str, Model] | None = None) -> dict[str, Any]
 
 
 class _ForEditors(GenerateJsonSchema):
-    """Omits pydantic's generated titles and null alternatives, which clutter an editor."""
+    """A JSON schema generator that omits pydantic's automatic titles and null types, which clutter an editor."""
 
     def field_title_should_be_set(self, schema: Any) -> bool:
         return False
@@ -82,7 +82,7 @@ def _add_switches(schema: dict[str, Any]) -> None:
 
 
 def _add_section(schema: dict[str, Any], path: list[str], model: Model) -> None:
-    """Merge a plugin's schema into that of its section, beside the keys of the core."""
+    """Add a plugin's settings to the JSON schema of its section, next to the settings of the core."""
     prefix = ".".join(path)
     # A plugin's definitions get the section as a prefix: two plugins may both call a model `Settings`.
     made = TypeAdapter(model).json_schema(ref_template=f"#/$defs/{prefix}.{{model}}", schema_generator=_ForEditors)
@@ -100,7 +100,7 @@ def _add_section(schema: dict[str, Any], path: list[str], model: Model) -> None:
 
 
 def _child(schema: dict[str, Any], parent: dict[str, Any], key: str) -> dict[str, Any]:
-    """Return the schema of a key for editing in place; create it if it is missing.
+    """Return the part of the JSON schema that describes a key, so the caller can modify it. Create it if missing.
 
     A reference is replaced by a copy of what it names: `k3s` and `k3s-agent` share one definition, and a
     plugin may add to one of them only.

@@ -82,7 +82,7 @@ class Ha(Settings):
 
     @property
     def enabled(self) -> bool:
-        """Whether the cluster is started so that further masters can join."""
+        """Whether the cluster starts in HA mode, so that more masters can join."""
         return self.master_nodes is not None if self.enable is None else self.enable
 
 
@@ -168,7 +168,7 @@ class P2P(Settings):
 
     @property
     def forwarded_ports(self) -> PortRanges:
-        """The ports to which this node accepts forwards."""
+        """The ports of this node that peers may reach with `kairos forward`."""
         ports = self.incoming_forwards
         return ALL_PORTS if ports == "all" else PortRanges.parse(() if ports == "none" else ports)
 

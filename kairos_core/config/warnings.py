@@ -96,6 +96,6 @@ def _node_names(config: CloudConfig) -> Iterator[str]:
 
 
 def _unsupported(p2p: P2P) -> Iterator[str]:
-    """Warn about upstream Kairos settings that have no effect in this version."""
+    """Warn about settings of upstream Kairos that have no effect in this implementation."""
     if p2p.dynamic_roles:
         yield "p2p.dynamic_roles has no effect: a role stays with its node until `kairos role set` changes it."

@@ -52,7 +52,7 @@ _NAT = "NAT"
 
 
 class AgentControl(Control):
-    """The `Control` of one node."""
+    """Carries out the HTTP API's requests on one running node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -148,7 +148,7 @@ class AgentControl(Control):
         return [*self._node.parts.warnings, *([clock] if clock else []), *found, *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
-        """Return the findings on clones, distant masters, network conflicts, a full ledger and a full address pool."""
+        """Check for cloned machines, distant masters, network conflicts, a full ledger and a full VPN address pool."""
         view, node, quota = self._reconciler.look(), self._node, self._quota_warning()
         around = examine_host_networks(node.config, node.plugins) if node.kind == "node" else ()
         members, decision = self._driver.gossip.membership.members.values(), self._reconciler.actions.decision
@@ -194,7 +194,7 @@ class AgentControl(Control):
         return (verdict, *findings, *rest, *ways)
 
     def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
-        """Return the findings on the network. Fast enough for every status request."""
+        """Return the results of the network health checks. They are fast enough to run for every status request."""
         names = self._networks if self._is_attached else ()
         of_jobs = (each for name, job in self._node.parts.jobs.items() for each in _findings_of(name, job))
         found = (*examine(facts), *of_machines, *of_jobs)
@@ -310,7 +310,7 @@ class AgentControl(Control):
 
     @property
     def _pending_approval(self) -> Finding | None:
-        """The finding that explains why this machine is not enrolled. It replaces the summary, as the root cause."""
+        """Return the finding that explains why this machine is not yet admitted. It replaces the health summary."""
         return self._node.doorkeeper.waiting if self._node.doorkeeper else None
 
     def give_orders(self, raws: Sequence[bytes]) -> None:
@@ -390,7 +390,7 @@ def _findings_of(name: str, provider: Network | Discovery | Job) -> Sequence[Fin
 
 
 def figures(state: Mapping[str, Any]) -> dict[str, float]:
-    """Return the numbers in a network's state, for the status and for metrics."""
+    """Return the numeric values from a network plugin's state, for the status and for metrics."""
     numbers = {name: value for name, value in state.items() if isinstance(value, int | float)}
     return {name: value for name, value in numbers.items() if not isinstance(value, bool)}
 

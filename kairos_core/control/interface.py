@@ -89,10 +89,10 @@ class Control(ABC):
 
     @abstractmethod
     def ledger(self, bucket: str | None = None) -> Mapping[str, Mapping[str, Any]]:
-        """Return the visible values as JSON types, by bucket and key. Bytes appear as base64."""
+        """Return the ledger's visible values as JSON types, by bucket and key. Bytes appear as base64."""
 
     def entries(self, bucket: str | None = None) -> Iterator[tuple[str, str, Any]]:
-        """Yield the visible entries as (bucket, key, value), grouped by bucket.
+        """Yield the ledger's visible entries as (bucket, key, value), grouped by bucket.
 
         They are a snapshot taken no later than the first item, however slowly the caller iterates.
         """
@@ -100,12 +100,12 @@ class Control(ABC):
         return ((name, key, value) for name, rows in tables for key, value in rows)
 
     def value(self, bucket: str, key: str) -> Any:
-        """Return the value of one entry; None if there is none."""
+        """Return the value of one ledger entry, or None if the entry does not exist."""
         return self.ledger(bucket).get(bucket, {}).get(key)
 
     @abstractmethod
     async def put(self, bucket: str, key: str, value: Any) -> None:
-        """Write an entry and return when it is saved.
+        """Write a ledger entry, and wait until it is saved.
 
         Raises ControlError if a policy or limit forbids it. Raises StoreError if it is written but cannot be saved (a
         full disk); the node then retries by itself.
@@ -113,11 +113,11 @@ class Control(ABC):
 
     @abstractmethod
     async def delete(self, bucket: str, key: str) -> None:
-        """Delete an entry. Raises as `put`."""
+        """Delete a ledger entry. Raises the same errors as `put`."""
 
     @abstractmethod
     def watch(self) -> AsyncIterator[tuple[str, str, Any]]:
-        """Yield (bucket, key, value) of each change from now on; value None is a delete."""
+        """Yield (bucket, key, value) for each later change to the ledger. A value of None means a deletion."""
 
     @abstractmethod
     async def set_role(self, peer: PeerId, role: Role | None) -> None:
@@ -132,17 +132,17 @@ class Control(ABC):
 
     @abstractmethod
     async def adopt(self, cluster_id: str) -> None:
-        """Move this node from its cluster to the given one; return when saved. Raises ControlError."""
+        """Move this node to the given cluster. Returns once the request is saved. Raises ControlError."""
 
     @abstractmethod
     async def leave(self, *, at_once: bool = False) -> None:
-        """Remove this machine from the cluster and the network permanently; return when saved. Raises ControlError.
+        """Make this machine leave the cluster and network permanently, and save the request. Raises ControlError.
 
         Unless `at_once` is set, the machine first waits until a master has drained and removed it.
         """
 
     async def ask_to_leave(self, peer: PeerId) -> None:
-        """Ask a machine to leave the cluster and the network permanently; return when saved. Raises ControlError."""
+        """Ask a machine to leave the cluster and network permanently, and save the request. Raises ControlError."""
         raise ControlError(f"this node cannot ask {peer} to leave. On that machine: kairos leave")
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
@@ -155,11 +155,11 @@ class Control(ABC):
 
     @abstractmethod
     def doctor(self) -> tuple[Finding, ...]:
-        """Return the findings about this node and its network, with their remedies."""
+        """Return the results of the health checks on this node and its network, with suggested fixes."""
 
     @abstractmethod
     def network(self, name: str) -> Mapping[str, Any]:
-        """Return the state of a network of this node, as JSON types. Raises ControlError for an unknown name."""
+        """Return the state of one of this node's network plugins, as JSON. Raises ControlError for an unknown name."""
 
     @abstractmethod
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -171,7 +171,7 @@ class Control(ABC):
         """Return the cluster's kubeconfig with a server address that works from here. Raises ControlError."""
 
     def direct_kubeconfig(self) -> str:
-        """Return the kubeconfig for other machines: its server is never a local load balancer. Raises ControlError."""
+        """Return a kubeconfig for other machines, which never points to a local load balancer. Raises ControlError."""
         return self.kubeconfig()
 
     def order_book(self) -> OrderBook | None:
@@ -179,7 +179,7 @@ class Control(ABC):
         return None
 
     def drafts(self) -> OrderPreview:
-        """Return the facts that commands need before they sign an order. Raises ControlError."""
+        """Return the cluster and node details that a command needs to build a signed order. Raises ControlError."""
         raise ControlError(NO_KEY)
 
     def members(self) -> Mapping[str, Any]:
@@ -187,17 +187,17 @@ class Control(ABC):
         raise ControlError(NO_KEY)
 
     def give_orders(self, raws: Sequence[bytes]) -> None:
-        """Accept signed orders, all or none, and return when they are saved. Raises ControlError, StoreError."""
+        """Accept signed orders (all or none), and wait until they are saved. Raises ControlError, StoreError."""
         raise ControlError(NO_KEY)
 
     def traffic(self) -> Traffic | None:
-        """Return the traffic of the transport, or None where it is not counted."""
+        """Return the transport's total traffic, or None if traffic is not counted."""
         return None
 
     def traffic_by_peer(self) -> Mapping[PeerId, Traffic] | None:
-        """Return the traffic of transport and networks by peer, or None where it is not counted."""
+        """Return the traffic to each peer (transport and tunnels together), or None if traffic is not counted."""
         return None
 
     def traffic_by_lane(self) -> Mapping[str, Traffic] | None:
-        """Return the traffic of each transport traffic class and each network, or None where it is not counted."""
+        """Return the traffic by class (datagrams, streams, each network plugin), or None if traffic is not counted."""
         return None

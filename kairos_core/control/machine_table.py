@@ -16,7 +16,7 @@ from kairos_core.runtime.connectivity import read_reaches
 
 
 class MachineTable:
-    """The machines of the network at one moment."""
+    """A snapshot of all machines in the network, from which their status is built."""
 
     def __init__(self, node: Node, situation: Situation, paths: Mapping[PeerId, PeerPath]) -> None:
         driver, self._paths = node.driver, paths

@@ -1,4 +1,4 @@
-"""Collects the facts about the path to each peer: the VPN's path if there is one, otherwise the gossip's."""
+"""Describes how this node reaches each peer. It reports the VPN's path if there is one, otherwise the gossip path."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _VIA_RELAY_SERVER = "relay p2p.relays"
 
 
 def find_paths(node: Node, states: Iterable[Mapping[str, Any]]) -> dict[PeerId, PeerPath]:
-    """Return the path to each live peer. `states` are the states of the node's networks."""
+    """Return how this node reaches each live peer. `states` holds the state of each network plugin."""
     tunnels, entries, lan = dict(_tunnels(states)), node.reconciler.look().nodes, lan_addresses()
     ours, paths = node.detours.reachability(node.port) or "", {}
     for member in node.driver.gossip.membership.alive():
@@ -33,7 +33,7 @@ def find_paths(node: Node, states: Iterable[Mapping[str, Any]]) -> dict[PeerId, 
 
 
 def _tunnels(states: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield (peer id, row) for each row in the `members` lists of the networks' states."""
+    """Yield (peer id, member data) for each member that the network plugins list in their states."""
     for state in states:
         rows = state.get("members")
         for row in rows if isinstance(rows, list) else ():
@@ -42,7 +42,7 @@ def _tunnels(states: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, Mapping
 
 
 def _next_hop(node: Node, member: MemberState, tunnel: Mapping[str, Any]) -> tuple[Address | None, str]:
-    """Return the endpoint at which a peer answers, or else the name of the relay."""
+    """Return the address at which a peer is directly reachable or, for a relayed peer, the name of its relay."""
     path, address = str(tunnel.get("path")), member.address
     if path == "direct":
         with suppress(ValueError):

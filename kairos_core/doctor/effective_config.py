@@ -57,7 +57,7 @@ def effective_settings(
 
 
 def _settings(path: tuple[str, ...], value: Any, node: YamlNode | None, *, is_shown: bool) -> Iterator[Setting]:
-    """Yield the settings in a value recursively, down to scalars. `node` is the YAML node of the value."""
+    """Recursively yield every scalar setting inside a value. `node` is the YAML node of that value."""
     mark = node.mark if node is not None and node.value is not None else None
     name = ".".join(path)
     members = _members(value)
@@ -79,7 +79,7 @@ def _settings(path: tuple[str, ...], value: Any, node: YamlNode | None, *, is_sh
 
 
 def _members(value: Any) -> list[tuple[str, Any, bool]]:
-    """Return each key of a settings object with its value and whether the value may be shown."""
+    """Return (key, value, may be shown) for each setting of a settings object."""
     if isinstance(value, Settings):
         return [(each.metadata.get("alias", each.name), getattr(value, each.name), each.repr)
                 for each in settings_fields(type(value))]  # fmt: skip

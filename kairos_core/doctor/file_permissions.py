@@ -1,4 +1,4 @@
-"""Finds world-readable configuration files that contain a secret. Every command that warns about this uses it.
+"""Finds world-readable configuration files that contain a secret. All commands that warn about such files use it.
 
 A value counts as a secret by its name or its format, as in `redaction`. Being hidden in a repr is not enough, since
 most environment variables and arguments are harmless.
@@ -32,7 +32,7 @@ def public_documents(documents: Iterable[Document]) -> list[Document]:
 
 
 def secrecy(public: Iterable[Document], config: Config) -> Finding:
-    """Return a finding on whether world-readable files contain secrets of this configuration. Pure."""
+    """Check whether world-readable files contain secrets of this configuration, and return the finding. No I/O."""
     secrets = secret_settings(config)
     held = {name: _settings_in(text, secrets) for name, text in public}
     exposed = sorted(name for name, settings in held.items() if settings)
@@ -43,7 +43,7 @@ def secrecy(public: Iterable[Document], config: Config) -> Finding:
 
 
 def secret_settings(config: Config) -> dict[str, str]:
-    """Map each secret in a configuration to the name of its setting. Pure."""
+    """Map each secret in a configuration to the name of its setting. No I/O."""
     found: dict[str, str] = {}
     for name, value in (*core_blocks(config).items(), *config.settings.items()):
         for setting, text in _texts(name, value):
@@ -53,7 +53,7 @@ def secret_settings(config: Config) -> dict[str, str]:
 
 
 def _settings_in(text: str, secrets: Mapping[str, str]) -> list[str]:
-    """Return the settings whose secrets appear in a text, on one line or folded over several as YAML allows."""
+    """Return the settings whose secret values appear in a text, even if YAML folds a value over several lines."""
     whole = "".join(text.split())
     return sorted({setting for secret, setting in secrets.items() if "".join(secret.split()) in whole})
 
@@ -86,7 +86,7 @@ def _texts(name: str, value: Any) -> Iterator[tuple[str, str]]:
 
 
 def _arguments(name: str, items: Iterable[str]) -> Iterator[tuple[str, str]]:
-    """Yield the value of each flag: `--flag=value`, and `--flag value` in one item or two."""
+    """Yield the value of each command-line flag, written as `--flag=value` or `--flag value` (in one or two items)."""
     words = [word for item in items for word in item.split()]
     for word, following in zip(words, [*words, ""][1:], strict=True):
         flag, equals, value = word.partition("=")

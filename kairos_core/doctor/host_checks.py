@@ -77,7 +77,7 @@ def look(documents: Sequence[Document], state: Path) -> MachineFacts:
 def examine_machine(
     machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]] = ()
 ) -> Iterator[Finding]:
-    """Yield the findings on this machine, except those of plugins. `previews` are the plans that it may run."""
+    """Run the core's checks on this machine and yield the findings. `previews` are its possible Kubernetes plans."""
     yield _lan(machine)
     yield _clock(machine)
     yield secrecy(machine.public, config)
@@ -111,7 +111,7 @@ def examine_peer_ports(config: Config) -> Finding:
 
 
 def examine_plugins(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
-    """Yield the findings of the discoveries, the networks and the engine that this machine would use."""
+    """Run the checks of the discovery, network and engine plugins that this machine would use; yield the findings."""
     assert config.p2p is not None
     yield from _discoveries(config, plugins)
     for kind in (Kind.NETWORK, Kind.ENGINE):
@@ -149,7 +149,7 @@ def possible_previews(config: Config, plugins: PluginRegistry) -> tuple[tuple[No
 
 
 def examine_service(previews: Iterable[tuple[NodePlan, Preview]], root: Path = Path("/")) -> Iterator[Finding]:
-    """Yield a finding for drop-ins that change the service of Kubernetes."""
+    """Yield a finding if systemd drop-in files change the Kubernetes service."""
     finding = examine_drop_ins(dict.fromkeys(preview.service for _, preview in previews), root)
     yield from [finding] if finding else []
 
@@ -189,7 +189,7 @@ async def _health(engine: Engine) -> Finding | None:
 
 
 def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
-    """Return the plans that this machine may get; empty on an error, which another check reports."""
+    """Return the Kubernetes plans for this machine's possible roles. Empty on an error, which another check reports."""
     try:
         return plans_of(config, plugins, possible_roles(config, plugins))
     except KairosError:
@@ -213,7 +213,7 @@ def _clock(machine: MachineFacts) -> Finding:
 
 
 def _peer_port(config: Config) -> int | None:
-    """Return the configured transport port. 0 means any free port; None means the default port if it is free."""
+    """Return the configured transport port. 0 means any free port; None means that the default port is tried first."""
     port: int | None = getattr(config.settings.get("p2p.transport"), "port", None)
     return port
 

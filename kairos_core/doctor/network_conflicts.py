@@ -42,7 +42,7 @@ def read_host_networks() -> HostNetworks:
 def examine_host_networks(
     config: Config, plugins: PluginRegistry, around: HostNetworks | None = None
 ) -> Iterator[Finding]:
-    """Yield conflicts between the configuration and this machine's networks; none if Kubernetes will not run here."""
+    """Yield conflicts between the configuration and this machine's networks, if the machine will run Kubernetes."""
     try:
         roles = [role for role in possible_roles(config, plugins) if role is not Role.NONE]
     except KairosError:  # reported elsewhere

@@ -1,4 +1,4 @@
-"""Enforces the rules of restricted guests with an nftables table, for any VPN plugin. Source: nft(8).
+"""Enforces the access rules of VPN guests with an nftables table. Works with any VPN plugin. Source: nft(8).
 
 A guest has a tunnel to every node, so every node filters. The VPN checks source addresses, so they identify the guest.
 """
@@ -49,7 +49,7 @@ class FilteredGuest:
 
 
 class GuestFilter:
-    """The table of one VPN interface. To fail closed, a plugin repeats these steps in order:
+    """The nftables table that filters guests on one VPN interface. To fail closed, a plugin repeats these steps:
 
     1. Accept no source address from the guests that `blocked` returns, and wait until that is in effect.
     2. Call `load`, also every few seconds without a change. If it returns True, start again.
@@ -65,14 +65,14 @@ class GuestFilter:
         self._covered: frozenset[Prefix] = frozenset()
         self._script, self._error, self._checked_at = "", "", 0.0
         self.is_in_use = self._file.exists()
-        """Whether the table may be loaded, perhaps by an earlier agent."""
+        """Whether the nftables table may be in the kernel. An earlier agent process may have loaded it."""
 
     def blocked(self, guests: Mapping[bytes, FilteredGuest]) -> set[bytes]:
-        """Return the keys of the guests whose packets would pass unfiltered now."""
+        """Return the keys of the guests that the VPN must block, because their filter rules are not loaded."""
         return {key for key, guest in guests.items() if not guest.sources <= self._covered}
 
     async def load(self, guests: Mapping[bytes, FilteredGuest]) -> bool:
-        """Make the table match these guests; return whether `blocked` has changed. `examine` reports failures."""
+        """Load these guests' rules into nftables. Return True if `blocked` changed. `examine` reports failures."""
         if not (guests or self.is_in_use):
             return False
         script = self._make_script(guests.values()) if guests else ""
@@ -93,7 +93,7 @@ class GuestFilter:
         return self._covered != before
 
     def describe(self, access: GuestAccess) -> dict[str, Any]:
-        """Return the fields that a guest has in the network's state."""
+        """Return the fields that describe a guest's access in the network plugin's state."""
         return {"allow": access.texts, "blocked": access.is_restricted and bool(self._error)}
 
     def examine(self) -> Iterator[Finding]:
@@ -104,7 +104,7 @@ class GuestFilter:
 
     @staticmethod
     async def remove(state_directory: Path) -> None:
-        """Delete the tables of the agent with this state directory. Call it only after the interface is gone."""
+        """Delete the nftables tables of this state directory's agent. Call it only after the VPN interface is gone."""
         for file in state_directory.glob(f"{TABLE_PREFIX}*"):  # noqa: ASYNC240 - a small directory
             try:
                 await _delete(file)
@@ -126,7 +126,7 @@ class GuestFilter:
             return False
 
     def _make_script(self, guests: Collection[FilteredGuest]) -> str:
-        """Return the commands that replace the table in one transaction.
+        """Return the nft commands that replace the guest filter table in one transaction.
 
         Priority -150 is after connection tracking and before DNAT, so rules see the address that the guest asked for.
         An allowed packet returns, so where the sources of two guests overlap, it must pass the rules of both.
@@ -169,7 +169,7 @@ class GuestFilter:
 
 
 def _matches(field: str, networks: Iterable[Prefix]) -> Iterator[tuple[int, str]]:
-    """Yield each IP version of these networks, with a match for them."""
+    """Yield (IP version, nftables match expression) for each IP version among these networks."""
     # Rebuilt from numbers: the zone of an IPv6 network is text from a peer.
     plain: list[Any] = [type(each)((int(each.network_address), each.prefixlen)) for each in networks]
     for version, family in _FAMILIES.items():
@@ -178,7 +178,7 @@ def _matches(field: str, networks: Iterable[Prefix]) -> Iterator[tuple[int, str]
 
 
 def _deletion(file: Path) -> str:
-    """Return commands that delete a script's table, and succeed whether or not it exists."""
+    """Return nft commands that delete the table of a script. They succeed even if the table does not exist."""
     return f"add table inet {file.name}\ndelete table inet {file.name}\n"
 
 

@@ -1,4 +1,4 @@
-"""Lists the traffic that this machine's firewall must allow for peers and Kubernetes, and the commands for it. Pure.
+"""Lists the traffic that the local firewall must allow for peers and Kubernetes, with commands to allow it. No I/O.
 
 If Kubernetes uses the VPN, other nodes reach it only through the VPN interface, so all traffic from there is allowed.
 Pods and Services reach this machine from their own networks, with or without a VPN.
@@ -98,7 +98,7 @@ def _kind(ruleset: Ruleset) -> str:
 
 
 def _passage(ruleset: Ruleset, ufw: str, packet: Packet) -> Passage:
-    """Evaluate a packet. If ufw created the rules and the result is unknown, use ufw's own rules file."""
+    """Return whether the firewall accepts a packet. If ufw's nftables rules are unclear, use its own rules file."""
     found = passage(ruleset, packet)
     if found is not Passage.UNKNOWN or _kind(ruleset) != "ufw" or not ufw:
         return found

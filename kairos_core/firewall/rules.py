@@ -1,4 +1,4 @@
-"""The nftables rules of `p2p.vpn.firewall`, which close Kubernetes' ports to everything but the VPN. Pure.
+"""The nftables rules of `p2p.vpn.firewall`, which close Kubernetes' ports to everything but the VPN. No I/O.
 
 The rules are in a table of their own and only drop packets, so any other firewall applies as well. Source: nft(8).
 """
@@ -42,7 +42,7 @@ class PortFilter:
 
     @property
     def is_effective(self) -> bool:
-        """Whether there are ports to close, and a VPN to keep them open for."""
+        """Whether the firewall has any effect: there are ports to close, and Kubernetes uses a VPN."""
         return bool(self.interface and self.inbound.ports)
 
     def __str__(self) -> str:
@@ -52,7 +52,7 @@ class PortFilter:
         return text
 
     def script(self, lan: Sequence[LanAddress], default_interface: str | None) -> str:
-        """Return the nft commands that replace the table in one transaction."""
+        """Return the nft commands that replace the firewall's table in one transaction."""
         networks = [ip_network(each, strict=False) for each in self.inbound.networks]
         uplinks = {each.interface for each in lan if _is_outside(each.host, networks)} | {default_interface or "lo"}
         hook = "type filter hook {} priority filter - 10; policy accept;"
@@ -138,7 +138,7 @@ def _family(network: IPv4Network | IPv6Network) -> str:
 
 
 def _destination(endpoint: str) -> str:
-    """Return the match for packets to an endpoint. A host name may resolve to any address, so it matches all."""
+    """Return the nftables match for packets to an elastic IP. For a host name, match every destination address."""
     try:
         return f"{_family(ip_network(endpoint))} daddr {endpoint} "
     except ValueError:

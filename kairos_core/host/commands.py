@@ -29,14 +29,14 @@ class Command:
         return " ".join(self.argv)
 
     async def run(self) -> tuple[int, str]:
-        """Run the command for an engine and return its exit code and output. Raises EngineError."""
+        """Run the command for a Kubernetes engine, and return its exit code and output. Raises EngineError."""
         code, output, errors = await self.complete()
         if code not in self.accept:
             raise EngineError(self._failed(code, errors.strip() or output.strip()))
         return code, output
 
     async def complete(self) -> tuple[int, str, str]:
-        """Run the command and return its exit code (accepted or not), stdout and stderr. Raises EngineError.
+        """Run the command and return its exit code, stdout and stderr. Any exit code is accepted. Raises EngineError.
 
         The process is killed if the caller is cancelled. It reaches private addresses without the agent's HTTP proxy.
         """
@@ -87,7 +87,7 @@ class Command:
 
 
 def locate_program(name: str, places: Sequence[str], root: Path = Path("/")) -> str | None:
-    """Return the path of an executable: from PATH, or else the first executable one of `places` (absolute paths).
+    """Find an executable in PATH. If it is not there, return the first executable file among the absolute `places`.
 
     PATH is ignored if `root` is not /, because it describes the running system.
     """

@@ -75,7 +75,7 @@ def _find(kernel: socket.socket, address: Address) -> Iterator[tuple[int, bytes]
 
 
 def _destroy(kernel: socket.socket, family: int, socket_id: bytes) -> bool:
-    """Destroy one socket; return whether it still existed. Raises OSError."""
+    """Make the kernel close one TCP socket. Return False if the socket was already gone. Raises OSError."""
     try:
         _request(kernel, _SOCK_DESTROY, _ACK, family, socket_id)
     except OSError as error:
@@ -86,7 +86,7 @@ def _destroy(kernel: socket.socket, family: int, socket_id: bytes) -> bool:
 
 
 def _request(kernel: socket.socket, kind: int, flags: int, family: int, socket_id: bytes) -> list[bytes]:
-    """Send one request and return the payloads of its replies. Raises OSError."""
+    """Send one netlink request to the kernel, and return the payloads of the replies. Raises OSError."""
     query = _QUERY.pack(family, socket.IPPROTO_TCP, _IN_USE, socket_id)
     kernel.send(_HEADER.pack(_HEADER.size + len(query), kind, _REQUEST | flags, 0, 0) + query)
     answers: list[bytes] = []

@@ -37,7 +37,7 @@ class Fingerprint:
         return hashlib.sha256(" ".join((self.system, *sorted(self.cards))).encode()).hexdigest()[:16]
 
     def is_like(self, other: Fingerprint) -> bool:
-        """Return True if both may be the same machine: same machine ID, and a common MAC address if both have any."""
+        """Return True if two fingerprints have the same machine ID and, if both have MAC addresses, a common one."""
         is_unknown = not self.cards or not other.cards
         return self.system == other.system and (is_unknown or bool(self.cards & other.cards))
 
@@ -55,10 +55,10 @@ def read_fingerprint(root: Path = Path("/")) -> Fingerprint:
 
 
 class FingerprintFile:
-    """The saved fingerprint of the machine to which the identity in a state directory belongs."""
+    """The file that stores the fingerprint of the machine on which this node's identity belongs."""
 
     def __init__(self, state: Path, fingerprint: Fingerprint | None = None) -> None:
-        """Compare this machine with the saved fingerprint. Save one if there is none (new identity, or an upgrade)."""
+        """Compare this machine's fingerprint with the saved one. If none is saved (new identity, upgrade), save it."""
         self.fingerprint = fingerprint or read_fingerprint()
         self._file = state / _FILE
         recorded = self._read()

@@ -24,7 +24,7 @@ class LanAddress:
     network: IPv4Network | IPv6Network | None = None
 
     def is_near(self, address: Address) -> bool:
-        """Return True if an address is in the same subnet, or has this interface as its IPv6 zone."""
+        """Return True if another address is in this address's subnet, or names this interface as its IPv6 zone."""
         host, _, scope = address.host.partition("%")
         try:
             return scope == self.interface or (self.network is not None and ip_address(host) in self.network)
@@ -70,8 +70,8 @@ def default_interface() -> str | None:
 
 
 def lan_attachment(towards: Iterable[Address] = ()) -> Attachment:
-    """Return the interface and node IP to use without a VPN: the first interface that reaches a peer, or else the
-    first.
+    """Return the interface and node IP for Kubernetes without a VPN. The first interface that reaches a peer is chosen;
+    if none does, the first LAN interface is.
 
     `towards` are possible peer addresses. Those in a local subnet are preferred to routed ones, because the default
     route may only lead to a virtual machine's NAT. Our own addresses are ignored: in VirtualBox, every machine has
@@ -93,13 +93,13 @@ def lan_attachment(towards: Iterable[Address] = ()) -> Attachment:
 
 
 def attachment_of(host: str) -> Attachment:
-    """Return the attachment for an address on any interface of this machine; empty if no interface has it."""
+    """Return the interface and node IP for an address of this machine. The result is empty if no interface has it."""
     found = (each.interface for each in interface_addresses() if str(each.own.ip) == host)
     return next((Attachment(interface, host) for interface in found), Attachment())
 
 
 def lan_attachment_of(host: str) -> Attachment:
-    """Return the attachment for one of this machine's own LAN addresses; empty for others, such as an elastic IP."""
+    """Return the interface and node IP for a LAN address of this machine. Empty for others, such as an elastic IP."""
     usual = {address.host for address in lan_addresses()}
     for each in interface_addresses():
         is_own = host in usual or not each.is_lone

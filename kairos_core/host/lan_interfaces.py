@@ -1,4 +1,4 @@
-"""Defines which network interfaces count as LAN interfaces. Pure.
+"""Defines which network interfaces count as LAN interfaces. No I/O.
 
 The name decides, because it shows which software created the interface. The kind does not: a container's `eth0` is a
 veth.

@@ -1,4 +1,4 @@
-"""Finds the processes that use the required ports. It reads only /proc, so `ss` need not be installed.
+"""Finds the processes that listen on ports that Kairos needs. It reads only /proc, so it works without `ss`.
 
 Only root can see the sockets of other users' processes. Sources: proc(5), get_tcp4_sock in linux/net/ipv4/tcp_ipv4.c.
 """
@@ -37,7 +37,7 @@ class Port:
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """A process that has a port open. `programs` holds its names and those of its ancestors.
+    """A process that has a port open. `programs` holds the names of the process and of its parent processes.
 
     A Python module (`-m one.two`) is listed by its full name and by its last part.
     """
@@ -50,7 +50,7 @@ class Holder:
 def check_ports(
     check: str, ports: Sequence[Port], ours: Collection[str], root: Path = Path("/"), *, must: bool = True
 ) -> Finding:
-    """Return a finding that reports the ports in use by other software. `ours` are the names of our own executables.
+    """Return a finding that lists required ports that other software uses. `ours` names Kairos' own executables.
 
     Their child processes count as ours too. Without `must`, a port in use is only a note.
     """
@@ -70,7 +70,7 @@ def check_ports(
 
 
 def _taken(ports: Sequence[Port], root: Path) -> Iterator[tuple[Port, tuple[Holder, ...]]]:
-    """Yield each port in use with its processes, once for each different set of processes."""
+    """Yield each required port that is in use, with its processes. Repeated pairs are yielded only once."""
     wanted = {(port.protocol, port.number): port for port in ports}
     sockets = {inode: key for key, inode in _sockets(root) if key in wanted}
     holders = _holders(root, sockets) if sockets else {}

@@ -217,7 +217,7 @@ def owned_routes(interface: str) -> dict[Prefix, Ip | None]:
 
 
 def sync_routes(interface: str, wanted: Mapping[Prefix, Ip | None], keep: Collection[Prefix] = ()) -> dict[Prefix, str]:
-    """Make `owned_routes` equal to `wanted`, but do not delete those in `keep`. Return the reason for each failure."""
+    """Set an interface's Kairos routes to `wanted`, but never delete those in `keep`. Return the errors by prefix."""
     present = owned_routes(interface)
     for prefix in present.keys() - wanted.keys() - set(keep):
         delete_route(Route(interface, prefix))
@@ -243,7 +243,7 @@ def add_rule(rule: Rule) -> None:
 
 
 def delete_rule(rule: Rule) -> None:
-    """Delete the first matching Kairos rule, if there is one. None and a /0 source match any value."""
+    """Delete the first Kairos routing rule that matches, if any. A field that is None, or a /0 source, matches all."""
     with suppress(FileNotFoundError):
         _request(_RULE, _DELETE, **_rule_fields(rule))
 
@@ -256,7 +256,7 @@ class Monitor:
         self._socket.bind((0, _ADDRESS_GROUPS | _LINK_GROUP * links))
 
     async def wait(self, seconds: float) -> None:
-        """Return when something has changed since the last call, or after `seconds`."""
+        """Wait until an address or a watched interface has changed since the last call, for at most `seconds`."""
         try:
             async with asyncio.timeout(seconds):
                 with suppress(OSError):  # ENOBUFS: the notifications overflowed the socket buffer
@@ -385,7 +385,7 @@ def _read(kind: int, decode: Callable[[Any], _Decoded[_T]], attributes: str, fam
 
 
 def _trim(reply: bytes, start: int, wanted: frozenset[int]) -> bytes:
-    """Return a message with only the wanted attributes. The others hold counters and timers, which always change."""
+    """Strip a netlink message down to the wanted attributes. The others are counters and timers that always change."""
     kept = (each for number, each in _split(reply[start:], "=HH") if number in wanted)
     body = reply[_HEADER_SIZE:start] + b"".join(kept)
     return struct.pack("=I12x", _HEADER_SIZE + len(body)) + body
@@ -405,7 +405,7 @@ def _message_class(kind: int) -> Any:
 
 
 def _request(kind: int, operation: tuple[int, int], **values: Any) -> list[bytes]:
-    """Send a request and return the replies. Upper-case keys are attributes (None omits one); the others are fields."""
+    """Send a netlink request and return the replies. Upper-case keys are attributes (None: omit), others fields."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
         message = _message_class(kind)()
         message["header"].update(type=kind + operation[0], flags=operation[1])

@@ -1,5 +1,4 @@
-"""Evaluates whether this machine's nftables rules accept an incoming packet. Pure, except `find_nft` and
-`read_ruleset`.
+"""Evaluates whether this machine's nftables rules accept an incoming packet. Only `find_nft` and `read_ruleset` do I/O.
 
 Only simple matches are evaluated. If the result depends on others (marks, named sets, iptables matches), it is
 `UNKNOWN`. Source of the JSON format: libnftables-json(5).
@@ -93,7 +92,7 @@ def _inputs(ruleset: Sequence[Mapping[str, Any]]) -> Iterator[Mapping[str, Any]]
 
 
 def _rules(ruleset: Sequence[Mapping[str, Any]]) -> Mapping[Chain, Sequence[Any]]:
-    """Return the expressions of the rules of each chain, in their order."""
+    """Return the nftables rules of each chain in order, each rule as a list of expressions."""
     rules: dict[Chain, list[Any]] = {_key(entry["chain"], "name"): [] for entry in ruleset if "chain" in entry}
     for entry in ruleset:
         if "rule" in entry:
@@ -142,7 +141,7 @@ _VERDICTS = {
 
 
 def _parse_rule(expressions: Sequence[Any], packet: Packet) -> tuple[bool | None, str | None, str]:
-    """Return whether a rule matches a packet (None if unknown), its verdict (or None), and its jump target."""
+    """Evaluate one rule on a packet. Return whether it matches (None if unknown), its verdict, and its jump target."""
     applies: bool | None = True
     verdict, target = None, ""
     for expression in expressions:

@@ -1,4 +1,4 @@
-"""The HTTP proxy variables for a child process, which keep the cluster's own traffic away from the proxy."""
+"""Builds the HTTP proxy variables for a child process, so that traffic inside the cluster bypasses the proxy."""
 
 from __future__ import annotations
 

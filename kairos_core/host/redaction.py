@@ -1,4 +1,4 @@
-"""Redacts secrets from text such as logs and support bundles. Pure.
+"""Redacts secrets from text such as logs and support bundles. No I/O.
 
 It removes every known secret of this machine, and all text that looks like a secret.
 """

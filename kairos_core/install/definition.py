@@ -1,4 +1,4 @@
-"""The definition of the agent and relay services: their files, links and command lines. Pure."""
+"""The definition of the agent and relay services: their files, links and command lines. No I/O."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ENVIRONMENT_TEXT = """\
 
 @dataclass(frozen=True, slots=True)
 class ServiceFile(File):
-    """A file of the service. With `yours`, the content is written once and left to the user; the mode is enforced."""
+    """A file of the service. With `yours`, Kairos writes it once and keeps the user's edits, but enforces its mode."""
 
     mode: int = 0o644
     yours: bool = False
@@ -56,7 +56,7 @@ class AgentService:
         return (*self.program, "start", *configs, *state, *api)
 
     def record(self) -> str:
-        """Return the comment line that records these fields in the service file."""
+        """Return a comment line for the service file, which records the agent's installation options."""
         return _RECORD + json.dumps(asdict(self))
 
 
@@ -71,7 +71,7 @@ class RelayService:
         return (*self.program, "relay", *self.options)
 
     def record(self) -> str:
-        """Return the comment line that records these fields in the service file."""
+        """Return a comment line for the service file, which records the relay's installation options."""
         return _RECORD + json.dumps(asdict(self))
 
 
@@ -81,7 +81,7 @@ def has_record(text: str) -> bool:
 
 
 def read_record(text: str) -> AgentService | None:
-    """Return the agent that a service file starts; None if Kairos did not write the file or its record is damaged."""
+    """Read the agent's options from a service file. None if they are damaged or Kairos did not write the file."""
     for line in text.splitlines():
         if line.startswith(_RECORD):
             try:
@@ -94,5 +94,5 @@ def read_record(text: str) -> AgentService | None:
 
 
 def environment_file() -> ServiceFile:
-    """Return the file for secret variables: the only file of the service that may hold secrets."""
+    """Return the service's environment file. It is the only file of the service that may hold secrets."""
     return ServiceFile(ENVIRONMENT, ENVIRONMENT_TEXT, 0o600, yours=True)

@@ -26,7 +26,7 @@ def running_program(called: str, interpreter: str) -> tuple[str, ...]:
 
 
 def program_in(root: Path, program: tuple[str, ...]) -> tuple[str, ...]:
-    """Translate a command line to paths inside an image. Raises ServiceError if the image lacks the executable."""
+    """Translate a command line to paths inside an OS image. Raises ServiceError if the image lacks the executable."""
     if root == Path("/"):
         return program
     first = Path(program[0])

@@ -24,7 +24,7 @@ NONE = (
 
 
 class Init(ABC):
-    """An init system: the files of a Kairos service, and the commands to start and stop it. By default, the agent's."""
+    """Defines, starts and stops a Kairos service under one init system. By default, the service is the agent."""
 
     name: str
     service = SERVICE
@@ -40,11 +40,11 @@ class Init(ABC):
 
     @abstractmethod
     def for_relay(self) -> Init:
-        """Return the same init system, for the relay's service."""
+        """Return an object for the same init system that controls the relay's service instead of the agent's."""
 
     @abstractmethod
     def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
-        """Return the files and links of the service. Pure."""
+        """Return the files and links of the service. No I/O."""
 
     @abstractmethod
     def reload(self) -> None:
@@ -56,7 +56,7 @@ class Init(ABC):
 
     @abstractmethod
     def start(self, *, afresh: bool) -> None:
-        """Start the service and wait until it is up. With `afresh`, restart a running one. Raises ServiceError."""
+        """Start the service and wait until it is up. `afresh` restarts it if it is running. Raises ServiceError."""
 
     @abstractmethod
     def stop(self) -> None:
@@ -161,7 +161,7 @@ def installed_init(root: Path = Path("/")) -> Init | None:
 
 
 def find_init(root: Path, *, must_run: bool) -> Init:
-    """Return the running init system. Unless `must_run` is set, accept one that is only installed, as in an image.
+    """Return the running init system. If `must_run` is false, one that is only installed (in an OS image) counts too.
 
     Raises ServiceError when there is none.
     """

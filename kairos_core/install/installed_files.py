@@ -13,7 +13,7 @@ from kairos_core.service.installed_files import aside_path, remove_and_restore, 
 
 
 class ServiceFiles:
-    """Manages service files under a root directory: that of this machine, or of an image."""
+    """Manages the service's files under a root directory, which is `/` or the root of an OS image."""
 
     def __init__(self, root: Path = Path("/")) -> None:
         self.root = root
@@ -27,7 +27,7 @@ class ServiceFiles:
         return tuple(part for part in parts if not self._is_up_to_date(part))
 
     def write(self, part: Part) -> None:
-        """Write a file or link atomically, and never with a wider mode than requested. Raises ServiceError."""
+        """Write a file or link atomically. It is never more accessible than its mode allows. Raises ServiceError."""
         path = self.path(part.path)
         try:
             if not isinstance(part, ServiceFile):

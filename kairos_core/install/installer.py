@@ -25,14 +25,14 @@ class Outcome:
 
 
 class Installation:
-    """A Kairos service under a root directory. If the init system is not running (`is_live`), only files change."""
+    """Installs and removes a Kairos service. If no init system is running (see `is_live`), it only changes files."""
 
     def __init__(self, init: Init, root: Path = Path("/"), *, is_live: bool) -> None:
         self._init, self._disk, self._is_live = init, ServiceFiles(root), is_live
         self._mark = self._disk.path(OWED.format(init.service))
 
     def installed(self) -> AgentService | None:
-        """Return the agent that the installed service starts; None when none is installed. Raises ServiceError."""
+        """Return the agent options of the installed service, or None if none is installed. Raises ServiceError."""
         return read_record(self._disk.read(self._init.definition))
 
     def is_installed(self) -> bool:
@@ -78,7 +78,7 @@ class Installation:
         return "restarted" if is_pending else "" if was_running else "started"
 
     def _mark_restart(self) -> None:
-        """Record the pending restart before the files change, so that an abort cannot lose it."""
+        """Record on disk that the service needs a restart, so that an aborted installation does not forget it."""
         try:
             self._mark.touch(mode=0o600)
         except OSError as error:

@@ -1,4 +1,4 @@
-"""The agent as an OpenRC service under supervise-daemon. Pure. Example: tests/install/golden/openrc.txt."""
+"""Generates the agent's OpenRC service, run by supervise-daemon. No I/O. Example: tests/install/golden/openrc.txt."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ class Leftovers:
 
 
 async def remove_all(remains: Leftovers) -> list[str]:
-    """Remove all parts; return the steps done. After a failure, a second call finishes the job.
+    """Remove Kairos from this machine, and return the steps done. After a failure, a second call removes the rest.
 
     The agent is stopped first, because it would restart Kubernetes. The engine, whose record is in the state directory,
     and the network interfaces are next. The service is last, because it records the path of the state directory. Raises

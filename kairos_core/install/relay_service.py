@@ -1,4 +1,4 @@
-"""The relay as a service of systemd or OpenRC. Pure. Examples: tests/install/golden/relay-systemd.txt."""
+"""Generates the relay's systemd or OpenRC service. No I/O. Example: tests/install/golden/relay-systemd.txt."""
 
 from __future__ import annotations
 

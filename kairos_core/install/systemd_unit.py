@@ -1,4 +1,4 @@
-"""The agent as a systemd service. Pure. Example: tests/install/golden/systemd.txt."""
+"""Generates the agent's systemd service. No I/O. Example: tests/install/golden/systemd.txt."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def systemd_parts(service: AgentService) -> tuple[Part, ...]:
 
 
 def format_unit(service: AgentService) -> str:
-    """Return the text of the unit."""
+    """Return the text of the agent's systemd unit."""
     return _UNIT.format(
         mark=MARK,
         unit=SERVICE,

@@ -1,4 +1,4 @@
-"""Reads the kubeconfigs that an engine writes, and rewrites the administrator's for other machines."""
+"""Reads credentials from kubeconfig files, and rewrites the admin kubeconfig for use on other machines."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Credentials:
 
 
 def parse_kubeconfig(text: str) -> Credentials:
-    """Return the credentials of the first cluster and user, which must be embedded in the text. Raises ValueError."""
+    """Return the credentials of a kubeconfig's first cluster and user. They must be embedded. Raises ValueError."""
     return _credentials(text, lambda section, key: _decoded(section[f"{key}-data"]))
 
 
@@ -54,7 +54,7 @@ def _credentials(text: str, read: Callable[[Mapping[str, str], str], str]) -> Cr
 
 
 def with_server(text: str, host: str) -> str:
-    """Return the kubeconfig with another host in its server addresses; ports stay. Raises ValueError."""
+    """Replace the host in a kubeconfig's server addresses, and keep the ports. Raises ValueError."""
     document = _document(text)
     for entry in document.get("clusters", ()):
         cluster = entry["cluster"]

@@ -119,7 +119,7 @@ class Kubectl:
             )
 
     async def release(self, name: str, finalizer: str) -> bool:
-        """Remove a finalizer from a node if it is the only one left; return whether it was."""
+        """Remove a finalizer from a node if the node has no other finalizer. Return True if it was removed."""
         path = "/metadata/finalizers"
         patch = [{"op": "test", "path": path, "value": [finalizer]}, {"op": "remove", "path": path}]  # RFC 6902
         code, _, _ = await self._run("patch", "node", name, "--type=json", f"--patch={json.dumps(patch)}")
@@ -142,7 +142,7 @@ def _parse(document: Any) -> ClusterNode:
 
 
 def complaint(errors: str) -> str:
-    """Extract the reason for a failure from kubectl's output: the distinct retried errors, or else the last error."""
+    """Return the reason for a failure from kubectl's output: the errors that it retried, or else its last error."""
     lines = [line.strip() for line in errors.splitlines() if line.strip()]
     tried = (line.removeprefix("error when ").partition(_RETRIED) for line in lines)
     refused = [f"{head}: {tail.partition(': ')[2]}" for head, mark, tail in tried if mark]

@@ -17,14 +17,14 @@ GRACE = 40.0
 
 
 class ElasticIp:
-    """The elastic IP of the control plane, as this master sees it."""
+    """Checks from this master whether an API server answers at the control plane's elastic IP."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._answered_at = float("-inf")
 
     async def trouble(self, kubeconfig: str, address: str) -> str:
-        """Return why no node can join through the elastic IP, or "". `kubeconfig` is that of this master."""
+        """Return why nodes cannot join through the elastic IP, or "" if they can. `kubeconfig` is this master's."""
         if self._clock() < self._answered_at + TRUSTED:
             return ""
         health = await server_health(with_server(kubeconfig, address))

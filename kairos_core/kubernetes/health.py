@@ -1,4 +1,4 @@
-"""Kubernetes health checks: of the API server with the administrator's certificate, of the kubelet by plain HTTP."""
+"""Checks the health of the Kubernetes API server (with the admin certificate) and of the kubelet (over plain HTTP)."""
 
 from __future__ import annotations
 

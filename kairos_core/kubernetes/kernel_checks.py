@@ -16,7 +16,7 @@ MODULES = {"overlay": "layered container images", "br_netfilter": "services betw
 
 
 def check_kernel(root: Path, modules: Mapping[str, str]) -> Iterator[Finding]:
-    """Yield the findings on the kernel. `modules` maps additional required modules to their purpose."""
+    """Check the kernel and yield the findings. `modules` maps further required kernel modules to their purpose."""
     yield _cgroups(root)
     yield _modules(root, {**MODULES, **modules})
 

@@ -41,7 +41,7 @@ def of_the_engine() -> Iterator[None]:
 
 
 class _Loader(yaml.SafeLoader):
-    """Reads plain scalars as strings, except null, true, false and integers: YAML 1.1 reads 12:30:45 as 45045."""
+    """A YAML loader that reads scalars as strings, except null, booleans and integers. So 12:30:45 is not a number."""
 
     yaml_implicit_resolvers = {}  # noqa: RUF012 - a class attribute of PyYAML
 
@@ -52,7 +52,7 @@ _Loader.add_implicit_resolver("tag:yaml.org,2002:int", re.compile(r"^(?:0|-?[1-9
 
 
 def server_address(endpoint: str | None, vpn: str | None, lan: str | None, port: int = API_PORT) -> str:
-    """Return the URL of the control plane: at the elastic IP, else the VPN address, else the LAN address.
+    """Return the control plane's URL. It uses the first that exists of: elastic IP, VPN address, LAN address.
 
     Raises EngineError when the master has none of them.
     """
@@ -66,7 +66,7 @@ def server_address(endpoint: str | None, vpn: str | None, lan: str | None, port:
 
 
 def rewrite_kubeconfig(text: str, server: str, name: str, *, masters: Collection[str] = ()) -> str:
-    """Point a kubeconfig to `server`, and give `name` to its current context and that context's cluster and user.
+    """Set a kubeconfig's server to `server`, and rename its current context, cluster and user to `name`.
 
     Only a loopback address or one of the hosts in `masters` is replaced: any other is the administrator's choice, such
     as an external load balancer. `server` is an https URL; if it has no port, the original port is kept, like
@@ -123,7 +123,7 @@ def parse(text: str) -> dict[str, Any]:
 
 
 def records_of(config: dict[str, Any], section: str, body: str) -> list[dict[str, Any]]:
-    """Return a section, a list of `{name: text, <body>: mapping}`. Raises NotAKubeconfig."""
+    """Return a kubeconfig's list of clusters, users or contexts, after checking its format. Raises NotAKubeconfig."""
     records = config.get(section) or []
     if not isinstance(records, list):
         _refuse(f"its {section} are not a list")
@@ -158,7 +158,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def _rename(config: dict[str, Any], name: str) -> None:
-    """Rename the current context (else the first), its cluster and its user, and update all references to them."""
+    """Rename the current context (by default the first), with its cluster and user, and update all references."""
     contexts = records_of(config, "contexts", "context")
     current = next((each for each in contexts if each["name"] == config.get("current-context")), None)
     current = current or next(iter(contexts), None)

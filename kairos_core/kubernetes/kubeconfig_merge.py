@@ -1,4 +1,4 @@
-"""Merges a cluster's kubeconfig into a file with other clusters, such as `~/.kube/config`. Pure."""
+"""Merges a cluster's kubeconfig into a file with other clusters, such as `~/.kube/config`. No I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kairos_core.kubernetes.kubeconfig import (
 
 
 def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = False) -> str:
-    """Return `existing` with the cluster of `ours` added under `name` as the current context. Other entries are kept.
+    """Add the cluster from the kubeconfig `ours` to `existing`, as the current context `name`. Other entries stay.
 
     An entry of that name is replaced if it has the same certificate authority, as after an address change or a
     certificate renewal. Otherwise it is replaced only with `replace`. Raises ConfigError for such a conflict or an

@@ -1,4 +1,4 @@
-"""The leader election settings that engines give to the controller manager when there are several masters. Pure."""
+"""The leader election flags that engines pass to kube-controller-manager when there are several masters. No I/O."""
 
 from types import MappingProxyType
 

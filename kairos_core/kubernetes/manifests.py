@@ -1,4 +1,4 @@
-"""Formats Kubernetes objects as YAML, and quotes the strings that Go's parser would misread. Pure."""
+"""Formats Kubernetes objects as YAML, and quotes the strings that Go's parser would misread. No I/O."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ MAX_REASON = 120
 
 
 class NodePods:
-    """The pods that are bound to one node. `secrets` collects the Secrets of all that were listed."""
+    """Lists and deletes the pods of one node. `secrets` collects the Secrets that the listed pods use."""
 
     def __init__(self, kubeconfig: str, node_name: str) -> None:
         self.secrets: set[str] = set()
@@ -44,7 +44,7 @@ class NodePods:
         self._is_settled = True
 
     async def list(self) -> Sequence[Object]:
-        """Return the pods. Raises EngineError."""
+        """Return the pods that are bound to the node. Raises EngineError."""
         if not NODE_NAME.fullmatch(self._name):  # the node chose its name, and "," would select all unscheduled pods
             return ()
         query = urlencode({"fieldSelector": f"spec.nodeName={self._name}"})
@@ -58,7 +58,7 @@ class NodePods:
         return pods
 
     async def cordon(self) -> None:
-        """Keep the scheduler from binding more pods to the node. A failure is ignored: `remove` finds such pods."""
+        """Cordon the node so that it gets no new pods. A failure is ignored, because `remove` also finds new pods."""
         if NODE_NAME.fullmatch(self._name):
             with suppress(EngineError):
                 await self._request("PATCH", f"/api/v1/nodes/{self._name}", {"spec": {"unschedulable": True}})
@@ -77,14 +77,14 @@ class NodePods:
                 self._refusal = str(error)
 
     async def keep_deleting(self) -> None:
-        """Delete new pods until cancelled, so that a drain never waits for one."""
+        """Keep deleting the node's pods until cancelled, so that a new pod cannot block a drain."""
         while True:
             await asyncio.sleep(SETTLE)
             with suppress(EngineError):
                 await self.delete(await self.list())
 
     async def remove(self) -> None:
-        """Delete the pods, and return once none is left and none has come back. Raises EngineError."""
+        """Delete the node's pods, and wait until all are gone and none is recreated there. Raises EngineError."""
         pods: Sequence[Object] = ()
         for _ in range(ROUNDS):
             if not self._is_settled:
@@ -99,7 +99,7 @@ class NodePods:
         raise EngineError(f"pods keep being created on {self._name}, such as {first}. Remove nodeName from their owner")
 
     async def _request(self, method: str, path: str, body: Object | None = None) -> Any:
-        """Return the server's answer; empty if the object is gone or was replaced. Raises EngineError."""
+        """Return the API server's response, or an empty one if the object is gone or replaced. Raises EngineError."""
         media = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers, content = {"Accept": "application/json", "Content-Type": media}, json.dumps(body) if body else ""
         try:

@@ -56,7 +56,7 @@ class NodeHealth:
 
 
 class OwnNode:
-    """This machine's node as Kubernetes sees it, with a cache that limits requests.
+    """Asks the API server whether this machine's Node is ready, and caches the answer to limit requests.
 
     The node also counts as not ready while its kube-proxy misses new Services. `restart_proxy` is the command that
     restarts kube-proxy here; the default suits the usual DaemonSet, and `{node}` is replaced by the node's name.
@@ -137,7 +137,7 @@ def _pod_networks(text: str) -> tuple[str, ...]:
 
 
 def _not_ready_reason(name: str, status: int, text: str) -> str:
-    """Return why a node is not ready, by the API server's answer; "" when it is."""
+    """Return why a node is not ready, according to the API server's response. Return "" if the node is ready."""
     try:
         conditions = json.loads(text)["status"]["conditions"] if status == 200 else []
         ready: dict[str, str] = next((each for each in conditions if each["type"] == "Ready"), {})

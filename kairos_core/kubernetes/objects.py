@@ -53,15 +53,15 @@ class ClusterObjects:
         return [{**item, "kind": kind} for item in found.get("items") or ()]
 
     async def owned(self, kind: str) -> Sequence[Object]:
-        """Return the owner's objects of a kind."""
+        """Return the Kubernetes objects of a kind that have this owner's label."""
         return await self.list(kind, f"{MANAGED_BY}={self._owner}")
 
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
-        """Return an object, or None if there is none. The namespace of a Namespace is empty."""
+        """Return a Kubernetes object, or None if it does not exist. To get a Namespace, pass an empty namespace."""
         return await self._request("GET", path_of(kind, namespace, name))
 
     async def apply(self, wanted: Object) -> bool:
-        """Create an object, or update the given fields; return False, and change nothing, if it has another owner.
+        """Create a Kubernetes object or update the given fields. Return False, with no change, if it has another owner.
 
         Lists are replaced as a whole. A key with the value None is removed.
         """
@@ -80,7 +80,7 @@ class ClusterObjects:
         return True
 
     async def amend(self, present: Object, fields: Object) -> None:
-        """Update fields of an object from `get`, regardless of its owner. Fails if the object has changed since."""
+        """Update fields of an object that `get` returned, whoever owns it. Fails if the object has changed since."""
         metadata = present["metadata"]
         path = path_of(present["kind"], metadata.get("namespace", ""), metadata["name"])
         await self._request("PATCH", path, {**fields, "metadata": {"resourceVersion": metadata["resourceVersion"]}})
@@ -98,7 +98,7 @@ class ClusterObjects:
         return bool(present["metadata"].get("labels", {}).get(MANAGED_BY) == self._owner)
 
     async def _request(self, method: str, path: str, body: Object | None = None) -> Object | None:
-        """Return the server's answer; None where the object to read or delete does not exist."""
+        """Return the API server's response, or None if the object to read or delete does not exist."""
         media = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Accept": "application/json", "Content-Type": media}
         content = "" if body is None else json.dumps(body)
@@ -116,7 +116,7 @@ class ClusterObjects:
 
 
 def path_of(kind: str, namespace: str = "", name: str = "") -> str:
-    """Return the API path of an object, or without a name that of its collection."""
+    """Return the API path of a Kubernetes object. Without a name, return the path of its collection."""
     version, resource = KINDS[kind]
     parts = (*(("namespaces", namespace) if namespace else ()), resource, *((name,) if name else ()))
     return "/".join(("/apis" if "/" in version else "/api", version, *(quote(part, safe="") for part in parts)))

@@ -1,4 +1,4 @@
-"""Finds the Secrets that pods use: the kubelet of their node can read all of them. Pure.
+"""Finds the Secrets that pods use: the kubelet of their node can read all of them. No I/O.
 
 Source: kubernetes.io, reference/access-authn-authz/node and reference/kubernetes-api/workload-resources/pod-v1.
 """
@@ -13,7 +13,7 @@ _REFERENCES = frozenset(("secret", "secretRef", "secretKeyRef", "nodePublishSecr
 
 
 def secrets_of(pods: Iterable[Mapping[str, Any]]) -> set[str]:
-    """Return the Secrets that pods name, as NAMESPACE/NAME."""
+    """Return the Secrets that these pods refer to, each as NAMESPACE/NAME."""
     return {f"{pod['metadata']['namespace']}/{name}" for pod in pods for name in _names(pod["spec"])}
 
 

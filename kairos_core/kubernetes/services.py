@@ -36,7 +36,7 @@ _QUEUED = re.compile(r"^kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds
 
 @dataclass(frozen=True, slots=True)
 class _Bookmark:
-    """A resource version, and this machine's clocks just before it was read."""
+    """A Kubernetes resource version, with this machine's clock readings from just before the version was fetched."""
 
     version: str
     now: float
@@ -72,7 +72,7 @@ class ServiceCheck:
         self._is_stale = bool(overdue & self._pending.keys())
 
     async def _follow(self, credentials: Credentials) -> None:
-        """Take a new bookmark, and note the Services that were created or deleted since the last one."""
+        """Fetch the current resource version, and record the Services created or deleted since the previous one."""
         now, unix_now = self._clock(), self._unix_clock()
         _, text = await ask_server(credentials, "/api/v1/services?limit=1")
         before, bookmark = self._bookmark, _Bookmark(json.loads(text)["metadata"]["resourceVersion"], now, unix_now)
@@ -88,7 +88,7 @@ class ServiceCheck:
         self._bookmark = bookmark
 
     def _unix_time(self, bookmark: _Bookmark) -> float:
-        """Return the wall time of a bookmark; if the clock was set since, the earlier of its two readings."""
+        """Return when a bookmark was taken (Unix time). If the clock was set back since, move that time back too."""
         return min(bookmark.unix_now, self._unix_clock() - (self._clock() - bookmark.now))
 
 

@@ -1,4 +1,4 @@
-"""Deletes nodes that join after a revocation and belong to no member: they may be using a stolen join token."""
+"""Deletes Nodes that join after a revocation and match no Kairos member, because they may use a stolen join token."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ NodeRestriction)."""
 
 
 class UnknownNodes:
-    """Finds and deletes unknown nodes. A node must be seen twice, as a new member's name may arrive after its node."""
+    """Deletes Kubernetes Nodes that match no member. It needs two sightings, as a member may appear after its Node."""
 
     def __init__(self) -> None:
         self._suspects: set[str] = set()
         self._deleted: set[str] = set()  # until their pods are gone too
 
     async def sweep(self, kubeconfig: str, members: Mapping[str, str], since: float) -> list[str]:
-        """Check the nodes created after `since` (unix seconds); return the names of those deleted. Raises EngineError.
+        """Delete unknown Nodes created after `since` (unix seconds), and return their names. Raises EngineError.
 
         `members` maps node names to addresses. A member that has no node of its name may have overridden the name in
         its engine's arguments, so it is recognised by its address.
@@ -61,7 +61,7 @@ async def _addresses(kubeconfig: str, name: str) -> list[str]:
 
 
 async def _request(kubeconfig: str, method: str, name: str = "", accept: str = "application/json") -> Any:
-    """Return the answer about one node or all; empty for a node that is gone. Raises OSError, ValueError."""
+    """Fetch one Node or all Nodes from the API server; empty for a deleted Node. Raises OSError, ValueError."""
     path = f"/api/v1/nodes/{quote(name, safe='')}".rstrip("/")
     status, text = await request_server(parse_kubeconfig(kubeconfig), f"{method} {path}", {"Accept": accept}, "")
     if status == HTTPStatus.NOT_FOUND:

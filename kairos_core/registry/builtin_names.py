@@ -1,4 +1,4 @@
-"""The plugin names and settings that the core must know, each with the reason. Pure.
+"""The few plugin names and settings that are hard-coded in the core, each with the reason. No I/O.
 
 Elsewhere the core decides by what a provider declares, never by its name. The cloud-config keys `p2p.vpn`, `kubevip`
 and `k3s` are parsed in `config/`, because a file is valid without the plugins. `tests/test_plugin_names.py` lists the
@@ -44,7 +44,7 @@ RELAY_COMMAND, RELAY_DISTRIBUTION = "relay", "kairos-discovery-relay"
 
 
 def feature_of(offer: Provider) -> Feature | None:
-    """Return the feature that a provider declares, else the one that its name implies."""
+    """Return the feature that a provider declares. If it declares none, derive the feature from the provider's name."""
     return offer.feature or RESERVED.get((offer.kind, offer.name))
 
 
@@ -60,7 +60,7 @@ def switches(config: Config, p2p: P2P) -> Mapping[Feature, bool]:
 
 
 def is_used_by_kubernetes(network: Provider, p2p: P2P) -> bool:
-    """Return True if Kubernetes uses this network. `p2p.vpn.use: false` keeps it off the overlay."""
+    """Return True if Kubernetes uses this network plugin. With `p2p.vpn.use: false`, it does not use the VPN."""
     return feature_of(network) != "overlay" or p2p.vpn.use
 
 
@@ -85,16 +85,16 @@ def neighbour_elastic_ips(config: Config) -> list[str]:
 
 
 def overlay_port(config: Config) -> int:
-    """Return the overlay's fixed UDP port, else 0. Overlays share their section: `VpnSettings` is a public name."""
+    """Return the VPN's configured UDP port, or 0 if none is set. All VPN plugins share the section `VpnSettings`."""
     settings = config.settings.get("p2p.vpn")
     return getattr(settings, "port", 0) if getattr(settings, "create", False) else 0
 
 
 def wants_firewall(config: Config) -> bool:
-    """Return whether Kubernetes' ports are to be closed to everything but the overlay."""
+    """Return whether the configuration closes Kubernetes' ports to everything but the VPN."""
     return config.p2p is not None and config.p2p.vpn.firewall and config.p2p.vpn.used
 
 
 def wants_approved_routes(config: Config) -> bool:
-    """Return True if only approved routes are accepted. The node filters them, so this applies to every overlay."""
+    """Return True if this node accepts only approved subnet routes. The core filters them, for every VPN plugin."""
     return getattr(config.settings.get("p2p.vpn"), "accept_routes", None) == "approved"

@@ -26,7 +26,7 @@ _MARK = f"{hookspecs.PROJECT}_impl"
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One row of `kairos plugins list`: a provider, or a plugin without providers (then `name` is the plugin's).
+    """One row of `kairos plugins list`. It describes a provider or, if a plugin has no providers, the plugin itself.
 
     `state` is loaded, failed, refused (by the plugin itself) or disabled (by the configuration), and `reason` explains
     it. `kind` is the kind of the provider; it is empty if the plugin failed before its hooks were found.
@@ -42,7 +42,7 @@ class Record:
 
 
 class Loader:
-    """Loads plugins and collects their records and providers."""
+    """Loads plugins, and collects their providers and the result of loading each."""
 
     def __init__(self, disabled: Collection[str]) -> None:
         self._disabled = {plain(name) for name in disabled}
@@ -52,7 +52,7 @@ class Loader:
         self.offers: list[Provider] = []
 
     def load(self, point: EntryPoint) -> None:
-        """Load one plugin. An exception, SystemExit too, becomes the reason in its record."""
+        """Load one plugin. Any exception, even SystemExit, is caught and recorded as the reason for its failure."""
         distribution, version, name = origin(point)
         record = Record("", name, name, distribution, version, "loaded")
         if self._disabled & {plain(name), plain(distribution)}:
@@ -138,7 +138,7 @@ def _checked_hook(name: str, function: object) -> Kind:
 
 
 def origin(point: EntryPoint) -> tuple[str, str, str]:
-    """Return distribution, version and name: the order in which plugins load, the same on every machine."""
+    """Return a plugin's distribution, version and name. Plugins load in this sort order on every machine."""
     if point.dist is None:
         return "?", "?", point.name
     return *_name_and_version(point.dist), point.name

@@ -1,4 +1,4 @@
-"""The providers that plugins register: their kinds, a single provider, and the `register` function."""
+"""Defines providers (the implementations that plugins register), their kinds, and the `register` function."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Kind(StrEnum):
 
     @property
     def noun(self) -> str:
-        """The noun for one provider of this kind in messages."""
+        """The word that messages use for a provider of this kind."""
         return {"commands": "command", "routes": "route list"}.get(self.value, self.value.replace("_", " "))
 
     @property
@@ -80,7 +80,7 @@ _FEATURES: Mapping[Kind, tuple[Feature, ...]] = {
 
 @dataclass(frozen=True, slots=True)
 class Provider:
-    """A provider that a plugin has registered under a name."""
+    """An implementation, such as a transport or an engine, that a plugin has registered under a name."""
 
     kind: Kind
     name: str
@@ -92,7 +92,7 @@ class Provider:
     services: tuple[str, ...] = ()
 
     def create(self, settings: Mapping[str, object] | None = None, **extra: Any) -> Any:
-        """Create the provider from its sections of `settings`, with `extra` as keywords (for a store: `directory`).
+        """Call the provider's factory with its sections of `settings`, and with `extra` (a store's `directory`).
 
         A section that is not configured gets the defaults of its model. Raises ConfigError if a required setting is
         missing, PluginError if the factory fails or returns the wrong type.
@@ -135,7 +135,7 @@ class Provider:
 
 
 def can_join(section: str, models: Sequence[Model]) -> bool:
-    """Return True if several plugins may share a section: only `p2p`, and only if they read different keys."""
+    """Return True if plugins may share a configuration section. They may share only `p2p`, and not the same keys."""
     if section != "p2p" or not all(issubclass(model, Settings) for model in models):
         return False
     names = [field.name for model in models for field in settings_fields(cast("type[Settings]", model))]
@@ -161,7 +161,7 @@ class Registrar:
         self.offers: list[Provider] = []
 
     def for_kind(self, kind: Kind) -> Callable[..., None]:
-        """Return the `register` of one hook (see `kairos_core.hookspecs.Register`). It raises Misuse."""
+        """Return the `register` function for one hook (see `kairos_core.hookspecs.Register`). It may raise Misuse."""
 
         def register(
             name: str,

@@ -1,4 +1,4 @@
-"""The registry of installed plugins and their providers. The configuration selects providers, never load order."""
+"""The registry of installed plugins and their providers. Load order never decides which provider a node uses."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class PluginRegistry:
         )
 
     def choose(self, kind: str, wanted: str | None, default: str | None) -> Provider | None:
-        """Return the provider that the configuration names, else the default if it is installed, else the only one.
+        """Return the configured provider. If none is configured, return the default or else the only installed one.
 
         Returns None if none is installed or named. Raises PluginError for an unknown or duplicate name, and if several
         are installed but none is named.
@@ -76,7 +76,7 @@ class PluginRegistry:
         return next(iter(offers.values()), None)
 
     def select(self, kind: str, wanted: Sequence[str] | None) -> tuple[Provider, ...]:
-        """Return the named providers in the given order, or all of them for None. Raises like `get`."""
+        """Return the named providers in the given order; None selects all. Raises the same errors as `get`."""
         if wanted is None:
             return tuple(self.offers(kind).values())
         return tuple(self.get(kind, name) for name in dict.fromkeys(wanted))
@@ -89,7 +89,7 @@ class PluginRegistry:
         return replace(record, state="failed", reason=reason)
 
     def _why_missing(self, name: str) -> str:
-        """Return a hint about an installed plugin that was not loaded and probably provides the name."""
+        """Return a hint for an error message if a plugin that was not loaded probably provides this name."""
         for record in self.records:
             if record.state != "loaded" and name in (record.name, record.name.partition("_")[2]):
                 return f" The plugin {record.plugin!r} has the state {record.state}: {record.reason.rstrip('.')}."
@@ -97,7 +97,7 @@ class PluginRegistry:
 
 
 def load_plugins(disabled: Sequence[str] = (), found: Iterable[EntryPoint] | None = None) -> PluginRegistry:
-    """Load all installed plugins except the disabled ones. A broken plugin is recorded, and raises nothing.
+    """Load all installed plugins except the disabled ones. A plugin that fails is recorded; no error is raised.
 
     `disabled` has names of plugins (as in their entry points) or of distributions. `found` narrows what is
     loaded; by default it is every entry point of the group `kairos.plugins`.

@@ -1,4 +1,4 @@
-"""Selects the providers that a node uses: those named in the configuration, else those whose feature is enabled."""
+"""Selects the providers that a node uses. If the configuration names none, those of the enabled features are used."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writes the desired files of a service, and restarts it only if it was started from different ones."""
+"""Writes the files of a service, and restarts the service only if they differ from the files it was started with."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kairos_core.service.supervisor import Supervisor
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WantedService:
-    """The desired state of a service, with the fields for its record on disk.
+    """The desired files of a service, and the fields to store in the engine's `state.json`.
 
     The service reads the files in `read_at_start` only when it starts; changes to those in `read_later` need no
     restart. `has_news` forces a restart even if no file has changed. `compared`, if given, is used instead of
@@ -33,7 +33,7 @@ class WantedService:
 
 
 async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedService) -> None:
-    """Write the files of a service, and start or restart it unless it already runs from them. Raises EngineError.
+    """Write a service's files, and (re)start the service unless it already runs with them. Raises EngineError.
 
     The digest of the files is recorded after the start, so a crash in between causes an extra restart but never leaves
     the service running from old files. Stop a service of a different name first.

@@ -1,4 +1,4 @@
-"""Parses command-line arguments the way an engine does, and merges them flag by flag. Pure."""
+"""Parses command-line arguments as a Kubernetes engine does, and merges them flag by flag. No I/O."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class CommandLine:
         return tuple(arguments)
 
     def merge(self, ours: Sequence[Argument], theirs: Sequence[Argument]) -> tuple[Argument, ...]:
-        """Merge flag by flag: the user's flag (`theirs`) replaces the default (`ours`), except for list flags."""
+        """Merge the user's flags (`theirs`) over the defaults (`ours`). The values of repeatable flags are combined."""
         given = {argument.name for argument in theirs if argument.name not in self.adding}
         kept = [argument for argument in ours if argument.name not in given]
         return tuple(dict.fromkeys([*kept, *theirs]))

@@ -47,7 +47,7 @@ _PASSED_ON = ("PATH", "HOME", "LANG")
 
 
 class ChildProcess(Supervisor):
-    """Runs services as child processes: pid in /run/kairos, log in /var/log, command in the engine's state."""
+    """Runs services as child processes. Pids are in /run/kairos, logs in /var/log, commands in the engine's state."""
 
     def __init__(self, home: Home, root: Path = Path("/"), back_off: Sequence[float] = BACK_OFF) -> None:
         self._home, self._root, self._back_off = home, root, tuple(back_off)
@@ -96,7 +96,7 @@ class ChildProcess(Supervisor):
         return tail_command(self._log_file(service), lines, follow=follow)
 
     async def _watch(self, service: str, pid: int) -> None:
-        """Restart the service whenever it crashes, with a longer wait each time unless it had run for a while."""
+        """Restart the service whenever it crashes. The delay grows with each crash, and resets after a stable run."""
         clock = asyncio.get_running_loop().time
         failures = 0
         while True:
@@ -115,7 +115,7 @@ class ChildProcess(Supervisor):
                 _log.error("%s", error)
 
     async def _wait_for_other_supervisor(self, service: str) -> None:
-        """Wait while another supervisor starts the service, as `kairos engine restart` does while an agent is running.
+        """Wait while another process, such as `kairos engine restart`, is starting the same service.
 
         The pid file is empty until the new process has written it: a second process started now would be unsupervised.
         """

@@ -1,4 +1,4 @@
-"""The definition of a service, as values: its files, its arguments, and its directories. Pure."""
+"""Data classes that define a service: its files, its arguments and its directories. No I/O."""
 
 from __future__ import annotations
 

@@ -21,13 +21,13 @@ Blot = Callable[[str, Sequence[str]], str]
 
 
 class SupervisedService(EngineService):
-    """The service that an engine has installed, identified by the engine's record on disk.
+    """Controls the Kubernetes service that an engine has installed. The engine's `state.json` names the service.
 
     `plain` lists the environment variables that may be shown. All others may contain a secret, and are redacted.
     """
 
     def __init__(self, supervisor: Supervisor, disk: Disk, blot: Blot, plain: Collection[str] = ()) -> None:
-        """Read the service name from the engine's record. Raises EngineError if the record is damaged."""
+        """Read the service name from the engine's `state.json`. Raises EngineError if that file is damaged."""
         self.name = disk.state().service
         self._supervisor, self._disk, self._blot = supervisor, disk, blot
         self._plain = _PLAIN.union(plain)

@@ -1,4 +1,4 @@
-"""The environment file of a service, in a format that systemd, a shell and Kairos all read the same way. Pure.
+"""The environment file of a service, in a format that systemd, a shell and Kairos all read the same way. No I/O.
 
 Values are double-quoted, with `\\ " $ and the backquote escaped by a backslash. POSIX shell quoting (2.2.3) and
 EnvironmentFile= in systemd.exec(5) both accept this.

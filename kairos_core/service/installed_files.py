@@ -24,7 +24,7 @@ _ASIDE = ".before-kairos"
 
 @dataclass(frozen=True, slots=True)
 class DiskState:
-    """The record of the files that Kairos installed. `running` is the digest of those the service was started with."""
+    """Lists the files that Kairos installed. `running` is the digest of the files when the service was last started."""
 
     service: str = ""
     running: str = ""
@@ -63,12 +63,12 @@ class Disk:
             ) from None
 
     def environment(self) -> dict[str, str]:
-        """Return the environment of the recorded service, secrets included. Raises EngineError."""
+        """Return the environment variables of the installed service, including secrets. Raises EngineError."""
         texts = [self.read(name) or "" for name in self.state().files if name.endswith(".env")]
         return {name: value for text in texts for name, value in parse_environment(text).items()}
 
     def remember(self, **changes: Any) -> DiskState:
-        """Update fields of the record durably. Raises TypeError for an unknown field."""
+        """Update fields in `state.json`, and sync the file to disk. Raises TypeError for an unknown field."""
         state = replace(self.state(), **changes)
         self.write(File(self._record, json.dumps(asdict(state), indent=1) + "\n", 0o600))
         return state
@@ -120,7 +120,7 @@ class Disk:
         return retired
 
     def forget(self) -> None:
-        """Remove the service's log, the record, and the engine's directories if they are then empty.
+        """Remove the service's log and `state.json`, and then the engine's directories if they are empty.
 
         Remove the files that the record lists first. Raises EngineError.
         """
@@ -154,7 +154,7 @@ class Disk:
             path.rename(aside_path(path))
 
     def write(self, file: File) -> None:
-        """Replace a file atomically, and never with a wider mode than requested. Raises EngineError.
+        """Replace a file atomically. It is never more accessible than its mode allows. Raises EngineError.
 
         The record does not list the file, so the caller must remove it too.
         """
@@ -185,7 +185,7 @@ def remove_and_restore(path: Path) -> bool:
 
 
 def replace_file(path: Path, file: File) -> None:
-    """Write a file at `path` atomically, and never with a wider mode than requested. Raises OSError."""
+    """Write a file at `path` atomically. It is never more accessible than its mode allows. Raises OSError."""
     with _temporary_for(path) as draft:
         descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, file.mode)
         with open(descriptor, "w") as output:
@@ -204,7 +204,7 @@ def replace_link(path: Path, target: str) -> None:
 
 @contextlib.contextmanager
 def _temporary_for(path: Path) -> Iterator[Path]:
-    """Yield a temporary path next to `path`, and rename it to `path` afterwards. On an OSError, delete it."""
+    """Yield a temporary path next to `path`, then rename that file to `path`. On OSError, delete the temporary file."""
     draft = path.with_name(f".{path.name}.new")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)

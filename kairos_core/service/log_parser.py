@@ -1,4 +1,4 @@
-"""Extracts the relevant error from a service's log, as one line with secrets redacted. Pure."""
+"""Extracts the relevant error from a service's log, as one line with secrets redacted. No I/O."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class LogParser:
     retries: re.Pattern[str] | None = None
 
     def last_complaint(self, log: str, secrets: Iterable[str] = ()) -> LogError | None:
-        """Return the error that the log shows since the last start; None when there is none.
+        """Return the error that the log shows since the service last started, or None if there is none.
 
         `secrets` are redacted in the message, and so is all text that looks like a join token or a login.
         """
@@ -82,7 +82,7 @@ class LogParser:
         return self._log_error(found[1], secrets) if found else None
 
     def repeated_end(self, log: str, secrets: Iterable[str] = ()) -> LogError | None:
-        """Return the cause of a crash loop (two exits for the same reason without coming up since), or None."""
+        """Return the cause of a crash loop (two exits for the same reason, and no successful start since), or None."""
         reasons: list[str] = []
         is_over = False
         for line in log.splitlines():
@@ -116,7 +116,7 @@ class LogParser:
         return START_MARK in line or self.start.search(line) is not None
 
     def _parsed(self, line: str) -> tuple[str, str]:
-        """Return level and message of a line; the level is "" for noise and for unknown formats."""
+        """Return the level and message of a log line. The level is "" for harmless errors and unknown formats."""
         level, message = self._split(line)
         if self.foreign is not None and self.foreign.search(message):
             return "", ""

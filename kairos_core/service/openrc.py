@@ -1,4 +1,4 @@
-"""OpenRC: the paths, quoting and commands of every init script, and the supervisor of an engine's service.
+"""Helpers for OpenRC init scripts (paths, quoting, commands), and the supervisor that runs Kubernetes under OpenRC.
 
 An engine's script follows that of k3s' own installer (install.sh of k3s-io/k3s).
 """
@@ -62,7 +62,7 @@ STARTED, MISSING, STOPPED, UNSUPERVISED, CRASHED = 0, 1, 3, 4, 32
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """The paths of a service's init script, and the commands that act on it. Pure."""
+    """The paths of a service's init script, and the commands that act on it. No I/O."""
 
     service: str
 

@@ -26,6 +26,6 @@ def environment_with_proxy(service: Service, inherited: Mapping[str, str]) -> Ma
 
 
 def node_networks(attachment: Attachment) -> tuple[str, ...]:
-    """Return the addresses of other nodes, for `Service.no_proxy`: the node's subnet and the elastic IP."""
+    """Return the node's subnet and the elastic IP, which Kubernetes must reach without a proxy (`Service.no_proxy`)."""
     subnets = (str(each.own.network) for each in interface_addresses() if str(each.own.ip) == attachment.node_ip)
     return tuple(filter(None, (next(subnets, attachment.node_ip), attachment.endpoint)))

@@ -1,4 +1,4 @@
-"""The settings of a service: its environment and its arguments. Pure."""
+"""The settings of a service: its environment and its arguments. No I/O."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def _splittable(value: str) -> str:
 
 
 class ServiceSettings(Settings):
-    """The configuration block of an engine's service; engines derive a class for each role from it.
+    """The configuration block of a Kubernetes service. Each engine defines one subclass for each role.
 
     Every value of `env` is treated as a secret. Each item of `args` is split into words as in a shell.
     """
@@ -59,5 +59,5 @@ class ServiceSettings(Settings):
 
     @property
     def in_force(self) -> ServiceSettings:
-        """These settings, or empty ones if the block is disabled."""
+        """The settings that apply: these settings, or empty ones if their configuration block is disabled."""
         return ServiceSettings() if self.enabled is False else self

@@ -1,4 +1,4 @@
-"""The supervisor of a service: systemd, OpenRC, or this process where there is no init system."""
+"""The interface of service supervisors: systemd, OpenRC, or the agent itself on a machine without an init system."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Supervisor(ABC):
 
     @abstractmethod
     def files(self, service: Service, program: str) -> tuple[File, ...]:
-        """Return the files that define the service. Pure: equal services give equal files."""
+        """Return the files that define the service. It does no I/O, and equal services give equal files."""
 
     def environment_file(self, service: Service, path: str) -> File:
         """Return the file with the environment of a service, which includes the proxy variables."""
@@ -56,7 +56,7 @@ class Supervisor(ABC):
 
     @abstractmethod
     def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
-        """Return the command that prints the last lines of the service's log, and with `follow` new ones. Pure."""
+        """Return the command that prints the end of the service's log. With `follow`, it also prints new lines."""
 
 
 async def run_program(*argv: str, accept: tuple[int, ...] = (0,), timeout: float = 60.0) -> tuple[int, str]:

@@ -1,4 +1,4 @@
-"""systemd: the paths, quoting and commands of every unit, and the supervisor of an engine's service.
+"""Helpers for systemd units (paths, quoting, commands), and the supervisor that runs Kubernetes under systemd.
 
 An engine's unit follows those of the installers of k3s (install.sh of k3s-io/k3s) and k0s.
 """
@@ -56,7 +56,7 @@ RELOAD = Command(("systemctl", "daemon-reload"))
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """The paths of a service's unit, and the commands that act on it. Pure."""
+    """The paths of a service's unit, and the commands that act on it. No I/O."""
 
     service: str
 
@@ -77,7 +77,7 @@ class Unit:
         return Command(("systemctl", *words, str(self)), accept)
 
     def show(self, name: str) -> Command:
-        """Return the command that prints the value of one property."""
+        """Return the systemctl command that prints the value of one property of the unit."""
         return self.command("show", "-p", name, "--value")
 
     def stop(self) -> Command:
@@ -160,7 +160,7 @@ def _sets_command(file: Path) -> bool:
 
 
 def format_unit(service: Service, program: str) -> str:
-    """Return the text of the unit."""
+    """Return the text of the systemd unit for a service."""
     return _UNIT.format(
         mark=MARK,
         title=service.title,

@@ -48,7 +48,7 @@ def overview(control: Control) -> Document:
 
 
 def difference(before: Document, now: Document) -> Document:
-    """Return the changed parts of an overview. `machines` has only the changed machines, and None for removed ones."""
+    """Return the parts of the dashboard's data that changed. `machines` lists only changed machines (None: removed)."""
     changed = {name: part for name, part in now.items() if part != before.get(name)}
     if "machines" in changed:
         old, new = before.get("machines", {}), now["machines"]
@@ -66,7 +66,7 @@ def _verdict(verdict: Finding) -> Document:
 
 
 def _todo(verdict: Finding, findings: Sequence[Finding]) -> list[Document]:
-    """Return the summary's remedy, then the findings that the summary does not cover, errors before notes."""
+    """Return the dashboard's to-do list: the fix for the health summary first, then other errors, then other notes."""
     others = [
         each
         for each in findings

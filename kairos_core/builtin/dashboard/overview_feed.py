@@ -1,4 +1,4 @@
-"""The dashboard's event stream: first the whole overview, then its changes.
+"""The dashboard's event stream. It sends all of the dashboard's data (the overview) first, and then only changes.
 
 The overview is polled, because findings and tunnels change without a ledger update. All clients share one sample.
 """
@@ -24,7 +24,7 @@ HEARTBEAT = 3.0
 
 
 class _Sampler:
-    """Caches a node's overview until the next sample is due."""
+    """Caches the dashboard's data about a node, and refreshes it when the polling interval has passed."""
 
     def __init__(self, control: Control) -> None:
         self._control, self._due = control, 0.0
@@ -42,7 +42,7 @@ _samplers: WeakValueDictionary[Control, _Sampler] = WeakValueDictionary()  # fre
 
 
 async def overview_events(control: Control) -> AsyncIterator[bytes]:
-    """Yield server-sent events indefinitely. A slow client skips samples; nothing is queued for it."""
+    """Yield the dashboard's updates as server-sent events, forever. A slow client skips updates; none are queued."""
     sampler = _samplers.setdefault(control, _Sampler(control))
     shown: Document = {}
     sent_at = 0.0

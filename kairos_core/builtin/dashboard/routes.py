@@ -1,4 +1,4 @@
-"""The routes of the dashboard: static files that read the API like any other client, and their event stream.
+"""The dashboard's HTTP routes: its event stream, and its static files, which use the API like any other client.
 
 The files contain no data and no secret, so they need no token. The data comes from untrusted machines: the scripts
 treat all of it as text, and the content security policy blocks any other script or resource.

@@ -27,7 +27,7 @@ _RESERVED = {HEALTHCHECK, *CORE_BUCKETS}
 
 
 def all_entries(control: Control) -> Iterator[Row]:
-    """Yield the entries of the ledger under EdgeVPN's names, bucket by bucket."""
+    """Yield all ledger entries, grouped by bucket, with the bucket names and keys that EdgeVPN clients expect."""
     moved: dict[str, list[Row]] = {}
     ours = set(_RESERVED)
     for row in control.entries():
@@ -41,7 +41,7 @@ def all_entries(control: Control) -> Iterator[Row]:
 
 
 def entries_of(control: Control, bucket: str) -> Iterator[Row]:
-    """Yield the entries of one bucket under EdgeVPN's names."""
+    """Yield the ledger entries of one bucket, with the bucket name and keys that EdgeVPN clients expect."""
     if bucket == HEALTHCHECK:
         now = datetime.now(UTC).isoformat(timespec="seconds")
         return ((bucket, str(machine.peer), now) for machine in control.status().machines if machine.alive)
@@ -50,7 +50,7 @@ def entries_of(control: Control, bucket: str) -> Iterator[Row]:
 
 
 def place_of(control: Control, bucket: str, key: str = "") -> tuple[str, str]:
-    """Return the Kairos bucket and key of an EdgeVPN entry; without `key`, the key prefix of the whole bucket."""
+    """Translate an EdgeVPN bucket and key to the Kairos bucket and key. Without `key`, return the key prefix."""
     if bucket == DNS:
         return VALUES, f"{DNS}/{key}"
     if bucket in _RESERVED or any(control.entries(bucket)):

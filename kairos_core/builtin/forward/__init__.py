@@ -22,7 +22,7 @@ class ForwardSettings(Settings):
 
 
 class ForwardService(PeerService):
-    """Imports the server and the client on first use, because most nodes need neither."""
+    """The peer service for port forwarding. It imports its server and client on first use; most nodes need neither."""
 
     def __init__(self, settings: ForwardSettings) -> None:
         ports = settings.incoming_forwards
@@ -36,7 +36,7 @@ class ForwardService(PeerService):
         await self._server.serve(stream)
 
     async def run_client(self, host: JobHost, remote: Address, listener: socket.socket) -> None:
-        """Forward a listener's connections until cancelled. A rootless bridge reaches the Kubernetes API this way."""
+        """Forward a listener's connections until cancelled. A rootless bridge uses this for the Kubernetes API."""
         from kairos_core.builtin.forward.client import ForwardClient  # noqa: PLC0415
 
         client = ForwardClient(remote, host)

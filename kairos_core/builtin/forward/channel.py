@@ -21,10 +21,10 @@ class ChannelOwner(Protocol):
     """The methods of the multiplexer that a channel calls."""
 
     def window(self) -> int:
-        """Return a channel's window: the limit for its granted credit plus its unwritten bytes."""
+        """Return the flow-control window: the limit on a channel's buffered bytes plus the bytes its peer may send."""
 
     def enqueue(self, item: bytes | Channel) -> None:
-        """Queue a frame for the peer, or a channel whose `pull` may return one."""
+        """Add an item to the send queue: a frame, or a channel that may have data to send (see `Channel.pull`)."""
 
     def release(self, channel: Channel) -> None:
         """Remove a closed channel."""
@@ -169,7 +169,7 @@ class Channel:
         self._close_if_done()
 
     def _break(self) -> None:
-        """Reset the channel after forwarding the remaining data, which often explains why the application closed."""
+        """Reset the channel, but forward the remaining data first: it often explains why the application closed."""
         self._is_broken = True
         self._schedule_read()
 

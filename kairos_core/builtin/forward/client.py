@@ -62,7 +62,7 @@ def find_machine(name: str, members: Sequence[Member]) -> PeerId:
 
 
 class ForwardClient:
-    """Forwards connections to `remote`, whose host is a machine's name, VPN address or peer id.
+    """Forwards local TCP connections to `remote`, whose host part is a machine's name, VPN address or peer id.
 
     The first machine that answers is used permanently: any member could claim its name while it is offline.
     """
@@ -75,7 +75,7 @@ class ForwardClient:
         self._warned = ("", 0.0)
 
     async def reach(self, timeout: float | None) -> Stream:
-        """Return a stream on which the peer has answered DIAL. Raises TransportError after `timeout` seconds."""
+        """Open a stream to the peer and wait until it accepts forwarding. Raises TransportError on `timeout`."""
         pause = FIRST_PAUSE
         try:
             async with asyncio.timeout(timeout):
@@ -166,7 +166,7 @@ class ForwardClient:
 
 
 async def _read_answer(stream: Stream) -> None:
-    """Read the peer's answer to DIAL. Raises TransportError or ProtocolError."""
+    """Read the peer's reply to the DIAL message, which requests forwarding. Raises TransportError or ProtocolError."""
     try:
         answer = await stream.receive()
     except TransportError:

@@ -19,7 +19,7 @@ _SERVICE_NAME = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")  # RFC 1035, as K
 
 @dataclass(frozen=True, slots=True)
 class ForwardingPod:
-    """A pod behind the Service `name`:`port` that forwards to `remote`. Raises ConfigError."""
+    """Describes a pod that forwards to `remote`, and its Service `name`:`port`. Invalid values raise ConfigError."""
 
     name: str
     image: str
@@ -39,7 +39,7 @@ class ForwardingPod:
             )
 
     def manifest(self, config: str) -> str:
-        """Return the three objects as YAML. The Secret contains `config`, a cloud-config with the token."""
+        """Return the Secret, Deployment and Service as YAML. The Secret holds `config`, which contains the token."""
         labels = {"kairos.io/forward": self.name}
         # Kubernetes replaces a pod when its template changes, and not when its Secret does.
         annotations = {"kairos.io/config": hashlib.sha256(config.encode()).hexdigest()[:16]}

@@ -29,7 +29,7 @@ DEAD_GRACE = 10.0
 
 
 class Multiplexer:
-    """One end of a stream after DIAL. `everywhere` holds the channels of all streams, which share a memory budget."""
+    """Carries many forwarded connections over one stream. `everywhere` holds all streams' channels, to limit memory."""
 
     def __init__(self, stream: Stream, host: JobHost, everywhere: set[Channel]) -> None:
         self.peer = stream.peer
@@ -39,7 +39,7 @@ class Multiplexer:
         self._has_work = asyncio.Event()
 
     async def run(self, notice: Callable[[Frame], None]) -> None:
-        """Send and receive frames until the stream fails, then reset all channels. `notice` gets each OPEN and RESET.
+        """Exchange frames until the stream fails, then reset all channels. `notice` is called for each OPEN and RESET.
 
         Raises TransportError or ProtocolError. The caller closes the stream.
         """
@@ -57,7 +57,7 @@ class Multiplexer:
                     channel.close()
 
     def add(self, number: int, connection: socket.socket) -> Channel:
-        """Create a channel that owns a socket."""
+        """Create a channel for a socket. The channel takes ownership of the socket."""
         channel = self.channels[number] = Channel(number, connection, self)
         self._everywhere.add(channel)
         return channel

@@ -1,4 +1,4 @@
-"""Answers a peer's DIAL: connects its channels to ports of this node's VPN address, and to no other address."""
+"""The server side of port forwarding. It connects peers only to ports of this node's VPN address."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MAX_CONNECTIONS = 512
 
 
 class ForwardServer:
-    """Serves incoming forwards to the allowed `ports` of this node."""
+    """Accepts port forwarding requests from peers, for the allowed `ports` of this node."""
 
     def __init__(self, host: JobHost, ports: PortRanges) -> None:
         self._host = host
@@ -29,7 +29,7 @@ class ForwardServer:
         self._ports, self._access_log = ports, AccessLog()
 
     async def serve(self, stream: Stream) -> None:
-        """Serve a stream whose DIAL has been read, until it ends. Raises TransportError or ProtocolError."""
+        """Serve a forwarding stream until it ends. Its DIAL is already read. Raises TransportError or ProtocolError."""
         name = next((each.name for each in self._host.members() if each.peer == stream.peer), "")
         if (refusal := self._refusal(stream.peer, is_full=self._callers >= MAX_CALLERS)) is not None:
             self._access_log.record(stream.peer, name, None, refusal, time.monotonic())
@@ -64,7 +64,7 @@ class ForwardServer:
         return me.address if (me := self._host.me).is_in_vpn else None
 
     def _open(self, multiplexer: Multiplexer, frame: Frame) -> Reason | None:
-        """Begin to connect a new channel; return the reason if it is refused."""
+        """Start connecting a new channel to its local port. Return the reason if the connection is refused."""
         if frame.channel in multiplexer.channels:
             raise ProtocolError(Drop.MALFORMED, "a channel opened twice")
         is_full = len(multiplexer.channels) >= MAX_CHANNELS or len(self._channels) >= MAX_CONNECTIONS

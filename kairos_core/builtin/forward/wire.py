@@ -42,7 +42,7 @@ class FrameKind(IntEnum):
 
 
 class Reason(IntEnum):
-    """The cause of a RESET. Unknown numbers count as BROKEN."""
+    """The reason why a forwarded connection was reset. An unknown reason code is treated as BROKEN."""
 
     BROKEN = 0
     REFUSED = 1
@@ -55,7 +55,7 @@ class Reason(IntEnum):
 
 
 class Frame(NamedTuple):
-    """A decoded frame. DATA has a payload, which is a view of the message; the other kinds have a number."""
+    """A decoded frame. A DATA frame has a payload (a view of the message, not a copy); other frames have a number."""
 
     kind: FrameKind
     channel: int
@@ -64,7 +64,7 @@ class Frame(NamedTuple):
 
 
 def encode_control(kind: FrameKind, channel: int, number: int = 0) -> bytes:
-    """Encode a frame of any kind but DATA."""
+    """Encode a control frame, which is any frame except DATA."""
     return _CONTROL.pack(kind, channel, number)
 
 
@@ -86,5 +86,5 @@ def decode_frame(message: bytes) -> Frame:
 
 
 def window_among(channels: int) -> int:
-    """Return the window of one channel while this many are open."""
+    """Return the flow-control window of each channel, in bytes, for the given number of open channels."""
     return max(MIN_WINDOW, min(MAX_WINDOW, SHARED_WINDOW // max(channels, 1)))

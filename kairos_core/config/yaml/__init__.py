@@ -1,1 +1,1 @@
-"""Reads YAML text with positions, and explains or repairs common mistakes. No I/O."""
+"""Parses YAML, keeps the line number of each value, and explains or repairs common mistakes. No I/O."""

@@ -61,14 +61,14 @@ _RESOLVED_TAGS = frozenset(f"tag:yaml.org,2002:{kind}" for kind in ("bool", "flo
 
 @dataclass(frozen=True, slots=True)
 class Composed:
-    """The tree of a file, and its suspect lines: valid YAML that was probably meant otherwise."""
+    """The parsed tree of a YAML file, and the lines that are valid YAML but probably a mistake."""
 
     root: YamlNode
     suspects: frozenset[int]
 
 
 def compose(name: str, text: str, order: int = 0) -> Composed:
-    """Read one file; an empty one is an empty mapping. Raises ConfigError with the file and the line."""
+    """Parse one YAML file; an empty file gives an empty mapping. Raises ConfigError with the file name and line."""
     if len(text) > MAX_TEXT:
         raise ConfigError(
             f"{name}: the file has {len(text)} characters, more than {MAX_TEXT}. "
@@ -96,7 +96,7 @@ def compose(name: str, text: str, order: int = 0) -> Composed:
 
 @dataclass(slots=True)
 class _Frame:
-    """A list or mapping whose end event has not come yet."""
+    """A YAML list or mapping that the parser has started but not finished yet."""
 
     mark: Mark
     anchor: str | None
@@ -161,7 +161,7 @@ class _Composer:
             self._second = mark
 
     def _refuse_second(self, event: yaml.Event, mark: Mark) -> None:
-        """Refuse a second document, unless it is empty after a `---` at the end."""
+        """Reject a second YAML document in the file. An empty one, after a final `---`, is allowed."""
         is_empty = isinstance(event, yaml.ScalarEvent) and event.value == ""
         if isinstance(event, yaml.NodeEvent) and not is_empty:
             raise ConfigError(

@@ -20,14 +20,14 @@ FIX_ADVICE = "Fix the file: other tools may fail to read it."
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """The tree of one file, and the warnings about its text."""
+    """The parsed tree of one YAML file, and the warnings about its text."""
 
     root: YamlNode
     warnings: tuple[str, ...] = ()
 
 
 def read_document(name: str, text: str, order: int = 0) -> Document:
-    """Read one file. Raises ConfigError with the file, the line and the fault."""
+    """Parse one YAML file, and repair it if needed. Raises ConfigError with the file name, the line and the cause."""
     try:
         first = compose(name, text, order)
     except ConfigError:
@@ -47,7 +47,7 @@ def read_document(name: str, text: str, order: int = 0) -> Document:
 
 
 def _composed(name: str, text: str, order: int, repaired: Repaired) -> Document:
-    """Parse a repaired text. If that is not valid YAML either, parse only the fenced code block in it."""
+    """Parse repaired YAML text. If it is still invalid, parse only the Markdown code block in it."""
     try:
         return Document(compose(name, repaired.text, order).root, _warnings(name, repaired))
     except ConfigError:

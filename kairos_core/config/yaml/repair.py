@@ -72,14 +72,14 @@ MAX_LINES = 20_000
 
 @dataclass(frozen=True, slots=True)
 class Repaired:
-    """The repaired text, and the changed lines by kind of change."""
+    """The repaired YAML text, and the numbers of the changed lines, grouped by the kind of repair."""
 
     text: str
     changes: dict[str, list[int]]
 
 
 def repair(text: str, only: Collection[int] | None = None) -> Repaired:
-    """Return the repaired text. With `only`, repair just the white space in these lines (counted from 1)."""
+    """Return the repaired YAML text. `only` limits the repair to white space in the given lines (counted from 1)."""
     parts = _BREAKS.split(text)
     if len(parts) > 2 * MAX_LINES:
         return Repaired(text, {})
@@ -90,7 +90,7 @@ def repair(text: str, only: Collection[int] | None = None) -> Repaired:
 
 
 def fenced(text: str) -> str | None:
-    """Return the text with everything outside its single code block blanked; None unless there is exactly one."""
+    """Blank all lines outside a text's Markdown code block. Return None unless the text has exactly one such block."""
     parts = _BREAKS.split(text)
     fences = [number for number in range(0, len(parts), 2) if _FENCE.fullmatch(parts[number])]
     if len(fences) != 2:
@@ -117,7 +117,7 @@ class _Lines:
                 self._skip_block(parent)
 
     def _line(self) -> int | None:
-        """Repair the line; if a block scalar begins here, return the column of its key or item."""
+        """Repair the current line. If a block scalar starts on it, return the column of its key or list item."""
         line = self.lines[self.at]
         if self.only is None:
             if self._is_wrapping(line):
@@ -146,7 +146,7 @@ class _Lines:
         return len(start) + (len(items) if owner else max(0, len(items.rstrip()) - 1))
 
     def _is_wrapping(self, line: str) -> bool:
-        """Remove a line of a code fence or of a shell command around the file; return whether it was one."""
+        """Blank the line if it is a Markdown fence or a shell command pasted with the YAML. Return True if it was."""
         heredoc = _HEREDOC.fullmatch(line)
         if heredoc:
             self.end = heredoc[1]
@@ -196,7 +196,7 @@ class _Lines:
         return plain.replace("\t", " ")
 
     def _colon(self, colon: str) -> str:
-        """Return a plain colon and the white space after it."""
+        """Repair the colon after a key: return it as an ASCII colon, followed by plain white space."""
         if "：" in colon:
             self._note(SPACE)
             return ": "
@@ -211,7 +211,7 @@ class _Lines:
         return plain
 
     def _value(self, rest: str, is_value: bool) -> str:
-        """Return a value, in quotes if its beginning requires them."""
+        """Return a YAML value, with quotes added if its first character requires them."""
         if not is_value or not rest or rest[0] not in "{\"'" + OPENING:
             return rest
         comment = _COMMENT.search(rest)
@@ -226,7 +226,7 @@ class _Lines:
         return rest
 
     def _token(self, rest: str) -> str:
-        """Return the value of `network_token`, joined with its parts in the lines below."""
+        """Return the value of `network_token`. If the token was broken across several lines, join the parts."""
         begin = rest.partition(" #")[0].rstrip()
         first = _TOKEN.fullmatch("" if _BLOCK.match(begin) else begin)
         if first is None:
@@ -260,7 +260,7 @@ class _Lines:
 
 
 def _block_owner(text: str) -> str | None:
-    """Return the key of a block scalar that starts here; "" for a list item; None if none starts."""
+    """Return the key of the block scalar that starts on this line: "" for a list item, None if there is no scalar."""
     bare = text.partition(" #")[0].rstrip()
     found = _BLOCK.search(bare[-3:])
     if found is None:

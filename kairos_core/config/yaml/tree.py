@@ -25,7 +25,7 @@ class Mark:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class YamlNode:
-    """A value and its line. `text` is a scalar's original spelling, and None for lists and mappings.
+    """A YAML value with its line number. `text` is a scalar's original spelling, or None for a list or mapping.
 
     `remark` describes a repair of the value, such as replacing typographic quotes. Values may be secrets, so the repr
     omits them.
@@ -116,7 +116,7 @@ def merge(earlier: YamlNode, later: YamlNode) -> YamlNode:
 
 
 def _new_items(earlier: list[YamlNode], later: list[YamlNode]) -> Iterator[YamlNode]:
-    """Yield the items that a later list adds: all mappings, and the single values that the earlier list lacks."""
+    """Yield the items that a later file adds to a list: every mapping, and each scalar that is not yet in the list."""
     there = {_identity(unit) for unit in _units(earlier)}
     for unit in _units(later):
         if unit[0].text is None or _identity(unit) not in there:
@@ -124,7 +124,7 @@ def _new_items(earlier: list[YamlNode], later: list[YamlNode]) -> Iterator[YamlN
 
 
 def _units(items: list[YamlNode]) -> Iterator[list[YamlNode]]:
-    """Yield items one by one, but a flag and its value (`--disable`, `traefik`) together, as one unit."""
+    """Yield the items of a list. A flag and its value (`--disable`, `traefik`) are yielded together."""
     position = 0
     while position < len(items):
         flag, value = items[position].text or "", items[position + 1 : position + 2]
@@ -139,7 +139,7 @@ def _identity(unit: list[YamlNode]) -> tuple[tuple[type, str | None], ...]:
 
 
 def show_key(key: str) -> str:
-    """Return a key for an error message; text that does not look like a key may be a secret, and is not shown."""
+    """Format a key for an error message. Text that does not look like a key is hidden, because it may be a secret."""
     return key if re.fullmatch(r"[A-Za-z0-9_.<-]{1,40}", key) else f"(of {len(key)} characters)"
 
 
