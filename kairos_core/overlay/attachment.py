@@ -24,7 +24,7 @@ _log = logging.getLogger(__name__)
 
 
 def preview_attachment(settings: VpnSettings) -> Attachment:
-    """Return what Kubernetes would be attached to, without leasing an address."""
+    """Return the interface and address that Kubernetes would use, without leasing an address."""
     if not (settings.create and settings.use):
         return Attachment()
     return Attachment(settings.interface, str(settings.wanted or f"<an address of {settings.pool}>"), carries_pods=True)
@@ -85,7 +85,7 @@ async def lease_address(host: NetworkHost, settings: VpnSettings) -> IPv4Address
 
 
 def last_port(host: NetworkHost) -> int:
-    """Return the UDP port in this node's last ledger entry, where peers expect it after a restart; 0 if none."""
+    """Return the UDP port that this node last published in the ledger, or 0. Peers expect it after a restart."""
     entry = host.published(VPN_TOPIC).get(host.identity.peer_id, {})
     port = entry.get("port", entry.get("last_port"))
     return port if type(port) is int and 0 < port < 65536 else 0

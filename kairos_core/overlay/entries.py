@@ -28,7 +28,7 @@ MAX_ENTRY_HOSTS, MAX_ENTRY_SEEN = 8, 2
 
 @dataclass(frozen=True, slots=True)
 class VpnEntry:
-    """A node's validated `vpn` entry. A node without a port is not reachable now, but keeps its key."""
+    """A node's validated `vpn` ledger entry. An entry without a port still gives the key of an unreachable node."""
 
     key: bytes
     port: int | None

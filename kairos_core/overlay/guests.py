@@ -1,4 +1,4 @@
-"""Parses and validates guests: standard WireGuard clients, such as phones and routers, that a node has added. Pure.
+"""Parses and validates guests: standard WireGuard clients, such as phones and routers, added by a node. No I/O.
 
 A node lists its guests in the ledger topic `vpn-peers`: `{"peers": {NAME: {"key": 32 bytes, "address": "10.1.0.9",
 "endpoint": "192.0.2.9:51820", "routes": ["192.168.7.0/24"], "keepalive": 25}}}`. Only `key` and `address` are required.
@@ -50,7 +50,7 @@ class Guest:
 
     @property
     def document(self) -> dict[str, Any]:
-        """The guest's fields for the ledger entry. Empty fields are omitted."""
+        """The guest's fields as they are published in the ledger. Empty fields are omitted."""
         fields: dict[str, Any] = {"key": self.key, "address": str(self.address), **self.access.document}
         fields |= {"endpoint": self.endpoint} if self.endpoint else {}
         fields |= {"routes": list(self.routes)} if self.routes else {}
@@ -92,7 +92,7 @@ def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:
 
 
 def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
-    """Return the guests that another node has removed, each as its own node's peer id followed by its key."""
+    """Return the guests that other nodes removed. Each item is the adding node's peer id, then the guest's key."""
     found: set[bytes] = set()
     for entry in entries.values():
         listed = entry.get("dismissed")
@@ -126,7 +126,7 @@ def admitted_guests(
 
 
 def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> RosterView:
-    """Return the view with an entry, a lease and a link for each guest. A guest's peer id is its public key."""
+    """Return the ledger view with a VPN entry, a lease and a link added for each guest. Its key is its peer id."""
     entries, leases, links = dict(view.entries), dict(view.leases), list(view.links)
     for key, admission in admitted.items():
         peer_id, peer = PeerId(key), admission.peer
@@ -139,7 +139,7 @@ def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> Ro
 
 
 def guest_psk(secret: bytes, key: bytes) -> bytes:
-    """Derive a guest's pre-shared key from the network's key, which a lost phone must not reveal."""
+    """Derive a guest's own pre-shared key from the network's key, so that a lost phone does not reveal the latter."""
     return HKDF(SHA256(), length=32, salt=None, info=b"kairos vpn peer " + key).derive(secret)
 
 

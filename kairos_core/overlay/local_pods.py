@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class LocalPods:
-    """This node's pod networks. Until Kubernetes reports them, the ones in this node's ledger entry are used.
+    """Tracks this node's pod networks. Until Kubernetes reports them, they are read from the node's ledger entry.
 
     `loosen` sets loose reverse path filtering for a tunnel interface, and returns the interface where that failed.
     """
@@ -43,7 +43,7 @@ class LocalPods:
         return time.monotonic() >= self._routes_from
 
     def refresh(self, networks: Iterable[ConnectedNetwork]) -> bool:
-        """Read the pod networks again, and return True if they changed. `networks` are this machine's."""
+        """Reread the pod networks and return True if they changed. `networks` are this machine's connected networks."""
         found = self._reported()
         problem = next(self._problems(found, networks), "") if found.own else ""
         if problem and found.has_fallback:

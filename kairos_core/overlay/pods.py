@@ -1,4 +1,4 @@
-"""Assigns Kubernetes pod networks to nodes, so that pod traffic uses the VPN directly, without flannel. Pure.
+"""Assigns Kubernetes pod networks to nodes, so that pod traffic uses the VPN directly, without flannel. No I/O.
 
 Unlike subnet routes (`subnets.py`), pod networks need no approval, because a claim is valid only if Kubernetes could
 have assigned it. The prefix must be in the same range as this node's and have the same size. Exactly one live node must
@@ -45,7 +45,7 @@ NO_PODS = PodPrefixes()
 
 @dataclass(frozen=True, slots=True)
 class PodClaim:
-    """The pod networks that a peer claims (`shares`); `denied` are those that flannel sends to another node."""
+    """The pod networks that a peer claims (`shares`). `denied` lists those that flannel routes to a different node."""
 
     peer: PeerId
     shares: tuple[Prefix, ...]
@@ -55,7 +55,7 @@ class PodClaim:
 
 @dataclass(frozen=True, slots=True)
 class PodAssignment:
-    """Each peer's pod networks. Traffic for `routes` is sent to the peer; `standby` is only accepted as a source."""
+    """Each peer's pod networks. `routes` are routed to the peer; `standby` are only accepted as source addresses."""
 
     routes: Mapping[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
     standby: Mapping[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
@@ -77,7 +77,7 @@ def parse_pod_prefixes(value: Any) -> PodPrefixes | None:
 
 
 def assign_pods(ours: PodPrefixes, claims: Iterable[PodClaim]) -> PodAssignment:
-    """Decide which peer receives the traffic for each pod network. Empty until this node has a pod network itself."""
+    """Decide which peer receives each pod network's traffic. The result is empty while this node has no pod network."""
     if not ours.own:
         return PodAssignment()
     claims = list(claims)

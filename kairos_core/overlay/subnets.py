@@ -1,4 +1,4 @@
-"""Decides which advertised subnet routes this node accepts, and which peer each one is routed to. Pure.
+"""Decides which advertised subnet routes this node accepts, and which peer each one is routed to. No I/O.
 
 The setting `p2p.vpn.accept_routes` decides what is accepted. Some rules apply under every setting, so that a member
 cannot capture traffic that does not belong in the VPN.
@@ -35,8 +35,8 @@ class SubnetOffer:
 
 @dataclass(frozen=True)
 class RouteFilter:
-    """The rules for accepting a route: it must be within `accepted`, must not overlap `barred` (prefixes with a
-    reason), and must not contain a peer's `underlay` address."""
+    """The rules for accepting a subnet route. It must be within `accepted`, must not overlap a prefix in `barred` (each
+    has a reason), and must not contain a peer's `underlay` address."""
 
     accepted: tuple[Prefix, ...]
     barred: tuple[tuple[Prefix, str], ...] = ()
@@ -53,8 +53,8 @@ class RouteFilter:
 
 @dataclass(slots=True)
 class SubnetAssignment:
-    """Each peer's subnet routes. Traffic for `routes` is sent to the peer; `standby` is only accepted as a source.
-    `refused` gives the reason for each rejected route."""
+    """Each peer's subnet routes. Traffic to `routes` is sent to the peer. Traffic from `standby` is accepted from the
+    peer, but not routed to it. `refused` gives the reason for each rejected route."""
 
     routes: dict[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
     standby: dict[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
@@ -96,7 +96,7 @@ def assign_subnets(offers: Iterable[SubnetOffer], route_filter: RouteFilter) -> 
 
 
 def _refusal(prefix: Prefix, offer: SubnetOffer, route_filter: RouteFilter, *, is_full: bool) -> str | None:
-    """Return why a prefix is rejected: None if it is accepted, an empty string if the rejection is not logged."""
+    """Return why a route is rejected: None if it is accepted, or an empty string to reject it without logging."""
     if prefix.prefixlen == 0:
         return None if offer.is_router else ""
     if prefix.prefixlen < SHORTEST_PREFIX[prefix.version]:
@@ -111,7 +111,7 @@ def _refusal(prefix: Prefix, offer: SubnetOffer, route_filter: RouteFilter, *, i
 
 
 def _conflict(prefix: Prefix, route_filter: RouteFilter) -> str | None:
-    """Describe the barred prefix or underlay address that a prefix overlaps; None if there is none."""
+    """Describe the forbidden prefix or peer underlay address that a route overlaps. Return None if there is none."""
     never = ((each, "which is never routed") for each in NEVER_ROUTED)
     for barred, why in (*never, *route_filter.barred):
         if barred.version == prefix.version and barred.overlaps(prefix):

@@ -69,7 +69,7 @@ class RosterView:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VpnPeer:
-    """Another node, or a guest, that has a valid entry."""
+    """Another node or a WireGuard guest that has a valid VPN entry in the ledger."""
 
     id: PeerId
     entry: VpnEntry
@@ -98,7 +98,7 @@ class Topology:
         return not self.inside.find(address.packed)
 
     def can_be_endpoint(self, host: str) -> bool:
-        """Return True if a published address can be a peer's, and is not local (every docker0 is 172.17.0.1)."""
+        """Return True if a published address is usable as a peer's endpoint. Local ones, like docker0's, are not."""
         address = parse_address(host)
         if address is None or host in self.own_hosts or not self.is_underlay(host):
             return False
@@ -106,7 +106,7 @@ class Topology:
 
 
 def read_topology(view: RosterView) -> Topology:
-    """Return the topology as this node sees it. The same view always gives the same topology."""
+    """Compute this node's VPN peers and routes from a ledger snapshot. The result is deterministic."""
     links = {link.peer: link for link in view.links}
     leases: dict[PeerId, list[IPv4Address]] = {}
     for address, holder in sorted(view.leases.items()):
@@ -163,7 +163,7 @@ def _own_prefixes(view: RosterView) -> tuple[Prefix, ...]:
 
 
 def _assign_pods(peers: Sequence[VpnPeer], view: RosterView) -> PodAssignment:
-    """Assign the pod networks that nodes of this cluster claim, unless Kubernetes routes them to another node."""
+    """Assign each pod network to the cluster node that claims it, unless Kubernetes routes it to another node."""
     claims = []
     for peer in peers:
         if (claimed := peer.entry.pods.own) and peer.id not in view.other_clusters:
@@ -175,7 +175,7 @@ def _assign_pods(peers: Sequence[VpnPeer], view: RosterView) -> PodAssignment:
 
 
 def _assign_subnets(peers: Sequence[VpnPeer], view: RosterView) -> SubnetAssignment:
-    """Assign the routes that nodes advertise. Usually there are none, and then this costs nothing."""
+    """Assign the advertised subnet routes to peers. This costs nothing in the usual case that there are none."""
     router = view.leases.get(view.policy.router) if view.policy.router is not None else None
     offering = [peer for peer in peers if peer.entry.routes or peer.id == router]
     share = max(1, min(MAX_ROUTES, MAX_OFFERED // max(1, len(offering))))

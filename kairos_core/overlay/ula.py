@@ -1,4 +1,4 @@
-"""IPv6 addresses inside the tunnel: each network has a ULA prefix, and each IPv4 lease an address in it. Pure.
+"""Derives the VPN's IPv6 addresses: a ULA prefix for each network, and an address in it for each IPv4 lease. No I/O.
 
     fd | 40 bits of the token | 0000 | 32 zero bits | IPv4 address of the lease       (RFC 4193, section 3.1)
 

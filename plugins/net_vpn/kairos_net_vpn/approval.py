@@ -16,7 +16,7 @@ GUEST, ROUTES = "guest", "routes"
 
 @contextmanager
 def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Iterator[None]:
-    """Approve `guest` on entry, and revoke other keys with the same name on exit. None revokes all of them.
+    """Approve `guest` before the block, and afterwards revoke other keys with its name (all keys if it is None).
 
     Sets the guest's `allow` to the signed rules. Does nothing without an operator key. Raises KairosError.
     """
@@ -54,7 +54,7 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
 @click.argument("routes", metavar="[CIDR]…", nargs=-1)
 @api_option
 def approve_routes(node: str, routes: tuple[str, ...], api: str | None) -> None:
-    """Approve exactly these routes of NODE, for nodes with `p2p.vpn.accept_routes: approved`."""
+    """Sign an approval for exactly these routes of a node. Nodes with `p2p.vpn.accept_routes: approved` need it."""
     signer, networks = Signer.require(ApiClient(api), "approve routes"), _networks(routes)
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(ROUTES, peer, {"routes": networks}))

@@ -77,7 +77,7 @@ class VpnNetwork(Network):
         return self._attached.state() if self._attached is not None else {}
 
     async def order(self, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Select an exit node (`{"exit": name or None}`), or handle a guest request. Raises NetworkError."""
+        """Handle a request to select an exit node (`{"exit": name or None}`) or manage guests. Raises NetworkError."""
         if self._attached is None:
             raise NetworkError("the VPN is not up on this node. For the reason, run: kairos status")
         if order.keys() == {"exit"}:
@@ -93,7 +93,7 @@ class VpnNetwork(Network):
         return list(preflight.examine(self._settings, read_lan(self._settings.interface)))
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
-        """Bring the tunnel up on entry and take it down on exit. Raises NetworkError on entry."""
+        """Keep the tunnel up for the duration of the `async with` block. Raises NetworkError if it cannot start."""
         return self._attach(host)
 
     @asynccontextmanager
@@ -213,7 +213,7 @@ class _AttachedNode:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Publish this node's entry and follow ledger changes. On exit, withdraw the node's endpoints."""
+        """Publish this node's VPN entry and watch the ledger. Withdraw the node's endpoints when the block ends."""
         self._address_monitor = netlink.Monitor()
         filtering = partial(self._guests.maintain, self._refresh, self._supervisor.stats)
         tasks = [

@@ -18,7 +18,7 @@ _OWN_PROCESSES = frozenset(("kairos", "kairos_core.cli", "kairos_net_vpn.datapla
 
 
 def examine(settings: VpnSettings, lan: Lan, root: Path = Path("/")) -> Iterator[Finding]:
-    """Yield a finding for each requirement of the VPN, or nothing if `create` is false. Changes nothing."""
+    """Check each requirement of the VPN and yield the results, unless `create` is false. Changes nothing."""
     if settings.create:
         yield _device(root / "dev/net/tun")
         yield check_net_admin(root)

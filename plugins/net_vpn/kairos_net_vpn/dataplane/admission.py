@@ -1,4 +1,4 @@
-"""Admission: checks whether the source of a packet belongs to the peer that sealed it, and the destination to us. Pure.
+"""Checks that a decrypted packet has a source address of its peer and a destination on this node. No I/O.
 
 It also checks which offloads a frame requests from the kernel. The frames of a stream have the same addresses and
 offloads. So the headers of an admitted frame are cached, and the next frame with them takes a fifth of the time.
@@ -46,7 +46,7 @@ class Admission:
         self._drops = drops
 
     def admit(self, frame: memoryview, peer: Peer) -> memoryview | None:
-        """Return a frame without its padding if this peer may send it to us; else count the drop and return None.
+        """Return a frame without its padding if the peer may send it. Otherwise count a drop and return None.
 
         Clamps the MSS if one of the hosts is in a network behind a node.
         """
@@ -66,7 +66,7 @@ class Admission:
             return None
 
     def _check_and_cache(self, frame: memoryview, peer: Peer) -> memoryview:
-        """Check a frame and return it without padding. Cache its headers if nothing else matters. Raises Refused."""
+        """Check a frame and return it without padding. Cache its headers if they decide the result. Raises Refused."""
         frame = self._check_frame(frame, peer)
         if frame[VNET_HEADER] == PLAIN_IPV4 and not peer.has_subnets and not self._inside.routes:
             if len(peer.admitted) >= MAX_ADMITTED_HEADERS:
@@ -98,7 +98,7 @@ class Admission:
 
 
 def _min_length(frame: memoryview) -> int:
-    """Return the minimum length for admitting another frame with the same headers as this admitted one."""
+    """Return the minimum length that a later frame with the same headers needs to be accepted."""
     flags, kind, _, _, start, offset = VNET_FIELDS.unpack_from(frame)
     if kind == GSO_NONE:
         return max(_TCP_AT, VNET_HEADER + start + offset + 2) if flags & NEEDS_CSUM else _TCP_AT

@@ -42,7 +42,7 @@ Events = list[tuple[int, int]]
 
 
 class BusyPoll:
-    """Waits for events with `poll` (as select.poll, with milliseconds), but polls actively where a packet is likely.
+    """Waits for events like select.poll (in milliseconds), but busy-polls when a packet is likely to come soon.
 
     That is after a single packet, which may get a reply, and in a fast inbound stream. There each wake-up costs
     CPU time, the sender's if it is on this machine. If other processes want the CPU, it sleeps: the
@@ -69,7 +69,7 @@ class BusyPoll:
         self._woke_before = self.woke
 
     def wait_inbound(self) -> Events:
-        """Wait for the next datagrams of an inbound stream, at most STREAM_TIMEOUT milliseconds after polling."""
+        """Busy-poll for the next datagrams of an inbound stream, then sleep for at most STREAM_TIMEOUT ms."""
         events = self._poll(0) or self._poll_stream() or self._poll(STREAM_TIMEOUT)
         self.woke, self._events = self._clock(), []
         return events
@@ -92,7 +92,7 @@ class BusyPoll:
         return events
 
     def _poll_stream(self) -> Events:
-        """Poll for the next datagrams of a stream, while no other process wants the CPU and the budget lasts."""
+        """Busy-poll for a stream's next datagrams, until the time budget ends or another process needs the CPU."""
         began = now = self._clock()
         budget = min(MAX_BUDGET, self._stream_budget + (began - self._stream_budget_at) * STREAM_SHARE)
         events: Events = []
@@ -122,7 +122,7 @@ class BusyPoll:
         return self._source != NO_SOURCE and is_other
 
     def _poll_reply(self, timeout: float) -> Events | None:
-        """Poll until an event arrives, or the time or budget runs out. Return None after more than one packet."""
+        """Busy-poll for a reply until the timeout or time budget ends. Return None if several packets came before."""
         began = self._clock()
         worked = began - self.woke
         if worked >= MAX_SINGLE_WORK:

@@ -55,7 +55,7 @@ def give_up_privileges() -> list[str]:
 
 
 def shut_files(sources: Sequence[str] = ()) -> list[str]:
-    """Drop all file access with Landlock, except reading from the directories `sources`.
+    """Use Landlock to deny this process all file access, except reading from the directories in `sources`.
 
     These hold Python's modules, some of which (such as codecs) are imported on demand. Returns a message if the kernel
     refused, and nothing if it has no Landlock.

@@ -1,4 +1,4 @@
-"""The control sockets: messages from the agent, and the handover to the next agent.
+"""The data plane's control sockets, which carry the agent's messages and let a restarted agent take over.
 
     agent             data plane
     Configure     ->                  over the socket pair that it was started with
@@ -54,7 +54,7 @@ class LineBuffer:
         self._rest = b""
 
     def feed(self, received: bytes) -> list[bytes]:
-        """Add received bytes, and return the lines that are complete now. Raises ValueError for one above `limit`."""
+        """Add received bytes and return the complete lines. Raises ValueError if a line is longer than `limit`."""
         *lines, self._rest = (self._rest + received).split(b"\n")
         if len(self._rest) > self._limit or any(len(line) > self._limit for line in lines):
             raise ValueError(f"a control message is longer than {self._limit} bytes")
@@ -63,7 +63,7 @@ class LineBuffer:
 
 @dataclass(frozen=True, slots=True)
 class Handover:
-    """The handover to the next agent: the descriptors of the TUN device and the UDP socket.
+    """The descriptors of the TUN device and the UDP socket, which the data plane passes to a restarted agent.
 
     `digest` is that of the configuration, `code` that of the source code.
     """
@@ -75,7 +75,7 @@ class Handover:
 
 
 class ControlChannel:
-    """The connection to the agent, and the handover socket for the next one. Only `configuration` blocks."""
+    """The data plane's connection to the agent, and its socket for a new agent. Only `configuration` blocks."""
 
     def __init__(self, connection: socket.socket, handover_socket: socket.socket | None) -> None:
         self.is_over = False
@@ -98,7 +98,7 @@ class ControlChannel:
         self._register(connection)
 
     def configuration(self) -> Configure | None:
-        """Wait for the Configure message; return None if the agent exits first. Raises ValueError for any other."""
+        """Wait for the Configure message; return None if the agent exits. Raises ValueError for other messages."""
         lines: list[bytes] = []
         while not lines:
             self.poller.poll()
@@ -114,7 +114,7 @@ class ControlChannel:
         return configure
 
     def accept_claims(self, handover: Handover, linger: float) -> None:
-        """Start accepting handover claims. Without one, the data plane exits `linger` seconds after its agent."""
+        """Allow a new agent to take over. If none does, the data plane exits `linger` seconds after its agent."""
         self._handover, self._linger = handover, linger
         if self._handover_socket is not None:
             self._register(self._handover_socket)
@@ -142,7 +142,7 @@ class ControlChannel:
             self._agent.shutdown(socket.SHUT_RDWR)  # the next read returns EOF
 
     def close(self) -> None:
-        """Close all sockets. This signals to the agent that the TUN device is free, so close the device first."""
+        """Close all sockets. Close the TUN device first, because the agent then assumes that the device is free."""
         for each in (self._claimant, self._handover_socket, self._agent):
             if each is not None:
                 each.close()
@@ -200,7 +200,7 @@ class ControlChannel:
     # -- the handover socket
 
     def _accept_claimant(self) -> None:
-        """Accept a handover client that runs as our user. It replaces an earlier client, which may be stuck."""
+        """Accept a connection on the handover socket from our own user. It replaces an earlier, possibly stuck one."""
         assert self._handover_socket is not None
         try:
             claimant, _ = self._handover_socket.accept()
@@ -243,14 +243,14 @@ class ControlChannel:
             self._disconnect_claimant()
 
     def _end_for_claimant(self) -> None:
-        """Exit, so that the claiming agent can start its own data plane. Refuse while another agent is connected."""
+        """Exit, so that the new agent can start its own data plane. Refuse while another agent is connected."""
         if self._agent is None:
             self.is_over = True
         else:
             self._disconnect_claimant()
 
     def _hand_over(self, handover: Handover) -> None:
-        """Send the descriptors to the claiming agent, which is our agent from now on.
+        """Send the file descriptors to the new agent, which controls this data plane from now on.
 
         The device is handed over as not persistent, and the agent makes it persistent again. Versions that do not know
         persistence would otherwise leave it behind when they stop, and then fail to create it.

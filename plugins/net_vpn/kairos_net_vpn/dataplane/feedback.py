@@ -1,4 +1,4 @@
-"""Feedback on received records: loss reports, retransmit requests, and the answers to those of the peer."""
+"""Sends loss reports and retransmit requests to peers, and answers the retransmit requests of peers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kairos_net_vpn.records.timers import NEVER
 
 
 class Feedback:
-    """Sends the feedback of all sessions through `outbound`. `write` hands a frame to the TUN device."""
+    """Sends loss reports and retransmit requests through `outbound`. `write` writes a frame to the TUN device."""
 
     def __init__(self, tunnel: Tunnel, outbound: OutboundPipeline, write: Callable[[memoryview], None]) -> None:
         self._tunnel, self._outbound, self._write = tunnel, outbound, write
@@ -34,7 +34,7 @@ class Feedback:
             self.send_requests(session, opener, now)
 
     def handle_timer(self, now: float) -> None:
-        """Repeat retransmit requests, write held super-packets that have timed out, and update `wake`."""
+        """Repeat retransmit requests, deliver timed-out packets from the reorder buffer, and update `wake`."""
         sessions, self._sessions_to_check, self.wake = self._sessions_to_check, set(), NEVER
         for session in sessions:
             opener = session.opener
@@ -50,7 +50,7 @@ class Feedback:
             self.wake = min(self.wake, due)
 
     def send_requests(self, session: Session, opener: Opener, now: float) -> None:
-        """Send the retransmit requests of a session that are due. Only in the current session, under which we send."""
+        """Send a session's retransmit requests that are due. Do nothing unless it is the peer's current session."""
         if session is not session.peer.current or session.peer.endpoint is None:
             return
         requests = opener.choose_requests(now)
@@ -59,7 +59,7 @@ class Feedback:
             self._schedule_check(session, opener, now)
 
     def retransmit(self, session: Session, plain: bytes, now: float) -> None:
-        """Answer the retransmit requests in a control frame of the peer."""
+        """Send again the datagrams that the peer requests in a RETRANSMIT control frame."""
         if session.peer.endpoint is None:
             return
         try:
@@ -68,7 +68,7 @@ class Feedback:
             self._tunnel.drops[refused.drop] += 1
 
     def exchange_reports(self, session: Session, now: float) -> None:
-        """Hand the peer's last loss report to the tunnel, and send ours if it is due."""
+        """Pass the peer's last loss report to the tunnel, and send this node's loss report if it is due."""
         peer, opener = session.peer, session.opener
         if opener.report is not None:
             self._tunnel.receive_report(peer, *opener.report, now)

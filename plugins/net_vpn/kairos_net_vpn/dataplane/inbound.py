@@ -1,4 +1,4 @@
-"""The inbound path: receives datagrams from the UDP socket, opens them, and writes their frames to the TUN device."""
+"""The inbound path: receives datagrams from the UDP socket, decrypts them, and writes to the TUN device."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _UNORDERED = frozenset({GSO_NONE, GSO_UDP_L4})
 
 
 class InboundPipeline:
-    """Receives and decrypts datagrams, and writes the admitted frames to the TUN device."""
+    """Receives and decrypts datagrams, checks the packets in them, and writes these to the TUN device."""
 
     def __init__(self, tunnel: Tunnel, tun: Tun, underlay: RelaySocket, outbound: OutboundPipeline) -> None:
         self._tunnel, self._tun, self._underlay, self._outbound = tunnel, tun, underlay, outbound
@@ -108,7 +108,7 @@ class InboundPipeline:
             self._receive_records(session, wire, Span(0, 1, length), source, now)
 
     def _receive_on_bundle_flow(self, flow: BundleFlow, length: int, source: Endpoint, now: float) -> None:
-        """Decrypt a single datagram with a bundle, using a cached flow, and write its frames."""
+        """Decrypt a datagram that holds several small frames, using the flow cache. Write them to the TUN device."""
         session, opener, peer, _, decrypt, templates = flow
         template = templates.get(length) or prepare(self._octets[:length], opener.buffers.opened, decrypt)
         if not opener.open_by_bundle_template(self._wire, template):
@@ -126,7 +126,7 @@ class InboundPipeline:
             self.feedback.send(session, opener, now)
 
     def _admit_bundle(self, flow: BundleFlow, template: BundleTemplate, length: int, now: float) -> None:
-        """Admit and write each frame of a decrypted bundle. Cache the template if all were admitted as they are."""
+        """Check the frames of one datagram and write them to the TUN device. Cache the layout if all pass unchanged."""
         frames: list[memoryview] = []
         are_whole = True
         try:
@@ -140,7 +140,7 @@ class InboundPipeline:
             self._tunnel.flows.cache_template(flow, template, length, frames)
 
     def _receive_on_flow(self, flow: InboundFlow, length: int, source: Endpoint, now: float) -> bool:
-        """Decrypt a super-packet using a cached flow, and write it. Return False if it does not match the flow."""
+        """Decrypt a GSO packet of a cached flow and write it to the TUN device. Return False for other data."""
         session, opener, peer, until, views, decrypt, traits, admitted = flow
         if now >= until:
             return False
@@ -167,7 +167,7 @@ class InboundPipeline:
         return True
 
     def _receive_fragment(self, session: Session, wire: ReceiveBuffer, source: Endpoint, now: float) -> bool:
-        """Store the received part of a super-packet. Return False if it matches no header template."""
+        """Store a received fragment of a GSO packet. Return False if its headers match no cached template."""
         fragments = session.opener.store_fragment(wire)
         if fragments is None:
             return False
@@ -177,7 +177,7 @@ class InboundPipeline:
     def _open_if_complete(
         self, session: Session, fragments: FragmentBuffer, size: int, source: Endpoint, now: float
     ) -> None:
-        """Decrypt and write a super-packet if the `size` bytes just received have completed it."""
+        """Decrypt a GSO packet and write it to the TUN device, if the last `size` bytes received completed it."""
         opener = session.opener
         if fragments.is_over:
             buffer = opener.buffers.take()
@@ -218,7 +218,7 @@ class InboundPipeline:
             at = end
 
     def _receive_many(self, wire: ReceiveBuffer, source: Endpoint, now: float) -> None:
-        """Handle many received datagrams: with a header template if they are one super-packet, otherwise one by one."""
+        """Handle a batch of datagrams: in one step if they are a GSO packet with known headers, else one by one."""
         session = self._tunnel.peek_session(int.from_bytes(wire.octets[_INDEX], "little"), now)
         is_fragment = wire.count < wire.octets[_MEMBERS]
         opened = session.opener.open_by_known_template(wire) if session is not None and not is_fragment else None
@@ -237,7 +237,7 @@ class InboundPipeline:
     def _receive_packets(
         self, wire: ReceiveBuffer, index_and_span: tuple[int, Span], source: Endpoint, now: float
     ) -> Session | None:
-        """Open a range of datagrams with a PACKETS group each, and write their frames.
+        """Decrypt datagrams that each hold small packets (kind PACKETS), and write the packets to the TUN device.
 
         Return their session, if at least one was authenticated.
         """
@@ -259,7 +259,7 @@ class InboundPipeline:
         return session
 
     def _admit_and_write(self, frame: memoryview, session: Session, now: float, buffer: Buffer | None = None) -> bool:
-        """Write a frame if its peer may send it. Return True if it was admitted and has no padding.
+        """Write a frame to the TUN device if its peer may send it. Return True if accepted and without padding.
 
         `buffer` is the pool's buffer that the frame lies in, if any. It is given back to the pool.
         """
@@ -271,7 +271,7 @@ class InboundPipeline:
         return admitted is frame
 
     def _write_in_order(self, frame: memoryview, opener: Opener, now: float, buffer: Buffer | None) -> None:
-        """Write an admitted frame. A TCP super-packet that follows a missing group is held in the reorder buffer."""
+        """Write an accepted frame to the TUN device. A TCP GSO packet after a gap waits in the reorder buffer."""
         held = opener.held
         if (opener.waiting or held) and frame[1] not in _UNORDERED:
             before = opener.first_awaited(now)
@@ -299,7 +299,7 @@ class InboundPipeline:
             self._tun.write_packet(packet)
 
     def _receive_records(self, session: Session, wire: ReceiveBuffer, span: Span, source: Endpoint, now: float) -> None:
-        """Open a range of datagrams of one session, and write their frames."""
+        """Decrypt a range of datagrams of one session, and write their frames to the TUN device."""
         size = (span.end - span.first - 1) * wire.size + span.tail
         opener, is_ours = session.opener, False
         opened = opener.losses.opened
@@ -344,7 +344,7 @@ class InboundPipeline:
             self._handle_control_frame(session, plain, source, now)
 
     def _handle_control_frame(self, session: Session, plain: bytes, source: Endpoint, now: float) -> None:
-        """Handle a control frame. The datagrams in a RELAYED are handled as if they had been received directly."""
+        """Handle a control frame. Datagrams inside a RELAYED frame are treated like directly received ones."""
         kind = plain[0] if plain else 0
         if kind == control_frames.RELAY:
             self._underlay.forward(session, plain, source)

@@ -58,7 +58,7 @@ DEVICE_GONE = 3
 
 
 class DataPlane:
-    """The loop and its system calls. `Tunnel` makes the decisions."""
+    """Runs the data plane's event loop and makes its system calls. The protocol logic is in `Tunnel`."""
 
     def __init__(self, control: ControlChannel, tun: int, udp: socket.socket) -> None:
         self._control, self._tun, self._udp = control, tun, udp
@@ -99,7 +99,7 @@ class DataPlane:
         return 0
 
     def _leave(self) -> None:
-        """Close all descriptors. The control socket is last, since its EOF signals that the device is free."""
+        """Close all descriptors. The control socket is closed last: its EOF tells the agent the TUN device is free."""
         os.close(self._tun)
         self._udp.close()
         self._control.close()
@@ -124,7 +124,7 @@ class DataPlane:
         )
 
     def _loops(self, endpoint: Endpoint) -> bool:
-        """Return True if a datagram to this endpoint would enter the tunnel: it is a node's or pod's address."""
+        """Return True if an endpoint is a VPN or pod address, so that datagrams to it would loop into the tunnel."""
         address = self._endpoints.address_of(endpoint)
         return self._tunnel.table.inside.holds(address) or self._tunnel.table.find_pod(address) is not None
 
@@ -143,7 +143,7 @@ class DataPlane:
         )
 
     def _serve(self) -> None:
-        """Handle packets, messages and timers until it is time to exit. Raises OSError if the device was deleted."""
+        """Handle packets, messages and timers until shutdown. Raises OSError if the TUN device was deleted."""
         tunnel, control, polling = self._tunnel, self._control, self._polling
         inbound, outbound, feedback = self._inbound, self._outbound, self._inbound.feedback
         wait_inbound, wait_outbound, wait = polling.wait_inbound, polling.wait_outbound, polling.wait

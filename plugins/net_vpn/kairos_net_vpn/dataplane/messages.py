@@ -27,7 +27,7 @@ class OtherVersion(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Configure:
-    """The first message: the configuration of the data plane.
+    """The agent's first message to the data plane, which contains the configuration.
 
     `address` is this node's inner address, `subnet` the network of all inner addresses. `ipv6` has both for IPv6
     (`fd12:3456:789a::a01:5/64`), and is empty without it. `routes` are networks behind this node. `interface` and
@@ -79,14 +79,14 @@ class ForgetPeer:
 
 @dataclass(frozen=True, slots=True)
 class SetPods:
-    """Set the networks of this machine's pods: from now on the tunnel admits packets for them."""
+    """Tells the data plane this machine's pod networks, so that it accepts packets for them."""
 
     own: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """This machine's underlay addresses changed. The data plane sends keepalives, so that peers learn the new ones."""
+    """Tells the data plane that this machine's addresses changed. It then sends keepalives to inform its peers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """The agent is shutting down cleanly: the data plane must exit immediately."""
+    """Tells the data plane to exit immediately, because the agent is shutting down cleanly."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,14 +108,14 @@ class Linger:
 
 @dataclass(frozen=True, slots=True)
 class HandoverClaim:
-    """A new agent's request to take over the running data plane. `digest` is that of the agent's configuration."""
+    """A new agent's request to take over the running data plane. `digest` is a hash of the agent's configuration."""
 
     digest: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class DataPlaneReady:
-    """The data plane is configured and forwards packets. `code` is the digest of its source code (program.py)."""
+    """Tells the agent that the data plane forwards packets. `code` is a hash of its source code (program.py)."""
 
     code: str = ""
 
@@ -142,7 +142,7 @@ class PeerStats:
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """Counters since the process started."""
+    """The data plane's counters since its process started."""
 
     peers: tuple[PeerStats, ...]
     drops: Mapping[str, int]
@@ -182,7 +182,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(line: bytes) -> Message:
-    """Decode a line. Raises ValueError, without the line in its text since that may contain a key. Raises OtherVersion.
+    """Decode a message. Raises OtherVersion or ValueError. The error omits the line, which may contain a key.
 
     The versions differ when the package was upgraded under a running agent, and the data plane restarted.
     """

@@ -48,7 +48,7 @@ _FLAGS4, _FLAGS6, _SYN = VNET_HEADER + 33, VNET_HEADER + 53, 2
 
 
 class OutboundPipeline:
-    """Reads frames, finds the session for each, and seals and sends them."""
+    """Reads frames from the TUN device, encrypts each with its peer's session, and sends the datagrams."""
 
     def __init__(
         self, tunnel: Tunnel, tun: Tun, underlay: Underlay, yield_processor: Callable[[], object] = os.sched_yield
@@ -126,7 +126,7 @@ class OutboundPipeline:
             self._send_frames(waiting, now)
 
     def _send_super(self, buffer: memoryview, length: int, now: float) -> None:
-        """Send the super-packet of `length` bytes in a frame buffer, which is overwritten.
+        """Encrypt and send the GSO packet of `length` bytes in a frame buffer. This overwrites the buffer.
 
         A Kairos node gets it as one record. The record is stored for retransmits if the peer lost datagrams recently.
         """
@@ -157,7 +157,7 @@ class OutboundPipeline:
             self._store_record(session, layout, wire)
 
     def _store_record(self, session: Session, layout: RecordLayout, wire: memoryview) -> None:
-        """Store the record that was just sealed in the retransmit buffer."""
+        """Store the datagrams that were just encrypted in the retransmit buffer."""
         session.peer.loss.note_stored(layout.datagrams)
         name = session.index, session.sealer.counter - layout.groups
         if layout.single_group is not None:
@@ -166,9 +166,9 @@ class OutboundPipeline:
             self._retransmits.copy(name, wire, layout.size)
 
     def _find_flow(self, frame: memoryview, key: FlowKey, now: float) -> OutboundFlow | None:
-        """Find the session and layout of a super-packet without a cached flow, and cache them.
+        """Find and cache the session and datagram layout for a GSO packet that is not in the flow cache.
 
-        Returns None if the super-packet was dropped or queued, or has been sent to a standard WireGuard peer.
+        Returns None if the GSO packet was dropped or queued, or has been sent to a standard WireGuard peer.
         """
         session = self._tunnel.find_outbound_session(frame, now)
         if session is None:
@@ -190,7 +190,7 @@ class OutboundPipeline:
         return flow
 
     def _send_single(self, frame: memoryview, now: float) -> None:
-        """Send a single small frame. This has as few steps as possible, since each one delays the frame."""
+        """Send a single small frame, in as few steps as possible to keep the latency low."""
         size = len(frame)
         host_flow = self._hosts.get(HOST_FIELDS.unpack_from(frame)) if size >= MIN_HOST_FRAME else None
         if host_flow is not None:
@@ -210,7 +210,7 @@ class OutboundPipeline:
             self._send_uncached(found_session, frame, now)
 
     def _send_uncached(self, session: Session, frame: memoryview, now: float) -> None:
-        """Send a single small frame under a session that was not in the flow cache."""
+        """Send a single small frame whose session was not in the flow cache."""
         peer = session.peer
         if not peer.uses_records or len(frame) > peer.datagram_size - SINGLE_OVERHEAD:
             self._send_runs(session, [[frame]], now)
@@ -220,7 +220,7 @@ class OutboundPipeline:
         self._tunnel.count_sent(session, len(datagram), now)
 
     def _send_frames(self, frames: list[memoryview], now: float) -> None:
-        """Send small frames: those for one peer together, and those of one flow in order."""
+        """Send small frames, batched by peer. The frames of each flow keep their order."""
         if len(frames) <= FEW_FRAMES and self._send_acknowledgements(frames, now):
             return
         runs_by_session: dict[Session, list[FlowRun]] = {}
@@ -236,7 +236,7 @@ class OutboundPipeline:
             self._send_runs(session, runs, now)
 
     def _send_acknowledgements(self, frames: list[memoryview], now: float) -> bool:
-        """Send a few TCP frames for one host in one datagram. Return False, and send nothing, for any others."""
+        """Send a few TCP frames for one host in one datagram. Return False, and send nothing, for other frames."""
         host_flow = self._hosts.get(HOST_FIELDS.unpack_from(frames[0])) if len(frames[0]) >= MIN_HOST_FRAME else None
         if host_flow is None or now >= host_flow.until:
             return False
@@ -292,7 +292,7 @@ class OutboundPipeline:
         self._underlay.send(session.sealer.seal_single(CONTROL, encode_retransmit(requests)), session.peer.endpoint)
 
     def retransmit(self, session: Session, requests: Sequence[RetransmitRequest], now: float) -> None:
-        """Retransmit the datagrams that a peer requests, if they are still stored and the peer has credit."""
+        """Retransmit the datagrams that a peer requests, if they are still stored and within the peer's quota."""
         loss = session.peer.loss
         loss.note_request()
         datagrams: list[memoryview] = []
@@ -308,6 +308,6 @@ class OutboundPipeline:
 
 
 def _frame_buffers() -> list[memoryview]:
-    """Return the frame buffers in one mapping of 8 MB. Most of them only ever hold small frames."""
+    """Allocate the frame buffers as slices of one 8 MB memory mapping. Most of them only ever hold small frames."""
     mapping = allocate(MAX_FRAMES * _FRAME_BUFFER_STRIDE)
     return [mapping[at : at + _FRAME_BUFFER_SIZE] for at in range(0, len(mapping), _FRAME_BUFFER_STRIDE)]

@@ -1,4 +1,4 @@
-"""A digest of the data plane's source code, with which an agent detects that the package was upgraded."""
+"""Hashes the data plane's source code, so that an agent can detect that the package was upgraded."""
 
 from __future__ import annotations
 

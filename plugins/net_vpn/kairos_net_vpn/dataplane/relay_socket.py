@@ -1,4 +1,4 @@
-"""The underlay with relays: sends the datagrams for a `Via` to its relay, in RELAY frames."""
+"""Extends the UDP transport with relaying: datagrams for a `Via` path go to the relay in RELAY frames."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Such a check would send more PINGs through relays, and so spread to all nodes of
 
 
 class RelaySocket(Underlay):
-    """Sends datagrams to endpoints and through relays, and relays for other peers."""
+    """Sends datagrams directly or through a relay, and acts as a relay for other peers."""
 
     def __init__(self, udp: socket.socket, allowed: Offloads, tunnel: Tunnel, clock: Callable[[], float]) -> None:
         super().__init__(udp, allowed, tunnel.drops)
@@ -50,7 +50,7 @@ class RelaySocket(Underlay):
                 tunnel.wake = min(tunnel.wake, peer.wake)
 
     def forward(self, session: Session, plain: bytes, source: Endpoint) -> None:
-        """Forward the datagrams of a RELAY frame, or count the drop."""
+        """Forward the datagrams in a RELAY frame to their target peer, or count them as dropped."""
         now = self._clock()
         try:
             target, frame = self._tunnel.relaying.forward(session, plain, source, now)
@@ -60,7 +60,7 @@ class RelaySocket(Underlay):
         self._send_control_frame(target, frame, now)
 
     def unwrap(self, session: Session, plain: bytes, source: Endpoint) -> tuple[RelayFrame, Via] | None:
-        """Return the datagrams of a RELAYED frame and the path to their origin. None (and a drop) if rejected."""
+        """Return a RELAYED frame's datagrams and the path to their sender. If rejected, count a drop; return None."""
         try:
             return self._tunnel.relaying.unwrap(session, plain, source)
         except Refused as refused:

@@ -50,14 +50,14 @@ class Tun:
         return None if length is None else VNET_HEADER + length
 
     def _write(self, frame: memoryview) -> None:
-        """Write a frame, on a kernel that supports all offloads."""
+        """Write a frame to the TUN device. Used if the kernel supports all offloads."""
         try:
             os.write(self._descriptor, frame)
         except OSError as error:
             self._handle_error(error)
 
     def _write_supported(self, frame: memoryview) -> None:
-        """Write a frame, as single packets where the kernel does not support its offload."""
+        """Write a frame to the TUN device, split into single packets if the kernel lacks the needed offload."""
         kind = frame[1]
         try:
             if self.vnet and (kind == GSO_NONE or (self.uso if kind == GSO_UDP_L4 else self.tso)):

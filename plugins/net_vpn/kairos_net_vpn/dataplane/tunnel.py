@@ -1,4 +1,4 @@
-"""The tunnel of this node, sans IO: finds the session for each packet, and handles the datagrams of all peers.
+"""The tunnel's protocol logic: finds the session for each packet, and handles the datagrams of all peers. No I/O.
 
 The packet path (`find_outbound_session`, `receive`, `find_session`, `admit`) has no queue, no await and no log line.
 Each drop is counted by its name.
@@ -127,7 +127,7 @@ class Tunnel:
     # -- the packet path
 
     def find_outbound_session(self, frame: memoryview, now: float) -> Session | None:
-        """Return the session under which to send a frame. Return None if the frame was queued or dropped."""
+        """Return the session that must encrypt a frame. Return None if the frame was queued or dropped."""
         host = HOST_FIELDS.unpack_from(frame) if len(frame) >= MIN_HOST_FRAME else ()
         host_flow = self._hosts.get(host)
         if host_flow is not None and now < host_flow.until and host_flow.session.peer.endpoint is not None:
@@ -165,7 +165,7 @@ class Tunnel:
         return session
 
     def count_sent(self, session: Session, size: int, now: float, *, awaits_answer: bool = True) -> None:
-        """Count bytes sent under a session, and begin a new handshake if one is due."""
+        """Count the bytes sent in a session, and begin a new handshake if one is due."""
         peer = session.peer
         if awaits_answer:
             self.count_sent_on_flow(peer, size, now)
@@ -177,7 +177,7 @@ class Tunnel:
             self._wake_for(peer)
 
     def count_sent_on_flow(self, peer: Peer, size: int, now: float) -> None:
-        """Count bytes sent on a cached flow. No rekey check is needed, since such a flow ends when a rekey is due."""
+        """Count the bytes sent on a cached flow. Skips the rekey check, since cached flows expire at rekey time."""
         peer.sent += size
         peer.owes_answer_since, peer.path.used_at = None, now
         if peer.awaits_answer_since is None:
@@ -186,7 +186,7 @@ class Tunnel:
                 self._start_silence_timer(peer, now)
 
     def receive(self, datagram: bytes, source: Endpoint, now: float) -> bytes | None:
-        """Handle a datagram of WireGuard's types; return its packet if it has one for this machine. Never raises."""
+        """Handle a standard WireGuard message. Return its IP packet for this machine, if any. Never raises."""
         try:
             kind = _kind(datagram)
             if kind == spec.TRANSPORT:
@@ -214,7 +214,7 @@ class Tunnel:
             raise Refused(VpnDrop.UNKNOWN_KIND)
 
     def _begin_session(self, peer: Peer, now: float) -> None:
-        """Search for the best path of a new session, and send the queued packet, which starts the usual data timers."""
+        """Start using a new session: search for the best path, send the queued packet, and start the data timers."""
         has_data = peer.queued_packet is not None
         self.paths.start_search(peer, now)
         self._handshakes.send_queued(peer, now)
@@ -237,19 +237,19 @@ class Tunnel:
             raise
 
     def find_session(self, index: int, now: float) -> Session | None:
-        """Return the session with an index. Return None, and count the drop, if it is unknown or too old."""
+        """Return the session with this index. If the session is unknown or expired, count a drop and return None."""
         session = self.peek_session(index, now)
         if session is None:
             self.drops[VpnDrop.EXPIRED if index in self.table.sessions else VpnDrop.UNKNOWN_INDEX] += 1
         return session
 
     def peek_session(self, index: int, now: float) -> Session | None:
-        """Return the session with an index, None if it is unknown or too old. Counts no drop."""
+        """Return the session with this index, or None if it is unknown or expired. Does not count a drop."""
         session = self.table.sessions.get(index)
         return session if session is not None and now < session.born + self._reject_after else None
 
     def inbound_flow_until(self, session: Session) -> float:
-        """Return until when an inbound flow of a session may be cached: then its initiator begins a new handshake."""
+        """Return when a session's cached inbound flows expire, which is when its initiator starts a new handshake."""
         return session.born + self._refresh_after
 
     def count_received(  # noqa: PLR0913 - the two flags are keyword-only
@@ -279,7 +279,7 @@ class Tunnel:
     def count_received_on_flow(
         self, peer: Peer, size: int, source: Endpoint, now: float, *, is_data: bool = True
     ) -> bool:
-        """Count verified datagrams of a peer's current session that change neither its endpoint nor a path check.
+        """Fast path: count authenticated datagrams from a peer's known endpoint while no path check is pending.
 
         Returns False, and counts nothing, for others: those need `count_received`. The caller has checked that no rekey
         is due.
@@ -304,7 +304,7 @@ class Tunnel:
         self._wake_for(peer)
 
     def _start_keepalive_timer(self, peer: Peer, now: float) -> None:
-        """Start the timer for a keepalive to a peer that sent data."""
+        """Start the timer that sends a keepalive in reply to a peer's data."""
         peer.has_keepalive_timer = True
         peer.wake = min(peer.wake, now + self._timing.keepalive)
         self._wake_for(peer)
@@ -325,7 +325,7 @@ class Tunnel:
         self._wake_for(peer)
 
     def receive_report(self, peer: Peer, lost: int, arrived: int, now: float) -> None:
-        """Handle a peer's loss report about the records that we sent."""
+        """Handle a peer's loss report about the data that this node sent."""
         if peer.loss.learn(lost, arrived) > arrived:
             self.paths.search_mtu(peer, now)
             self._wake_for(peer)
@@ -342,7 +342,7 @@ class Tunnel:
         self._wake_for(session.peer)
 
     def _follow(self, peer: Peer, source: Endpoint, now: float) -> None:
-        """Make the source of an authenticated datagram the peer's endpoint, if `PathSelection` agrees."""
+        """Set the peer's endpoint to the source address of an authenticated datagram, if `PathSelection` allows it."""
         if source != peer.endpoint:
             self.paths.follow(peer, source, now)
         self._wake_for(peer)
@@ -359,7 +359,7 @@ class Tunnel:
     # -- time
 
     def handle_timer(self, now: float) -> None:
-        """Handle the timers that are due, and update `wake`. Visits every peer, so call it only at `wake`."""
+        """Handle all due timers and update `wake`. Call this only at time `wake`, because it visits every peer."""
         for peer in self.table:
             if peer.wake <= now:
                 self._handle_peer(peer, now)

@@ -38,7 +38,7 @@ _DROPS = {
 
 
 class Underlay:
-    """Sends and receives datagrams. `gso` and `gro` say whether one system call sends or receives many."""
+    """Sends and receives UDP datagrams. `gso` and `gro` are True if one system call can send or receive a batch."""
 
     def __init__(self, udp: socket.socket, allowed: Offloads, drops: Counter[VpnDrop]) -> None:
         self._udp = udp
@@ -84,10 +84,10 @@ class Underlay:
         return 0
 
     def _search_mtu(self, endpoint: Endpoint) -> None:
-        """Search the path MTU of an endpoint again, since it seems to have shrunk. Does nothing in this class."""
+        """Restart path MTU discovery for an endpoint whose MTU seems to have shrunk. Only subclasses implement this."""
 
     def send_unfragmented(self, datagram: bytes, endpoint: Endpoint) -> None:
-        """Send a datagram that no router may fragment. One that is too large for our interface is dropped."""
+        """Send a datagram with fragmentation forbidden. Drop it if it exceeds the MTU of the local interface."""
         for level, option in _DISCOVER:
             _set(self._udp, option, _PMTUDISC_PROBE, level)
         try:
@@ -114,7 +114,7 @@ class Underlay:
         return length
 
     def send_datagrams(self, datagrams: Sequence[memoryview], endpoint: Endpoint | None) -> int:
-        """Send datagrams of any sizes, consecutive ones of one size together; return how many bytes were sent."""
+        """Send datagrams, batching consecutive ones of equal size. Return the number of bytes sent."""
         if len(datagrams) == 1:
             self.send(datagrams[0], endpoint)
             return len(datagrams[0])
@@ -138,7 +138,7 @@ class Underlay:
     def _send_equal_sizes(
         self, parts: Sequence[memoryview], size: int, control: AncillaryData, endpoint: Endpoint
     ) -> None:
-        """Send datagrams of one size (the last may be shorter), of which each part has one or more."""
+        """Send the datagrams in the buffers `parts`. All have `size` bytes, except that the last may be shorter."""
         is_many = len(parts) > 1 or len(parts[0]) > size
         try:
             if not is_many:
@@ -164,7 +164,7 @@ class Underlay:
 
 
 def _let_fragment(udp: socket.socket) -> None:
-    """Allow routers to fragment datagrams that are too large for the path, the default that host/device.py sets."""
+    """Allow routers to fragment large datagrams again. This is the socket's default (see host/device.py)."""
     for level, option in _DISCOVER:
         _set(udp, option, _PMTUDISC_DONT, level)
 
@@ -176,7 +176,7 @@ def split(parts: Sequence[memoryview], size: int) -> list[memoryview]:
 
 @lru_cache(maxsize=256)
 def _segments(size: int) -> tuple[AncillaryData, int, int]:
-    """Return the control message for datagrams of `size` bytes, and how many bytes one send may have.
+    """Return the UDP_SEGMENT control message for datagrams of `size` bytes, and the byte limits of one send call.
 
     The first number of bytes is for datagrams of full size, the second for a last one that is shorter.
     """

@@ -1,1 +1,1 @@
-"""This machine and its kernel: the TUN device, the UDP socket, interfaces, addresses, routes and offloads."""
+"""Manages this machine's kernel resources: TUN device, UDP socket, interfaces, addresses, routes and offloads."""

@@ -83,7 +83,7 @@ class TunDevice:
         return self._descriptor
 
     def adopt(self, descriptor: int) -> None:
-        """Take over the descriptor of the previous agent's device, which has its addresses and routes."""
+        """Take over the TUN device of the previous agent process. The device keeps its addresses and routes."""
         self.close()
         self._descriptor = descriptor
         with suppress(OSError):  # already deleted: `ensure` will recreate it
@@ -132,7 +132,7 @@ class TunDevice:
 
 
 def _boot_id() -> str:
-    """Return the start of the kernel's boot_id, which differs after each boot (random(4))."""
+    """Return the first part of the kernel's boot_id, which changes at each boot (see random(4))."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()[:8]
     except OSError:

@@ -28,7 +28,7 @@ _ANY = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
 
 
 def install(interface: str, address: IPv4Address, *, has_ipv6: bool) -> None:
-    """Add the rules and routes that are missing. Raises OSError."""
+    """Add the missing policy routing rules and routes for using an exit node. Raises OSError."""
     routes = [netlink.Route("", prefix, table=TABLE, kind=netlink.THROW) for prefix in _LINK_ONLY]
     routes.append(netlink.Route(interface, _ANY[4], table=TABLE))
     rules = list(_rules(address, has_ipv6))
@@ -46,7 +46,7 @@ def install(interface: str, address: IPv4Address, *, has_ipv6: bool) -> None:
 
 
 def remove() -> None:
-    """Delete the rules and routes, including those left by an agent that was killed."""
+    """Delete the exit node's policy routing rules and routes, including those left by a killed agent."""
     for priority in reversed(_PRIORITIES):
         for prefix in _ANY.values():
             with suppress(OSError):  # no IPv6, or no CAP_NET_ADMIN

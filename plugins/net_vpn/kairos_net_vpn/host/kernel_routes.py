@@ -28,7 +28,7 @@ class KernelRoutes:
         self._keep_until = 0.0
 
     def update(self, wanted: Mapping[Prefix, Source], pods: Collection[Prefix] = ()) -> dict[Prefix, str]:
-        """Add the missing routes and remove our unwanted ones. Return the reason for each route that failed.
+        """Add missing kernel routes and delete Kairos' obsolete ones. Return the error for each route that failed.
 
         This also restores routes that were deleted, or lost with the interface. The previous agent's routes within
         `pods` are removed immediately, because flannel has its own routes there.

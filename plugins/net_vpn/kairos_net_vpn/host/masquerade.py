@@ -15,7 +15,7 @@ _PREFIX = "ip kairos_exit_"
 
 
 async def enable(settings: VpnSettings) -> None:
-    """Masquerade packets from the VPN; pods and the networks of `routes` still see the sender. Raises NetworkError."""
+    """Masquerade packets from the VPN, except those to pods and to the networks in `routes`. Raises NetworkError."""
     table = _table(settings.interface)
     behind = [route for route in settings.routes if route.version == 4 and route.prefixlen]
     spared = " ".join(f"ip daddr != {prefix}" for prefix in (settings.pool, *behind))
@@ -40,7 +40,7 @@ async def disable(settings: VpnSettings) -> None:
 
 
 async def remove_orphans() -> None:
-    """Delete the tables whose interface no longer exists. Those of other running agents stay."""
+    """Delete the nftables tables whose VPN interface no longer exists. The tables of other running agents stay."""
     with suppress(KairosError):  # without nft, no table was created
         _, listed = await run_program("nft", "list tables", timeout=NFT_TIMEOUT)
         in_use = {_table(name) for _, name in socket.if_nameindex()}

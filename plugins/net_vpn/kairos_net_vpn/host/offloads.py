@@ -8,7 +8,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Offloads:
-    """The offloads in use or, in a Configure message, the allowed ones. The data plane tries each at startup.
+    """The offloads that are in use, or in a Configure message are allowed. The data plane tests each at startup.
 
     A missing offload only costs speed: the data plane then segments, merges or sends packets itself. Only tests need to
     disable one.

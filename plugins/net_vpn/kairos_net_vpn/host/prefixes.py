@@ -1,4 +1,4 @@
-"""The addresses inside the tunnel. Pure: built when routes change, and only read for each packet."""
+"""Lookup tables for the addresses inside the tunnel. They are built when routes change, and read per packet. No I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _UDP = 17
 
 @dataclass
 class Inside:
-    """The addresses inside the tunnel: this node's, those of all nodes, and the networks to which this node forwards.
+    """The addresses inside the tunnel: this node's own, the VPN's subnets, and the networks that this node forwards to.
 
     `addresses` are this node's, packed; `subnets` hold all nodes' addresses; `routes` are the networks that this node
     advertises; `port` is the data plane's UDP port. `carry` adds this machine's pod networks later.
@@ -38,7 +38,7 @@ class Inside:
         return destination in self.addresses or self._forwarded.find(destination) is True
 
     def holds(self, address: bytes) -> bool:
-        """Return True if a packed address is in the VPN's subnets: a datagram from it came through the tunnel."""
+        """Return True if a packed address is in the VPN's subnets, so its datagrams came through the tunnel."""
         return self._nodes.find(address) is True
 
     def sources(self, prefixes: Iterable[Prefix]) -> Prefixes[bool]:

@@ -24,7 +24,7 @@ _FIELDS = frozenset({"name", "key", "address", "endpoint", "routes", "keepalive"
 
 @dataclass(frozen=True, slots=True)
 class ThisNode:
-    """This node's settings inside the VPN, fixed while it is attached."""
+    """This node's VPN settings, which do not change while the VPN is running."""
 
     interface: str
     address: IPv4Address
@@ -186,7 +186,7 @@ class AdminRequests:
         return {"name": name}
 
     def _find_on_offline_node(self, name: str) -> bytes | None:
-        """Find the guest with this name that an offline node added, and return its item for the field `dismissed`."""
+        """Find an offline node's guest by name. Return the value to publish in `dismissed` to remove that guest."""
         alive = {link.peer for link in self._host.links() if link.alive}
         others = ((node, admitted[name]) for node, admitted in self._admitted().items() if name in admitted)
         return next((node.public_key + peer.key for node, peer in others if node not in alive), None)

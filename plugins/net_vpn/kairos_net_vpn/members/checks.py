@@ -1,4 +1,4 @@
-"""Health checks for the running VPN: tunnel, peers, relays, pods and drops. Each problem comes with a fix. Pure."""
+"""Health checks for the running VPN: tunnel, peers, relays, pods and drops. Each problem comes with a fix. No I/O."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def _relayed(condition: Condition) -> Iterator[Finding]:
 
 
 def _pods(condition: Condition) -> Iterator[Finding]:
-    """Yield a finding on how other nodes' pods are reached, or nothing if no other node has pods."""
+    """Yield a health finding on how this node reaches other nodes' pods. Yield nothing if they have no pods."""
     paths = {_name(member): member.get("pods") for member in condition.report["members"]}
     slow = sorted(name for name, path in paths.items() if path == "flannel")
     lost = sorted(name for name, path in paths.items() if path == "unreachable")

@@ -1,4 +1,4 @@
-"""Lets a bridge ask a node to add or remove a guest, so that the guest outlasts the bridge.
+"""Lets a bridge (an administrator's machine) ask a node to add or remove a guest, so the guest outlives the bridge.
 
 The bridge publishes `{"to": PEER, "id": TEXT, "request": {…}}`. The node executes the request once and publishes `{ID:
 error}`, where an empty error means success. Then both entries are deleted. Neither contains a secret.
@@ -31,7 +31,7 @@ Request = Mapping[str, Any]
 
 
 class Delegation:
-    """On a bridge, sends requests to a node. On a node, executes them with `carry_out`."""
+    """Sends guest requests from a bridge (an administrator's machine) to a node, which runs them with `carry_out`."""
 
     def __init__(self, host: NetworkHost, carry_out: Callable[[Request], Awaitable[object]]) -> None:
         self._host, self._carry_out, self._me = host, carry_out, host.identity.peer_id
@@ -71,7 +71,7 @@ class Delegation:
                 self._host.publish(REQUESTS_TOPIC, None)
 
     async def serve(self) -> None:
-        """Answer the requests to this node, until cancelled."""
+        """Answer the guest requests that bridges send to this node, until the task is cancelled."""
         given = dict(self._host.published(ANSWERS_TOPIC).get(self._me, {}))  # not executed again after a restart
         async for _ in self._host.changes():
             asked = dict(islice(self._requests().items(), MAX_REQUESTS))

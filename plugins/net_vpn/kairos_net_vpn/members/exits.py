@@ -1,4 +1,4 @@
-"""Exit nodes: advertises this node as one, and routes its traffic through the selected one, also after a restart.
+"""Advertises this node as an exit node, or routes its traffic through the selected one. The selection is persistent.
 
 For the data plane, an exit node is a peer with a default route, like the node in `env.ROUTER`.
 """
@@ -37,7 +37,7 @@ def remove_leftovers(state_directory: Path) -> None:
 
 
 class Exits:
-    """Acts as an exit node, or uses one. `is_offered` is True while this node masquerades for others."""
+    """Makes this node act as an exit node, or use one. `is_offered` is True while it masquerades for other nodes."""
 
     def __init__(self, host: NetworkHost, settings: VpnSettings, node: ThisNode) -> None:
         self._host, self._settings, self._node = host, settings, node
@@ -49,7 +49,7 @@ class Exits:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Start acting as an exit node if configured, and load the saved selection. On exit, restore routing."""
+        """Act as an exit node if configured, and load the saved exit node choice. Restore routing after the block."""
         with suppress(OSError, ValueError):
             self._chosen = PeerId.parse(str(self._file.readlink()))
         try:
@@ -71,7 +71,7 @@ class Exits:
             self._offered.unlink()
 
     def choose(self, name: object) -> None:
-        """Use the exit node with this name, VPN address or peer id; None: use none. Raises NetworkError."""
+        """Select the exit node by name, VPN address or peer id. None stops using one. Raises NetworkError."""
         peer = None if name is None else self._find(str(name))
         if peer is not None and (fault := self._fault(peer)):
             raise NetworkError(f"{self._name(peer)!a} {fault}. To list the exit nodes, run: kairos vpn exit")

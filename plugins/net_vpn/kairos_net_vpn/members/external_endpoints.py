@@ -1,4 +1,4 @@
-"""Selects this node's external endpoints, at which peers outside its LAN reach it (the field `seen`). Pure."""
+"""Selects the endpoints at which peers outside the LAN can reach this node (the ledger field `seen`). No I/O."""
 
 from __future__ import annotations
 

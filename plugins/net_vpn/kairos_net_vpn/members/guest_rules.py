@@ -1,4 +1,4 @@
-"""Configures guests for the data plane. A restricted guest gets its addresses only while the kernel filters it."""
+"""Configures guests in the data plane. A restricted guest gets addresses only while its firewall rules are loaded."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class GuestRules:
         self._changed = asyncio.Event()
 
     def restrict(self, peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedGuest]) -> dict[bytes, SetPeer]:
-        """Return the peers for the data plane. A guest without loaded rules keeps its session, but has no address."""
+        """Return the data plane's peers. A guest whose firewall rules are not loaded has a session but no address."""
         guests = {
             key: FilteredGuest(
                 access=admission.peer.access,
@@ -59,7 +59,7 @@ class GuestRules:
         return {**peers, **{key: replace(peers[key], addresses=(), routes=(), standby=()) for key in blocked}}
 
     async def maintain(self, refresh: Callable[[], None], flush: Callable[[], Awaitable[object]]) -> None:
-        """Keep the rules loaded until cancelled.
+        """Keep the guests' firewall rules loaded in the kernel until the task is cancelled.
 
         `refresh` calls `restrict` and sends the result; `flush` returns when the data plane has read all that was sent.
         """

@@ -70,7 +70,7 @@ def _owners_by_key(host: NetworkHost, admitted: Mapping[bytes, AdmittedGuest]) -
 
 
 def _packet_path(stats: Stats) -> dict[str, Any]:
-    """Return the kernel offloads and the record cipher that are in use."""
+    """Return the kernel offloads and the data cipher that are in use."""
     used = [name for name, is_used in asdict(stats.offloads).items() if is_used and name != "aes"]
     return {"offloads": used, "cipher": stats.offloads.cipher}
 
@@ -98,7 +98,7 @@ def _by_name(member: Mapping[str, Any]) -> tuple[str, str]:
 
 
 def describe_peer(peer: SetPeer, stats: PeerStats | None, age: float, timing: Timing) -> dict[str, Any]:
-    """Return one peer's state and counters, in JSON types. `age` is that of the statistics, in seconds."""
+    """Return one peer's state and counters, in JSON types. `age` is the age of the statistics in seconds."""
     handshake = None if stats is None or stats.handshake is None else round(stats.handshake + age, 1)
     if handshake is None:
         state = "waiting" if peer.eager else "idle"

@@ -1,4 +1,4 @@
-"""Builds the data plane's peers from the topology in the ledger: keys, endpoints, addresses and routes. Pure."""
+"""Builds the data plane's peers from the topology in the ledger: keys, endpoints, addresses and routes. No I/O."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Roster:
 
 
 def make_roster(view: RosterView) -> Roster:
-    """Return this node's peers. The same view always gives the same roster.
+    """Build the data plane's peer list from a ledger snapshot. The result is deterministic.
 
     If two nodes publish the same public key, their entries become one peer. Only the real owner has the private key, so
     copying a key gains nothing and does not harm the owner.
@@ -51,7 +51,7 @@ def make_roster(view: RosterView) -> Roster:
 
 
 def _on_demand(own_key: bytes, local_keys: Iterable[bytes]) -> list[bytes]:
-    """Return the peers in this LAN that are not among this node's NEIGHBORS."""
+    """Return the LAN peers that get a tunnel only on demand: all but the NEIGHBORS nearest on each side by key."""
     ring = sorted(local_keys, key=lambda key: (key < own_key, key))
     return ring[NEIGHBORS:-NEIGHBORS]
 
@@ -87,7 +87,7 @@ def _endpoints(peer: VpnPeer, topology: Topology) -> list[Address]:
 
 
 def _merge(one: SetPeer, other: SetPeer) -> SetPeer:
-    """Return one peer for two entries with the same public key."""
+    """Merge two peer entries that have the same public key into one."""
     return SetPeer(
         key=one.key,
         endpoints=tuple(dict.fromkeys(one.endpoints + other.endpoints))[:MAX_CANDIDATES],

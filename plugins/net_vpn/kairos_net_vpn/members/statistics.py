@@ -1,4 +1,4 @@
-"""Compares the data plane's statistics over time, to find unresponsive peers and count recent drops. Pure."""
+"""Compares the data plane's statistics over time, to find unresponsive peers and count recent drops. No I/O."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class _Silence:
 
 
 class DeadPeerDetection:
-    """Finds the peers that get packets and send none back (as RFC 3706 does for IKE). Times are monotonic seconds.
+    """Finds peers that do not answer the packets sent to them (like RFC 3706 for IKE). Times are monotonic seconds.
 
     A peer to which nothing is sent is idle, not dead.
     """
@@ -61,7 +61,7 @@ class RecentDrops:
             self._counts.popleft()
 
     def counted(self) -> Mapping[str, int]:
-        """Return the drops of the window, by name."""
+        """Return the number of packets dropped within the time window, by drop reason."""
         counts = Counter(self._counts[-1][1] if self._counts else {})
         counts.subtract(self._counts[0][1] if self._counts else {})
         return counts

@@ -18,7 +18,7 @@ def generate_key() -> tuple[str, str]:
 
 
 def format_file(answer: Mapping[str, Any], private_key: str | None = None) -> str:
-    """Return the file's text. It contains the pre-shared key, and the private key or else a placeholder for it."""
+    """Return a guest's wg-quick file. It contains the pre-shared key, and the private key or a placeholder for it."""
     lines = [
         f"# {_comment(answer['name'])}: a peer of this Kairos network",
         *([f"# It may reach: {' '.join(answer['allow']) or 'nothing'}"] if "allow" in answer else []),

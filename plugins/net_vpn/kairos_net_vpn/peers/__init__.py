@@ -1,1 +1,1 @@
-"""The data plane's state for each peer: addresses, sessions, handshakes and network path. Pure."""
+"""The data plane's state for each peer: addresses, sessions, handshakes and network path. No I/O."""

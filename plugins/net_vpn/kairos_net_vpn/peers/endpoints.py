@@ -1,4 +1,4 @@
-"""Endpoints: converts socket addresses of the underlay between the ledger's text and the form of Python's sockets.
+"""Converts peer endpoints between their text form in the ledger and Python's socket addresses.
 
 The socket is IPv6 and also accepts IPv4 (as `::ffff:10.0.0.1`). Where the kernel has no IPv6, the socket is IPv4.
 """
@@ -52,7 +52,7 @@ class Endpoints:
         return self.address_of(endpoint)[:8]
 
     def address_of(self, endpoint: Endpoint) -> bytes:
-        """Return the packed address of an endpoint. Takes 0.5 us, since it is called for each datagram of a flood."""
+        """Return an endpoint's packed IP address. This must be fast (0.5 us): it runs for each datagram of a flood."""
         host = _unmapped(endpoint)
         if ":" in host:
             return socket.inet_pton(socket.AF_INET6, host.partition("%")[0])
@@ -63,7 +63,7 @@ class Endpoints:
         return _unmapped(endpoint).startswith(_DETOURS)
 
     def header_size(self, endpoint: Endpoint) -> int:
-        """Return the bytes of IP and UDP headers around a datagram to an endpoint."""
+        """Return the size in bytes of the IP and UDP headers of a datagram to this endpoint."""
         return 48 if ":" in _unmapped(endpoint) else 28
 
 

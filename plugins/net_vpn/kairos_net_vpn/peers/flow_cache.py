@@ -1,4 +1,4 @@
-"""The flow cache: for packets of a known flow, one look-up replaces routing, session choice and admission. Pure.
+"""The flow cache: for packets of a known flow, one look-up replaces routing, session choice and admission. No I/O.
 
 Cached flows depend on routes, sessions and admitted headers. `table.py` clears the cache when one of these changes. The
 packet path checks everything else at each use: time, endpoints, and the sizes of datagrams and groups.
@@ -41,7 +41,7 @@ FlowKey: TypeAlias = tuple[int, tuple[bytes | int, ...]]
 
 
 class HostFlow(NamedTuple):
-    """The session for packets to a host. `until` is when a rekey is due, or the session ends."""
+    """The cached session for packets to one host. It expires at `until`, when a rekey is due or the session ends."""
 
     session: Session
     peer: Peer
@@ -49,7 +49,7 @@ class HostFlow(NamedTuple):
 
 
 class OutboundFlow(NamedTuple):
-    """The session and layout for the super-packets of one flow key, with `members` datagrams in a group.
+    """The cached session and datagram layout for one flow's GSO packets, encrypted in groups of `members` datagrams.
 
     Valid until `until`, as long as the peer's sizes of datagrams and groups do not change.
     """
@@ -63,7 +63,7 @@ class OutboundFlow(NamedTuple):
 
 
 class InboundFlow(NamedTuple):
-    """The cached session and header template for single-group super-packets with the same first word and length.
+    """The cached session and header template for single-group GSO packets with the same first 8 bytes and length.
 
     A frame whose header fields `traits` equal `admitted` needs no further check.
     """
@@ -78,13 +78,13 @@ class InboundFlow(NamedTuple):
     admitted: tuple[bytes | int, ...]
 
     def admits(self, session: Session, frame: memoryview) -> bool:
-        """Return True if a frame needs no further check, since an equal one of this session was admitted."""
+        """Return True if a frame needs no admission check, because this session had one with the same headers."""
         return session is self.session and self.traits.unpack_from(frame) == self.admitted
 
 
 class BundleFlow(NamedTuple):
-    """The cached session for datagrams that start with the same word and hold one bundle, the first group of its
-    record."""
+    """The cached session for datagrams of small frames. It applies to those that have the same first 8 bytes and are
+    the first datagram of their record."""
 
     session: Session
     opener: Opener
@@ -96,7 +96,7 @@ class BundleFlow(NamedTuple):
 
 
 class FlowCache:
-    """The cached flows. The packet path reads the dictionaries directly: a call would cost more than the look-up."""
+    """The cached flows. The packet path reads the dictionaries directly, to avoid the cost of a method call."""
 
     __slots__ = ("bundles", "has_routes", "hosts", "inbound", "outbound")
 
@@ -117,7 +117,7 @@ class FlowCache:
         self.bundles.clear()
 
     def cache_outbound(self, frame: memoryview, key: FlowKey, flow: OutboundFlow) -> None:
-        """Cache the flow of a super-packet, if its flow key has all fields that decide session and layout.
+        """Cache the flow of an outgoing GSO packet, if its flow key fully determines the session and the layout.
 
         The caller has checked that its host has a cached flow.
         """
@@ -127,7 +127,7 @@ class FlowCache:
             self.outbound[key] = flow
 
     def cache_bundles(self, wire: ReceiveBuffer, session: Session, until: float) -> None:
-        """Cache the flow of a datagram with one bundle, if that is the first group of its record."""
+        """Cache the flow of a received datagram of small frames, if it is the first datagram of its record."""
         peer, (kind, _, _, group) = session.peer, wire.octets[4:WORD]
         if session is peer.current and not group:
             if len(self.bundles) >= MAX_FLOWS:
@@ -138,7 +138,7 @@ class FlowCache:
     def cache_template(
         self, flow: BundleFlow, template: BundleTemplate, length: int, frames: Sequence[memoryview]
     ) -> None:
-        """Cache the template of a datagram whose frames were all admitted, the second time its length is seen."""
+        """Cache the layout of a datagram whose frames were all accepted, once its length has been seen twice."""
         templates = flow.templates
         if length in templates:
             is_simple = not (flow.peer.has_subnets or self.has_routes)
@@ -151,7 +151,7 @@ class FlowCache:
     def cache_inbound(
         self, wire: ReceiveBuffer, match: tuple[Session, float, HeaderTemplate], frame: memoryview
     ) -> None:
-        """Cache the flow of a receive with the admitted `frame`.
+        """Cache the flow of a received GSO packet, `frame`, that has passed the admission check.
 
         Does so only for a record of one group whose traits have all fields that decide its admission. `match` is the
         session, the time until which the flow is valid, and the template that matched.
@@ -178,10 +178,10 @@ class FlowCache:
 
 
 def is_plain(frame: memoryview) -> bool:
-    """Return True if a frame is a TCP or UDP super-packet over IPv4 without options, as the flow fields require."""
+    """Return True if a frame is a TCP or UDP GSO packet over IPv4 without IP options, as the flow cache requires."""
     return len(frame) >= TCP_ADMISSION_FIELDS.size and frame[1] in _KINDS and frame[VNET_HEADER] == PLAIN_IPV4
 
 
 def flow_key(octets: memoryview, length: int) -> FlowKey:
-    """Return the flow key of the super-packet of `length` bytes at the beginning of a buffer of 43 bytes or more."""
+    """Return the flow key of a GSO packet of `length` bytes, which starts a buffer of at least 43 bytes."""
     return length, (UDP_FLOW_FIELDS if octets[1] == GSO_UDP_L4 else TCP_FLOW_FIELDS).unpack_from(octets)

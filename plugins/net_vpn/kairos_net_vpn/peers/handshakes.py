@@ -1,4 +1,4 @@
-"""The handshakes with all peers: when to initiate, how to respond, which session is used. Sans IO: see `outbox`."""
+"""Runs the WireGuard handshakes with all peers and selects their sessions. No I/O: messages are put in `outbox`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _Value = TypeVar("_Value")
 
 @dataclass(frozen=True, slots=True)
 class Environment:
-    """The tunnel's randomness and wall time: `os.urandom` and `time.time`, or those of a test.
+    """The tunnel's sources of randomness and wall-clock time: `os.urandom` and `time.time`, or fakes in tests.
 
     `host_of` returns the host of an endpoint, the key of its rate limit for handshakes.
     """
@@ -160,14 +160,14 @@ class Handshakes:
     # -- handshake messages from peers
 
     def is_flooded(self, initiation: bytes, source: Endpoint, now: float) -> bool:
-        """Return True to drop an initiation unread, since too many arrive."""
+        """Return True if a handshake initiation must be dropped unread, because too many are arriving."""
         if not self._cookie_checker.is_exhausted(initiation, now):
             return False
         self._update_peer_hosts(now)
         return not self._cookie_checker.has_reply_for(self._host_of(source), now)
 
     def _update_peer_hosts(self, now: float) -> None:
-        """Give the cookie checker the hosts of all peers, once in PEER_HOSTS_LIFETIME: 0.5 us for each endpoint."""
+        """Update the cookie checker's peer hosts, at most once per PEER_HOSTS_LIFETIME (0.5 us per endpoint)."""
         if now >= self._hosts_expire_at:
             self._hosts_expire_at = now + PEER_HOSTS_LIFETIME
             places = (place for peer in self._table for place in (peer.endpoint, *peer.candidates) if place)
@@ -240,7 +240,7 @@ class Handshakes:
         return pending.peer
 
     def _slow_down(self, index: int, now: float) -> None:
-        """Retry more slowly after a response to an initiation that we have replaced.
+        """Increase the handshake retry interval, because a response arrived after its initiation was replaced.
 
         The response itself is useless, since a responder keeps only the keys of the newest initiation.
         """
@@ -250,7 +250,7 @@ class Handshakes:
             peer.initiate_at = max(peer.initiate_at, now + peer.min_retry_pause / 2)
 
     def _check_cookie(self, message: bytes, source: Endpoint, now: float) -> None:
-        """Raises Refused (cookie, flooded) for a message that the cookie checker does not accept.
+        """Raise Refused (cookie, flooded) if the cookie checker rejects a handshake message.
 
         With `cookie`, a cookie reply is in the outbox.
         """
@@ -260,7 +260,7 @@ class Handshakes:
             raise Refused(VpnDrop.COOKIE)
 
     def receive_cookie(self, message: bytes, now: float) -> None:
-        """Store the cookie that a peer under load sent in reply to our initiation or response. Raises Refused.
+        """Store the cookie that an overloaded peer sent in reply to our handshake message. Raises Refused.
 
         Sends nothing: the next initiation at its usual time has the cookie (paper, section 5.4.7).
         """
@@ -278,7 +278,7 @@ class Handshakes:
         self.confirm(session, now)
 
     def confirm(self, session: Session, now: float) -> None:
-        """Make a session the current one, since both nodes are known to have it."""
+        """Make a session the peer's current session, once both nodes are known to have its keys."""
         peer = session.peer
         self._table.confirm(session)
         self._stop_trying(peer)
@@ -286,7 +286,7 @@ class Handshakes:
         peer.last_handshake = now
 
     def send_queued(self, peer: Peer, now: float) -> None:
-        """Send the packet queued for the session. If there is none, an initiator sends a confirming keepalive."""
+        """Send the packet that waited for the handshake. If there is none, the initiator confirms with a keepalive."""
         session, packet = peer.current, peer.queued_packet
         if session is None or peer.endpoint is None:
             return

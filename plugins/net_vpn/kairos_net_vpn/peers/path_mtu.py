@@ -1,4 +1,4 @@
-"""Path MTU discovery: finds the largest datagram that a path carries, by probes that may not be fragmented. Pure.
+"""Path MTU discovery: finds the largest datagram that a path carries, by probes that may not be fragmented. No I/O.
 
 It needs no ICMP messages, and trusts none: a size works if its probe is acknowledged, and does not if the probe is lost
 twice (RFC 8899). Meanwhile, data is sent in datagrams that may be fragmented. So a path whose MTU shrinks is slow until
@@ -45,7 +45,7 @@ class PathMtuSearch:
         """Whether no search has begun on this path since it was last used."""
 
     def start(self, now: float) -> None:
-        """Begin a search, unless one began less than MIN_SEARCH_INTERVAL ago. `found` stays until there is a result."""
+        """Begin a path MTU search, at most once per MIN_SEARCH_INTERVAL. `found` is kept until there is a result."""
         if now < self._started + MIN_SEARCH_INTERVAL:
             return
         self._started = self.due = now
@@ -58,7 +58,7 @@ class PathMtuSearch:
         self.due, self.found, self._started, self.is_idle = NEVER, None, -NEVER, True
 
     def stop(self) -> None:
-        """Pause the search until data flows again. `found` is kept."""
+        """Pause the path MTU search until data flows again. The last result, `found`, is kept."""
         self.due, self._started, self.is_idle = NEVER, -NEVER, True
 
     def acknowledge(self, size: int) -> None:

@@ -1,4 +1,4 @@
-"""Path selection: chooses a peer's fastest endpoint or a relay, and sets its datagram size by the path MTU. Sans IO.
+"""Path selection: chooses a peer's fastest endpoint or a relay, and sets its datagram size by the path MTU. No I/O.
 
 A PING within the session proves that a path works in both directions. PINGs are sent when data gets no answer, when a
 session is new, and every two seconds while a relay is in use. A direct endpoint that answers always replaces a relay.
@@ -58,7 +58,7 @@ class MtuProbe(bytes):
 
 @dataclass(frozen=True, slots=True)
 class UnderlayFacts:
-    """Functions of an endpoint that depend on the machine.
+    """The machine-dependent functions that path selection uses to inspect an endpoint.
 
     `headers` returns the bytes of IP and UDP headers, `describe` the endpoint as text. `loops` says whether a datagram
     to the endpoint would enter the tunnel, `is_detour` whether the endpoint is a relayed address.
@@ -91,7 +91,7 @@ class PathSelection:
     # -- events from the tunnel
 
     def note_data_sent(self, peer: Peer, now: float) -> None:
-        """Note the first unanswered data to a peer: schedule a check of its path, and a search of the path MTU."""
+        """Schedule a path check and a path MTU search when data is first sent to a peer and is not yet answered."""
         path = peer.path
         if path.check_at == NEVER:  # the PINGs had stopped: one more round
             path.check_at, path.rounds = now + CHECK_AFTER, min(path.rounds, MAX_ROUNDS - 1)
@@ -115,7 +115,7 @@ class PathSelection:
             path.check_at = peer.check_at
 
     def follow(self, peer: Peer, source: Endpoint, now: float) -> None:
-        """Make the source of a peer's data its endpoint. Raises Refused (looped, relay_forged)."""
+        """Set a peer's endpoint to the source address of its data. Raises Refused (looped, relay_forged)."""
         check_relay_target(source, peer)
         if self._is_relayed(source):
             if not self._follows_relay(peer, source, now):
@@ -148,25 +148,25 @@ class PathSelection:
                 self._schedule_probe(peer, now)
 
     def try_candidates(self, peer: Peer, now: float) -> None:
-        """Try the new candidates of a peer, if it is reached through a relay."""
+        """Probe a peer's newly learned endpoints, if the peer is currently reached through a relay."""
         if self._is_relayed(peer.endpoint):
             self._schedule_probe(peer, now)
 
     def search_mtu(self, peer: Peer, now: float) -> None:
-        """Search the path MTU of a peer again, since large datagrams seem to get lost."""
+        """Restart path MTU discovery for a peer, because large datagrams seem to get lost."""
         if peer.uses_records and type(peer.endpoint) is not Via:
             peer.path.mtu.start(now)
             peer.wake = min(peer.wake, peer.path.mtu.due)
 
     def relays(self, peer: Peer, turn: int, now: float) -> list[Endpoint]:
-        """Return a few paths to a peer through directly connected relays, different ones for each `turn`."""
+        """Return a few relayed paths to a peer. Each value of `turn` selects other directly connected relays."""
         able = sorted(other.remote.public for other in self._table if other is not peer and self.can_relay(other, now))
         first = turn * MAX_RELAYS % len(able) if able else 0
         chosen = (able[first:] + able[:first])[:MAX_RELAYS]
         return [Via(relay, peer.remote.public) for relay in chosen]
 
     def can_relay(self, peer: Peer, now: float) -> bool:
-        """Return True if a peer can relay: a Kairos node with a session, which we reach directly."""
+        """Return True if a peer can be a relay: it must be a directly reachable Kairos node with a session."""
         is_direct = peer.endpoint is not None and type(peer.endpoint) is not Via
         return peer.uses_records and is_direct and self._usable(peer, now)
 
@@ -174,7 +174,7 @@ class PathSelection:
         self.reflexive.pop(public, None)
 
     def reflexive_endpoints(self) -> tuple[str, ...]:
-        """Return the endpoints from which peers receive our datagrams, the most frequent first.
+        """Return this node's endpoints as its peers see them, with the most often reported one first.
 
         Behind a NAT, others can reach us there. An endpoint needs two peers that report it, so one lying peer has no
         effect; unless only one peer reports any.
@@ -203,7 +203,7 @@ class PathSelection:
                 self._ping(peer, source, now)
 
     def receive_pong(self, session: Session, plain: bytes, now: float) -> None:
-        """Note that the path of a PING works. Raises Refused (malformed, unasked)."""
+        """Handle a PONG: mark the path of the matching PING as working. Raises Refused (malformed, unasked)."""
         peer, path = session.peer, session.peer.path
         ping = path.pings.pop(control_frames.token_of(plain), None)
         if ping is None:
@@ -238,7 +238,7 @@ class PathSelection:
         path.check_at, path.rounds = None, 0
 
     def _has_smaller_headers(self, endpoint: Endpoint, current: Endpoint | None) -> bool:
-        """Return True if a direct endpoint has smaller headers than the direct one in use."""
+        """Return True if a direct endpoint needs smaller IP headers than the peer's current direct endpoint."""
         if current is None or type(current) is Via:
             return False
         return self._facts.headers(endpoint) < self._facts.headers(current)
@@ -265,7 +265,7 @@ class PathSelection:
     # -- time
 
     def handle_timer(self, peer: Peer, now: float) -> None:
-        """Send the PINGs of a peer that are due."""
+        """Send the PINGs that are due to a peer."""
         path = peer.path
         if min(peer.check_at, path.probe_at, path.mtu.due) > now:
             return
@@ -283,7 +283,7 @@ class PathSelection:
             self._probe_sizes(peer, now)
 
     def _check(self, peer: Peer, now: float) -> None:
-        """Send a round of PINGs to all endpoints of a peer, from the second round on through relays too."""
+        """Send a round of PINGs to all endpoints of a peer. From the second round on, also send them through relays."""
         path = peer.path
         path.rounds += 1
         endpoints = [*self._direct_endpoints(peer), *filter(self._facts.is_detour, peer.candidates)]
@@ -352,6 +352,6 @@ class PathSelection:
 
 
 def check_relay_target(source: Endpoint, peer: Peer) -> None:
-    """Raises Refused (relay_forged) if a relay named another origin than the peer that sealed the datagram."""
+    """Raise Refused (relay_forged) if the sender that a relay reports is not the peer that encrypted the datagram."""
     if type(source) is Via and source.target != peer.remote.public:
         raise Refused(VpnDrop.RELAY_FORGED)

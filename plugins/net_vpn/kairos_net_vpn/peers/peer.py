@@ -40,7 +40,7 @@ Endpoint: TypeAlias = tuple[Any, ...]
 
 @dataclass(slots=True)
 class PendingHandshake:
-    """A handshake that we initiated, until the response arrives."""
+    """A handshake that this node initiated and that is waiting for the response."""
 
     peer: Peer
     index: int
@@ -172,7 +172,7 @@ class Peer:
         return f"Peer({self.remote.public.hex()[:8]}, {len(self.addresses)} addresses)"
 
     def owns(self, source: bytes) -> bool:
-        """Return True if this peer may send from a packed address (4 or 16 bytes): its own, or one in its subnets."""
+        """Return True if a packed source address (4 or 16 bytes) belongs to this peer or to one of its subnets."""
         return source in self.addresses or (
             self.allowed_prefixes is not None and self.allowed_prefixes.find(source) is True
         )
@@ -186,12 +186,12 @@ class Peer:
         return tuple(s for s in (self.current, self.previous, self.next) if s is not None)
 
     def destinations(self) -> tuple[Endpoint, ...]:
-        """Return the endpoints for an initiation: the best one at the first attempt, then all."""
+        """Return where to send a handshake initiation: the best endpoint at first, and all endpoints on retries."""
         known = dict.fromkeys((self.endpoint, *self.candidates) if self.endpoint else self.candidates)
         return tuple(known)[: 1 if self.attempts == 0 else MAX_CANDIDATES]
 
     def count_sent(self, size: int, *, data_at: float | None = None) -> None:
-        """Count a datagram that was sent to the peer. `data_at` is the time if it carries data."""
+        """Count a datagram that was sent to the peer. `data_at` is the send time, given only if it carries data."""
         self.sent += size
         self.owes_answer_since = None
         if data_at is not None and self.awaits_answer_since is None:
@@ -199,7 +199,7 @@ class Peer:
             self.wake = self.wake if self.has_silence_timer else min(self.wake, data_at)
 
     def count_received(self, size: int, *, data_at: float | None = None) -> None:
-        """Count an authenticated datagram from the peer. `data_at` is the time if it carries data."""
+        """Count an authenticated datagram from the peer. `data_at` is its arrival time, if it carries data."""
         self.received += size
         self.awaits_answer_since = None
         if data_at is not None and self.owes_answer_since is None:
@@ -207,7 +207,7 @@ class Peer:
             self.wake = self.wake if self.has_keepalive_timer else min(self.wake, data_at)
 
     def keep_alive(self, interval: float, now: float) -> None:
-        """Send the peer a persistent keepalive in each interval (0: none).
+        """Set the interval of the persistent keepalives to this peer. 0 turns them off.
 
         In WireGuard any other datagram delays the next keepalive. Here none does, since that would cost time for each
         datagram; the keepalive costs 32 bytes in an interval.
@@ -219,7 +219,7 @@ class Peer:
 
     @property
     def check_at(self) -> float:
-        """When to check the path with PINGs: CHECK_AFTER seconds after unanswered data, then at `path.check_at`."""
+        """The time of the next path check: CHECK_AFTER seconds after unanswered data, and later `path.check_at`."""
         if self.path.check_at is not None:
             return self.path.check_at
         return (
@@ -229,11 +229,11 @@ class Peer:
         )
 
     def keepalive_at(self, timing: Timing) -> float:
-        """When to send a keepalive, since the peer sent data and we have sent nothing."""
+        """The time at which to send a keepalive, if the peer has sent data and this node has not replied."""
         return self.owes_answer_since + timing.keepalive if self.owes_answer_since is not None else NEVER
 
     def silence_at(self, timing: Timing) -> float:
-        """When to begin a handshake, since we sent data and the peer has sent nothing."""
+        """The time at which to begin a new handshake, if this node has sent data and the peer has not replied."""
         return self.awaits_answer_since + timing.silence if self.awaits_answer_since is not None else NEVER
 
     def set_wake(self, timing: Timing) -> None:
@@ -290,14 +290,14 @@ class Session:
 
     @property
     def sealer(self) -> Sealer:
-        """The encryptor of records, created on first use."""
+        """The object that encrypts data for a Kairos peer. It is created on first use."""
         if self._sealer is None:
             self._sealer = Sealer(self._keys.send, self.remote_index, chacha=self.peer.chacha)
         return self._sealer
 
     @property
     def opener(self) -> Opener:
-        """The decryptor of records, created on first use."""
+        """The object that decrypts data from a Kairos peer. It is created on first use."""
         if self._opener is None:
             self._opener = Opener(self._keys.receive, self.peer.drops, self.peer.buffers)
         return self._opener
@@ -316,7 +316,7 @@ class Session:
         return self.sent >= spec.REKEY_AFTER_MESSAGES // 2 or counter >= MAX_COUNTER // 2
 
     def seal(self, packet: bytes) -> bytes:
-        """Seal a packet as a transport datagram; an empty packet is a keepalive.
+        """Encrypt a packet as a WireGuard transport datagram. An empty packet is a keepalive.
 
         The packet is padded to a multiple of 16 bytes, which hides its exact length, but not above the MTU (paper,
         5.4.6). The caller has checked the age of the session, and that `sent` is below REJECT_AFTER_MESSAGES.
@@ -328,7 +328,7 @@ class Session:
         return header + self._seal.encrypt(_NONCE_HEAD + header[8:], plaintext, None)
 
     def open(self, datagram: bytes) -> bytes:
-        """Return the padded packet of a transport datagram. Raises Refused (replayed, unseal).
+        """Decrypt a WireGuard transport datagram and return its padded packet. Raises Refused (replayed, unseal).
 
         The caller has checked the datagram's size and the session's age.
         """

@@ -1,4 +1,4 @@
-"""Relaying: sends datagrams to a peer through another peer, and forwards datagrams between two peers. Pure.
+"""Relaying: sends datagrams to a peer through another peer, and forwards datagrams between two peers. No I/O.
 
 A relayed datagram is sealed end to end. Between a node and the relay it is sealed once more, as a control frame in
 their session. So only members can use a relay, only the relay can forge the origin, and an observer sees only traffic
@@ -35,14 +35,14 @@ class Relaying:
         can_relay: Callable[[Peer, float], bool],
         connect: Callable[[Peer, float], None] = lambda peer, now: None,
     ) -> None:
-        """`connect` opens the tunnel to a target, so that the sender's next attempt can be relayed."""
+        """`connect` opens a tunnel to a target peer, so that the sender's next datagram can be relayed to it."""
         self._connect = connect
         self._table = table
         self._can_relay = can_relay
         self._quota = RateLimiter(RELAY_RATE, RELAY_RATE * RELAY_BURST)
 
     def wrap(self, wire: Sequence[bytes | memoryview], via: Via, now: float) -> tuple[Session, list[bytes]]:
-        """Return our session with the relay, and the RELAY frames for datagrams of one size (the last may be shorter).
+        """Wrap datagrams of one size (the last may be shorter). Return the relay's session and the RELAY frames.
 
         Raises Refused (no_relay).
         """
@@ -64,7 +64,7 @@ class Relaying:
             )
 
     def forward(self, session: Session, plain: bytes, source: Endpoint, now: float) -> tuple[Session, bytes]:
-        """Return the session with the target of a RELAY, and the RELAYED frame to send in it.
+        """Convert a RELAY frame into a RELAYED frame. Return the session with the target peer, and the new frame.
 
         Both have the same size, so traffic is not amplified. Raises Refused (malformed, relay_loop, relay_refused,
         relay_flood).

@@ -77,7 +77,7 @@ class Table:
         return self._pods.find(address) if self._pods is not None else None
 
     def cache_host(self, host: tuple[bytes, bytes], host_flow: HostFlow) -> None:
-        """Cache the flow to a host, if the host is the peer or its pod, and no MSS is clamped on the way."""
+        """Cache the flow to a host, if the host is the peer itself or one of its pods, and needs no MSS clamping."""
         peer, hosts = host_flow.session.peer, self.flows.hosts
         if not (peer.has_subnets or self.inside.routes) and peer is (self.find_host(host[1]) or self.find_pod(host[1])):
             if len(hosts) >= MAX_HOST_FLOWS:
@@ -99,7 +99,7 @@ class Table:
         standby: tuple[Prefix, ...] = (),
         pods: tuple[Prefix, ...] = (),
     ) -> None:
-        """Set the inner addresses (packed) and prefixes of a peer. Another peer that had one of them loses it.
+        """Set a peer's VPN addresses (packed) and prefixes. Any other peer that had one of them loses it.
 
         Packets from `standby` are admitted from the peer. Packets to them go to another peer, which has the route.
         """
@@ -147,7 +147,7 @@ class Table:
             peer.pending = None
 
     def add_next(self, session: Session) -> None:
-        """Store a session that we responded to, as `next`, until the peer uses it."""
+        """Store the session from a handshake that this node answered. It stays in `next` until the peer uses it."""
         self.flows.clear()
         peer = session.peer
         self._retire(peer.next)
@@ -155,7 +155,7 @@ class Table:
         self.sessions[session.index] = session
 
     def confirm(self, session: Session) -> None:
-        """Make a session the current one, and the current one the previous one.
+        """Make a session the peer's `current` session. The old current session becomes `previous`.
 
         If both nodes initiated together, our `next` session becomes the previous one instead, since the peer may use
         it as its current one.
@@ -184,7 +184,7 @@ class Table:
 def _replace(
     holders: dict[Prefix, Peer], peer: Peer, before: tuple[Prefix, ...], after: tuple[Prefix, ...]
 ) -> Prefixes[Peer] | None:
-    """Replace the prefixes of a peer; return the new lookup table, None when no peer has a prefix."""
+    """Replace the prefixes of a peer. Return the new lookup table, or None if no peer has a prefix."""
     for prefix in before:
         if holders.get(prefix) is peer:
             del holders[prefix]

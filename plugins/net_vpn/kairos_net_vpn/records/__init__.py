@@ -1,7 +1,7 @@
-"""Records: the encrypted packet format between two Kairos nodes, under the keys of one handshake. Pure.
+"""The format of the data that two Kairos nodes encrypt with the keys of a session. Its unit is the record. No I/O.
 
-    super-packet  plaintext from the kernel: one TCP or UDP header, and the payload of several packets (vnet.py)
-    record        the data of one send call: a super-packet, some whole packets, a loss report or a control frame
+    GSO packet    or super-packet: kernel plaintext with one TCP or UDP header and several packets' payload (vnet.py)
+    record        the data of one send call: a GSO packet, some whole packets, a loss report or a control frame
     group         the part of a record that the cipher seals in one call, with one tag; a record has one or more
 
 The ciphertext of a group is fragmented into `members` datagrams, all of one size but the last. Every datagram starts
@@ -29,15 +29,15 @@ nonces.
     kind     plaintext of a group
     PACKETS  entries [u16 length, little endian][frame]: small packets, each whole, a few in a datagram; ends with
              the datagram, or an entry of length 0
-    SUPER    [headers of the super-packet][slice of its payload]: slice g begins `stride x g` bytes in
+    SUPER    [headers of the GSO packet][slice of its payload]: slice g begins `stride x g` bytes in
     REPORT   [u32 groups lost][u32 datagrams arrived], little endian: what the peer received from us in the last second
     CONTROL  a control frame (control_frames.py): path probes, relayed datagrams, retransmit requests
 
 All groups of a SUPER but the last consist of full datagrams, so one send with UDP_SEGMENT carries the record. Each
-frame begins with the virtio header of `vnet.py`. Sizes on an IPv4 path with MTU 1500, a TCP super-packet, members = 8:
+frame begins with the virtio header of `vnet.py`. Sizes on an IPv4 path with MTU 1500, a TCP GSO packet, members = 8:
 
     group 8 x 1472 = 11776 = headers 8 x 16 + ciphertext 11632 + tag 16
-    ciphertext 11632 = headers of the super-packet 62 (virtio 10, IPv4 20, TCP 32) + slice 11570
+    ciphertext 11632 = headers of the GSO packet 62 (virtio 10, IPv4 20, TCP 32) + slice 11570
     60000 bytes of payload: 6 groups, 42 datagrams, 0.2 % repeated headers and tags
 
 The sender chooses the cipher: AES-256-GCM where its CPU supports AES, else ChaCha20-Poly1305. Each cipher has its

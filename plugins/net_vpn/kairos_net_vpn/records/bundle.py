@@ -1,4 +1,4 @@
-"""Bundles: many small frames in one datagram, and the UDP packets of one flow merged into a super-packet. Pure.
+"""Packs many small frames into one datagram (a bundle), and merges a UDP flow's packets into a GSO packet. No I/O.
 
 The frames are those queued at the TUN device at one moment. Packets of one flow stay in order. Packets of different
 flows may be reordered, as in any network. So a flow's packets are merged even if several flows are interleaved, and
@@ -55,9 +55,9 @@ MAX_MERGED = 64
 
 
 def bundle(runs: Iterable[FlowRun], room: int) -> Iterator[bytes]:
-    """Yield bundles of at most `room` bytes with all frames of the flow runs. A larger frame gets a bundle of its own.
+    """Pack the frames of all flows into bundles of at most `room` bytes. A larger frame gets a bundle of its own.
 
-    The packets of a run are merged into super-packets. That loses their IPv4 identification, which has no meaning in a
+    The packets of a run are merged into GSO packets. That loses their IPv4 identification, which has no meaning in a
     packet that may not be fragmented (RFC 6864).
     """
     entries: list[bytes | bytearray | memoryview] = []
@@ -84,7 +84,7 @@ def bundle(runs: Iterable[FlowRun], room: int) -> Iterator[bytes]:
 
 
 def bundle_tcp(frames: Iterable[memoryview], room: int) -> bytes | None:
-    """Bundle a few IPv4 TCP frames for one host. This is the fast path for acknowledgements.
+    """Pack a few IPv4 TCP frames for one host into one datagram. This is the fast path for acknowledgements.
 
     Returns None for other frames, or when they do not fit `room` bytes: then `find_runs` and `bundle` are needed.
     """
@@ -105,7 +105,7 @@ def bundle_tcp(frames: Iterable[memoryview], room: int) -> bytes | None:
 
 
 def unbundle(plain: memoryview, frames: list[memoryview]) -> None:
-    """Append views of the frames in a bundle to `frames`. Raises Refused (malformed) at the first bad entry."""
+    """Split a bundle of small frames and append each to `frames`. Raises Refused (malformed) at the first bad entry."""
     at, end, unpack = 0, len(plain), _LENGTH.unpack_from
     while at < end - 1:
         size = unpack(plain, at)[0]
@@ -121,7 +121,7 @@ def unbundle(plain: memoryview, frames: list[memoryview]) -> None:
 
 
 def find_runs(frames: Iterable[memoryview]) -> list[FlowRun]:
-    """Group frames into runs of the same UDP flow, ordered by the first frame of each run."""
+    """Sort frames into lists (runs) by UDP flow. The lists are in the order of their first frames."""
     runs: list[FlowRun] = []
     open_runs: dict[tuple[bytes, ...], FlowRun] = {}
     for frame in frames:
@@ -144,9 +144,9 @@ def _can_merge(flow: tuple[bytes, ...]) -> bool:
 
 
 def split_bulk(runs: list[FlowRun], room: int) -> tuple[list[FlowRun], list[FlowRun]]:
-    """Split off the flow run that has more than half of a burst's frames.
+    """Separate the UDP flow that has more than half of a burst's frames from the other flows.
 
-    Returns this run in pieces that become a super-packet each, and the other runs. A super-packet costs both ends one
+    Returns this run in pieces that become a GSO packet each, and the other runs. A GSO packet costs both ends one
     call of the cipher, and the receiver one system call. There are no pieces if no run has more than half, or if the
     run fits one datagram: several flows in a burst would each cost a send of its own.
     """
@@ -160,7 +160,7 @@ def split_bulk(runs: list[FlowRun], room: int) -> tuple[list[FlowRun], list[Flow
 
 
 def merge(run: FlowRun) -> memoryview | bytearray:
-    """Merge the packets of a flow run into a super-packet. Its checksums are updated as in RFC 1624."""
+    """Merge consecutive packets of one UDP flow into a GSO packet, and update the checksums as in RFC 1624."""
     if len(run) == 1:
         return run[0]
     first = run[0]

@@ -1,4 +1,4 @@
-"""Bundle templates: a fast path for datagrams of small packets that have the same layout as an earlier one. Pure.
+"""Caches the layout of a datagram of small packets, so that later ones with this layout need no parsing. No I/O.
 
 TCP acknowledgements arrive constantly, and have the same lengths and headers except for the TCP fields. A template
 caches the memory views of such a datagram and its frames, in the receive buffer and in the plaintext buffer. One
@@ -42,14 +42,14 @@ _NO_FIELDS = struct.Struct("")
 
 
 def prepare(datagram: memoryview, to: memoryview, decrypt: Decrypt) -> BundleTemplate:
-    """Return a template without frames for a datagram that is decrypted to the beginning of the buffer `to`."""
+    """Return a template, still without frames, that decrypts a datagram to the start of the buffer `to`."""
     plain = to[: len(datagram) - HEADER_SIZE - TAG]
     arguments = datagram[4:HEADER_SIZE], datagram[HEADER_SIZE:], None, plain
     return BundleTemplate(plain, decrypt, arguments, _NO_FIELDS, (), ())
 
 
 def with_frames(template: BundleTemplate, frames: Sequence[memoryview]) -> BundleTemplate | None:
-    """Add the frames of a datagram to its template. All of them must have been admitted unchanged.
+    """Add a datagram's frames to its template. All frames must have passed the admission check unchanged.
 
     Returns None if their admission depended on fields outside `traits`, or the datagram contains more than these
     frames.

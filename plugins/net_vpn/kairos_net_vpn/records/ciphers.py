@@ -1,4 +1,4 @@
-"""The record ciphers, AES-256-GCM and ChaCha20-Poly1305, with a separate key for each direction. Pure."""
+"""The ciphers for data between Kairos nodes: AES-256-GCM and ChaCha20-Poly1305, with one key per direction. No I/O."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ Decrypt: TypeAlias = Callable[[bytes | bytearray | memoryview, memoryview, None,
 
 
 def derive_key(key: bytes, *, chacha: bool) -> bytes:
-    """Derive the record key for one direction of a session from `key`, WireGuard's transport key for that direction."""
+    """Derive the data encryption key for one direction of a session from WireGuard's transport key, `key`."""
     label = b"kairos records v2 " + (b"chacha20-poly1305" if chacha else b"aes-256-gcm")
     return HKDF(algorithm=BLAKE2s(32), length=32, salt=None, info=label).derive(key)
 
 
 def derive_cipher(key: bytes, *, chacha: bool) -> Cipher:
-    """Return a cipher for the records of one direction of a session; `key` as for derive_key."""
+    """Return the data cipher for one direction of a session. `key` is WireGuard's transport key for that direction."""
     return new_cipher(derive_key(key, chacha=chacha), chacha=chacha)
 
 

@@ -1,4 +1,4 @@
-"""Control frames: the messages other than IP packets that two nodes exchange within a session. Pure.
+"""Control frames: the messages other than IP packets that two nodes exchange within a session. No I/O.
 
 Each is the plaintext of a CONTROL group, so it is authenticated:
 
@@ -44,7 +44,7 @@ the receiver compares each datagram with the following ones."""
 
 
 class RelayFrame(NamedTuple):
-    """The body of a RELAY or RELAYED: the public key of the other end, and datagrams of `size` bytes."""
+    """The body of a RELAY or RELAYED frame: the public key of the target or sender, and datagrams of `size` bytes."""
 
     key: bytes
     size: int
@@ -52,7 +52,7 @@ class RelayFrame(NamedTuple):
 
 
 class RetransmitRequest(NamedTuple):
-    """The missing datagrams of one group: the number of its record, the group in it, and the members."""
+    """A request to resend lost datagrams. It identifies them by record number, group number and member numbers."""
 
     number: int
     group: int
@@ -67,12 +67,12 @@ def kind_of(plain: bytes) -> int:
 
 
 def is_data(plain: bytes) -> bool:
-    """Return True if a control frame is a RELAY or RELAYED, which carries datagrams of other peers."""
+    """Return True if a control frame has the type RELAY or RELAYED. These carry the datagrams of other peers."""
     return plain[:1] in (b"\3", b"\4")
 
 
 def encode_ping(token: bytes, size: int = MIN_PING) -> bytes:
-    """Encode a PING of `size` bytes, at least MIN_PING."""
+    """Encode a PING frame that is padded to `size` bytes. The minimum size is MIN_PING."""
     return (bytes([PING]) + token).ljust(max(size, MIN_PING), b"\0")
 
 
@@ -81,7 +81,7 @@ def encode_pong(token: bytes, seen: str) -> bytes:
 
 
 def token_of(plain: bytes) -> bytes:
-    """Return the token of a PING or PONG. Raises Refused (malformed)."""
+    """Return the token that matches a PONG frame to its PING. Raises Refused (malformed)."""
     least = MIN_PING if plain[0] == PING else 1 + TOKEN
     if len(plain) < least or (plain[0] == PONG and len(plain) > MIN_PING):
         raise Refused(VpnDrop.MALFORMED)
@@ -98,7 +98,7 @@ def encode_relay_frame(kind: int, relayed: RelayFrame) -> bytes:
 
 
 def decode_relay_frame(plain: bytes) -> RelayFrame:
-    """Decode a RELAY or RELAYED. Raises Refused (malformed)."""
+    """Decode a RELAY or RELAYED control frame. Raises Refused (malformed)."""
     if len(plain) < RELAY_HEADER + MIN_DATAGRAM:
         raise Refused(VpnDrop.MALFORMED)
     _, key, size = _RELAY_HEADER.unpack_from(plain)
@@ -109,7 +109,7 @@ def decode_relay_frame(plain: bytes) -> RelayFrame:
 
 
 def encode_retransmit(requests: Sequence[RetransmitRequest]) -> bytes:
-    """Encode a RETRANSMIT for at most MAX_REQUESTS groups."""
+    """Encode a RETRANSMIT control frame with at most MAX_REQUESTS requests."""
     plain = bytearray([RETRANSMIT])
     for number, group, members in requests:
         plain += number.to_bytes(NUMBER, "little") + bytes((group, len(members))) + members
@@ -117,7 +117,7 @@ def encode_retransmit(requests: Sequence[RetransmitRequest]) -> bytes:
 
 
 def decode_retransmit(plain: bytes) -> list[RetransmitRequest]:
-    """Decode a RETRANSMIT. Raises Refused (malformed)."""
+    """Decode a RETRANSMIT control frame into its requests. Raises Refused (malformed)."""
     if len(plain) == _SINGLE_REQUEST and plain[-2] == 1:  # the usual case: one datagram
         return [RetransmitRequest(int.from_bytes(plain[1 : 1 + NUMBER], "little"), plain[1 + NUMBER], plain[-1:])]
     requests: list[RetransmitRequest] = []

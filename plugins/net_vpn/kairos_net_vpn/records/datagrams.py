@@ -42,7 +42,7 @@ path."""
 
 
 def allocate(size: int) -> memoryview:
-    """Return `size` bytes, all zero. A large buffer is an anonymous mapping, whose pages take memory once written.
+    """Allocate `size` zero bytes. A large buffer is an anonymous mmap, so its pages use memory only once written.
 
     Large buffers are sized for the worst burst, and mostly hold far less. A bytearray would be resident as a whole.
     """
@@ -65,8 +65,8 @@ WHOLE = slice(None)
 
 
 class Overlay(NamedTuple):
-    """The positions, in 8-byte words, of a group's datagram headers after the first, and of the saved ciphertext that
-    they overwrite. A header has two words, called its halves."""
+    """The positions, in 8-byte words, where datagram headers overwrite ciphertext and where that ciphertext is saved.
+    They cover each header of a datagram group but the first. A header has two words, called halves."""
 
     first_halves: slice
     second_halves: slice
@@ -75,13 +75,13 @@ class Overlay(NamedTuple):
 
 
 def can_overlay(size: int, members: int) -> bool:
-    """Return True if a group of `members` datagrams of `size` bytes can have its headers over the ciphertext."""
+    """Return True if the headers of `members` datagrams of `size` bytes can be written over their ciphertext."""
     return members == 1 or (not size % WORD and HEADER_SIZE * members <= size)
 
 
 @lru_cache(maxsize=1024)
 def overlay(start: int, size: int, members: int) -> Overlay:
-    """Return the header positions of a group that starts at byte `start`, a multiple of 8. Requires `can_overlay`."""
+    """Return the header positions for datagrams that start at byte `start`, a multiple of 8. Requires `can_overlay`."""
     begin, stride = start // WORD, size // WORD
     end, others = begin + stride * members, members - 1
     return Overlay(
@@ -93,19 +93,19 @@ def overlay(start: int, size: int, members: int) -> Overlay:
 
 
 def save_covered(words: memoryview, places: Overlay) -> None:
-    """Save the ciphertext that the datagram headers of a group are about to overwrite."""
+    """Save the ciphertext bytes that the datagram headers are about to overwrite."""
     words[places.first_saved] = words[places.first_halves]
     words[places.second_saved] = words[places.second_halves]
 
 
 def restore_covered(words: memoryview, places: Overlay) -> None:
-    """Put the saved ciphertext back over the headers of a group. The saved copy stays, so this may be repeated."""
+    """Restore the ciphertext bytes that the datagram headers overwrote. It is safe to call this more than once."""
     words[places.first_halves] = words[places.first_saved]
     words[places.second_halves] = words[places.second_saved]
 
 
 class ReceiveBuffer(Buffer):
-    """The result of one receive call: `length` bytes, `count` datagrams of `size` bytes, the last with `tail` bytes."""
+    """The `length` bytes of one receive call: `count` datagrams of `size` bytes each; the last has `tail` bytes."""
 
     __slots__ = ("_headers", "count", "length", "size", "tail")
 
@@ -130,7 +130,7 @@ class ReceiveBuffer(Buffer):
 
     @property
     def headers(self) -> bytearray:
-        """A copy of all datagram headers, concatenated on first use. Omits a last datagram shorter than a header."""
+        """A copy of all datagram headers, built on first use. The last datagram is skipped if its header is cut off."""
         if self._headers is None:
             self._headers = self._gather(self.count - (self.tail < HEADER_SIZE))
         return self._headers
@@ -148,6 +148,6 @@ class ReceiveBuffer(Buffer):
         return headers
 
     def datagram(self, at: int) -> memoryview:
-        """Return a view of one datagram, by its number from 0."""
+        """Return a memoryview of one datagram, selected by its zero-based index."""
         start = at * self.size
         return self.octets[start : start + (self.size if at < self.count - 1 else self.tail)]

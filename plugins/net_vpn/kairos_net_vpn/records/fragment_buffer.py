@@ -1,4 +1,4 @@
-"""Fragment buffers: reassemble a group whose datagrams arrive in several receive calls. Pure.
+"""Buffers that reassemble an encrypted message whose datagrams arrive in several receive calls. No I/O.
 
 The buffers are pooled. Otherwise the allocator would return 60 kB to the kernel each time, and allocating them again
 would take as long as filling them.
@@ -23,7 +23,7 @@ OPENED_SIZE = 4 * MAX_GROUP
 
 
 class BufferPool:
-    """A pool of buffers that hold one group each. A returned buffer stays readable until the next `take`.
+    """A pool of reassembly buffers, each for one datagram group. A released buffer is readable until the next `take`.
 
     Plaintext that is delivered immediately is decrypted into `opened`, and is valid until the next receive call.
     """
@@ -38,13 +38,13 @@ class BufferPool:
         return self._spare.pop() if self._spare else Buffer(GROUP_BUFFER_SIZE)
 
     def give_back(self, buffer: Buffer) -> None:
-        """Return a buffer to the pool. `take` returns the latest one first, since it is in the CPU's cache."""
+        """Release a buffer to the pool. `take` reuses the newest buffer first, since it is still in the CPU cache."""
         if len(self._spare) < MAX_SPARE_BUFFERS:
             self._spare.append(buffer)
 
 
 class Fragment(NamedTuple):
-    """The datagrams of one group in one receive.
+    """The part of a datagram group (one encrypted message) that arrived in one receive call.
 
     `received` has their numbers in the group, ascending. `name` is the header of the group's first datagram. The group
     has `members` datagrams of `size` bytes; the last may be shorter.
@@ -58,7 +58,7 @@ class Fragment(NamedTuple):
 
 
 class FragmentBuffer:
-    """The datagrams of an incomplete group that have arrived, each at its place in `buffer`, with its header."""
+    """Collects the datagrams of one encrypted message (a group), each with its header at its position in `buffer`."""
 
     __slots__ = (
         "_arrived",
@@ -79,7 +79,7 @@ class FragmentBuffer:
     )
 
     def __init__(self, name: bytes, members: int, counter: int, group: int, buffer: Buffer) -> None:
-        """Create an empty buffer for group number `group` of a record. `name` is the header of its first datagram."""
+        """Create an empty buffer for a record's datagram group number `group`. `name` is the group's first header."""
         self.name, self.members = name, members
         self._arrived = 0
         """Bit i is set when datagram i of the group has arrived."""
@@ -98,7 +98,7 @@ class FragmentBuffer:
         self.request_id, self.requested_at, self.first_requested_at = 0, 0.0, 0.0
 
     def __len__(self) -> int:
-        """Return how many datagrams of the group have arrived."""
+        """Return how many datagrams this buffer has received."""
         return self._arrived.bit_count()
 
     @property
@@ -107,20 +107,20 @@ class FragmentBuffer:
 
     @property
     def is_front(self) -> bool:
-        """Whether the members that have arrived are the first ones, without a gap."""
+        """Whether the datagrams received so far start at the first one and have no gap."""
         return not self._arrived & self._arrived + 1
 
     @property
     def is_awaited(self) -> bool:
-        """Whether requested datagrams may still arrive."""
+        """Whether a retransmission was requested and may still arrive."""
         return self.requests > 0 and not self.is_hopeless
 
     def has_any(self, first: int, count: int) -> bool:
-        """Return True if any of `count` members from `first` on has arrived."""
+        """Return True if any of the `count` datagrams that start at number `first` has arrived."""
         return bool(self._arrived >> first & ((1 << count) - 1))
 
     def missing(self, *, is_passed: bool) -> list[int]:
-        """Return the numbers of the datagrams that are presumed lost: those missing before one that has arrived.
+        """Return the numbers of the datagrams that are presumed lost because a later datagram has arrived.
 
         `is_passed` means that a later group has arrived; then all missing datagrams are presumed lost.
         """
@@ -134,7 +134,7 @@ class FragmentBuffer:
         return members
 
     def add_members(self, first: int, count: int, wire: memoryview, size: int) -> None:
-        """Add `count` consecutive members of `size` bytes; the last member of the group may be shorter.
+        """Add `count` consecutive datagrams of `size` bytes. The last datagram of a group may be shorter.
 
         Raises Refused (malformed) for sizes that no group can have. Members that arrived before stay.
         """
@@ -154,7 +154,7 @@ class FragmentBuffer:
         self._arrived |= ((1 << count) - 1) << first
 
     def can_add(self, piece: Fragment) -> bool:
-        """Return True if all members of a fragment are new, have the size of the others, and have a known place."""
+        """Return True if all datagrams of a fragment are new, have the expected size, and have a known position."""
         span = (2 << piece.received[-1]) - (1 << piece.received[0])
         return not self._arrived & span and self.size in (0, piece.size) and not self._tail
 
@@ -180,7 +180,7 @@ class FragmentBuffer:
         self._arrived |= has
 
     def close(self) -> None:
-        """Move the last datagram of a complete group into place. Raises Refused (malformed) above MAX_GROUP bytes."""
+        """Move the last datagram into place once all have arrived. Raises Refused (malformed) above MAX_GROUP bytes."""
         if self._tail:
             at = (self.members - 1) * self.size
             self.length = at + len(self._tail)
@@ -214,5 +214,5 @@ _ALL = [frozenset(range(members)) for members in range(MAX_MEMBERS + 1)]
 
 
 def max_group_length(members: int) -> int:
-    """Return how many bytes a group of `members` datagrams may have, with its headers."""
+    """Return the maximum total size in bytes of `members` datagrams that form one group, including headers."""
     return MAX_GROUP + members * HEADER_SIZE

@@ -1,6 +1,6 @@
-"""Header templates: recognise a record whose headers differ from an earlier record's only in the number. Pure.
+"""Caches the datagram headers of a GSO packet, to recognise later ones that differ only in the counter. No I/O.
 
-The super-packets of a stream have the same size and layout. Comparing all headers in one step takes a third of the time
+The GSO packets of a stream have the same size and layout. Comparing all headers in one step takes a third of the time
 of parsing them.
 """
 
@@ -21,7 +21,7 @@ _MEMBERS = bytes(range(MAX_MEMBERS))
 
 
 class TemplateViews(NamedTuple):
-    """Views of a record of one group in the receive buffer.
+    """Memory views of the fields in the receive buffer, for a record that was encrypted in one piece.
 
     `second` is the second half of the first header. There are `others` further headers, whose first halves must equal
     `expected`; `first_halves` and `second_halves` are their halves, `first_saved` and `second_saved` the ciphertext
@@ -42,7 +42,7 @@ class TemplateViews(NamedTuple):
 
 
 class HeaderTemplate:
-    """The headers of a complete record of `datagrams` datagrams with `size` bytes, at the beginning of a buffer."""
+    """The expected headers of one encrypted GSO packet: `datagrams` datagrams of `size` bytes at a buffer's start."""
 
     __slots__ = (
         "_expected",
@@ -84,7 +84,7 @@ class HeaderTemplate:
         """The number of the record that matched last."""
 
     def matches(self, words: memoryview) -> bool:
-        """Return True if a buffer begins with a record that matches this template, and set `number` to its number."""
+        """Return True if a buffer's first datagrams match this template, and store their counter in `number`."""
         second = words[_SECOND].tobytes()
         if (
             words[self.first_halves].tobytes() != self._expected
@@ -96,7 +96,7 @@ class HeaderTemplate:
         return True
 
     def views(self, wire: ReceiveBuffer, frame: memoryview) -> TemplateViews:
-        """Return views of a matching record of one group in a receive buffer; `frame` is where its plaintext goes."""
+        """Return memory views of a matching single-group record in a receive buffer. `frame` receives the plaintext."""
         octets, words, (begin, place) = wire.octets, wire.words, self.places[0]
         return TemplateViews(
             self,
@@ -113,7 +113,7 @@ class HeaderTemplate:
         )
 
     def find_fragment(self, wire: ReceiveBuffer) -> Fragment | None:
-        """Return the fragment in a receive that has some datagrams of a matching record of one group; else None.
+        """Return the received datagrams as a Fragment if they are part of a matching single-group record, else None.
 
         After a lost datagram the kernel's GRO begins a new receive for IPv4, but not for IPv6. So datagrams may be
         missing in the middle.
@@ -146,14 +146,14 @@ class HeaderTemplate:
         return Fragment(self._first_half + second, int.from_bytes(second[2:], "little"), received, datagrams, size)
 
     def restore(self, words: memoryview) -> None:
-        """Write the headers of the record that matched last over the ciphertext again."""
+        """Write the datagram headers of the last match back over the ciphertext."""
         second = self._stride + self.number.to_bytes(6, "little")
         words[self.first_halves] = memoryview(self._expected).cast("Q")
         words[self._second_halves] = memoryview(second * self.datagrams).cast("Q")
 
 
 class HeaderTemplates:
-    """The cache of a session's templates, by the number of their datagrams."""
+    """The cache of a session's header templates, keyed by the number of datagrams."""
 
     __slots__ = ("_known", "latest")
 
@@ -170,7 +170,7 @@ class HeaderTemplates:
         return latest if latest is not None and latest.datagrams == datagrams else self._known.get(datagrams)
 
     def learn(self, run: GroupRun) -> None:
-        """Cache a template of a group run, if the run is a complete record at the beginning of a receive.
+        """Cache the headers of `run` as a template, if it is a complete record at the start of the receive buffer.
 
         The size of its datagrams must be a multiple of 8.
         """

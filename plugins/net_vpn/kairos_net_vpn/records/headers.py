@@ -1,4 +1,4 @@
-"""The datagram headers of a record. The format is described in the package's docstring. Pure."""
+"""Builds the 16-byte headers of encrypted datagrams. The package's docstring describes the format. No I/O."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _COLUMN = [bytes([value]) * MAX_DATAGRAMS for value in range(256)]
 
 @lru_cache(maxsize=4096)
 def _columns(members: int, count: int, group: int) -> tuple[bytes, bytes, bytes, int]:
-    """Return the columns `members`, `member` and `group` of `count` headers, and where the last group begins."""
+    """Return the fields `members`, `member` and `group` for `count` headers, and where the last group begins."""
     last = (count - 1) // members * members
     sizes = bytes([members]) * last + bytes([count - last]) * (count - last)
     groups = bytes((group + i // members) & 0xFF for i in range(count))
@@ -33,7 +33,7 @@ def _columns(members: int, count: int, group: int) -> tuple[bytes, bytes, bytes,
 
 
 def build_headers(head: bytes | bytearray, members: int, count: int, *, is_last: bool) -> bytearray:
-    """Return the headers of `count` consecutive datagrams of a record; `head` is the header of the first.
+    """Return the headers for `count` consecutive datagrams, derived from the first header, `head`.
 
     `is_last` says that the record ends with these datagrams. Writes one byte column at a time, in 1 us.
     """
@@ -45,7 +45,7 @@ def build_headers(head: bytes | bytearray, members: int, count: int, *, is_last:
 
 
 def read_report(plain: memoryview) -> tuple[int, int]:
-    """Return the numbers of a REPORT: groups lost and datagrams arrived. Raises Refused (malformed)."""
+    """Parse a loss report: the counts of lost datagram groups and of received datagrams. Raises Refused (malformed)."""
     if len(plain) < REPORT_BODY.size:
         raise Refused(VpnDrop.MALFORMED)
     lost, arrived = REPORT_BODY.unpack_from(plain)

@@ -1,6 +1,6 @@
-"""How a super-packet is divided into groups and datagrams, with all fields of their headers but the number. Pure.
+"""Describes how a GSO packet is split into encrypted datagrams, with all header fields except the counter. No I/O.
 
-Most super-packets of a stream have one size, and so one layout; `peers/flow_cache.py` caches it. The receiver caches a
+Most GSO packets of a stream have one size, and so one layout; `peers/flow_cache.py` caches it. The receiver caches a
 `HeaderTemplate` instead.
 """
 
@@ -12,9 +12,9 @@ from kairos_net_vpn.records.datagrams import Overlay
 
 
 class GroupSizes(NamedTuple):
-    """The sizes of a record's groups.
+    """The sizes of the pieces (groups) into which a GSO packet is split for encryption.
 
-    `members` is the number of datagrams in a group, `header` the bytes of the super-packet's headers, `stride` the
+    `members` is the number of datagrams in a group, `header` the bytes of the GSO packet's headers, `stride` the
     bytes of payload in a group, `plain` the bytes of its plaintext.
     """
 
@@ -25,7 +25,7 @@ class GroupSizes(NamedTuple):
 
 
 class GroupLayout(NamedTuple):
-    """The position of a single-group record in its send buffer, and the first 8 bytes of its headers.
+    """The send buffer offsets, and the first 8 bytes of each header, for a GSO packet encrypted in one piece.
 
     `first_half` belongs to the first header, `first_halves` to the others. The record ends with the ciphertext.
     """
@@ -37,7 +37,7 @@ class GroupLayout(NamedTuple):
 
 
 class RecordLayout(NamedTuple):
-    """The layout of all super-packets of one length that are sent in datagrams of `size` bytes.
+    """Describes how every GSO packet of a given length is split into datagrams of `size` bytes.
 
     `first_halves` are the first halves of all headers. The second half of each is `stride` (2 bytes) and the number.
     `single_group` is set for a record of one group only.

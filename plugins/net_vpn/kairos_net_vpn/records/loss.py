@@ -1,4 +1,4 @@
-"""Loss reports: the receiver counts lost groups, and the sender adapts the number of datagrams in a group. Pure.
+"""Reports packet loss to the sender, which then adapts how many datagrams it encrypts as one group. No I/O.
 
 A group is lost when one of its datagrams is lost and not retransmitted (`retransmit_requests.py`). Large groups need
 less CPU time (one cipher call, one copy of the headers); small groups lose less data. While data flows, the receiver
@@ -34,7 +34,7 @@ OLD_WEIGHT = 0.5
 
 
 class LossCounter:
-    """The receiver's counters of one session, for its loss reports."""
+    """Counts the received and lost data of one session, for the receiver's loss reports."""
 
     __slots__ = ("_due", "_reported", "datagrams", "earliest_report", "highest", "opened")
 
@@ -50,21 +50,21 @@ class LossCounter:
         """The earliest time of the next report."""
 
     def note(self, counter: int, groups: int, datagrams: int) -> None:
-        """Count `groups` authenticated groups with `datagrams` datagrams. `counter` is that of the last group."""
+        """Count `groups` decrypted datagram groups with `datagrams` datagrams in all. `counter` is the last group's."""
         if counter > self.highest:  # noqa: PLR1730 - max() takes three times as long, for each packet
             self.highest = counter
         self.opened += groups
         self.datagrams += datagrams
 
     def is_due(self, now: float) -> bool:
-        """Return True if a report is due: after REPORT_INTERVAL, or after EARLY_REPORT_DATAGRAMS datagrams."""
+        """Return True if a loss report is due: after REPORT_INTERVAL, or after EARLY_REPORT_DATAGRAMS datagrams."""
         if now < self.earliest_report:
             return False
         arrived = self.datagrams - self._reported[2]
         return arrived >= EARLY_REPORT_DATAGRAMS or (arrived > 0 and now >= self._due)
 
     def take(self, now: float, waiting: int = 0) -> tuple[int, int]:
-        """Return a report: groups lost and datagrams arrived since the last one.
+        """Return how many datagram groups were lost and how many datagrams arrived since the last loss report.
 
         `waiting` groups are incomplete and not counted as lost.
         """
@@ -91,15 +91,15 @@ class LossEstimate:
         self._open_probes = 0
 
     def note_stored(self, datagrams: int) -> None:
-        """Count datagrams that were sent and stored: each raises the number that may be retransmitted."""
+        """Count datagrams that were stored for retransmission. Each one increases the peer's retransmission quota."""
         self._credit = min(MAX_RETRANSMIT_CREDIT, self._credit + datagrams * RETRANSMIT_SHARE)
 
     def note_request(self) -> None:
-        """Note a retransmit request of the peer: from now on sent datagrams are stored."""
+        """Note that the peer requested a retransmission, so that sent datagrams are stored from now on."""
         self._quiet, self.stores_sent = 0, True
 
     def take_credit(self) -> bool:
-        """Use the credit for one retransmitted datagram. Return False if there is none."""
+        """Take one datagram from the peer's retransmission quota. Return False if the quota is used up."""
         if self._credit < 1:
             return False
         self._credit -= 1
@@ -114,7 +114,7 @@ class LossEstimate:
         self._open_probes = max(0, self._open_probes - 1)
 
     def learn(self, lost: int, arrived: int) -> int:
-        """Update the estimate from a loss report; return the number of lost groups, excluding path MTU probes.
+        """Update the loss estimate from a report. Return the number of lost datagram groups, without MTU probes.
 
         A report about few datagrams has less weight.
         """

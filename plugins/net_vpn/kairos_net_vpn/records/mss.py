@@ -1,8 +1,8 @@
-"""MSS clamping: lowers the maximum segment size that TCP connections through the tunnel agree on. Pure.
+"""MSS clamping: lowers the maximum segment size that TCP connections through the tunnel agree on. No I/O.
 
 - `clamp`, for connections that the tunnel forwards, to fit its MTU. Both hosts may be in networks with a larger
   MTU, and many networks filter the ICMP message that reports the smaller one (RFC 1191).
-- `fit_one_send`, for all connections, by a few bytes, so that their longest super-packets fit one send once sealed.
+- `fit_one_send`, for all connections, by a few bytes, so that their longest GSO packets fit one send once sealed.
   Two sends for each take 1.7 times as long.
 
 Sources: RFC 9293, 3.7.1; RFC 1624 for the checksum.
@@ -42,7 +42,7 @@ def clamp(frame: memoryview, mtu: int) -> None:
 
 
 def fit_one_send(frame: memoryview) -> None:
-    """Lower the MSS option of a TCP SYN, in place, so that the longest super-packets of its peer fit one send.
+    """Lower the MSS option of a TCP SYN in place, so that the largest resulting GSO packet fits one send call.
 
     Other frames do not change.
     """
@@ -52,7 +52,7 @@ def fit_one_send(frame: memoryview) -> None:
 
 @lru_cache(maxsize=256)
 def _fitting(mss: int, ip_header: int) -> int:
-    """Return the largest MSS up to `mss` for which a super-packet of whole segments fits in MAX_ONE_SEND bytes.
+    """Return the largest MSS up to `mss` with which a GSO packet of full segments fits in MAX_ONE_SEND bytes.
 
     Returns `mss` if no nearby value fits, which is always the case below 970 bytes.
     """
@@ -65,7 +65,7 @@ def _fitting(mss: int, ip_header: int) -> int:
 
 
 def _lower(frame: memoryview, limit_of: Callable[[int, int], int]) -> None:
-    """Lower the MSS of a SYN to `limit_of(mss, bytes of the IP header)`, if it is larger."""
+    """Lower the MSS option of a TCP SYN to the limit that `limit_of(mss, IP header length)` returns."""
     packet = frame[VNET_HEADER:]
     at = _tcp(packet)
     if at is None or not packet[at + 13] & _SYN:

@@ -1,8 +1,8 @@
-"""The opener: decrypts the datagrams of records into frames for the TUN device. Pure.
+"""Decrypts the datagrams from a Kairos peer into frames for the TUN device. No I/O.
 
 The groups of a run are decrypted in reverse order into one buffer, each `stride` bytes after the previous one. The end
-of each slice overwrites the headers of the next, which leaves one super-packet without a copy. A run that lacks the
-start or the end of its record gets corrected headers, and becomes a separate super-packet.
+of each slice overwrites the headers of the next, which leaves one GSO packet without a copy. A run that lacks the
+start or the end of its record gets corrected headers, and becomes a separate GSO packet.
 
 Nothing is decrypted in place: `cryptography` rejects overlapping buffers, and a second buffer costs no extra time.
 """
@@ -39,7 +39,7 @@ _SECOND_HALF = struct.Struct("<8xQ")
 
 
 class Opener:
-    """Decrypts the records of one session. Counts rejected datagrams in `drops`; allocates from the pool `buffers`.
+    """Decrypts the datagrams of one session, using the pool `buffers`. Counts rejected datagrams in `drops`.
 
     Returned frames are views of `buffers.opened`, unless a method documents otherwise.
     """
@@ -74,20 +74,20 @@ class Opener:
         return self._requests.choose(self.reassembler, self.losses, now)
 
     def first_awaited(self, now: float) -> int | None:
-        """Return the counter of the first incomplete group that holds back later super-packets, or None."""
+        """Return the counter of the first incomplete datagram group that later GSO packets wait for, or None."""
         return self._requests.first_awaited(self.waiting.values(), now) if self.waiting else None
 
     def check_requests_at(self, now: float) -> float | None:
-        """Return when to check the retransmit requests if nothing arrives earlier, or None if no request is open."""
+        """Return the time of the next check for unanswered retransmit requests, or None if none is pending."""
         is_awaited = self.held or any(fragments.is_awaited for fragments in self.waiting.values())
         return now + self._requests.timeout if is_awaited else None
 
     def take_report(self, now: float) -> tuple[int, int]:
-        """Return the loss report: groups lost and datagrams arrived since the last one. Call it if `losses.is_due`."""
+        """Return the counts of lost groups and received datagrams since the last report. Call if `losses.is_due`."""
         return self.losses.take(now, self.reassembler.count_before(self.losses.highest) if self.waiting else 0)
 
     def open(self, wire: ReceiveBuffer, span: Span) -> Iterator[memoryview]:
-        """Yield the frames in a range of datagrams, which all carry this session's index. Never raises.
+        """Decrypt a range of datagrams that belong to this session, and yield their frames. Never raises.
 
         A frame is valid until the next one is taken from the iterator.
         """
@@ -105,7 +105,7 @@ class Opener:
             at += used
 
     def open_by_template(self, views: TemplateViews, decrypt: Decrypt, to: Buffer | None = None) -> memoryview | None:
-        """Fast path: decrypt a single-group record whose first word, length and datagram size match `views`.
+        """Fast path: decrypt a single-group GSO packet whose first 8 bytes, length and datagram size match `views`.
 
         Decrypts into `to` if given. Returns None, and changes nothing, if a header differs from the template, the
         counter is not the highest so far, or authentication fails; then `open` must parse the datagrams. Four times as
@@ -154,7 +154,7 @@ class Opener:
         return frame
 
     def open_by_known_template(self, wire: ReceiveBuffer) -> tuple[memoryview, HeaderTemplate] | None:
-        """Decrypt a super-packet that matches a cached header template; return its frame and the template, or None."""
+        """Decrypt a GSO packet that matches a cached header template; return its frame and the template, or None."""
         template = self._templates.find(wire.count)
         if template is None or template.size != wire.size or not template.matches(wire.words):
             return None
@@ -177,7 +177,7 @@ class Opener:
         return self._out[:length], template
 
     def _open_slices(self, wire: ReceiveBuffer, template: HeaderTemplate, end: int) -> bool:
-        """Decrypt the groups of a super-packet in reverse order. Return False if one is replayed. Raises InvalidTag."""
+        """Decrypt the slices of a GSO packet in reverse order. Return False for a replay. Raises InvalidTag."""
         octets, out, is_fresh = wire.octets, self._out, self._window.is_fresh
         if not all(is_fresh(template.number + group) for group in range(template.groups)):
             return False
@@ -191,7 +191,7 @@ class Opener:
         return True
 
     def store_fragment(self, wire: ReceiveBuffer) -> FragmentBuffer | None:
-        """Store the received part of a super-packet, if it matches a header template.
+        """Store the received part of a GSO packet, if it matches a header template.
 
         Returns the fragment buffer with all datagrams of the group so far; None without a match.
         """
@@ -210,7 +210,7 @@ class Opener:
         return None
 
     def open_reassembled(self, fragments: FragmentBuffer, to: Buffer) -> memoryview | None:
-        """Decrypt a reassembled single-group super-packet into `to`. If rejected, count the drop and return None."""
+        """Decrypt a reassembled single-group GSO packet into `to`. If it is rejected, count a drop and return None."""
         octets, members, counter = fragments.buffer.octets, fragments.members, fragments.counter
         begin, end = HEADER_SIZE * members, fragments.length
         restore_covered(fragments.buffer.words, overlay(0, fragments.size, members))
@@ -231,7 +231,7 @@ class Opener:
         return frame
 
     def _open_single(self, octets: memoryview, start: int, end: int) -> memoryview:
-        """Decrypt a group in a single datagram, from `start` to `end` in the receive; return its plaintext.
+        """Decrypt the single datagram from byte `start` to `end` of the receive buffer, and return its plaintext.
 
         The plaintext has the same offset in `buffers.opened`. Raises InvalidTag, Refused.
         """
@@ -250,11 +250,11 @@ class Opener:
         return plain
 
     def decrypt_of(self, kind: int) -> Decrypt:
-        """Return the function that decrypts groups with this `kind` field."""
+        """Return the decryption function for the cipher that the header field `kind` selects."""
         return (self._chacha if kind & CHACHA else self._aes).decrypt_into
 
     def open_by_bundle_template(self, wire: ReceiveBuffer, template: BundleTemplate) -> bool:
-        """Decrypt a single datagram, the first group of its record, by a template. Return False if it is rejected."""
+        """Decrypt one datagram, the first of its record, using a cached template. Return False if it is rejected."""
         window = self._window
         counter = _SECOND_HALF.unpack_from(wire.octets)[0] >> 16
         is_next = counter == window.highest + 1
@@ -277,7 +277,7 @@ class Opener:
         return True
 
     def open_packets(self, wire: ReceiveBuffer, span: Span) -> list[memoryview]:
-        """Return the frames in a range of datagrams that `count_single` has found to be PACKETS groups, one in each."""
+        """Decrypt a range of datagrams and return their frames. `count_single` has checked that each is standalone."""
         frames: list[memoryview] = []
         for place in range(span.first, span.end):
             start = place * wire.size
@@ -291,7 +291,7 @@ class Opener:
         return frames
 
     def _open(self, run: GroupRun, frames: list[memoryview]) -> None:
-        """Open a group run and append its frames. Raises Refused; the frames appended before are valid."""
+        """Decrypt the datagrams of `run` and append their frames. Raises Refused; earlier frames stay valid."""
         kind, out = run.head.kind & KIND, self._out
         last_size = run.last_ciphertext_size
         if last_size < TAG:
@@ -313,7 +313,7 @@ class Opener:
             raise Refused(VpnDrop.MALFORMED)
 
     def _open_super(self, run: GroupRun, last_size: int, frames: list[memoryview]) -> None:
-        """Open a run of super-packet groups in reverse order, and append its frame. Raises Refused (malformed)."""
+        """Decrypt the slices of a GSO packet in reverse order, and append the frame. Raises Refused (malformed)."""
         stride, plain, end = run.head.stride, run.ciphertext_size - TAG, run.groups
         has_gaps = end > 1 and stride > plain  # a gap would expose old plaintext of another peer
         if has_gaps or (end - 1) * stride + run.ciphertext_size > 2 * MAX_GROUP:
@@ -328,7 +328,7 @@ class Opener:
             self._templates.learn(run)
 
     def _open_accepted(self, run: GroupRun, last_size: int, frames: list[memoryview]) -> None:
-        """Decrypt a run in which some groups are rejected. The groups between those become separate super-packets.
+        """Decrypt a GSO packet with some rejected slices. Each series of valid slices becomes its own GSO packet.
 
         A rejected group has overwritten the headers of the next group, so that one is decrypted again. Earlier groups
         will overwrite the start of the following frame, so that frame is copied. Raises Refused.
@@ -348,9 +348,9 @@ class Opener:
             frames.append(self._finish(run, (0, end), last_size if end == run.groups else plain))
 
     def _finish(self, run: GroupRun, part: tuple[int, int], last_size: int) -> memoryview:
-        """Accept the groups `first` to before `end` of a run, and return their frame.
+        """Mark a GSO packet's slices from `first` to `end` (exclusive) as received, and return them as one frame.
 
-        Corrects the headers if the groups are not a complete super-packet. Raises Refused (malformed).
+        Corrects the headers if the groups are not a complete GSO packet. Raises Refused (malformed).
         """
         first, end = part
         self._accept(run, first, end)
@@ -368,13 +368,13 @@ class Opener:
         return frame
 
     def _open_group(self, run: GroupRun, i: int, at: int) -> None:
-        """Decrypt group `i` of a run to byte `at` of the output buffer. Raises Refused (replayed, unseal)."""
+        """Decrypt datagram group `i` to byte `at` of the output buffer. Raises Refused (replayed, unseal)."""
         if not self._window.is_fresh(run.counter + i):
             raise Refused(VpnDrop.REPLAYED)
         self._decrypt(run, i, at)
 
     def _decrypt(self, run: GroupRun, i: int, at: int) -> None:
-        """Decrypt group `i`. If it raises Refused (unseal), unauthenticated plaintext is at `at`: do not use it."""
+        """Decrypt datagram group `i` to offset `at`. After Refused (unseal), discard the unauthenticated output."""
         sealed = run.sealed(i)
         nonce, out = run.nonce + i * run.nonce_step, self._out[at : at + len(sealed) - TAG]
         try:
@@ -383,7 +383,7 @@ class Opener:
             raise Refused(VpnDrop.UNSEAL) from None
 
     def _accept(self, run: GroupRun, first: int, end: int) -> None:
-        """Mark the groups `first` to before `end` of a run as received, and count them."""
+        """Mark the datagram groups from `first` to `end` (exclusive) as received, and count them."""
         counter = run.counter
         self.last_counter = counter + end - 1
         self._window.accept_all(counter + first, end - first)

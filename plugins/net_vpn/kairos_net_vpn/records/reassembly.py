@@ -1,6 +1,6 @@
-"""Reassembly: finds the groups in received datagrams, and collects the datagrams of incomplete groups. Pure.
+"""Reassembles received datagrams into groups. A group is the set of datagrams that is decrypted in one call. No I/O.
 
-A *group run* is opened together. It has either one group of any kind, or consecutive groups of one super-packet whose
+A *group run* is opened together. It has either one group of any kind, or consecutive groups of one GSO packet whose
 datagrams arrived in order. An incomplete group waits for its missing datagrams; `retransmit_requests.py` requests them.
 """
 
@@ -43,7 +43,7 @@ class Span(NamedTuple):
 
 
 class Header(NamedTuple):
-    """The fields of a header. The record's number is `low` (16 bits) and `high` (32 bits)."""
+    """The fields of a datagram header. The 48-bit counter is split into `low` (16 bits) and `high` (32 bits)."""
 
     session: int
     kind: int
@@ -56,7 +56,7 @@ class Header(NamedTuple):
 
 
 class GroupRun(NamedTuple):
-    """Complete groups that are opened together: `datagrams` datagrams of `size` bytes.
+    """Consecutive complete datagram groups that are decrypted together: `datagrams` datagrams of `size` bytes.
 
     They lie from byte `start` to `end` in `buffer`. Group i begins `i * step` bytes behind group 0; the last group may
     be shorter. Its nonce is the 12 bytes of `headers` from `nonce + i * nonce_step` on, its counter is `counter + i`.
@@ -78,7 +78,7 @@ class GroupRun(NamedTuple):
     nonce_step: int
 
     def sealed(self, group: int) -> memoryview:
-        """Return the ciphertext of a group as a view of the buffer, restoring it over the datagram headers."""
+        """Return a view of a datagram group's ciphertext, after restoring the bytes that the headers overwrote."""
         start = self.start + group * self.step
         end = min(start + self.step, self.end)
         members = -(-(end - start) // self.size)
@@ -88,18 +88,18 @@ class GroupRun(NamedTuple):
 
     @property
     def ciphertext_size(self) -> int:
-        """Bytes of ciphertext in each group but the last."""
+        """The ciphertext size in bytes of each datagram group except the last."""
         return self.step - HEADER_SIZE * (self.step // self.size)
 
     @property
     def last_ciphertext_size(self) -> int:
-        """Bytes of ciphertext in the last group."""
+        """The ciphertext size in bytes of the last datagram group."""
         size = self.end - self.start - (self.groups - 1) * self.step
         return size - HEADER_SIZE * -(-size // self.size)
 
 
 class Reassembler:
-    """Finds the runs of complete groups in the datagrams of one session, and stores incomplete groups.
+    """Reassembles a session's datagrams into groups that can be decrypted, and stores the incomplete groups.
 
     `is_fresh` returns True for a counter that is not a replay. Incomplete groups use buffers from the pool `buffers`.
     """
@@ -125,7 +125,7 @@ class Reassembler:
         return len(self.waiting)
 
     def give_up(self, name: bytes) -> None:
-        """Drop an incomplete group, and count it as `incomplete`."""
+        """Drop a datagram group that still lacks datagrams, and count the drop as `incomplete`."""
         self._forget(name)
         self._drops[VpnDrop.INCOMPLETE] += 1
 
@@ -135,11 +135,11 @@ class Reassembler:
         self._buffers.give_back(fragments.buffer)
 
     def count_before(self, counter: int) -> int:
-        """Return how many incomplete groups have a counter up to this one."""
+        """Return how many incomplete datagram groups have a counter less than or equal to `counter`."""
         return sum(fragments.counter <= counter for fragments in self.waiting.values())
 
     def next_run(self, wire: ReceiveBuffer, at: int, span: Span) -> tuple[GroupRun | None, int]:
-        """Return the group run that begins at datagram `at`, and how many datagrams were used.
+        """Return the complete datagram groups that begin at datagram `at`, and the number of datagrams consumed.
 
         The run is None while its group is incomplete: then the datagrams are stored. Raises Refused (malformed).
         """
@@ -160,7 +160,7 @@ class Reassembler:
         return self._store_members(wire, at, head, span)
 
     def add_fragment(self, piece: Fragment, wire: ReceiveBuffer) -> FragmentBuffer | None:
-        """Store the received part of a single-group super-packet; return its fragment buffer.
+        """Store a received fragment of a GSO packet that was encrypted in one piece. Return its reassembly buffer.
 
         If the group is complete now (`is_over`), the caller must give its buffer back to the pool. Returns None, and
         stores nothing, for a replayed counter or a datagram that arrived before.
@@ -179,7 +179,7 @@ class Reassembler:
         return fragments
 
     def add_datagram(self, datagram: memoryview) -> FragmentBuffer | None:
-        """Store one datagram of a super-packet with one group, if other datagrams of the group are stored already.
+        """Add one datagram to a partly received GSO packet that was encrypted in one piece.
 
         Returns the fragment buffer, or None, as `add_fragment` does.
         """
@@ -197,14 +197,14 @@ class Reassembler:
         return fragments
 
     def _complete(self, fragments: FragmentBuffer) -> None:
-        """Remove a completed group from `waiting`. The caller now owns its buffer."""
+        """Remove a completed datagram group from `waiting`. The caller now owns the group's buffer."""
         del self.waiting[fragments.name]
         fragments.is_over = True
         if fragments.requests:
             self._note_recovered(fragments)
 
     def _store_members(self, wire: ReceiveBuffer, at: int, head: Header, span: Span) -> tuple[GroupRun | None, int]:
-        """Store the datagrams of an incomplete group, and return the group as a run once it is complete.
+        """Store the datagrams of an incomplete group. Return a GroupRun once all of them have arrived.
 
         Consecutive datagrams are stored together: a receive often ends in the middle of a group.
         """
@@ -275,7 +275,7 @@ _LAST_SUPER = frozenset({SUPER | LAST, SUPER | LAST | CHACHA})
 
 
 def count_single(wire: ReceiveBuffer, at: int, end: int) -> int:
-    """Return how many datagrams from `at` on are consecutive PACKETS groups of one record, one in each datagram."""
+    """Count the consecutive datagrams of one record, starting at `at`, that each hold whole small packets."""
     start = at * wire.size
     if wire.octets[start + 4 : start + 7].tobytes() not in SINGLE_PACKETS:
         return 0
@@ -287,7 +287,7 @@ def count_single(wire: ReceiveBuffer, at: int, end: int) -> int:
 
 
 def end_of_session(wire: ReceiveBuffer, first: int, count: int) -> int:
-    """Return the end of the datagrams that have the session index of datagram `first`."""
+    """Return the position after the consecutive datagrams that belong to the same session as datagram `first`."""
     if count - first == 1:
         return count
     headers, place, rest = wire.headers, HEADER_SIZE * first, count - first
@@ -311,13 +311,13 @@ def _counter(head: Header) -> int:
 
 
 def _size_of(wire: ReceiveBuffer, first: int, end: int, span: Span) -> int:
-    """Return how many bytes the datagrams from `first` to before `end` have."""
+    """Return the total size in bytes of the datagrams from `first` to `end` (exclusive)."""
     size = (end - first) * wire.size
     return size + span.tail - wire.size if end == span.end else size
 
 
 def _count_members(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int:
-    """Return how many datagrams from `at` on are consecutive members of one group."""
+    """Count the consecutive datagrams, starting at `at`, that were encrypted together as one group."""
     most = min(head.members - head.member, end - at)
     place = HEADER_SIZE * at
     expected = wire.headers[place : place + HEADER_SIZE] * most
@@ -327,7 +327,7 @@ def _count_members(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int:
 
 
 def _count_in_order(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int:
-    """Return how many datagrams from `at` on form complete groups of one record, in order.
+    """Count the datagrams, starting at `at`, that arrived in order and form complete groups of one record.
 
     Usually these are all datagrams with the record's number, which one comparison shows. Else the groups before the
     first unexpected header count.
@@ -355,7 +355,7 @@ def _first_difference(one: bytes | bytearray, other: bytes | bytearray) -> int:
 
 
 def _is_whole(wire: ReceiveBuffer, at: int, members: int, end: int) -> bool:
-    """Return True if the `members` datagrams from `at` on are one complete group, in order."""
+    """Return True if the `members` datagrams starting at `at` are one complete encrypted message, in order."""
     if members > end - at:
         return False
     place = HEADER_SIZE * at

@@ -1,6 +1,6 @@
-"""The reorder buffer: holds TCP super-packets back while an earlier one is being retransmitted. Pure.
+"""The reorder buffer: holds TCP GSO packets back while an earlier one is being retransmitted. No I/O.
 
-TCP treats a late segment as lost and sends it again. So on low-latency paths, super-packets that follow a requested
+TCP treats a late segment as lost and sends it again. So on low-latency paths, GSO packets that follow a requested
 group are held until that group arrives.
 """
 
@@ -19,7 +19,7 @@ MAX_HELD_FRAMES = 64
 
 
 class HeldFrame(NamedTuple):
-    """A held super-packet, the counter of its last group, and the pool buffer that contains it (None for a copy)."""
+    """A GSO packet in the reorder buffer, with its last counter and its pool buffer (None if it was copied)."""
 
     counter: int
     frame: memoryview
@@ -30,7 +30,7 @@ _COUNTER = itemgetter(0)
 
 
 class ReorderBuffer(list[HeldFrame]):
-    """The held super-packets of one session, sorted by counter. A list, since testing for an empty list is fast."""
+    """A session's GSO packets that wait for an earlier one, sorted by counter. It is a list, for a fast empty check."""
 
     __slots__ = ("_buffers",)
 
@@ -39,13 +39,13 @@ class ReorderBuffer(list[HeldFrame]):
         self._buffers = buffers
 
     def hold(self, frame: memoryview, counter: int, buffer: Buffer | None) -> None:
-        """Hold a super-packet and take ownership of its buffer. Without a buffer, copy the frame."""
+        """Add a GSO packet to the reorder buffer, which then owns `buffer`. Without `buffer`, the frame is copied."""
         if buffer is None:
             frame = memoryview(bytes(frame))
         insort(self, HeldFrame(counter, frame, buffer), key=_COUNTER)
 
     def release(self, before: int | None) -> Iterator[memoryview]:
-        """Yield, in order, the super-packets with a counter below `before`; all of them when it is None.
+        """Remove and yield, in order, the GSO packets whose counter is below `before`, or all if `before` is None.
 
         Yields the first ones in any case while more than MAX_HELD_FRAMES are held. A frame is valid until the next one
         is taken from the iterator.

@@ -1,4 +1,4 @@
-"""The sliding window by which a receiver recognises replayed counters of a session (RFC 4303, 3.4.3). Pure."""
+"""The sliding window by which a receiver recognises replayed counters of a session (RFC 4303, 3.4.3). No I/O."""
 
 from __future__ import annotations
 

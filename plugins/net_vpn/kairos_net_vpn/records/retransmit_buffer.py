@@ -1,6 +1,6 @@
-"""The retransmit buffer: the most recently sent records, whose datagrams a peer may request again. Pure.
+"""Stores the most recently sent datagrams, so that they can be retransmitted when a peer requests them. No I/O.
 
-The sender swaps the buffer that holds a sealed super-packet for a free one, so only records of several groups are
+The sender swaps the buffer that holds a sealed GSO packet for a free one, so only records of several groups are
 copied. A retransmitted datagram has the same bytes and the same nonce.
 """
 
@@ -18,7 +18,7 @@ B = TypeVar("B", bound=Buffer)
 
 
 class _SentRecord(Generic[B]):
-    """A sent super-packet: its name, its datagrams of `size` bytes, and the buffer that contains them."""
+    """A sent GSO packet: its lookup key (`name`), its datagrams of `size` bytes, and the buffer that contains them."""
 
     __slots__ = ("buffer", "name", "size", "wire")
 
@@ -30,7 +30,7 @@ class _SentRecord(Generic[B]):
 
 
 class RetransmitBuffer(Generic[B]):
-    """A ring of the super-packets that were sent last, to all peers. `make` allocates a buffer.
+    """A ring buffer of the most recently sent GSO packets, shared by all peers. `make` allocates a buffer.
 
     A record is named by our index of its session and the counter of its first group.
     """
@@ -44,7 +44,7 @@ class RetransmitBuffer(Generic[B]):
         self._at = 0
 
     def exchange(self, name: tuple[int, int], wire: memoryview, size: int, buffer: B) -> B:
-        """Store a record with its buffer. Evict the oldest record, and return that one's buffer for reuse."""
+        """Store a sent GSO packet and keep its buffer. Evict the oldest packet, and give its buffer to the caller."""
         record = self._forget_oldest()
         old = record.buffer
         record.name, record.wire, record.size, record.buffer = name, wire, size, buffer
@@ -52,7 +52,7 @@ class RetransmitBuffer(Generic[B]):
         return old or self._make()
 
     def copy(self, name: tuple[int, int], wire: memoryview, size: int) -> None:
-        """Store a copy of a record of datagrams with `size` bytes, unless it is too large for a buffer."""
+        """Store a copy of a sent GSO packet (datagrams of `size` bytes), unless it is too large for a buffer."""
         record = self._forget_oldest()
         record.buffer = buffer = record.buffer or self._make()
         record.name, record.wire, record.size = name, buffer.octets[: len(wire)], size
@@ -61,14 +61,14 @@ class RetransmitBuffer(Generic[B]):
             self._by_name[name] = record
 
     def _forget_oldest(self) -> _SentRecord[B]:
-        """Return the oldest record for reuse. Its datagrams can no longer be found."""
+        """Evict the oldest GSO packet, and return its slot so that the caller can fill it again."""
         self._at = (self._at + 1) % MAX_RECORDS
         record = self._records[self._at]
         self._by_name.pop(record.name, None)
         return record
 
     def find(self, session: int, number: int, group: int, member: int) -> memoryview | None:
-        """Return a datagram; None when it is not in the buffer, or does not exist."""
+        """Return a stored datagram for retransmission, or None if it was evicted or never existed."""
         record = self._by_name.get((session, number))
         if record is None:
             return None

@@ -1,8 +1,8 @@
-"""Retransmit requests: a receiver requests the missing datagrams of a super-packet. Pure.
+"""Retransmit requests: a receiver requests the missing datagrams of a GSO packet. No I/O.
 
 Some links, such as Wi-Fi, lose datagrams at random. A TCP stream in the tunnel would treat the loss as congestion and
 slow down. So the receiver requests a lost datagram as soon as a later one has arrived, and opens the group when it is
-complete. On paths with quick answers, later super-packets wait for the group (`reorder_buffer.py`). So TCP sees no
+complete. On paths with quick answers, later GSO packets wait for the group (`reorder_buffer.py`). So TCP sees no
 loss.
 
 This must not hide congestion from TCP. So the receiver requests nothing that is a sign of congestion:
@@ -59,7 +59,7 @@ MAX_RTT = 0.25
 
 
 class RetransmitRequests:
-    """The retransmit requests of one session: the open ones, and how many more it may send."""
+    """Tracks a session's pending retransmit requests, and how many more requests the session may send."""
 
     __slots__ = (
         "_awaited",
@@ -97,14 +97,14 @@ class RetransmitRequests:
         self._paused_until = 0.0
 
     def _set_rtt(self, rtt: float) -> None:
-        """Set the smoothed round trip, in seconds, and the timeouts that follow from it."""
+        """Set the smoothed round-trip time, in seconds, and recompute the timeouts from it."""
         self._smoothed_rtt = rtt
         self.timeout = 2 * rtt + TIMEOUT_SLACK
         """Seconds after which a request counts as lost."""
         self._reorder_timeout = min(max(REORDER_TIMEOUT, self.timeout), MAX_REORDER_TIMEOUT)
 
     def choose(self, reassembler: Reassembler, losses: LossCounter, now: float) -> list[RetransmitRequest]:
-        """Return the requests to send now, at most MAX_REQUESTS.
+        """Return the retransmit requests to send now, at most MAX_REQUESTS.
 
         Answers arrive in the order of the requests. So a request or its answer was lost when a later one was answered,
         or when the timeout has passed. Then all missing datagrams of the group are requested again. A group with more
@@ -149,7 +149,7 @@ class RetransmitRequests:
         return requests
 
     def _close_answered(self, recovered: list[FragmentBuffer], now: float) -> None:
-        """Close the requests of groups that retransmits completed, and measure their round trips."""
+        """Close the retransmit requests that were fully answered, and measure their round-trip times."""
         for fragments in recovered:
             self._open.pop(fragments.request_id, None)
             self._last_answered_id = max(self._last_answered_id, fragments.request_id)
@@ -159,7 +159,7 @@ class RetransmitRequests:
             self._due = 0.0
 
     def _close_lost(self, now: float) -> list[FragmentBuffer]:
-        """Close the requests that were lost or timed out, and return their groups."""
+        """Close the retransmit requests that were lost or timed out, and return their incomplete datagram groups."""
         open_requests, lost = self._open, []
         self._due = NEVER
         while open_requests:
@@ -174,7 +174,7 @@ class RetransmitRequests:
         return lost
 
     def _open_request(self, fragments: FragmentBuffer, missing: list[int], now: float) -> RetransmitRequest:
-        """Open and return a request for the missing members of a group."""
+        """Create and return a retransmit request for the missing datagrams of a group."""
         self._last_id += 1
         self._credit -= len(missing)
         fragments.request_id, fragments.requested_at = self._last_id, now
@@ -188,14 +188,14 @@ class RetransmitRequests:
         return RetransmitRequest(fragments.counter - fragments.group, fragments.group, bytes(missing))
 
     def first_awaited(self, waiting: Iterable[FragmentBuffer], now: float) -> int | None:
-        """Return the counter of the first incomplete group that holds back later super-packets, or None."""
+        """Return the counter of the first incomplete datagram group that later GSO packets wait for, or None."""
         first = self._awaited
         if now >= self._awaited_until or (first is not None and first.is_over):
             self._awaited, self._awaited_until = first, _ = self._find_first(waiting, now)
         return None if first is None else first.counter
 
     def _find_first(self, waiting: Iterable[FragmentBuffer], now: float) -> tuple[FragmentBuffer | None, float]:
-        """Return the first incomplete group that holds back later super-packets, and until when it does."""
+        """Return the first incomplete datagram group that later GSO packets wait for, and the deadline of that wait."""
         first, since = None, now - self._reorder_timeout
         if self._min_rtt <= REORDER_TIMEOUT:
             for fragments in waiting:
@@ -208,7 +208,7 @@ class RetransmitRequests:
         return first, NEVER if first is None else first.requested_at + self._reorder_timeout
 
     def _measure_rtt(self, fragments: FragmentBuffer, now: float) -> None:
-        """Measure the round trip of an answer.
+        """Measure the round-trip time of an answered retransmit request.
 
         A group with several requests gives no exact value: any of them may have been answered (Karn's algorithm).
         """

@@ -1,4 +1,4 @@
-"""The sealer: encrypts frames of the TUN device into the datagrams of records. Pure."""
+"""Encrypts frames from the TUN device into datagrams for a Kairos peer. No I/O."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from kairos_net_vpn.records.vnet import GSO_UDP_L4, check_super
 
 
 class Sealer:
-    """Seals the records of one session. Datagram sizes must be multiples of 8."""
+    """Encrypts the outgoing data of one session. Datagram sizes must be multiples of 8."""
 
     __slots__ = ("_cipher", "_encrypt", "_flags", "_index", "_single_packets", "counter")
 
@@ -52,7 +52,7 @@ class Sealer:
         """The counter of the next group. The caller has checked that it is below MAX_COUNTER."""
 
     def seal_super(self, frame: memoryview, layout: RecordLayout, group: GroupLayout, to: SendBuffer) -> memoryview:
-        """Seal a super-packet as a record of one group, into the send buffer `to`; return its datagrams."""
+        """Encrypt a GSO packet in one piece into the send buffer `to`, and return its datagrams."""
         second = (layout.stride | self.counter << 16).to_bytes(WORD, "little")
         self.counter += 1
         views = (to.group is group and to.views) or to.find_views(group)
@@ -67,7 +67,7 @@ class Sealer:
         return wire
 
     def layout(self, frame: memoryview, size: int, members: int) -> RecordLayout:
-        """Return the layout of a super-packet in datagrams of `size` bytes, with about `members` datagrams in a group.
+        """Plan how to split a GSO packet into datagrams of `size` bytes, encrypted in groups of about `members`.
 
         Raises Refused (malformed, oversized).
         """
@@ -84,12 +84,12 @@ class Sealer:
         return RecordLayout(sizes, groups, datagrams, size, sizes.stride, firsts, group)
 
     def seal_slices(self, frame: memoryview, length: int, layout: RecordLayout, to: Buffer) -> memoryview:
-        """Seal a super-packet of `length` bytes as several groups, into the buffer `to`; return its datagrams.
+        """Encrypt a GSO packet of `length` bytes in several slices into the buffer `to`, and return its datagrams.
 
-        Each group has the headers of the super-packet and a slice of its payload. The slices are sealed from front to
+        Each group has the headers of the GSO packet and a slice of its payload. The slices are sealed from front to
         back: after each one, the headers are written over its end, directly before the next slice. A group is filled up
         with the beginning of the next slice, the last one with zeros. So `frame` is overwritten, and must have as many
-        bytes of free space after the super-packet.
+        bytes of free space after the GSO packet.
         """
         second = (layout.stride | self.counter << 16).to_bytes(WORD, "little")
         self.counter += layout.groups
@@ -124,7 +124,7 @@ class Sealer:
         return head + self._cipher.encrypt(head[4:], plain, None)
 
     def seal_bundles(self, bundles: Sequence[bytes], size: int, to: Buffer) -> list[memoryview]:
-        """Seal bundles as one record of PACKETS groups, into the buffer `to`; return its datagrams.
+        """Encrypt bundles of small frames as one record into the buffer `to`, and return its datagrams.
 
         There are at most MAX_DATAGRAMS. A bundle that does not fit one datagram takes several.
         """
@@ -135,17 +135,17 @@ class Sealer:
         return datagrams
 
     def seal_single(self, kind: int, plain: bytes) -> bytes:
-        """Encrypt a group of any kind as a single datagram. The caller has checked that it fits."""
+        """Encrypt a plaintext of any kind as a single datagram. The caller has checked that it fits."""
         head = self._index + NONCE_FIELDS.pack(self._flags | kind, 1, 0, 0, 0, self.counter)[:12]
         self.counter += 1
         return head + self._cipher.encrypt(head[4:], plain, None)
 
     def seal_report(self, lost: int, arrived: int) -> bytes:
-        """Seal a loss report as a single datagram."""
+        """Encrypt a loss report as a single datagram."""
         return self.seal_single(REPORT, REPORT_BODY.pack(min(lost, 0xFFFFFFFF), min(arrived, 0xFFFFFFFF)))
 
     def seal_control_frame(self, plain: bytes, size: int) -> list[memoryview]:
-        """Seal a control frame in datagrams of at most `size` bytes; return them.
+        """Encrypt a control frame, and return it as datagrams of at most `size` bytes.
 
         The frame has at most MAX_GROUP bytes with its tag, and takes at most MAX_MEMBERS datagrams.
         """
@@ -157,7 +157,7 @@ class Sealer:
     def _seal_group(
         self, kind_and_group: tuple[int, int], plain: bytes, size: int, place: tuple[Buffer, int]
     ) -> list[memoryview]:
-        """Seal a group; return its datagrams of `size` bytes.
+        """Encrypt a plaintext in one cipher call, and return it as a group of datagrams of `size` bytes.
 
         `kind_and_group` has the group's kind and its number in the record, `place` a buffer and the byte to begin at.
         """
@@ -177,7 +177,7 @@ class Sealer:
 
 
 def _choose_sizes(frame: memoryview, size: int, members: int) -> GroupSizes:
-    """Return the group sizes for a super-packet. TCP may be divided anywhere, UDP only between packets.
+    """Return the sizes of a GSO packet's slices. TCP may be split anywhere, UDP only between packets.
 
     Raises Refused (malformed, oversized).
     """
@@ -187,7 +187,7 @@ def _choose_sizes(frame: memoryview, size: int, members: int) -> GroupSizes:
 
 @lru_cache(maxsize=256)
 def _sizes_for(header: int, unit: int, size: int, members: int) -> GroupSizes:
-    """Return the group sizes for `header` bytes of headers and a payload that may be divided every `unit` bytes.
+    """Return the slice sizes for a GSO packet with `header` header bytes that may be split every `unit` bytes.
 
     A group gets more than `members` datagrams if one unit would not fit otherwise. Raises Refused (oversized).
     """
@@ -203,7 +203,7 @@ def _sizes_for(header: int, unit: int, size: int, members: int) -> GroupSizes:
 
 
 def _group_layout(firsts: memoryview, length: int, size: int) -> GroupLayout:
-    """Return the layout of a record of one group, for a frame of `length` bytes."""
+    """Return the buffer layout for a frame of `length` bytes that is encrypted in one piece."""
     begin = HEADER_SIZE * len(firsts)
     sealed = slice(begin, begin + length + TAG)
     return GroupLayout(firsts[:1].tobytes(), firsts[1:], sealed, overlay(0, size, len(firsts)))

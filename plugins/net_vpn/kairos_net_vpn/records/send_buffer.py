@@ -1,4 +1,4 @@
-"""The buffer that a super-packet is sealed into and sent from. Pure."""
+"""The buffer into which a GSO packet is encrypted, and from which it is sent. No I/O."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kairos_net_vpn.records.layout import GroupLayout
 
 
 class SendViews(NamedTuple):
-    """Views of the fields of a record of one group in its send buffer; see GroupLayout and Overlay."""
+    """Memory views into the send buffer, for a GSO packet that is encrypted in one piece. See GroupLayout, Overlay."""
 
     header: memoryview
     nonce: memoryview
@@ -23,8 +23,7 @@ class SendViews(NamedTuple):
 
 
 class SendBuffer(Buffer):
-    """A send buffer for a single-group record. It caches the last record's views, since a stream mostly keeps one
-    layout.
+    """A send buffer for a GSO packet encrypted in one piece. It caches its views, since layouts rarely change.
 
     A copy of a record with several groups fits too, unless its UDP packets fill less than half of each datagram.
     """
@@ -39,7 +38,7 @@ class SendBuffer(Buffer):
         """The views of the last record."""
 
     def find_views(self, group: GroupLayout) -> SendViews:
-        """Return the views of a record with this layout, and cache them."""
+        """Return the memory views into this buffer for the given layout, and cache them."""
         octets, words, places = self.octets, self.words, group.overlay
         self.group = group
         self.views = views = SendViews(

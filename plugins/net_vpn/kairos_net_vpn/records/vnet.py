@@ -1,9 +1,9 @@
-"""Frames of the TUN device: packets behind a virtio header, and segmentation offload in software. Pure.
+"""Handles TUN frames (an IP packet after a virtio header), and implements segmentation offload in software. No I/O.
 
     struct virtio_net_hdr (linux/virtio_net.h), 10 bytes, little endian
     0 flags u8 | 1 gso_type u8 | 2 hdr_len u16 | 4 gso_size u16 | 6 csum_start u16 | 8 csum_offset u16
 
-A *frame* is a virtio header and an IP packet. A frame with a `gso_type` is a *super-packet*: one TCP or UDP header, and
+A *frame* is a virtio header and an IP packet. A frame with a `gso_type` is a *GSO packet*: one TCP or UDP header, and
 the payload of several packets of `gso_size` bytes each. With NEEDS_CSUM the checksum field holds only the sum of the
 pseudo-header. `csum_start` counts from the IP header. A reader must not rely on `hdr_len`.
 """
@@ -57,7 +57,7 @@ def header_size(packet: bytes | memoryview) -> int:
 
 
 def check_super(frame: memoryview) -> int:
-    """Check all headers of a super-packet, and return how many bytes they have, the virtio header included.
+    """Validate all headers of a GSO packet, and return their total size, including the virtio header.
 
     The headers are untrusted input from a peer. Raises Refused (malformed).
     """
@@ -75,7 +75,7 @@ def check_super(frame: memoryview) -> int:
 
 
 def _has_transport_at(frame: memoryview, protocol: int, start: int) -> bool:
-    """Return True if the IP header ends at `start`, and names this protocol for the header behind it."""
+    """Return True if the IP header ends at offset `start` and announces the given transport protocol."""
     if frame[VNET_HEADER] >> 4 == 4:
         return start == (frame[VNET_HEADER] & 15) * 4 >= IPV4_HEADER and frame[VNET_HEADER + 9] == protocol
     # IPv6 extension headers are not parsed here: the kernel does that itself
@@ -99,7 +99,7 @@ def check_offloads(frame: memoryview) -> None:
 
 
 def correct_headers(frame: memoryview, offset: int, *, is_last: bool) -> None:
-    """Correct the headers of a frame that has only a segment of a super-packet's payload, from byte `offset` on.
+    """Rewrite the headers of a frame that holds only part of a GSO packet's payload, starting at byte `offset`.
 
     Writes length, IPv4 identification and checksum, TCP sequence number and flags, and the sum of the pseudo-header in
     place. A segment that fits one packet becomes an ordinary packet. Raises Refused (malformed).
@@ -141,7 +141,7 @@ def _correct_ip(frame: memoryview, packets_before: int) -> None:
 
 
 def _pseudo_sum(frame: memoryview, at: int, kind: int) -> int:
-    """Return the sum of the pseudo-header, which a checksum field holds until the checksum is complete.
+    """Return the pseudo-header sum, which is the value of the checksum field before checksum offload completes it.
 
     Source: RFC 9293, 3.1; RFC 8200, 8.1.
     """
@@ -160,7 +160,7 @@ def ones_complement_sum(data: bytes | memoryview) -> int:
 
 
 def complete_checksum(frame: memoryview) -> memoryview:
-    """Complete the checksum of a frame that is not a super-packet, in place, and return its packet.
+    """Complete the checksum of a frame that is not a GSO packet, in place, and return its packet.
 
     Raises Refused (malformed).
     """
@@ -177,9 +177,9 @@ def complete_checksum(frame: memoryview) -> memoryview:
 
 
 def segment(frame: memoryview) -> Iterator[memoryview]:
-    """Yield the packets of a frame with complete checksums: segmentation offload in software.
+    """Split a frame into IP packets with complete checksums, and yield them (segmentation offload in software).
 
-    The packets of a super-packet are copies; any other packet is completed in place. Raises Refused (malformed).
+    The packets of a GSO packet are copies; any other packet is completed in place. Raises Refused (malformed).
     """
     if frame[1] == GSO_NONE:
         yield complete_checksum(frame)

@@ -1,4 +1,4 @@
-"""Reads from the kernel's tables to which node flannel sends the packets for each node's pods, and from which address.
+"""Reads flannel's kernel tables to find the node for each pod network, and the source address that flannel uses.
 
 Flannel has this from Kubernetes. Its VXLAN backend fills two tables: the neighbour table has a link address for the
 first address of a node's pod network, and the bridge's forwarding table has the node's address for that link address.
@@ -17,7 +17,7 @@ from kairos_net_vpn.host.reverse_path import FLANNEL
 
 
 def read_pod_nodes(tunnel: str) -> Mapping[Ip, Ip]:
-    """Return each node's address by the first address of its pod network; empty where flannel has no tables."""
+    """Map the first address of each pod network to its node's address. The result is empty without flannel's tables."""
     nodes: dict[Ip, Ip] = {
         route.destination.network_address: route.gateway
         for route in netlink.routes()
@@ -32,7 +32,7 @@ def read_pod_nodes(tunnel: str) -> Mapping[Ip, Ip]:
 
 
 def read_sources(own: Iterable[Prefix]) -> Mapping[int, Ip]:
-    """Return, by IP version, the source address that flannel's routes give this node's packets to other nodes' pods.
+    """Return, for each IP version, the source address that flannel uses from this node to other nodes' pods.
 
     That is the address of flannel's VXLAN device: the first of this node's pod network. With host-gw there is none.
     """

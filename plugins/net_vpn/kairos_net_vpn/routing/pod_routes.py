@@ -28,7 +28,7 @@ class PodRoutes(LocalPods):
 
     @property
     def fallback_ranges(self) -> frozenset[Prefix]:
-        """The current and former pod ranges in which flannel has fallback routes, so ours can safely be removed."""
+        """The current and former pod ranges that flannel also routes. Kairos can safely remove its routes in these."""
         return self._ranges if self.pods.has_fallback else frozenset()
 
     def refresh(self, networks: Iterable[ConnectedNetwork]) -> bool:
@@ -37,13 +37,13 @@ class PodRoutes(LocalPods):
         return has_changed
 
     def routes(self, assignment: PodAssignment) -> Mapping[Prefix, Ip | None]:
-        """Return the routes into the tunnel that the kernel should have for other nodes' pods, with their sources."""
+        """Return the desired kernel routes to other nodes' pods through the tunnel, each with its source address."""
         routes = halves(assignment.prefixes) if self.may_route else frozenset()
         sources = read_sources(self.pods.own) if routes and self.pods.has_fallback else {}
         return {prefix: sources.get(prefix.version) for prefix in routes}
 
     def pod_nodes(self) -> Mapping[Ip, Ip]:
-        """Return each node's address by the first address of its pod network, as Kubernetes currently routes it."""
+        """Map the first address of each pod network to the address of the node that Kubernetes routes it to."""
         if not self.pods.own:
             return {}
         if time.monotonic() >= self._read_at + FLANNEL_INTERVAL:

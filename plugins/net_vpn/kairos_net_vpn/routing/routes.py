@@ -26,7 +26,7 @@ class Routes:
         self._failed: dict[Prefix, str] = {}
 
     def update(self, subnets: SubnetAssignment, pods: Mapping[Prefix, Ip | None], ranges: frozenset[Prefix]) -> None:
-        """Set the routes to the assigned subnets and to `pods`. Within `ranges`, flannel has routes of its own.
+        """Set the kernel routes to the assigned subnets and to `pods`. Flannel has fallback routes within `ranges`.
 
         The kernel's table is written only when a route changed.
         """

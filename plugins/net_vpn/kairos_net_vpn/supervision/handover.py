@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RunningDataPlane:
-    """A data plane that was taken over: its connection and descriptors, which the new agent must close.
+    """The connection and file descriptors of a data plane that this agent took over. The agent must close them.
 
     `process` is a pidfd; `code` is the digest of the source code that the data plane runs.
     """
@@ -45,7 +45,7 @@ class RunningDataPlane:
 
 
 async def claim(directory: Path, configure: Configure) -> RunningDataPlane | None:
-    """Take over the previous agent's data plane; None when there is none, or it has another configuration.
+    """Take over the previous agent's data plane. Return None if none runs, or if its configuration differs.
 
     On return, a data plane of another configuration has closed its device.
     """

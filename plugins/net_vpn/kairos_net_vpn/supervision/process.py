@@ -21,7 +21,7 @@ POLL_INTERVAL = 0.05
 
 
 class Process(ABC):
-    """A process that need not be this agent's child."""
+    """The interface for waiting for and killing a process, which may or may not be this agent's child."""
 
     pid: int | None
     returncode: int | None

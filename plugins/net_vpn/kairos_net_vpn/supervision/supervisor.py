@@ -86,7 +86,7 @@ class DataPlaneSupervisor:
 
     @property
     def peers(self) -> Mapping[bytes, SetPeer]:
-        """The peers that the data plane has, by public key."""
+        """The peers that are configured in the data plane, by public key."""
         return self._peers
 
     @property
@@ -108,7 +108,7 @@ class DataPlaneSupervisor:
         self._watcher = asyncio.create_task(self._restart_on_exit())
 
     async def close(self) -> None:
-        """Stop the data plane. On return, it has closed the device."""
+        """Stop the data plane. When this returns, the data plane has closed the TUN device."""
         await self._stop_watching()
         await self._stop()
 
@@ -142,7 +142,7 @@ class DataPlaneSupervisor:
         self._send(*map(ForgetPeer, gone), *changed)
 
     def _kept_peers(self) -> frozenset[bytes]:
-        """Return the previous agent's peers that the data plane still keeps, although they are not confirmed yet."""
+        """Return the peers that the previous agent configured, and that are kept for a while without confirmation."""
         return self._previous_peers if asyncio.get_running_loop().time() < self._kept_until else frozenset()
 
     def set_linger(self, seconds: float) -> None:
@@ -164,7 +164,7 @@ class DataPlaneSupervisor:
         self._send(Moved())
 
     async def stats(self) -> Stats | None:
-        """Request statistics from the data plane and count its new drops; None while there is no data plane.
+        """Fetch the data plane's statistics and count its new drops. Return None if no data plane is running.
 
         A data plane that does not answer within ANSWER_TIMEOUT is killed and restarted.
         """
@@ -220,7 +220,7 @@ class DataPlaneSupervisor:
         self._reader = reader
 
     async def _adopt(self, running: RunningDataPlane) -> None:
-        """Connect to a running data plane. If it runs another version, restart it on the same device."""
+        """Connect to a running data plane. If it runs another Kairos version, restart it on the same TUN device."""
         self._process = AdoptedProcess(running.process)
         control = running.control
         self._reader, self._writer = await asyncio.open_connection(sock=control, limit=messages.MAX_LINE)

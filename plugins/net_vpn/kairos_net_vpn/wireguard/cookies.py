@@ -56,7 +56,7 @@ def _mac(key: bytes, message: bytes) -> bytes:
 
 
 class CookieJar:
-    """The last cookie of one peer, with which we compute the mac2 of our handshake messages to it."""
+    """Stores the last cookie from one peer, which is needed to compute the mac2 of handshake messages to that peer."""
 
     __slots__ = ("_cookie", "_key", "_last_mac1", "_received_at")
 
@@ -80,8 +80,8 @@ class CookieJar:
 
 
 class CookieChecker:
-    """Decides which handshake messages are processed: all, or under load only those with a valid mac2, within rate
-    limits."""
+    """Decides which handshake messages are processed. Normally all are. Under load, a message needs a valid mac2 and
+    must be within the rate limits."""
 
     def __init__(self, public: bytes, entropy: Callable[[int], bytes]) -> None:
         self._key = cookie_key(public)
@@ -100,14 +100,14 @@ class CookieChecker:
         return now < self._loaded_until
 
     def is_exhausted(self, message: bytes, now: float) -> bool:
-        """Return True if a message has no mac2, and the rate of cookie replies is used up.
+        """Return True if, under load, a message has no mac2 and the rate limit for cookie replies is reached.
 
         Called first, together with `has_reply_for`. So most messages of a large flood cost no hash.
         """
         return now < self._loaded_until and message[-spec.MAC :] == spec.NO_MAC2 and not self._replies.has(None, 1, now)
 
     def has_reply_for(self, host: bytes, now: float) -> bool:
-        """Return True if this host belongs to a peer, and a cookie reply from the peers' reserve is available."""
+        """Return True if this host belongs to a peer, and the peers' separate rate limit allows a cookie reply."""
         return host in self.peer_hosts and self._peer_replies.has(None, 1, now)
 
     def admit(self, message: bytes, source: bytes, host: bytes, now: float) -> bytes | None:

@@ -1,4 +1,4 @@
-"""The handshake: Noise_IKpsk2_25519_ChaChaPoly_BLAKE2s as WireGuard uses it. Pure, without the state of a peer.
+"""WireGuard's handshake, Noise_IKpsk2_25519_ChaChaPoly_BLAKE2s. No I/O, and no per-peer state is kept here.
 
     initiator                                        responder
     initiate()  ->  initiation (148 bytes)  ->       check()             the size and mac1
@@ -126,7 +126,7 @@ class LocalKeys:
 
 
 class RemoteKeys:
-    """A peer's static public key, with the values that are computed from it once and not at each handshake.
+    """A peer's static public key, and values precomputed from it to speed up handshakes.
 
     `psk` is the pre-shared key with this peer; None selects the network's.
     """
@@ -134,7 +134,7 @@ class RemoteKeys:
     __slots__ = ("_mac1", "_network_psk", "psk", "public", "shared")
 
     def __init__(self, local: LocalKeys, public: bytes, psk: bytes | None = None) -> None:
-        """Raises Refused (bad_key) for a key that gives no shared secret."""
+        """Precompute the values for a peer's key. Raises Refused (bad_key) if the key gives no shared secret."""
         self.public = public
         self._network_psk = local.psk
         self.set_psk(psk)
@@ -145,11 +145,11 @@ class RemoteKeys:
         return f"RemoteKeys({self.public.hex()[:8]})"
 
     def set_psk(self, psk: bytes | None) -> None:
-        """Set the pre-shared key for future handshakes; None selects the network's. Existing sessions continue."""
+        """Set the pre-shared key for future handshakes; None means the network-wide key. Existing sessions continue."""
         self.psk = self._network_psk if psk is None else psk
 
     def with_macs(self, message: bytes) -> bytes:
-        """Return a handshake message with its mac1 and a zero mac2. `CookieJar.add_mac2` replaces the latter."""
+        """Return a handshake message with mac1 set and mac2 zero. `CookieJar.add_mac2` fills in mac2 later."""
         return message + _mac(self._mac1, message) + spec.NO_MAC2
 
 
@@ -173,7 +173,7 @@ class HandshakeState:
 
 @dataclass(frozen=True, slots=True)
 class Initiation:
-    """A decrypted initiation. Its sender claims the public key `public`; only `authenticate` proves it."""
+    """A decrypted handshake initiation. The sender's key, `public`, is unverified until `authenticate` succeeds."""
 
     public: bytes
     remote_index: int
@@ -185,7 +185,7 @@ class Initiation:
 def initiate(
     local: LocalKeys, remote: RemoteKeys, *, seed: bytes, timestamp: bytes, index: int
 ) -> tuple[bytes, HandshakeState]:
-    """Return an initiation, and the state for reading the response.
+    """Build a handshake initiation. Return it with the state that is needed to read the response.
 
     `seed` is 32 new random bytes. `timestamp` is a TAI64N label, higher than all that we sent to this peer before.
     `index` will be our index of the session.
@@ -265,6 +265,6 @@ def receiver_of(message: bytes) -> int:
 
 
 def tai64n(unix_now: float) -> bytes:
-    """Encode a time as a TAI64N label: later times are greater as bytes. Source: D. J. Bernstein, TAI64N."""
+    """Encode a time as a TAI64N label, whose bytes sort in time order. Source: D. J. Bernstein, TAI64N."""
     seconds, fraction = divmod(unix_now, 1)
     return struct.pack(">QI", (1 << 62) + 10 + int(seconds), int(fraction * 1e9))

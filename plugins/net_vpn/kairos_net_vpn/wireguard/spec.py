@@ -72,15 +72,15 @@ class Timing:
 
     @property
     def jitter(self) -> float:
-        """The maximum random time added to each pause, so that two nodes do not initiate in step (paper: 333 ms)."""
+        """The maximum random delay added to handshake retries, so that two nodes do not collide (paper: 333 ms)."""
         return self.rekey_timeout / 15
 
     @property
     def silence(self) -> float:
-        """A node that sent data, and received nothing for this long, begins a new handshake."""
+        """The seconds that a node waits for a reply to its data before it begins a new handshake."""
         return self.keepalive + self.rekey_timeout
 
     @property
     def refresh_after(self) -> float:
-        """The initiator of a session begins a new handshake when it receives under a session this old."""
+        """The session age after which the initiator begins a new handshake as soon as it receives data."""
         return self.reject_after - self.keepalive - self.rekey_timeout

@@ -48,7 +48,7 @@ class CountingCipher:
         self._cipher = ChaCha20Poly1305(hchacha20(key, self._start))
 
     def seal(self, plaintext: bytes, associated: bytes) -> tuple[bytes, bytes]:
-        """Return the nonce, and the ciphertext with its tag, which authenticates `associated` too."""
+        """Encrypt a plaintext. Return the nonce, and the ciphertext with a tag that also covers `associated`."""
         number = self._number.to_bytes(8)
         self._number = (self._number + 1) & 0xFFFFFFFFFFFFFFFF
         return self._start + number, self._cipher.encrypt(bytes(4) + number, plaintext, associated)
