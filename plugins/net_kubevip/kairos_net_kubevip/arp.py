@@ -1,4 +1,4 @@
-"""ARP probes (RFC 5227, section 2.1): they find the host that uses an IPv4 address."""
+"""Sends ARP probes (RFC 5227, section 2.1) to find out which host uses an IPv4 address."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _BROADCAST = b"\xff" * 6
 
 
 async def owner_of(address: IPv4Address, interface: str) -> str | None:
-    """Return the MAC of the host that uses an address on this interface's LAN, None when no host answers.
+    """Return the MAC address of the host that uses `address` on this interface's LAN, or None if no host answers.
 
     Without an answer it takes about a second. On an interface without ARP no probe is sent. Another host's probe for
     the address does not count as use: all masters of a cluster send probes when they start together. Raises
@@ -69,7 +69,7 @@ def probe(mac: bytes, address: IPv4Address) -> bytes:
 
 
 def user_of(frame: bytes, address: IPv4Address) -> bytes | None:
-    """Return the sender's MAC if an ARP frame comes from the address, None for all other frames. Never raises."""
+    """Return the sender's MAC address if `frame` is an ARP frame sent from `address`, otherwise None. Never raises."""
     if len(frame) < 14 + _ARP.size or frame[12:14] != _ETH_P_ARP.to_bytes(2):
         return None
     hardware, protocol, mac_size, ip_size, _, sender_mac, sender_ip, *_ = _ARP.unpack_from(frame, 14)

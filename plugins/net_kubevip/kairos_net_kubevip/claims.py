@@ -1,4 +1,4 @@
-"""Builds the elastic IP claim that each node publishes, and reports conflicting claims. Pure.
+"""Builds each node's claim (the elastic IP and interface that it publishes), and reports conflicting claims. No I/O.
 
 One DaemonSet serves all masters, and k3s deploys the one from the master that started last. It names one interface or
 none; with none, each kube-vip uses its default route's interface. Source: kube-vip v0.4 to v1.2, cmd/kube-vip.go.
@@ -29,13 +29,13 @@ def named_interface(settings: KubeVipSettings, carrier: str | None, default: str
 
 
 def claim_of(settings: KubeVipSettings, named: str | None) -> dict[str, str]:
-    """Return the claim that a node publishes. It includes the interface only if a shared DaemonSet announces by ARP."""
+    """Return the elastic IP to publish to other nodes, and the interface if kube-vip is a DaemonSet that uses ARP."""
     claim = {"eip": ",".join(str(ip) for ip in settings.addresses)}
     return claim if settings.static_pod or settings.is_routed else claim | {"interface": named or ""}
 
 
 def disagreements(claims: Mapping[PeerId, Mapping[str, Any]], own: PeerId) -> Iterator[Finding]:
-    """Yield a finding for each node whose claim differs from this node's."""
+    """Yield a finding for each node that published a different elastic IP or interface than this node."""
     mine = claims.get(own, {})
     for peer, claim in claims.items():
         theirs = {key: str(claim[key])[:_LONGEST] for key in ("eip", "interface") if key in claim}

@@ -1,4 +1,4 @@
-"""The fields of kube-vip's own configuration, and the environment variables that set them. Pure.
+"""Maps kube-vip's configuration fields to the environment variables that set them. No I/O.
 
 Fields are written as kube-vip's YAML writes them, without regard to case; a variable's own name works too.
 Source: kube-vip v1.2, pkg/kubevip/config_types.go, config_bgp.go, config_envvar.go and config_environment.go.
@@ -150,7 +150,7 @@ def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
 
 
 def lease_of(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the three leader election timings: the configured ones, completed with matching defaults.
+    """Return kube-vip's three leader election timings. Those that are not configured get compatible defaults.
 
     Raises ConfigError for timings that client-go rejects (tools/leaderelection, NewLeaderElector).
     """
@@ -167,7 +167,7 @@ def lease_of(variables: Mapping[str, str]) -> dict[str, str]:
 
 
 def _check_mode(variables: Mapping[str, str], paths: Mapping[str, str]) -> None:
-    """Reject a second mode: kube-vip would exit, and no master would hold the elastic IP (cmd/kube-vip.go)."""
+    """Raise ConfigError if several kube-vip modes are on: kube-vip would exit, leaving no VIP (cmd/kube-vip.go)."""
     if variables.get("vip_wireguard") == "true":
         raise ConfigError(
             f"kubevip.config.{paths['vip_wireguard']} is not supported: the elastic IP is announced by ARP, BGP or the "

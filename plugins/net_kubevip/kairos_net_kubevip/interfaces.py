@@ -28,7 +28,7 @@ def carrier_of(eip: Ip, configured: str = "") -> tuple[str, Interface] | tuple[N
 
 
 def default_interface() -> str | None:
-    """Return the interface that kube-vip uses if none is named: that of the IPv4 default route, or else the IPv6 one.
+    """Return the interface that kube-vip uses by default: the one with the IPv4 default route, or else the IPv6 one.
 
     Source: kube-vip v1.2, pkg/vip/util.go, GetDefaultGatewayInterface.
     """
@@ -51,7 +51,7 @@ def _configured_address(name: str, own: dict[str, Interface | None], eip: Ip) ->
 
 
 def _own_address(interface: netlink.Interface, eip: Ip) -> Interface | None:
-    """Return the interface's own address. On a running master, the elastic IP may be listed before it.
+    """Return the machine's own address on the interface, even if the kernel lists the elastic IP first.
 
     An IPv4 elastic IP is returned if there is no other address: then `kubevip.eip` is the machine's own address.
     """

@@ -1,4 +1,4 @@
-"""Builds kube-vip's manifests for the control plane: RBAC and a DaemonSet, or a static Pod. Pure.
+"""Builds kube-vip's manifests for the control plane: RBAC and a DaemonSet, or a static Pod. No I/O.
 
 Source: the output of `kube-vip manifest daemonset|pod` (kube-vip v1.2, pkg/kubevip/config_generator.go), with the
 values that upstream Kairos forces. The RBAC rules are kube-vip's own; upstream Kairos omits four of them.
@@ -62,7 +62,7 @@ def _workload(settings: KubeVipSettings, interface: str | None) -> Manifest:
 
 
 def rbac_documents() -> list[dict[str, Any]]:
-    """Return the service account of kube-vip, its role and their binding."""
+    """Return kube-vip's ServiceAccount, ClusterRole and ClusterRoleBinding."""
     role, account = "system:kube-vip-role", {"name": "kube-vip", "namespace": _NAMESPACE}
     api = "rbac.authorization.k8s.io"
     return [
@@ -103,7 +103,7 @@ def environment(settings: KubeVipSettings, interface: str | None, port: str = _U
 
 
 def _by_routing(settings: KubeVipSettings) -> dict[str, str]:
-    """Return the variables that differ if kube-vip announces the elastic IP to routers, by BGP or the routing table.
+    """Return the environment variables that kube-vip needs to announce the elastic IP by BGP or the routing table.
 
     Each master has the address on its loopback interface and announces it: no leader is elected, and no ARP is sent.
     Source: kube-vip.io, installation as a DaemonSet, BGP.
@@ -139,7 +139,7 @@ def daemonset(settings: KubeVipSettings, interface: str | None, port: str = _USU
 
 
 def static_pod(settings: KubeVipSettings, interface: str | None, port: str = _USUAL_PORT) -> dict[str, Any]:
-    """Return the static Pod, which each master's kubelet runs before the cluster network exists."""
+    """Return kube-vip's static Pod manifest. Each master's kubelet runs the Pod before the cluster network exists."""
     spec = _pod_spec(settings, interface, port)
     # kube-vip looks for its kubeconfig at this path, and for the API server under the name `kubernetes`.
     spec["containers"][0]["volumeMounts"] = [
@@ -179,7 +179,7 @@ def _pod_spec(settings: KubeVipSettings, interface: str | None, port: str) -> di
 
 
 def image_of(image: str, version: str) -> str:
-    """Return the image with the version as its tag, unless it already has a tag or digest."""
+    """Return `image:version`, or `image` unchanged if it already has a tag or digest."""
     last = image.rpartition("/")[2]
     return image if ":" in last or "@" in last else f"{image}:{version}"
 

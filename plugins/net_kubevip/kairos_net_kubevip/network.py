@@ -1,4 +1,4 @@
-"""The `kubevip` network. It creates no interface, and provides an API endpoint, a node IP and manifests."""
+"""The network plugin `kubevip`. It provides an API server endpoint, a node IP and manifests, but no interface."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class KubeVip(Network):
         self._host: NetworkHost | None = None
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
-        """Check the elastic IP, and provide the endpoint, node IP and manifests. Empty if no elastic IP is configured.
+        """Check the elastic IP, then provide the API endpoint, node IP and manifests (none without an elastic IP).
 
         Raises NetworkError on entry: another host uses the address, the configured interface is missing or
         has no address, or the manifest cannot be fetched.
@@ -33,7 +33,7 @@ class KubeVip(Network):
         return self._attach(host)
 
     def preview(self) -> Attachment:
-        """Return the attachment that this machine would get, without sending ARP probes or downloading a manifest."""
+        """Return what `attach` would provide on this machine, without sending ARP probes or downloading a manifest."""
         settings = self._settings
         if not settings.is_enabled:
             return Attachment()
@@ -47,8 +47,8 @@ class KubeVip(Network):
         return Attachment(interface, node_ip, str(settings.addresses[0]), manifests)
 
     def examine(self) -> Sequence[Finding]:
-        """While attached, return a finding for each node that has a different elastic IP or needs a different
-        interface."""
+        """Return a finding for each node whose elastic IP or required interface differs from this node's. Return no
+        findings while the plugin is not running."""
         return tuple(disagreements(self._host.published(TOPIC), self._host.identity.peer_id)) if self._host else ()
 
     @asynccontextmanager

@@ -1,4 +1,4 @@
-"""The `kubevip` section of the configuration, with the same keys as upstream Kairos. Pure."""
+"""The `kubevip` section of the configuration, with the same keys as upstream Kairos. No I/O."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _Text = Annotated[str, Before(_empty_is_unset)]
 
 
 class KubeVipSettings(Settings):
-    """An elastic IP for the control plane."""
+    """The settings of the elastic (virtual) IP address of the Kubernetes control plane."""
 
     STRAYS: ClassVar[Mapping[str, frozenset[str]]] = {"config": names_of_fields()}
 
@@ -69,7 +69,7 @@ class KubeVipSettings(Settings):
 
     @property
     def addresses(self) -> tuple[Ip, ...]:
-        """The elastic IP addresses: usually one, one of each family for dual stack."""
+        """The elastic IP addresses: usually a single one, or one IPv4 and one IPv6 address for dual stack."""
         return tuple(_parse_ip(text) for text in filter(None, self.eip.split(",")))
 
     @property

@@ -12,7 +12,7 @@ from kairos_core.crypto.identity import Identity
 
 
 class Host(NetworkHost):
-    """A node of a network whose ledger is a dictionary that several hosts can share."""
+    """A fake node whose ledger is a dictionary. Several fake nodes can share the same dictionary."""
 
     def __init__(self, state: Path, ledger: dict[str, dict[PeerId, Mapping[str, Any]]], seed: int = 1) -> None:
         self.identity = Identity(bytes([seed] * 32))

@@ -9,7 +9,7 @@ MINE, THEIRS = bytes.fromhex("020000000001"), bytes.fromhex("020000000002")
 REPLY = MINE + THEIRS + bytes.fromhex("0806 0001 0800 06 04 0002") + THEIRS + EIP.packed + MINE + bytes(4)
 
 
-def test_a_probe_is_the_frame_of_rfc_5227() -> None:
+def test_an_arp_probe_has_the_frame_format_of_rfc_5227() -> None:
     assert probe(MINE, EIP) == bytes.fromhex(
         "ffffffffffff 020000000001 0806"  # broadcast, our MAC, ARP
         "0001 0800 06 04 0001"  # Ethernet, IPv4, request
@@ -18,7 +18,7 @@ def test_a_probe_is_the_frame_of_rfc_5227() -> None:
     )
 
 
-def test_an_arp_reply_from_the_address_identifies_its_user() -> None:
+def test_an_arp_reply_reveals_the_mac_of_the_host_using_the_address() -> None:
     assert user_of(REPLY, EIP) == THEIRS
 
 
@@ -26,7 +26,7 @@ def test_a_padded_arp_reply_is_recognized() -> None:
     assert user_of(REPLY + bytes(18), EIP) == THEIRS
 
 
-def test_a_probe_from_another_node_does_not_count_as_using_the_address() -> None:
+def test_another_nodes_arp_probe_does_not_mean_the_address_is_in_use() -> None:
     assert user_of(probe(THEIRS, EIP), EIP) is None
 
 

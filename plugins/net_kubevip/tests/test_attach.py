@@ -1,4 +1,4 @@
-"""The elastic IP on real interfaces, with real ARP between two namespaces."""
+"""Tests the elastic IP on real interfaces, with real ARP traffic between two network namespaces."""
 
 import asyncio
 import ctypes
@@ -25,13 +25,13 @@ async def attach(host: Any, **settings: Any) -> Attachment:
         return attachment
 
 
-async def test_without_an_elastic_ip_the_attachment_is_empty(host) -> None:
+async def test_the_plugin_provides_nothing_if_no_elastic_ip_is_configured(host) -> None:
     assert await attach(host) == Attachment()
     assert await attach(host, eip=EIP, enable=False) == Attachment()
     assert host.published("kubevip") == {}
 
 
-async def test_disabling_the_elastic_ip_withdraws_the_published_claim(host) -> None:
+async def test_disabling_the_elastic_ip_removes_it_from_the_ledger(host) -> None:
     host.publish("kubevip", {"eip": EIP})
     await attach(host)
     assert host.published("kubevip") == {}
@@ -78,7 +78,7 @@ def run(*command: str) -> str:
 
 @pytest.fixture
 def lan() -> Iterator[tuple[Machine, Machine]]:
-    """Two machines on one wire: 10.66.0.1 and 10.66.0.2, both `eth0`."""
+    """Two machines on the same link, with the addresses 10.66.0.1 and 10.66.0.2 on their `eth0`."""
     names = [f"kvip{os.getpid()}{letter}" for letter in "ab"]
     try:
         first, second = (Machine(name) for name in names)
@@ -95,7 +95,7 @@ def lan() -> Iterator[tuple[Machine, Machine]]:
 
 @pytest.mark.system
 class TestOnALan:
-    def test_a_free_elastic_ip_becomes_the_endpoint_and_the_node_ip_is_pinned(self, lan, host) -> None:
+    def test_a_free_elastic_ip_becomes_the_api_server_endpoint(self, lan, host) -> None:
         attachment = lan[0].do(lambda: attach(host, eip=EIP))
         assert (attachment.interface, attachment.node_ip, attachment.endpoint) == ("eth0", "10.66.0.1", EIP)
         assert [manifest.name for manifest in attachment.manifests] == [
@@ -105,9 +105,7 @@ class TestOnALan:
         assert "value: eth0" in attachment.manifests[1].content
         assert host.published("kubevip") == {host.identity.peer_id: {"eip": EIP, "interface": "eth0"}}
 
-    def test_masters_with_different_interface_names_get_equal_manifests_except_for_static_pods(
-        self, lan, host, other
-    ) -> None:
+    def test_masters_with_different_interface_names_get_the_same_daemonset_manifest(self, lan, host, other) -> None:
         lan[1].ip("link", "set", "eth0", "down")
         lan[1].ip("link", "set", "eth0", "name", "ens18", "up")
         for number, machine in enumerate(lan, 1):
@@ -120,20 +118,20 @@ class TestOnALan:
         own = lan[1].do(lambda: attach(other, eip=EIP, static_pod=True)).manifests[0]
         assert "value: ens18" in own.content
 
-    def test_an_address_in_use_is_refused_with_the_mac_of_its_user(self, lan, host) -> None:
+    def test_the_error_for_an_elastic_ip_in_use_shows_the_hosts_mac(self, lan, host) -> None:
         lan[1].ip("addr", "add", f"{EIP}/32", "dev", "eth0")
         mac = lan[1].ip("-br", "link", "show", "eth0").split()[2]
         with pytest.raises(NetworkError, match=rf"{EIP} is in use: .*{mac} answers on 'eth0'.*[Cc]hoose a free"):
             lan[0].do(lambda: attach(host, eip=EIP))
         assert host.published("kubevip") == {}
 
-    def test_the_elastic_ip_of_our_own_cluster_is_no_conflict(self, lan, host, other) -> None:
+    def test_an_elastic_ip_held_by_our_own_cluster_is_not_a_conflict(self, lan, host, other) -> None:
         lan[0].do(lambda: attach(host, eip=EIP))
         lan[1].ip("addr", "add", f"{EIP}/32", "dev", "eth0")  # kube-vip holds it, on the other master
         assert lan[0].do(lambda: attach(host, eip=EIP)).endpoint == EIP  # after a restart
         assert lan[0].do(lambda: attach(other, eip=EIP)).endpoint == EIP  # a master that joins
 
-    def test_a_change_to_an_address_in_use_is_refused_on_a_running_cluster(self, lan, host) -> None:
+    def test_changing_the_elastic_ip_to_an_address_in_use_is_refused(self, lan, host) -> None:
         lan[0].do(lambda: attach(host, eip=EIP))
         with pytest.raises(NetworkError, match=r"10\.66\.0\.2 is in use"):
             lan[0].do(lambda: attach(host, eip="10.66.0.2"))
@@ -182,7 +180,7 @@ class TestOnALan:
         elsewhere = lan[0].do(lambda: attach(host, eip="192.168.77.7"))
         assert (elsewhere.interface, elsewhere.node_ip) == ("eth1", "172.20.0.1")
 
-    def test_without_a_matching_subnet_or_default_route_kube_vip_chooses_the_interface(self, lan, host) -> None:
+    def test_kube_vip_chooses_the_interface_if_no_subnet_or_default_route_matches(self, lan, host) -> None:
         attachment = lan[0].do(lambda: attach(host, eip="192.168.77.7"))
         assert (attachment.interface, attachment.node_ip) == (None, None)
         assert "vip_interface" not in attachment.manifests[1].content
@@ -194,7 +192,7 @@ class TestOnALan:
         with pytest.raises(NetworkError, match=r"'eth1' of kubevip\.interface has no IPv4 address"):
             lan[0].do(lambda: attach(host, eip=EIP, interface="eth1"))
 
-    def test_an_interface_that_is_down_is_an_error_with_advice(self, lan, host) -> None:
+    def test_the_error_for_a_down_interface_suggests_a_fix(self, lan, host) -> None:
         lan[0].ip("link", "set", "eth0", "down")
         with pytest.raises(NetworkError, match="Check that the interface is up"):
             lan[0].do(lambda: attach(host, eip=EIP, interface="eth0"))

@@ -1,4 +1,4 @@
-"""The interface named in kube-vip's manifest, and the findings for conflicting claims."""
+"""Tests which interface kube-vip's manifest names, and the findings when nodes disagree on the IP or interface."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ HERE, THERE = (Identity(bytes([seed] * 32)).peer_id for seed in (1, 2))
         ({"static_pod": True}, "eth0", "eth0", "eth0"),
     ],
 )
-def test_a_daemonset_names_an_interface_only_where_kube_vip_would_not_find_it(
+def test_the_daemonset_names_an_interface_only_if_kube_vip_cannot_detect_it(
     settings: dict[str, object], carrier: str, default: str | None, named: str | None
 ) -> None:
     assert named_interface(KubeVipSettings(eip=EIP, **settings), carrier, default) == named
 
 
-def test_different_interface_names_are_no_conflict_if_each_has_the_default_route() -> None:
+def test_masters_may_have_different_names_for_their_default_route_interface() -> None:
     claims = {HERE: claim_of(KubeVipSettings(eip=EIP), None), THERE: claim_of(KubeVipSettings(eip=EIP), None)}
     assert list(disagreements(claims, HERE)) == []
 
 
-def test_masters_that_need_different_interfaces_get_a_finding_with_a_fix() -> None:
+def test_masters_that_need_different_interfaces_are_reported_with_a_fix() -> None:
     settings, pod = KubeVipSettings(eip=EIP), KubeVipSettings(eip=EIP, static_pod=True)
     [found] = disagreements({HERE: claim_of(settings, None), THERE: claim_of(settings, "eth7")}, HERE)
     assert found.verdict is Severity.NOTE
@@ -44,6 +44,6 @@ def test_masters_that_need_different_interfaces_get_a_finding_with_a_fix() -> No
     assert list(disagreements({HERE: claim_of(settings, None), THERE: {"eip": EIP}}, HERE)) == []
 
 
-def test_nodes_with_different_elastic_ips_get_a_finding() -> None:
+def test_nodes_with_different_elastic_ips_are_reported() -> None:
     [found] = disagreements({HERE: {"eip": EIP}, THERE: {"eip": "x" * 999}}, HERE)
     assert (found.verdict, len(found.message) < 200) == (Severity.WRONG, True)

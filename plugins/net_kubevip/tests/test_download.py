@@ -41,7 +41,7 @@ async def test_the_saved_manifest_is_used_if_the_server_is_unreachable(tmp_path:
     assert await fetch_manifest(url, tmp_path) == MANIFEST
 
 
-async def test_an_unreachable_server_without_a_saved_manifest_gives_an_error_with_a_fix(tmp_path: Path) -> None:
+async def test_the_download_fails_if_the_server_is_unreachable_and_no_copy_exists(tmp_path: Path) -> None:
     async with server(b"") as url:
         pass
     with pytest.raises(NetworkError, match=rf"cannot fetch the manifest {url}: .*refused.*kubevip\.manifest_url"):

@@ -8,7 +8,7 @@ from kairos_net_kubevip.fields import VARIABLES, environment_of, kubeconfig_of
 from kairos_core import ConfigError
 
 
-def test_fields_become_the_variables_of_kube_vip() -> None:
+def test_config_fields_are_converted_to_kube_vip_environment_variables() -> None:
     config = {
         "enableBGP": True,
         "bgpConfig": {"as": 65000, "routerID": "192.168.1.7", "zebra": {"enabled": False}},
@@ -28,13 +28,13 @@ def test_fields_become_the_variables_of_kube_vip() -> None:
     }
 
 
-def test_a_field_is_accepted_in_any_case_in_short_form_or_by_its_variable_name() -> None:
+def test_a_config_field_is_accepted_under_its_alternative_spellings() -> None:
     assert environment_of({"LEASEDURATION": 15}) == {"vip_leaseduration": "15"}
     assert environment_of({"vip_leaseduration": 15}) == {"vip_leaseduration": "15"}
     assert environment_of({"vip_arprate": 5}) == {"vip_arpRate": "5"}
 
 
-def test_an_unset_field_is_left_to_kube_vip() -> None:
+def test_an_unset_config_field_sets_no_environment_variable() -> None:
     assert environment_of({"leaseName": None}) == {}
 
 
@@ -46,12 +46,12 @@ def test_an_unset_field_is_left_to_kube_vip() -> None:
         ({"bgpConfig": {"routerId_": "x"}}, "bgpConfig.routerID"),
     ],
 )
-def test_an_unknown_field_is_an_error_that_names_the_nearest(config: dict[str, object], nearest: str) -> None:
+def test_the_error_for_an_unknown_field_suggests_the_closest_name(config: dict[str, object], nearest: str) -> None:
     with pytest.raises(ConfigError, match=rf"did you mean {nearest}\?"):
         environment_of(config)
 
 
-def test_a_field_that_kairos_sets_is_rejected_with_the_key_to_use() -> None:
+def test_users_cannot_override_a_kube_vip_field_that_kairos_sets() -> None:
     with pytest.raises(ConfigError, match=r"write kubevip\.eip instead"):
         environment_of({"address": "192.168.1.9"})
     with pytest.raises(ConfigError, match=r"write kubevip\.interface instead"):
@@ -83,7 +83,7 @@ values = st.recursive(
 
 @settings(deadline=None)
 @given(st.dictionaries(st.one_of(st.sampled_from(sorted(VARIABLES)), st.text(max_size=8)), values, max_size=4))
-def test_any_configuration_gives_variables_or_a_clear_error(config: dict[str, object]) -> None:
+def test_arbitrary_configuration_yields_environment_variables_or_a_clear_error(config: dict[str, object]) -> None:
     try:
         variables, message = environment_of(config), ""
     except ConfigError as error:
@@ -110,6 +110,6 @@ def test_enabling_bgp_disables_arp() -> None:
         ({"leaseDuration": "15s"}, "whole seconds"),
     ],
 )
-def test_settings_with_which_kube_vip_exits_are_rejected(config: dict[str, object], words: str) -> None:
+def test_settings_that_would_make_kube_vip_exit_are_rejected(config: dict[str, object], words: str) -> None:
     with pytest.raises(ConfigError, match=words):
         environment_of(config)

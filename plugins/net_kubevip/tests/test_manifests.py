@@ -67,7 +67,7 @@ def test_with_bgp_each_master_announces_the_address_without_leader_election() ->
 
 
 def variables(**config: Any) -> dict[str, Any]:
-    """Return the variables of the container in a DaemonSet."""
+    """Return the environment variables of the container in a DaemonSet."""
     settings = KubeVipSettings(eip="10.9.9.9", config=config)
     spec = daemonset(settings, None)["spec"]["template"]["spec"]
     return {each["name"]: each.get("value", each.get("valueFrom")) for each in spec["containers"][0]["env"]}
@@ -96,7 +96,7 @@ def test_with_bgp_configured_values_override_the_defaults() -> None:
         ({"renewDeadline": 2}, ["5", "2", "1"]),
     ],
 )
-def test_a_partly_configured_lease_is_completed_with_timings_that_fit(
+def test_missing_leader_election_timings_get_defaults_compatible_with_the_configured_ones(
     config: dict[str, int], expected: list[str]
 ) -> None:
     found = variables(**config)
@@ -115,13 +115,13 @@ def test_a_manifest_is_marked_static_only_for_a_static_pod() -> None:
     assert [manifest.static_pod for manifest in manifests_of(STATIC, "eth0")] == [True]
 
 
-def test_a_downloaded_rbac_replaces_ours_and_keeps_the_daemonset() -> None:
+def test_a_downloaded_rbac_manifest_replaces_only_the_built_in_rbac() -> None:
     rbac, workload = manifests_of(PLAIN, "eth0", ONLY_RBAC)
     assert rbac.content == ONLY_RBAC
     assert yaml.safe_load(workload.content)["kind"] == "DaemonSet"
 
 
-def test_a_downloaded_manifest_that_runs_kube_vip_replaces_all_of_ours() -> None:
+def test_a_downloaded_manifest_that_runs_kube_vip_replaces_all_built_in_manifests() -> None:
     (only,) = manifests_of(PLAIN, "eth0", WHOLE)
     assert only.content == WHOLE
 
@@ -138,15 +138,13 @@ def test_the_vip_subnet_has_the_prefix_length_of_each_address_family() -> None:
 
 
 @pytest.mark.parametrize(("config", "path"), [({}, "/etc/engine.conf"), ({"k8sConfigFile": "/etc/own"}, "/etc/own")])
-def test_a_static_pod_mounts_the_kubeconfig_of_the_engine_unless_one_is_configured(
-    config: dict[str, str], path: str
-) -> None:
+def test_a_static_pod_mounts_the_kubernetes_engines_kubeconfig_by_default(config: dict[str, str], path: str) -> None:
     (pod,) = manifests_of(KubeVipSettings(eip="192.168.1.110", static_pod=True, config=config), "eth0")
     document = yaml.safe_load(pod.content_for(6443, kubeconfig="/etc/engine.conf"))
     assert document["spec"]["volumes"][0]["hostPath"]["path"] == path
 
 
-def test_an_image_with_a_tag_or_digest_of_its_own_is_kept() -> None:
+def test_an_image_name_with_a_tag_or_digest_is_not_changed() -> None:
     assert image_of("registry:5000/kube-vip", "v1") == "registry:5000/kube-vip:v1"
     assert image_of("registry:5000/kube-vip:mine", "v1") == "registry:5000/kube-vip:mine"
     assert image_of("kube-vip@sha256:00", "v1") == "kube-vip@sha256:00"

@@ -14,7 +14,7 @@ def test_the_documented_kubevip_section_is_accepted_unchanged() -> None:
     assert (settings.version, settings.image) == ("v1.2.3", "ghcr.io/kube-vip/kube-vip")
 
 
-def test_an_address_enables_the_elastic_ip_and_enable_false_turns_it_off() -> None:
+def test_setting_eip_enables_the_elastic_ip_unless_enable_is_false() -> None:
     assert KubeVipSettings(eip="192.168.1.110").is_enabled
     assert not KubeVipSettings(eip="192.168.1.110", enable=False).is_enabled
     assert not KubeVipSettings(enable=True).is_enabled

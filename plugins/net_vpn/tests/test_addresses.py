@@ -21,14 +21,14 @@ POOL = IPv4Network("10.1.0.0/24")
 TAKEN = IPv4Address("10.1.0.5")
 
 
-def test_each_network_has_its_own_ipv6_prefix_and_each_lease_maps_into_it() -> None:
+def test_each_network_has_its_own_ipv6_prefix_for_node_addresses() -> None:
     subnet = ula_subnet(bytes.fromhex("123456789aff"))
     assert subnet == IPv6Network("fd12:3456:789a::/64")
     assert ula_address(subnet, TAKEN) == IPv6Address("fd12:3456:789a::a01:5")
 
 
 @given(st.binary(min_size=32, max_size=32), st.sets(st.ip_addresses(v=4), max_size=20))
-def test_different_leases_map_to_different_unique_local_ipv6_addresses(secret: bytes, leases: set[IPv4Address]) -> None:
+def test_different_ipv4_leases_map_to_different_ipv6_addresses(secret: bytes, leases: set[IPv4Address]) -> None:
     subnet = ula_subnet(secret)
     addresses = {ula_address(subnet, lease) for lease in leases}
     assert len(addresses) == len(leases)
@@ -60,7 +60,7 @@ async def test_with_dhcp_a_taken_address_is_replaced_by_a_free_one(host: FakeNet
     assert host.leases(POOL)[address] == host.identity.peer_id
 
 
-async def test_without_dhcp_a_taken_address_is_an_error_that_names_the_holder(host: FakeNetworkHost) -> None:
+async def test_without_dhcp_the_error_for_a_taken_address_names_its_holder(host: FakeNetworkHost) -> None:
     with pytest.raises(NetworkError) as error:
         await lease_address(host, VpnSettings(env={"ADDRESS": str(TAKEN), "DHCP": "false"}))
     assert str(host.leases(POOL)[TAKEN]) in str(error.value)
@@ -68,7 +68,7 @@ async def test_without_dhcp_a_taken_address_is_an_error_that_names_the_holder(ho
 
 
 @pytest.mark.parametrize("prefix", ["10.1.0.0/16", "10.1.0.128/25", "10.1.0.0/24", "0.0.0.0/1"])
-async def test_a_pool_that_overlaps_a_network_of_this_machine_is_refused(
+async def test_a_vpn_address_pool_that_overlaps_a_local_network_is_refused(
     monkeypatch: pytest.MonkeyPatch, host: FakeNetworkHost, prefix: str
 ) -> None:
     lan = Lan(("10.1.0.9",), 1500, (ConnectedNetwork("eth7", IPv4Network(prefix)),))

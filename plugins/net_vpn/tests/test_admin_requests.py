@@ -50,7 +50,7 @@ async def add(requests: AdminRequests, name: str = "phone", key: str = KEY, **fi
     return await requests.handle({"peer_add": {"name": name, "key": key, **fields}})
 
 
-async def test_adding_a_guest_returns_its_address_its_pre_shared_key_and_the_nodes(
+async def test_adding_a_guest_returns_the_settings_that_it_needs_to_connect(
     requests: AdminRequests, ledger: SharedLedger
 ) -> None:
     answer = await add(requests, keepalive=25)
@@ -75,7 +75,7 @@ async def test_a_guest_gets_an_ipv6_address_when_ipv6_is_enabled(ledger: SharedL
     assert answer["nodes"][0]["allowed"] == ["10.1.0.1/32", f"{ula_address(ula, IPv4Address('10.1.0.1'))}/128"]
 
 
-async def test_adding_an_existing_name_updates_the_guest_and_keeps_its_address(requests: AdminRequests) -> None:
+async def test_adding_a_guest_again_updates_it_and_keeps_its_address(requests: AdminRequests) -> None:
     first = await add(requests)
     await add(requests, "tablet", OTHER_KEY)
     again = await add(requests, endpoint="192.0.2.77:51820")
@@ -84,7 +84,7 @@ async def test_adding_an_existing_name_updates_the_guest_and_keeps_its_address(r
     assert (await requests.handle({"peer_show": {"name": "phone"}})) == again
 
 
-async def test_a_new_guest_gets_the_default_rules_and_keeps_its_rules_until_they_are_replaced(
+async def test_a_guest_keeps_its_access_rules_until_they_are_replaced(
     requests: AdminRequests, ledger: SharedLedger
 ) -> None:
     assert (await add(requests))["allow"] == ["nodes:53,80,443,30000-32767"]
@@ -97,14 +97,16 @@ async def test_a_new_guest_gets_the_default_rules_and_keeps_its_rules_until_they
     assert entry == {"peers": {"phone": {"key": bytes([9]) * 32, "address": "10.1.0.3", "keepalive": 25}}}
 
 
-async def test_a_requested_guest_address_is_leased_or_rejected(requests: AdminRequests) -> None:
+async def test_a_guest_gets_its_requested_address_only_if_the_address_is_valid(requests: AdminRequests) -> None:
     assert (await add(requests, address="10.1.0.5"))["addresses"] == ["10.1.0.5/29"]
     for address in ("10.1.0.0", "10.1.0.7", "10.2.0.1", "five"):
         with pytest.raises(NetworkError, match=address):
             await add(requests, "tablet", OTHER_KEY, address=address)
 
 
-async def test_removing_a_guest_deletes_its_entry_and_its_lease(requests: AdminRequests, ledger: SharedLedger) -> None:
+async def test_removing_a_guest_deletes_its_ledger_entry_and_address_lease(
+    requests: AdminRequests, ledger: SharedLedger
+) -> None:
     await add(requests)
     await requests.handle({"peer_remove": {"name": "phone"}})
     assert not ledger.topics[guests.GUESTS_TOPIC]
@@ -113,7 +115,7 @@ async def test_removing_a_guest_deletes_its_entry_and_its_lease(requests: AdminR
         await requests.handle({"peer_remove": {"name": "phone"}})
 
 
-async def test_only_the_node_that_added_a_guest_can_remove_it_unless_that_node_is_offline(
+async def test_a_node_cannot_remove_a_guest_added_by_another_online_node(
     requests: AdminRequests, ledger: SharedLedger
 ) -> None:
     (other, host), (_, admitting) = make_requests(ledger, 2), make_requests(ledger, 1)
@@ -187,7 +189,7 @@ async def test_the_error_for_an_unknown_request_lists_the_valid_requests(
         await requests.handle(unknown)
 
 
-async def test_the_wg_quick_file_is_well_formed_and_a_name_cannot_inject_lines(requests: AdminRequests) -> None:
+async def test_a_name_cannot_inject_lines_into_the_wg_quick_file(requests: AdminRequests) -> None:
     private, public = wgquick.generate_key()
     answer = await add(requests, key=public, keepalive=25)
     text = wgquick.format_file(answer, private)
@@ -239,9 +241,7 @@ async def bridge(ledger: SharedLedger) -> AsyncIterator[AdminRequests]:
     serving.cancel()
 
 
-async def test_a_bridge_delegates_adding_and_removing_a_guest_to_a_node(
-    bridge: AdminRequests, ledger: SharedLedger
-) -> None:
+async def test_a_bridge_asks_a_node_to_add_and_remove_guests(bridge: AdminRequests, ledger: SharedLedger) -> None:
     node = ledger.host(2)
     answer = await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY}})
     assert (answer["key"], set(node.published("vpn-peers"))) == (KEY, {node.identity.peer_id})
@@ -250,7 +250,7 @@ async def test_a_bridge_delegates_adding_and_removing_a_guest_to_a_node(
     assert not any(node.published(topic) for topic in ("vpn-peers", "vpn-requests", "vpn-answers"))
 
 
-async def test_a_bridge_reports_why_a_delegated_request_failed(
+async def test_a_bridge_reports_why_a_node_failed_its_guest_request(
     bridge: AdminRequests, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for via, reason in (
@@ -263,7 +263,7 @@ async def test_a_bridge_reports_why_a_delegated_request_failed(
             await bridge.handle({"via": via, "peer_add": {"name": "Bad Name", "key": KEY}})
 
 
-async def test_a_bridge_does_not_delegate_a_restricted_guest_to_an_older_node(
+async def test_a_bridge_never_asks_an_outdated_node_to_add_a_restricted_guest(
     bridge: AdminRequests, ledger: SharedLedger
 ) -> None:
     ledger.host(3).publish("vpn", {"key": bytes([3]) * 32})
@@ -274,7 +274,7 @@ async def test_a_bridge_does_not_delegate_a_restricted_guest_to_an_older_node(
         assert answer["allow"] == rules
 
 
-async def test_a_node_ignores_delegated_requests_that_do_not_come_from_a_bridge(
+async def test_a_node_accepts_forwarded_guest_requests_only_from_a_bridge(
     bridge: AdminRequests, ledger: SharedLedger
 ) -> None:
     await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY}})

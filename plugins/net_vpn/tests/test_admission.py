@@ -64,7 +64,7 @@ def admitted(tunnel: Any, peer: Any, one: bytes) -> tuple[bytes | None, dict[Vpn
     value=st.integers(0, 255),
     size=st.integers(11, 400),
 )
-def test_the_admission_cache_does_not_change_the_result_for_a_modified_frame(
+def test_a_modified_frame_gets_the_same_verdict_with_and_without_the_cache(
     tunnel_with_peer: Any, kind: str, place: int, value: int, size: int
 ) -> None:
     good = KINDS[kind](ALICE, bytes(range(200)))
@@ -86,7 +86,7 @@ def test_padding_is_removed_with_and_without_a_cache_hit(tunnel_with_peer: Any) 
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
-def test_a_peer_that_loses_an_address_is_no_longer_admitted_from_the_cache(kind: str, wire: Any) -> None:
+def test_the_cache_rejects_a_source_address_that_moved_to_another_peer(kind: str, wire: Any) -> None:
     alice, bob, carol = wire.add(), wire.add(), wire.add()
     bob.meet(alice)
     peer = bob.knows(alice).peer
@@ -98,7 +98,7 @@ def test_a_peer_that_loses_an_address_is_no_longer_admitted_from_the_cache(kind:
     assert admitted(bob.tunnel, bob.knows(carol).peer, good) == (good, {})
 
 
-def test_a_peer_that_changes_its_vpn_address_may_not_send_from_the_old_one(wire: Any) -> None:
+def test_a_peer_cannot_send_from_its_previous_vpn_address(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     bob.meet(alice)
     peer = bob.knows(alice).peer
@@ -109,7 +109,7 @@ def test_a_peer_that_changes_its_vpn_address_may_not_send_from_the_old_one(wire:
     assert admitted(bob.tunnel, peer, KINDS["udp"](OTHER, bytes(200)))[0]
 
 
-def test_the_admission_cache_is_separate_for_each_peer(wire: Any) -> None:
+def test_each_peer_has_its_own_cache_of_validated_packet_headers(wire: Any) -> None:
     alice, bob, carol = wire.add(), wire.add(), wire.add()
     bob.meet(alice)
     bob.meet(carol)
@@ -118,7 +118,7 @@ def test_the_admission_cache_is_separate_for_each_peer(wire: Any) -> None:
     assert admitted(bob.tunnel, bob.knows(carol).peer, good) == (None, {VpnDrop.SOURCE_MISMATCH: 1})
 
 
-def test_the_admission_cache_of_a_peer_is_bounded(tunnel_with_peer: Any) -> None:
+def test_a_peers_cache_of_validated_packet_headers_has_a_size_limit(tunnel_with_peer: Any) -> None:
     tunnel, peer = tunnel_with_peer()
     for gso_size in range(1, 3 * MAX_ADMITTED_HEADERS):
         virtio = VNET_FIELDS.pack(NEEDS_CSUM, GSO_UDP_L4, 28, gso_size, 20, 6)

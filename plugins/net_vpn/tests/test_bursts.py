@@ -50,7 +50,7 @@ def payloads(frame: bytes | memoryview) -> list[bytes]:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(st.integers(1, 900), st.integers(0, 7)), min_size=1, max_size=64))
-def test_each_bundle_but_the_last_is_padded_to_full_size_or_is_at_most_three_quarters_full(
+def test_nearly_full_packet_bundles_are_padded_to_full_size_except_the_last(
     packets: list[tuple[int, int]],
 ) -> None:
     frames = [udp(bytes([i]) * size, port) for i, (size, port) in enumerate(packets)]
@@ -72,7 +72,7 @@ def sealed(bundles: list[bytes]) -> bytes:
     return b"".join(sealer.seal_bundles([each.ljust(ROOM, b"\0") for each in bundles], SIZE, Buffer(1 << 18)))
 
 
-def test_a_corrupted_datagram_in_a_burst_is_dropped_and_the_others_are_decrypted() -> None:
+def test_a_corrupted_datagram_does_not_affect_the_others_in_its_burst() -> None:
     opener = Opener(KEY, Counter(), BufferPool())
     bundles = list(bundle(find_runs(views([udp(bytes(700), port) for port in range(12)])), ROOM))
     wire = bytearray(sealed(bundles))
@@ -87,7 +87,7 @@ def test_a_corrupted_datagram_in_a_burst_is_dropped_and_the_others_are_decrypted
     assert opener.losses.opened == count - 1
 
 
-def test_frames_before_a_malformed_entry_are_not_overwritten_by_the_next_datagram() -> None:
+def test_valid_frames_in_a_partly_malformed_datagram_are_delivered_intact() -> None:
     opener = Opener(KEY, Counter(), BufferPool())
     good, other = udp(b"good" * 9), udp(b"else" * 9)
     entry = len(good).to_bytes(2, "little")
@@ -97,7 +97,7 @@ def test_frames_before_a_malformed_entry_are_not_overwritten_by_the_next_datagra
 
 
 @pytest.mark.parametrize(("count", "size"), [(64, 64), (60, 1350), (200, 400)])
-def test_a_flow_that_dominates_a_burst_is_merged_into_super_packets(count: int, size: int) -> None:
+def test_packets_of_the_main_flow_in_a_burst_are_merged_into_gso_packets(count: int, size: int) -> None:
     frames = [udp(i.to_bytes(2) * (size // 2)) for i in range(count)]
     stray = udp(b"stray", port=7)
     pieces, others = split_bulk(find_runs(views([*frames[:9], stray, *frames[9:]])), ROOM)
@@ -113,7 +113,7 @@ def test_a_flow_that_dominates_a_burst_is_merged_into_super_packets(count: int, 
     ]
 
 
-def test_mixed_flows_and_small_bursts_are_bundled_instead_of_merged() -> None:
+def test_mixed_flows_and_small_bursts_are_not_merged_into_gso_packets() -> None:
     shared = find_runs(views([udp(bytes(400), port) for _ in range(20) for port in (1, 2)]))
     assert split_bulk(shared, ROOM) == ([], shared)
     few = find_runs(views([udp(bytes(64)) for _ in range(9)]))
@@ -153,7 +153,7 @@ class PacketPath:
         return sends, written
 
 
-def test_a_burst_of_one_flow_is_one_send_and_one_write(pair: Any) -> None:
+def test_a_single_flow_burst_needs_one_socket_send_and_one_tun_write(pair: Any) -> None:
     path = PacketPath(*pair)
     for turn in range(3):
         sends, written = path.carry([udp(bytes([turn, i]) * 32) for i in range(64)])
@@ -162,7 +162,7 @@ def test_a_burst_of_one_flow_is_one_send_and_one_write(pair: Any) -> None:
         assert path.yields == turn + 1
 
 
-def test_the_cpu_is_yielded_only_after_a_large_burst_of_one_flow(pair: Any) -> None:
+def test_the_sender_yields_the_cpu_only_after_a_large_single_flow_burst(pair: Any) -> None:
     path = PacketPath(*pair)
     path.carry([udp(bytes(64))])
     path.carry([udp(bytes(64)) for _ in range(9)])
@@ -178,12 +178,12 @@ def acknowledgement(first: int = 0x45, protocol: int = TCP, host: int = 2, size:
     return memoryview(bytearray(VNET_FIELDS.pack(NEEDS_CSUM, GSO_NONE, 0, 0, 20, 16) + ip + bytes(32 + size)))
 
 
-def test_the_fast_path_for_acknowledgements_builds_the_same_bundle_as_the_general_path() -> None:
+def test_the_fast_path_packs_tcp_acks_exactly_like_the_general_path() -> None:
     frames = [acknowledgement(), acknowledgement(), acknowledgement(size=60)]
     assert [bundle_tcp(frames, 1440)] == list(bundle(find_runs(frames), 1440))
 
 
-def test_the_fast_path_for_acknowledgements_accepts_only_tcp_frames_for_one_host() -> None:
+def test_the_tcp_ack_fast_path_accepts_only_tcp_frames_for_one_host() -> None:
     one = acknowledgement()
     for other in (acknowledgement(protocol=UDP), acknowledgement(0x60), acknowledgement(host=3), one[:30]):
         assert bundle_tcp([one, other], 1440) is None

@@ -75,7 +75,7 @@ def test_a_quick_reply_is_received_by_polling_without_sleeping() -> None:
     assert world.gave_way > 10
 
 
-def test_the_next_datagrams_of_an_inbound_stream_are_polled_for() -> None:
+def test_busy_polling_receives_the_next_datagrams_of_an_inbound_stream() -> None:
     world = World()
     polling = world.polling()
     for _ in range(1000):
@@ -86,7 +86,7 @@ def test_the_next_datagrams_of_an_inbound_stream_are_polled_for() -> None:
     assert world.gave_way > 10_000
 
 
-def test_queued_datagrams_cost_only_one_poll() -> None:
+def test_an_already_queued_datagram_is_found_with_a_single_poll() -> None:
     world = World()
     polling = world.polling()
     in_(world, 0.0, UDP)
@@ -102,7 +102,7 @@ def test_polling_for_a_stream_stops_when_another_process_needs_the_cpu() -> None
     assert (world.slept, world.gave_way) == (1, 1)
 
 
-def test_polling_for_a_slow_stream_stays_within_its_budget() -> None:
+def test_busy_polling_for_a_slow_stream_stays_within_its_time_budget() -> None:
     world = World()
     polling = world.polling()
     began, parts = world.now, 10_000
@@ -119,14 +119,14 @@ def test_polling_for_a_slow_stream_stays_within_its_budget() -> None:
     assert world.slept - slept < 50
 
 
-def test_the_end_of_a_stream_is_noticed_soon() -> None:
+def test_busy_polling_stops_soon_after_an_inbound_stream_ends() -> None:
     world = World()
     before = world.now
     assert world.polling().wait_inbound() == []
     assert world.now - before <= STREAM_TIMEOUT / 1000 + STREAM_POLL_TIME + 3 * LOOK
 
 
-def test_an_outbound_stream_is_awaited_without_polling() -> None:
+def test_busy_polling_is_not_used_for_an_outbound_stream() -> None:
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)
@@ -148,7 +148,7 @@ def test_polling_for_a_reply_ends_after_its_time_limit() -> None:
     assert world.looked == pytest.approx(REPLY_POLL_TIME, rel=0.02)
 
 
-def test_polling_ends_at_the_timeout() -> None:
+def test_busy_polling_stops_when_the_callers_timeout_expires() -> None:
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)
@@ -197,7 +197,7 @@ def test_there_is_no_polling_after_simultaneous_events_or_long_work() -> None:
     assert world.looked == 0
 
 
-def test_each_of_a_series_of_slow_pings_gets_its_reply_by_polling() -> None:
+def test_busy_polling_receives_every_reply_in_a_series_of_slow_pings() -> None:
     world = World()
     polling = world.polling()
     for _ in range(20):
@@ -214,7 +214,9 @@ def test_each_of_a_series_of_slow_pings_gets_its_reply_by_polling() -> None:
 @given(
     st.lists(st.tuples(st.sampled_from([TUN, UDP]), st.floats(1e-6, 2e-3), st.floats(1e-6, 140e-6)), max_size=300),
 )
-def test_polling_stays_within_its_budget_and_loses_no_event(steps: list[tuple[int, float, float]]) -> None:
+def test_busy_polling_misses_no_event_while_staying_within_its_time_budget(
+    steps: list[tuple[int, float, float]],
+) -> None:
     world = World()
     polling = world.polling()
     began, worked, looks = world.now, 0.0, 0

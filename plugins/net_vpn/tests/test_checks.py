@@ -54,7 +54,9 @@ def test_a_healthy_vpn_gives_only_ok_findings() -> None:
         ({"ends": 2}, "has exited 2 times within a minute"),
     ],
 )
-def test_a_down_interface_and_a_hung_or_crashing_data_plane_are_errors(changes: dict[str, Any], message: str) -> None:
+def test_the_health_check_fails_for_a_down_interface_or_broken_data_plane(
+    changes: dict[str, Any], message: str
+) -> None:
     finding = found(condition(**changes))["VPN tunnel"]
     assert (finding.verdict, message in finding.message, bool(finding.remedy)) == (Severity.WRONG, True, True)
 
@@ -84,7 +86,7 @@ def test_a_new_or_dead_node_is_not_reported_as_unreachable() -> None:
     assert found(condition(member("node-1", "idle"), awaited={}))["VPN peers"].verdict is Severity.OK
 
 
-def test_an_idle_tunnel_is_healthy_but_unanswered_traffic_is_an_error() -> None:
+def test_the_health_check_reports_unanswered_traffic_but_not_an_idle_tunnel() -> None:
     asleep = condition(member("node-1", "idle"), member("node-2", "idle"))
     assert found(asleep)["VPN peers"] == Finding("VPN peers", Severity.OK, "all 2 other live nodes are reachable")
     unheard = replace(asleep, unanswered={KEYS["node-1"]: UNANSWERED + 1, KEYS["node-2"]: UNANSWERED - 1})
@@ -95,7 +97,7 @@ def test_a_single_node_reports_that_no_other_node_is_online() -> None:
     assert "no other node" in found(condition())["VPN peers"].message
 
 
-def test_a_relayed_path_gives_a_note_that_names_the_relay() -> None:
+def test_the_health_check_names_the_relay_of_a_relayed_peer() -> None:
     findings = found(condition(member("node-1"), member("node-2", path="relay node-1")))
     assert findings["VPN peers"].verdict is Severity.OK
     assert findings["VPN paths"].verdict is Severity.NOTE
@@ -103,7 +105,7 @@ def test_a_relayed_path_gives_a_note_that_names_the_relay() -> None:
 
 
 @pytest.mark.parametrize("drop", list(ACTIONABLE_DROPS))
-def test_frequent_drops_give_a_note_with_the_count_and_a_fix(drop: str) -> None:
+def test_the_health_check_reports_frequent_packet_drops_and_suggests_a_fix(drop: str) -> None:
     finding = found(condition(drops={drop: MANY_DROPS}))["VPN drops"]
     assert finding.verdict is Severity.NOTE
     assert f"{drop}: {MANY_DROPS} in a minute" in finding.message
@@ -121,7 +123,7 @@ def test_pod_routing_is_reported_only_when_other_nodes_have_pods() -> None:
     assert (finding.verdict, "eth0" in finding.message) == (Severity.NOTE, True)
 
 
-def test_without_a_fallback_a_pod_routing_problem_is_an_error_and_flannel_is_not_mentioned() -> None:
+def test_a_pod_routing_problem_is_an_error_when_flannel_provides_no_fallback() -> None:
     direct, lost = member("node-1") | {"pods": "vpn"}, member("node-2") | {"pods": "unreachable"}
     conditions = (condition(direct), condition(direct, lost), condition(direct, pods_trouble="the pod range overlaps"))
     findings = [found(replace(each, has_fallback=False))["VPN pods"] for each in conditions]

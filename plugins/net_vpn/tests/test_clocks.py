@@ -33,9 +33,7 @@ def test_a_wall_clock_jump_of_a_year_and_back_loses_no_packet(wire: Any, pair: A
 
 
 @pytest.mark.parametrize("who", [0, 1])
-def test_a_node_that_restarts_with_its_clock_a_year_behind_reconnects_immediately(
-    wire: Any, pair: Any, who: int
-) -> None:
+def test_a_node_restarted_with_its_clock_a_year_behind_reconnects_immediately(wire: Any, pair: Any, who: int) -> None:
     """Its handshakes look like replays, so its peer must initiate."""
     alice, bob = pair
     late = pair[who]
@@ -48,7 +46,7 @@ def test_a_node_that_restarts_with_its_clock_a_year_behind_reconnects_immediatel
     assert pair[1 - who].tunnel.drops.keys() <= {VpnDrop.STALE_TIMESTAMP}
 
 
-def test_replayed_initiations_trigger_at_most_one_handshake_every_few_seconds(wire: Any, pair: Any) -> None:
+def test_replayed_handshake_initiations_trigger_at_most_one_handshake_every_few_seconds(wire: Any, pair: Any) -> None:
     alice, bob = pair
     ((number, initiation, _),) = [sent for sent in wire.sent if sent[1][0] == 1]
     receiver, sender = (bob, alice) if number == alice.number else (alice, bob)
@@ -78,7 +76,7 @@ def test_an_initiation_that_arrives_over_two_paths_triggers_no_extra_handshake(w
     assert wire.count(1) == before + 1
 
 
-def test_after_an_hour_of_suspend_the_first_packet_is_delivered_after_a_new_handshake(wire: Any, pair: Any) -> None:
+def test_the_first_packet_after_an_hour_of_suspend_is_delivered(wire: Any, pair: Any) -> None:
     alice, bob = pair
     wire.now += 3600
     assert alice.say(bob) is None
@@ -88,7 +86,7 @@ def test_after_an_hour_of_suspend_the_first_packet_is_delivered_after_a_new_hand
     talk(wire, alice, bob, 10)
 
 
-def test_a_datagram_from_before_an_hour_of_suspend_is_dropped(wire: Any, pair: Any, packet: Any) -> None:
+def test_a_datagram_sent_before_an_hour_long_suspend_is_dropped_afterwards(wire: Any, pair: Any, packet: Any) -> None:
     alice, bob = pair
     sealed = alice.knows(bob).current.seal(packet(alice.address, bob.address))
     wire.now += 3600

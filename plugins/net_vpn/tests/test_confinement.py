@@ -36,7 +36,7 @@ def output_of(source: str) -> str:
     ],
     ids=["read", "write", "truncate", "remove", "list", "make", "run"],
 )
-def test_a_confined_process_cannot_access_files(tmp_path: Path, attempt: str) -> None:
+def test_a_sandboxed_process_cannot_access_files(tmp_path: Path, attempt: str) -> None:
     secret = tmp_path / "secret"
     secret.write_text("kept")
     body = attempt.format(file=str(secret), directory=str(tmp_path))
@@ -57,7 +57,7 @@ def test_a_confined_process_cannot_access_files(tmp_path: Path, attempt: str) ->
     ],
     ids=["signal", "connect", "listen"],
 )
-def test_a_confined_process_cannot_send_signals_or_use_tcp(attempt: str) -> None:
+def test_a_sandboxed_process_cannot_send_signals_or_use_tcp(attempt: str) -> None:
     output = output_of(f"try:\n    {attempt}\nexcept PermissionError:\n    print('barred')")
     if "barred" not in output and kernel() < (6, 12):
         pytest.skip("Landlock blocks signals since Linux 6.12, TCP since 6.7")
@@ -73,7 +73,7 @@ def has_landlock() -> bool:
     return not modules.exists() or "landlock" in modules.read_text()
 
 
-def test_sockets_and_inherited_descriptors_still_work() -> None:
+def test_a_sandboxed_process_can_still_use_sockets_and_inherited_descriptors() -> None:
     output = output_of(
         "a, b = socket.socket(socket.AF_INET, socket.SOCK_DGRAM), socket.socket(socket.AF_INET, socket.SOCK_DGRAM)\n"
         "b.bind(('127.0.0.1', 0))\n"
@@ -84,7 +84,7 @@ def test_sockets_and_inherited_descriptors_still_work() -> None:
     assert "b'across'" in output
 
 
-def test_a_confined_process_opens_its_own_pidfd_on_any_python() -> None:
+def test_a_sandboxed_process_can_open_its_own_pidfd_on_any_python_build() -> None:
     output = output_of(
         "vars(os).pop('pidfd_open', None)\n"
         "pidfd = confinement.open_own_pidfd()\n"
@@ -94,14 +94,14 @@ def test_a_confined_process_opens_its_own_pidfd_on_any_python() -> None:
     assert output.endswith(" False\n")
 
 
-def test_a_confined_process_can_still_import_modules() -> None:
+def test_a_sandboxed_process_can_still_import_modules() -> None:
     assert output_of("print('later' if 'colorsys' not in sys.modules else 'before')\nimport colorsys\n").endswith(
         "later\n"
     )
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root has privileges to drop")
-def test_root_drops_all_privileges_without_an_error() -> None:
+def test_a_root_process_drops_all_privileges_without_an_error() -> None:
     assert output_of("").splitlines()[0] == "[]"
 
 

@@ -101,7 +101,7 @@ NEWER = CLAIM.replace(b'"v":1', b'"v":2')
 LEAVE = messages.encode(Leave())
 
 
-def test_the_data_plane_keeps_running_for_the_linger_time_after_its_agent_crashes(plane: Plane) -> None:
+def test_the_data_plane_keeps_running_for_a_while_after_its_agent_crashes(plane: Plane) -> None:
     assert plane.control.ends_at == NEVER
     plane.agent.close()
     plane.turn()
@@ -123,7 +123,7 @@ def test_without_a_handover_socket_the_data_plane_exits_with_its_agent(plane: Pl
     plane.handover_socket.close()
 
 
-def test_the_next_agent_gets_the_descriptors_and_controls_the_data_plane(plane: Plane) -> None:
+def test_a_restarted_agent_takes_over_the_running_data_plane(plane: Plane) -> None:
     plane.agent.close()
     plane.turn()
     following = plane.connect(CLAIM)
@@ -141,7 +141,7 @@ def test_the_next_agent_gets_the_descriptors_and_controls_the_data_plane(plane: 
 
 
 @pytest.mark.parametrize("sent", [OTHER, NEWER, LEAVE], ids=["other configuration", "other version", "leave"])
-def test_the_data_plane_exits_for_an_agent_with_another_configuration_or_version(plane: Plane, sent: bytes) -> None:
+def test_the_data_plane_exits_if_a_new_agents_configuration_or_version_differs(plane: Plane, sent: bytes) -> None:
     plane.agent.close()
     plane.turn()
     plane.connect(sent)
@@ -149,7 +149,7 @@ def test_the_data_plane_exits_for_an_agent_with_another_configuration_or_version
 
 
 @pytest.mark.parametrize("sent", [CLAIM, OTHER, NEWER, LEAVE], ids=["same", "other", "version", "leave"])
-def test_while_an_agent_is_connected_claims_are_refused(plane: Plane, sent: bytes) -> None:
+def test_the_data_plane_refuses_a_takeover_while_its_agent_is_connected(plane: Plane, sent: bytes) -> None:
     claimant = plane.connect(sent)
     assert is_closed(claimant)
     assert not plane.control.is_over
@@ -157,7 +157,7 @@ def test_while_an_agent_is_connected_claims_are_refused(plane: Plane, sent: byte
     assert plane.turn() == [Ask()]
 
 
-def test_a_silent_client_is_replaced_by_the_next_one(plane: Plane) -> None:
+def test_a_new_client_replaces_a_silent_client_on_the_handover_socket(plane: Plane) -> None:
     plane.agent.close()
     plane.turn()
     silent = plane.connect()
@@ -165,20 +165,24 @@ def test_a_silent_client_is_replaced_by_the_next_one(plane: Plane) -> None:
     assert is_closed(silent)
 
 
-def test_a_handover_client_of_another_user_is_disconnected(plane: Plane, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_handover_socket_disconnects_a_client_running_as_another_user(
+    plane: Plane, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(control, "_user_of", lambda claimant: 65534)
     plane.agent.close()
     plane.turn()
     assert is_closed(plane.connect())
 
 
-def test_invalid_messages_from_the_agent_are_counted_and_later_ones_are_handled(plane: Plane) -> None:
+def test_the_data_plane_keeps_handling_agent_messages_after_an_invalid_one(plane: Plane) -> None:
     plane.agent.sendall(b"nonsense\n\xff\n{}\n" + messages.encode(Ask()))
     assert plane.turn() == [Ask()]
     assert plane.control.drops == {VpnDrop.BAD_MESSAGE: 3}
 
 
-def test_an_overlong_line_disconnects_the_agent(plane: Plane, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_data_plane_disconnects_an_agent_that_sends_an_overlong_line(
+    plane: Plane, monkeypatch: pytest.MonkeyPatch
+) -> None:
     plane.control._lines = LineBuffer(1000)
     plane.agent.sendall(b"x" * 2000)
     plane.turn()
@@ -206,7 +210,7 @@ def test_an_agent_that_never_reads_its_replies_is_disconnected(plane: Plane) -> 
     assert plane.control._unsent == b""
 
 
-def test_messages_that_arrive_with_the_configuration_are_kept() -> None:
+def test_control_messages_received_together_with_the_configuration_are_not_lost() -> None:
     with tempfile.TemporaryDirectory() as directory:
         plane = Plane(Path(directory))
         try:
@@ -273,7 +277,7 @@ def speak(plane: Plane, who: str, sent: bytes) -> None:
 
 
 @given(st.lists(st.binary(max_size=30), max_size=20))
-def test_lines_are_reassembled_however_the_bytes_are_split(parts: list[bytes]) -> None:
+def test_control_lines_are_reassembled_wherever_the_byte_stream_is_split(parts: list[bytes]) -> None:
     lines = LineBuffer(1000)
     received = [line for part in parts for line in lines.feed(part)]
     assert b"\n".join([*received, lines._rest]) == b"".join(parts)
@@ -293,7 +297,7 @@ def test_the_error_for_a_corrupted_message_does_not_reveal_a_key(data: Any) -> N
         assert "private key" not in shown
 
 
-def test_configuration_digests_differ_and_do_not_contain_the_keys() -> None:
+def test_different_data_plane_configurations_have_different_digests() -> None:
     same = Configure(KEY, PSK, "10.1.0.7", "10.1.0.0/24", 1420)
     others = [
         Configure(PSK, PSK, "10.1.0.7", "10.1.0.0/24", 1420),
@@ -307,7 +311,7 @@ def test_configuration_digests_differ_and_do_not_contain_the_keys() -> None:
     assert PSK not in CLAIM
 
 
-async def test_child_processes_do_not_inherit_the_descriptors_of_a_handover(plane: Plane) -> None:
+async def test_child_processes_do_not_inherit_descriptors_received_from_the_data_plane(plane: Plane) -> None:
     directory = Path(plane.path).parent
     (directory / f"vpn-{CONFIGURE.interface}.sock").symlink_to(plane.path)
     plane.agent.close()

@@ -51,12 +51,12 @@ def test_a_cookie_reply_matches_the_wireguard_paper() -> None:
     assert cookie_jar.add_mac2(MESSAGE, 130.0) == MESSAGE
 
 
-def test_without_load_every_message_is_accepted() -> None:
+def test_handshakes_need_no_cookie_when_the_node_is_not_under_load() -> None:
     checker = CookieChecker(PUBLIC, entropy)
     assert all(checker.admit(MESSAGE, SOURCE, HOST, float(second)) is None for second in range(100))
 
 
-def test_under_load_a_message_with_a_cookie_for_its_address_is_accepted() -> None:
+def test_a_node_under_load_accepts_a_handshake_with_a_valid_cookie() -> None:
     checker, cookie_jar = loaded_checker(), CookieJar(PUBLIC)
     cookie_jar.add_mac2(MESSAGE, 10.0)
     reply = checker.admit(MESSAGE, SOURCE, HOST, 10.0)
@@ -105,7 +105,7 @@ def exhausted_checker(now: float = 10.0) -> CookieChecker:
     return checker
 
 
-def test_replies_run_out_only_under_load_and_for_messages_without_mac2() -> None:
+def test_the_cookie_reply_limit_affects_only_cookieless_handshakes_under_load() -> None:
     assert not CookieChecker(PUBLIC, entropy).is_exhausted(MESSAGE, 10.0)
     assert not loaded_checker().is_exhausted(MESSAGE, 10.0)
     checker = exhausted_checker()
@@ -114,7 +114,7 @@ def test_replies_run_out_only_under_load_and_for_messages_without_mac2() -> None
     assert not checker.is_exhausted(MESSAGE, 11.1), "it is quiet again"
 
 
-def test_the_host_of_a_peer_still_gets_cookies_when_the_general_limit_is_reached() -> None:
+def test_a_known_peer_still_gets_cookies_after_the_global_limit_is_reached() -> None:
     checker = exhausted_checker()
     checker.peer_hosts = {HOST}
     assert checker.has_reply_for(HOST, 10.0)
@@ -126,7 +126,7 @@ def test_the_host_of_a_peer_still_gets_cookies_when_the_general_limit_is_reached
     assert refused.value.drop is VpnDrop.FLOODED
 
 
-def test_a_flood_from_the_address_of_a_peer_is_limited_to_the_peer_reply_rate() -> None:
+def test_cookie_replies_to_a_known_peers_address_are_rate_limited() -> None:
     checker = exhausted_checker()
     checker.peer_hosts = {HOST}
     replies = [checker.admit(MESSAGE, SOURCE, HOST, 10.0) for _ in range(int(cookies.PEER_REPLY_RATE))]
@@ -151,7 +151,7 @@ def test_cookie_reply_nonces_are_unique_across_secret_changes() -> None:
     assert len({nonce[:16] for nonce in nonces}) == 2
 
 
-def test_the_secret_of_cookies_changes_every_two_minutes() -> None:
+def test_the_cookie_secret_changes_every_two_minutes() -> None:
     checker, cookie_jar = loaded_checker(10.0), CookieJar(PUBLIC)
     cookie_jar.add_mac2(MESSAGE, 10.0)
     cookie_jar.receive_reply(checker.admit(MESSAGE, SOURCE, HOST, 10.0) or b"", 10.0)

@@ -34,7 +34,7 @@ def test_an_invalid_endpoint_is_parsed_as_none(text: str) -> None:
     assert BOTH.parse(text) is None
 
 
-def test_a_kernel_without_ipv6_reaches_ipv4_only() -> None:
+def test_only_ipv4_endpoints_are_usable_on_a_kernel_without_ipv6() -> None:
     assert ONLY_4.parse_all(("[2001:db8::1]:7", "192.0.2.1:7")) == (("192.0.2.1", 7),)
 
 
@@ -48,7 +48,7 @@ def test_parsing_arbitrary_text_as_an_endpoint_never_raises(text: str) -> None:
     assert endpoint is None or BOTH.parse(BOTH.format(endpoint)) is not None
 
 
-def test_mapped_plain_and_scoped_endpoints_yield_their_packed_address() -> None:
+def test_the_binary_ip_address_is_extracted_from_every_endpoint_form() -> None:
     assert BOTH.address_of(("::ffff:10.1.0.7", 7, 0, 0)) == ONLY_4.address_of(("10.1.0.7", 7)) == bytes([10, 1, 0, 7])
     assert BOTH.address_of(("fe80::1%eth0", 7, 0, 2)) == bytes.fromhex("fe80" + "00" * 13 + "01")
 

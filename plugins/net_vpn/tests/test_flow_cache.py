@@ -76,7 +76,7 @@ class CachingSealer:
     st.lists(st.tuples(FRAMES, st.sampled_from([1304, 1472]), st.sampled_from([1, 8, 64])), min_size=1, max_size=12),
     st.sampled_from([0, 0xFFFF_FFF0]),
 )
-def test_a_cached_layout_gives_the_record_that_a_new_one_gives(
+def test_encryption_gives_the_same_output_with_and_without_the_layout_cache(
     records: list[tuple[bytes, int, int]], counter: int
 ) -> None:
     sealer = CachingSealer(counter)
@@ -87,7 +87,7 @@ def test_a_cached_layout_gives_the_record_that_a_new_one_gives(
             assert sealer.sealer.counter == fresh.sealer.counter
 
 
-def test_a_malformed_super_packet_is_rejected_although_a_similar_one_is_cached() -> None:
+def test_a_malformed_gso_packet_is_rejected_although_a_similar_one_is_cached() -> None:
     sealer, good = CachingSealer(), tcp(5000)
     sealer.seal(good, 1472, 8)
     for place, value in ((0, 0), (1, 9), (4, 0), (6, 21), (19, UDP), (42, 0x40)):
@@ -97,7 +97,7 @@ def test_a_malformed_super_packet_is_rejected_although_a_similar_one_is_cached()
             sealer.seal(bytes(altered), 1472, 8)
 
 
-def test_a_record_with_too_many_datagrams_is_refused_each_time() -> None:
+def test_a_packet_that_needs_too_many_datagrams_is_refused_every_time() -> None:
     sealer = CachingSealer()
     frame = udp(60000, 600)  # one packet in each datagram, with headers: 101 of 720 bytes, 200 of 700
     assert sealer.seal(frame, 720, 1)
@@ -176,9 +176,7 @@ def test_a_stream_uses_the_flow_cache_at_both_ends(stream: Stream, monkeypatch: 
     assert not stream.one.tunnel.drops + stream.other.tunnel.drops
 
 
-def test_a_cached_flow_survives_a_gap_and_a_late_record_is_accepted_once(
-    stream: Stream, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_cached_flow_accepts_a_late_packet_exactly_once(stream: Stream, monkeypatch: pytest.MonkeyPatch) -> None:
     stream.send(1)
     wire, size, _ = stream.cable.sent[0]
     with monkeypatch.context() as patch:
@@ -192,7 +190,7 @@ def test_a_cached_flow_survives_a_gap_and_a_late_record_is_accepted_once(
         assert stream.other.tunnel.drops == drops
 
 
-def test_is_streaming_is_set_only_after_reading_a_super_packet(stream: Stream) -> None:
+def test_the_is_streaming_flag_is_set_only_after_reading_a_gso_packet(stream: Stream) -> None:
     stream.send(1)
     assert stream.outbound.is_streaming
     stream.outbound.read(stream.one.wire.now)  # nothing is left
@@ -207,7 +205,7 @@ def test_the_flow_cache_is_bounded_with_many_packet_sizes(stream: Stream) -> Non
         assert len(stream.inbound_flows) <= MAX_FLOWS
 
 
-def test_a_cached_flow_follows_endpoint_and_sizes(stream: Stream) -> None:
+def test_a_cached_flow_adapts_when_the_peers_endpoint_or_datagram_size_changes(stream: Stream) -> None:
     peer = stream.one.knows(stream.other).peer
     peer.endpoint = ("198.51.100.7", 7000)
     assert stream.send(1) == peer.endpoint
@@ -242,7 +240,7 @@ def test_a_cached_flow_updates_the_endpoint_of_a_roaming_peer(stream: Stream) ->
     assert stream.other.knows(stream.one).peer.endpoint == moved
 
 
-def test_an_expired_session_neither_sends_nor_receives(stream: Stream) -> None:
+def test_an_expired_session_neither_sends_nor_receives_packets(stream: Stream) -> None:
     wire = stream.one.wire
     session = stream.one.knows(stream.other).current
     wire.now = session.born + Timing().reject_after
@@ -257,7 +255,7 @@ def test_an_expired_session_neither_sends_nor_receives(stream: Stream) -> None:
     assert stream.other.tunnel.drops == {VpnDrop.EXPIRED: 1}
 
 
-def test_the_initiator_rekeys_in_time_on_a_cached_flow(stream: Stream) -> None:
+def test_the_initiator_renews_the_session_on_time_while_a_flow_is_cached(stream: Stream) -> None:
     for one, other in ((stream.one, stream.other), (stream.other, stream.one)):
         if one.knows(other).current.is_initiator:
             way = Stream(one, other)
@@ -268,7 +266,7 @@ def test_the_initiator_rekeys_in_time_on_a_cached_flow(stream: Stream) -> None:
 
 
 @pytest.mark.parametrize("place", [0, 4, 5, 6, 7, 8, 10, 16, 100, 1472, 1480, 30000, -1])
-def test_a_modified_record_is_dropped_and_the_next_is_accepted(stream: Stream, place: int) -> None:
+def test_a_cached_flow_drops_a_tampered_packet_and_accepts_the_next(stream: Stream, place: int) -> None:
     stream.send(1)
     (sent,) = stream.cable.sent
     wire = bytearray(sent[0])
@@ -280,7 +278,7 @@ def test_a_modified_record_is_dropped_and_the_next_is_accepted(stream: Stream, p
     assert stream.carry(2) or place >= 1472  # the next record may be held for the incomplete group
 
 
-def test_a_duplicate_record_is_delivered_once(stream: Stream) -> None:
+def test_a_cached_flow_delivers_a_duplicated_packet_only_once(stream: Stream) -> None:
     assert stream.carry(1)
     (sent,) = stream.cable.sent
     stream.kernel.written.clear()

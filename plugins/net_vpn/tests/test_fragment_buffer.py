@@ -40,7 +40,7 @@ def draw_group(data: st.DataObject) -> tuple[int, int, bytes]:
 
 @settings(max_examples=200, deadline=None)
 @given(st.data())
-def test_a_group_is_reassembled_from_pieces_in_any_order(data: st.DataObject) -> None:
+def test_fragments_are_reassembled_in_any_arrival_order(data: st.DataObject) -> None:
     members, size, whole = draw_group(data)
     cuts = sorted({0, members, *data.draw(st.lists(st.integers(1, members - 1), max_size=8))})
     pieces = data.draw(st.permutations(list(itertools.pairwise(cuts))))
@@ -57,7 +57,7 @@ def test_a_group_is_reassembled_from_pieces_in_any_order(data: st.DataObject) ->
 
 @settings(max_examples=200, deadline=None)
 @given(st.data())
-def test_a_group_is_reassembled_from_batches_with_gaps(data: st.DataObject) -> None:
+def test_fragments_are_reassembled_from_receive_batches_that_have_gaps(data: st.DataObject) -> None:
     members, size, whole = draw_group(data)
     place_of = data.draw(st.lists(st.integers(0, 3), min_size=members, max_size=members))
     datagrams = [whole[at : at + size] for at in range(0, len(whole), size)]
@@ -98,7 +98,7 @@ def test_a_fragment_buffer_lists_its_missing_datagrams(fragments: Callable[[int]
         (1, 3, 90000, 30000),  # more than any group has
     ],
 )
-def test_datagrams_of_the_wrong_size_are_rejected_and_change_nothing(
+def test_a_fragment_of_the_wrong_size_is_rejected_without_changing_the_buffer(
     fragments: Callable[[int], FragmentBuffer], first: int, count: int, length: int, size: int
 ) -> None:
     some = fragments(5)
@@ -121,7 +121,7 @@ def test_datagram_sizes_that_cannot_hold_the_headers_are_rejected(
     assert not some
 
 
-def test_an_oversized_last_datagram_of_a_group_is_rejected(fragments: Callable[[int], FragmentBuffer]) -> None:
+def test_an_oversized_last_fragment_is_rejected(fragments: Callable[[int], FragmentBuffer]) -> None:
     some = fragments(2)
     some.add_members(1, 1, memoryview(bytes(MAX_GROUP - 40000 + 2 * HEADER_SIZE + 1)), 40000)
     some.add_members(0, 1, memoryview(bytes(40000)), 40000)

@@ -79,7 +79,7 @@ JSON: Any = st.recursive(
 
 
 @given(st.sampled_from(ONE_OF_EACH), st.data())
-def test_a_control_message_with_an_arbitrary_field_value_decodes_or_raises_value_error(message: Any, data: Any) -> None:
+def test_decoding_a_control_message_with_arbitrary_fields_raises_only_value_error(message: Any, data: Any) -> None:
     document = json.loads(messages.encode(message))
     field = data.draw(st.sampled_from(sorted(document)))
     document[field] = data.draw(JSON)
@@ -103,6 +103,6 @@ def test_a_control_message_with_an_arbitrary_field_value_decodes_or_raises_value
         b'{"v":1,"kind":["set"]}',
     ],
 )
-def test_a_control_message_of_a_wrong_type_is_a_value_error(line: bytes) -> None:
+def test_a_control_message_with_a_wrong_type_raises_value_error(line: bytes) -> None:
     with pytest.raises(ValueError, match="invalid message"):
         messages.decode(line)

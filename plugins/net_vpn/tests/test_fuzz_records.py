@@ -26,16 +26,16 @@ MOVES = st.lists(LIKELY, min_size=1, max_size=300).map(bytes)
 @settings(max_examples=150, deadline=None)
 @given(MOVES)
 @example(b"")
-def test_malicious_or_corrupted_records_never_deliver_a_forged_packet(moves: bytes) -> None:
+def test_malicious_or_corrupted_datagrams_never_deliver_a_forged_packet(moves: bytes) -> None:
     hostile.attack(moves)
 
 
 @pytest.mark.parametrize("file", sorted((FUZZ / "corpus").iterdir()), ids=lambda file: file.name)
-def test_each_input_of_the_fuzzer_corpus_passes(file: Path) -> None:
+def test_no_input_in_the_fuzzer_corpus_causes_a_failure(file: Path) -> None:
     surfaces.play(file.read_bytes())
 
 
-def test_the_inputs_of_the_fuzzer_reach_the_device_and_the_socket() -> None:
+def test_the_fuzzer_corpus_exercises_both_packet_delivery_and_sending() -> None:
     """A harness that rejects every input would find no bugs."""
     reached: set[str] = set()
     for file in sorted((FUZZ / "corpus").iterdir()):

@@ -44,7 +44,7 @@ def view(leases: dict[IPv4Address, PeerId]) -> RosterView:
     )
 
 
-def test_a_guest_survives_a_round_trip_through_the_ledger_entry() -> None:
+def test_a_guest_is_unchanged_after_encoding_and_decoding_its_ledger_entry() -> None:
     router = Guest(KEY, ADDRESS, "[2001:db8::1]:51820", ("192.168.7.0/24", "fd00::/64"), 25)
     assert parse_guests(entry(phone=PHONE, router=router)) == {"phone": PHONE, "router": router}
 
@@ -70,7 +70,7 @@ def test_an_arbitrary_guest_entry_is_parsed_or_raises_value_error(value: Any) ->
 
 
 @given(ANYTHING)
-def test_an_arbitrary_value_instead_of_a_guest_marks_the_entry_as_malformed(value: Any) -> None:
+def test_a_ledger_entry_with_an_invalid_guest_value_is_marked_malformed(value: Any) -> None:
     admitted, unusable = admitted_guests({MEMBER: {"peers": {"phone": value}}}, {ADDRESS: MEMBER}, [])
     assert not admitted
     assert unusable == {MEMBER}
@@ -83,7 +83,7 @@ def test_an_entry_with_too_many_guests_or_invalid_names_is_rejected() -> None:
             parse_guests(bad)
 
 
-def test_a_guest_is_valid_only_while_its_node_leases_its_address() -> None:
+def test_a_guest_is_valid_only_while_its_address_is_leased() -> None:
     entries = {MEMBER: entry(phone=PHONE)}
     admitted, unusable = admitted_guests(entries, {ADDRESS: MEMBER}, [])
     assert [(each.name, each.admitted_by) for each in admitted.values()] == [("phone", MEMBER)]
@@ -124,7 +124,7 @@ def test_no_handshake_is_started_with_a_guest_that_has_no_endpoint() -> None:
     assert (peer.endpoints, peer.eager, peer.keepalive) == ((), False, 0.0)
 
 
-def test_each_guest_has_its_own_pre_shared_key_which_is_never_displayed() -> None:
+def test_each_guest_has_its_own_pre_shared_key() -> None:
     secret = guest_psk(SECRET, KEY)
     assert len({secret, guest_psk(SECRET, NODE_KEY), guest_psk(bytes(32), KEY), SECRET}) == 4
     admitted, _ = admitted_guests({MEMBER: entry(phone=PHONE)}, {ADDRESS: MEMBER}, [])

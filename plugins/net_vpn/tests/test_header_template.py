@@ -71,7 +71,7 @@ class Ends:
 
 @pytest.mark.parametrize("chacha", [False, True])
 @pytest.mark.parametrize("members", [1, 2, 8, 64])
-def test_the_next_record_of_a_stream_matches_the_template(chacha: bool, members: int) -> None:
+def test_the_next_packet_of_a_stream_matches_the_cached_header_template(chacha: bool, members: int) -> None:
     ends = Ends(chacha=chacha)
     ends.sealer.counter = begin = 0xFFFF_FFF0  # so that all digits of the number change
     first = ends.seal(tcp(58000), members)
@@ -83,14 +83,14 @@ def test_the_next_record_of_a_stream_matches_the_template(chacha: bool, members:
     assert not ends.opener.drops
 
 
-def test_a_header_template_matches_records_of_slightly_different_length() -> None:
+def test_a_header_template_matches_packets_of_slightly_different_length() -> None:
     ends = Ends()
     ends.open(ends.seal(tcp(58000)))
     for length in (57990, 58001):
         assert ends.open_by_template(ends.seal(tcp(length))) == tcp(length)
 
 
-def test_a_replayed_record_fails_the_template_and_is_counted_by_the_slow_path() -> None:
+def test_a_replayed_packet_does_not_match_the_cached_header_template() -> None:
     ends = Ends()
     ends.open(ends.seal(tcp(58000)))
     wire = ends.seal(tcp(58000))
@@ -102,7 +102,7 @@ def test_a_replayed_record_fails_the_template_and_is_counted_by_the_slow_path() 
 
 @settings(max_examples=200, deadline=None)
 @given(st.data())
-def test_a_corrupted_record_has_the_same_effect_with_and_without_templates(data: st.DataObject) -> None:
+def test_a_corrupted_packet_is_handled_identically_with_and_without_header_templates(data: st.DataObject) -> None:
     templated, parsing = Ends(), Ends()
     length, members = data.draw(st.sampled_from([5000, 20000, 58000])), data.draw(st.sampled_from([2, 8, 64]))
     first, wire = templated.seal(tcp(length), members), bytearray(templated.seal(tcp(length), members))
@@ -130,7 +130,9 @@ def test_a_corrupted_record_has_the_same_effect_with_and_without_templates(data:
 
 @settings(max_examples=200, deadline=None)
 @given(st.data())
-def test_an_incomplete_record_is_completed_as_without_a_template(data: st.DataObject) -> None:
+def test_a_partly_received_packet_is_reassembled_identically_with_and_without_header_templates(
+    data: st.DataObject,
+) -> None:
     """The opener without templates gets the same datagrams one by one, the last one first."""
     templated, parsing = Ends(), Ends()
     length = data.draw(st.sampled_from([5000, 20000, 58000]))
@@ -160,7 +162,7 @@ def test_an_incomplete_record_is_completed_as_without_a_template(data: st.DataOb
 
 
 @pytest.mark.parametrize("runt", range(HEADER_SIZE))
-def test_a_record_followed_by_a_truncated_datagram_is_accepted_and_cached(runt: int) -> None:
+def test_a_valid_packet_followed_by_a_truncated_datagram_is_accepted(runt: int) -> None:
     ends = Ends()
     frame = tcp(8 * (SIZE - HEADER_SIZE) - TAG - 50)  # a record that ends with a whole datagram
     for _ in range(2):

@@ -82,7 +82,7 @@ def test_a_batch_of_small_datagrams_does_not_affect_a_later_batch_of_large_ones(
 
 @pytest.mark.parametrize("version", [0x40, 0x45, 0x60])
 @pytest.mark.parametrize("size", range(1, 20))
-def test_a_packet_shorter_than_any_header_is_refused(version: int, size: int) -> None:
+def test_a_packet_too_short_for_an_ip_header_is_refused(version: int, size: int) -> None:
     victim = victims.Victim()
     frame = NO_OFFLOADS + bytes([version]).ljust(size, b"\x0a")
     victim.receive_each(ALICE.seal_true(1, Head(PACKETS), entry(frame), 1456), ALICE.endpoint)
@@ -93,7 +93,7 @@ def test_a_packet_shorter_than_any_header_is_refused(version: int, size: int) ->
 
 @pytest.mark.parametrize("vnet_header", [True, False])
 @pytest.mark.parametrize(("start", "offset"), [(0, 12), (0, 16), (12, 0), (19, 0), (20, 1000), (0xFFFF, 0xFFFF)])
-def test_a_checksum_offload_outside_the_payload_is_rejected(
+def test_a_checksum_offset_outside_the_packet_is_rejected(
     packet: Any, vnet_header: bool, start: int, offset: int
 ) -> None:
     victim = victims.Victim(vnet=vnet_header)
@@ -105,7 +105,7 @@ def test_a_checksum_offload_outside_the_payload_is_rejected(
 
 
 @pytest.mark.parametrize("kind", [2, 3, GSO_TCPV6, GSO_UDP_L4, GSO_UDP_L4 | GSO_ECN, 0x7F, 0xFF])
-def test_a_super_packet_among_small_ones_is_checked_like_any_other(packet: Any, kind: int) -> None:
+def test_a_gso_packet_bundled_with_small_packets_is_still_validated(packet: Any, kind: int) -> None:
     victim = victims.Victim()
     right = virtio(NEEDS_CSUM, GSO_TCPV4, 10, 20, 16) + tcp(packet, bytes(40))
     wrong = right[:1] + bytes([kind]) + right[2:]
@@ -114,7 +114,7 @@ def test_a_super_packet_among_small_ones_is_checked_like_any_other(packet: Any, 
     assert victim.tunnel.drops == {VpnDrop.MALFORMED: 1}
 
 
-def test_a_super_packet_is_validated_after_its_padding_is_removed(packet: Any) -> None:
+def test_a_gso_packet_is_validated_after_its_padding_is_removed(packet: Any) -> None:
     victim = victims.Victim()
     short = bytearray(tcp(packet, bytes(40)))
     short[2:4] = (30).to_bytes(2)
@@ -125,7 +125,7 @@ def test_a_super_packet_is_validated_after_its_padding_is_removed(packet: Any) -
 
 
 @pytest.mark.parametrize(("at", "byte"), [(10, 0x55), (10, 0x35), (10, 0x44), (10, 0x65), (19, vnet.UDP)])
-def test_a_malformed_slice_of_a_super_packet_is_dropped_without_a_crash(packet: Any, at: int, byte: int) -> None:
+def test_a_malformed_part_of_a_gso_packet_is_dropped_without_a_crash(packet: Any, at: int, byte: int) -> None:
     """The headers of a slice must be corrected, and writing to a missing header would crash the data plane."""
     frame = bytearray(virtio(NEEDS_CSUM, GSO_TCPV4, 10, 20, 16) + tcp(packet, bytes(40)))
     assert check_super(memoryview(frame)) == 50
@@ -137,7 +137,7 @@ def test_a_malformed_slice_of_a_super_packet_is_dropped_without_a_crash(packet: 
     victim.check_dave()
 
 
-def test_a_super_packet_larger_than_the_ip_length_field_allows_is_rejected(packet: Any) -> None:
+def test_a_gso_packet_too_large_for_the_ip_length_field_is_rejected(packet: Any) -> None:
     frame = virtio(NEEDS_CSUM, GSO_TCPV4, 10, 20, 16) + tcp(packet, bytes(40))
     largest = bytearray(frame.ljust(vnet.MAX_FRAME, b"\0"))
     assert check_super(memoryview(largest)) == 50
@@ -146,7 +146,7 @@ def test_a_super_packet_larger_than_the_ip_length_field_allows_is_rejected(packe
 
 
 @pytest.mark.parametrize("stride", [1441, 5000, 60000])
-def test_a_gap_between_slices_cannot_expose_old_buffer_content(packet: Any, stride: int) -> None:
+def test_a_gap_inside_a_gso_packet_cannot_expose_old_buffer_content(packet: Any, stride: int) -> None:
     victim = victims.Victim()
     whole = bytearray(virtio(NEEDS_CSUM, GSO_TCPV4, 1360, 20, 16) + tcp(packet, bytes(1440 - 50)))
     whole[12:14] = (len(whole) - 10 + stride).to_bytes(2)
@@ -158,7 +158,7 @@ def test_a_gap_between_slices_cannot_expose_old_buffer_content(packet: Any, stri
     assert victim.tunnel.drops == {VpnDrop.MALFORMED: 1}
 
 
-def test_the_size_limit_of_a_group_also_applies_when_it_is_fragmented() -> None:
+def test_fragmenting_a_message_does_not_bypass_its_size_limit() -> None:
     """Each fragment is within the limit, but a relay would forward more than fits in a group."""
     victim = victims.Victim()
     plain = control_frames.encode_relay_frame(
@@ -203,7 +203,7 @@ def test_a_relay_frame_with_too_many_datagrams_is_rejected(kind: int) -> None:
         assert victim.tunnel.drops[VpnDrop.MALFORMED] == drops
 
 
-def test_a_batch_with_more_datagrams_than_a_record_can_have_is_delivered_completely() -> None:
+def test_a_very_large_batch_of_received_datagrams_is_delivered_completely() -> None:
     """The kernel may coalesce more than MAX_DATAGRAMS datagrams into one receive call."""
     victim = victims.Victim()
     frame = NO_OFFLOADS + b"\x45\0\0\x14" + bytes(4) + b"\x40\xfd\0\0" + b"\x0a\1\0\1\x0a\1\0\x09"

@@ -12,7 +12,7 @@ from kairos_net_vpn.records.loss import (
 )
 
 
-def test_groups_missing_between_two_reports_are_counted_as_lost() -> None:
+def test_datagram_groups_missing_between_two_loss_reports_are_counted_as_lost() -> None:
     losses = LossCounter()
     assert not losses.is_due(5.0)
     losses.note(2, 3, 24)
@@ -25,7 +25,7 @@ def test_groups_missing_between_two_reports_are_counted_as_lost() -> None:
     assert losses.datagrams == 64
 
 
-def test_an_incomplete_group_counts_as_lost_only_after_it_is_abandoned() -> None:
+def test_an_incomplete_datagram_group_counts_as_lost_only_after_reassembly_is_abandoned() -> None:
     losses = LossCounter()
     losses.note(9, 7, 56)  # three are missing, two of them incomplete
     assert losses.take(1.0, 2) == (1, 56)
@@ -34,7 +34,7 @@ def test_an_incomplete_group_counts_as_lost_only_after_it_is_abandoned() -> None
     assert losses.take(2.0) == (1, 16), "the other group was lost"
 
 
-def test_sent_datagrams_are_stored_until_nothing_was_lost_for_a_while() -> None:
+def test_the_sender_keeps_datagrams_for_retransmission_while_losses_are_recent() -> None:
     estimate = LossEstimate()
     assert not estimate.stores_sent
     estimate.note_request()
@@ -63,7 +63,7 @@ def test_late_datagrams_do_not_make_the_loss_count_negative() -> None:
     assert losses.take(3.0) == (0, 9)
 
 
-def test_the_group_size_shrinks_as_the_loss_rate_grows() -> None:
+def test_fewer_datagrams_are_encrypted_together_as_the_loss_rate_grows() -> None:
     estimate, seen = LossEstimate(), []
     for lost in (0, 5, 50, 300, 700):
         for _ in range(10):
@@ -77,7 +77,7 @@ def test_the_group_size_shrinks_as_the_loss_rate_grows() -> None:
     assert seen[-1] == 64
 
 
-def test_one_loss_among_few_datagrams_barely_changes_the_estimate() -> None:
+def test_one_loss_among_few_datagrams_barely_changes_the_loss_estimate() -> None:
     estimate = LossEstimate()
     at_first = estimate.members
     estimate.learn(1, 3)
@@ -109,7 +109,7 @@ def test_lost_mtu_probes_are_not_counted_as_packet_loss() -> None:
     assert estimate.stores_sent
 
 
-def test_mtu_probes_hide_only_a_bounded_number_of_losses() -> None:
+def test_only_a_limited_number_of_losses_is_attributed_to_mtu_probes() -> None:
     estimate = LossEstimate()
     for _ in range(10_000):
         estimate.note_probe()

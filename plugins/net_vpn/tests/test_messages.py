@@ -35,14 +35,14 @@ MESSAGES: list[Message] = [
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_every_message_round_trips_as_one_line(message: Message) -> None:
+def test_every_control_message_is_encoded_as_one_line_and_decoded_unchanged(message: Message) -> None:
     line = messages.encode(message)
     assert line.count(b"\n") == 1
     assert messages.decode(line.rstrip(b"\n")) == message
 
 
 @given(st.binary(max_size=100))
-def test_an_invalid_line_raises_value_error_without_quoting_it(line: bytes) -> None:
+def test_the_error_for_an_invalid_control_line_does_not_quote_the_line(line: bytes) -> None:
     with pytest.raises(ValueError) as error:
         messages.decode(line)
     assert str(error.value) == "invalid message between the agent and the VPN's data plane"
@@ -54,7 +54,7 @@ def test_json_that_is_not_a_message_raises_value_error(line: bytes) -> None:
         messages.decode(line)
 
 
-def test_a_version_mismatch_advises_restarting_the_agent() -> None:
+def test_the_error_for_a_version_mismatch_advises_restarting_the_agent() -> None:
     with pytest.raises(ValueError, match="restart the agent"):
         messages.decode(messages.encode(Ask()).replace(b'"v":1', b'"v":2'))
 

@@ -52,7 +52,7 @@ def test_the_mss_of_a_syn_is_clamped_to_the_mtu(version: int, limit: int, before
         assert is_sound(frame)
 
 
-def test_clamping_leaves_a_partial_checksum_unchanged() -> None:
+def test_mss_clamping_leaves_a_partial_checksum_unchanged() -> None:
     frame = segment(OPTION + (1460).to_bytes(2), partial=True)
     checksum = frame[46:48]
     clamp(memoryview(frame), 1420)
@@ -72,14 +72,14 @@ def test_clamping_leaves_a_partial_checksum_unchanged() -> None:
         segment(b"\2\3\5\xb4"),
     ],
 )
-def test_clamping_leaves_other_segments_unchanged(frame: bytearray) -> None:
+def test_a_segment_that_needs_no_mss_clamping_is_left_unchanged(frame: bytearray) -> None:
     before = bytes(frame)
     clamp(memoryview(frame), 1420)
     assert frame == before
 
 
 @given(st.binary(min_size=40, max_size=120), st.sampled_from([4, 6]))
-def test_clamping_an_arbitrary_packet_never_raises(body: bytes, version: int) -> None:
+def test_mss_clamping_of_an_arbitrary_packet_never_raises(body: bytes, version: int) -> None:
     packet = bytearray(body)
     packet[0] = version << 4 | packet[0] & 15
     packet[9 if version == 4 else 6] = 6
@@ -89,7 +89,7 @@ def test_clamping_an_arbitrary_packet_never_raises(body: bytes, version: int) ->
     assert len(frame) == size
 
 
-def test_connections_to_routed_subnets_are_clamped_in_both_directions(wire: Any) -> None:
+def test_the_mss_is_clamped_in_both_directions_for_routed_subnets(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     bob.forwards = ("10.8.0.0/24",)
     bob.restart()
@@ -106,7 +106,7 @@ def test_connections_to_routed_subnets_are_clamped_in_both_directions(wire: Any)
 
 
 @given(st.integers(1178, 1460), st.sampled_from([4, 6]), st.sampled_from([0x02, 0x12]))
-def test_the_longest_super_packet_of_a_connection_fits_one_send(mss: int, version: int, flags: int) -> None:
+def test_the_mss_is_adjusted_so_any_gso_packet_fits_one_send_call(mss: int, version: int, flags: int) -> None:
     frame = segment(OPTION + mss.to_bytes(2), flags=flags, version=version)
     fit_one_send(memoryview(frame))
     assert is_sound(frame)
@@ -117,7 +117,7 @@ def test_the_longest_super_packet_of_a_connection_fits_one_send(mss: int, versio
     assert longest <= MAX_ONE_SEND
 
 
-def test_fit_one_send_leaves_frames_without_a_syn_unchanged() -> None:
+def test_the_mss_adjustment_leaves_frames_without_a_syn_unchanged() -> None:
     for frame in (segment(OPTION + (1360).to_bytes(2), flags=0x10), bytearray(10), bytearray(b"\0" * 10 + b"\x45")):
         before = bytes(frame)
         fit_one_send(memoryview(frame))

@@ -40,21 +40,21 @@ def response(message: bytes, responder: LocalKeys = BOB) -> tuple[bytes, noise.S
     return noise.respond(responder, remote, received, seed=vectors.EPHEMERAL_RESPONDER, index=9)
 
 
-def test_initiation_is_byte_for_byte_what_another_implementation_computes() -> None:
+def test_the_handshake_initiation_is_identical_to_that_of_another_implementation() -> None:
     message, _ = initiation()
     assert len(message) == 148
     assert message[:8] == bytes.fromhex("0100000007000000")
     assert message[8:MAC_START] == vectors.INITIATION
 
 
-def test_response_is_byte_for_byte_what_another_implementation_computes() -> None:
+def test_the_handshake_response_is_identical_to_that_of_another_implementation() -> None:
     message, _ = response(initiation()[0])
     assert len(message) == 92
     assert message[:12] == bytes.fromhex("020000000900000007000000")
     assert message[12:MAC_START] == vectors.RESPONSE
 
 
-def test_both_ends_derive_the_transport_keys_of_another_implementation() -> None:
+def test_both_ends_derive_the_same_transport_keys_as_another_implementation() -> None:
     from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
     message, handshake = initiation()
@@ -99,7 +99,7 @@ def test_a_per_peer_psk_replaces_the_network_psk() -> None:
     assert noise.read_response(ALICE, handshake, answer).send == keys.receive
 
 
-def test_a_refused_response_leaves_the_handshake_open_for_the_right_one() -> None:
+def test_a_handshake_still_accepts_a_valid_response_after_an_invalid_one() -> None:
     message, handshake = initiation()
     good, _ = response(message)
     bad = good[:50] + bytes([good[50] ^ 1]) + good[51:]
@@ -114,7 +114,7 @@ def test_a_handshake_for_another_public_key_fails_the_mac1_check() -> None:
     assert refused.value.drop is VpnDrop.BAD_MAC
 
 
-def test_a_key_without_a_shared_secret_is_refused() -> None:
+def test_a_public_key_that_yields_no_shared_secret_is_refused() -> None:
     with pytest.raises(Refused) as refused:
         RemoteKeys(ALICE, bytes(32))
     assert refused.value.drop is VpnDrop.BAD_KEY

@@ -30,7 +30,7 @@ def test_a_small_lan_opens_all_tunnels_in_advance():
     assert eager_peers(1, 9) == set(range(2, 10))
 
 
-def test_a_large_lan_opens_tunnels_in_advance_only_between_neighbors():
+def test_a_node_in_a_large_lan_opens_only_a_few_tunnels_in_advance():
     assert eager_peers(2, 50) == {48, 49, 50, 1, 3, 4, 5, 6}
 
 

@@ -83,7 +83,7 @@ class Counted:
         return self._function(*arguments)
 
 
-def test_after_a_pause_only_one_packet_is_read(paths: Any, packet: Any) -> None:
+def test_the_first_packet_after_an_idle_period_needs_only_one_read_call(paths: Any, packet: Any) -> None:
     one, other = paths
     reads = one.tun.read, other.underlay.receive = Counted(one.tun.read), Counted(other.underlay.receive)
     wire, asked = one.node.wire, packet(one.node.address, other.node.address)
@@ -107,7 +107,7 @@ def test_an_immediate_reply_is_sent_in_the_same_call_that_delivers_the_request(p
         assert one.receive() == [answer]
 
 
-def test_receiving_several_datagrams_does_not_read_the_tun_device(paths: Any, packet: Any) -> None:
+def test_receiving_several_datagrams_at_once_triggers_no_tun_device_read(paths: Any, packet: Any) -> None:
     one, other = paths
     other.inbound._read_at = one.node.wire.now
     one.send(*[packet(one.node.address, other.node.address)] * 3)
@@ -156,7 +156,7 @@ def test_packets_with_a_wrong_source_or_destination_are_counted_as_drops(paths: 
     assert other.node.tunnel.drops == drops
 
 
-def test_a_record_updates_the_peer_endpoint_unless_it_came_through_the_tunnel(
+def test_a_datagram_updates_the_peers_endpoint_unless_it_came_through_the_tunnel(
     paths: Any, packet: Any, monkeypatch: Any
 ) -> None:
     one, other = paths
@@ -173,7 +173,7 @@ def test_a_record_updates_the_peer_endpoint_unless_it_came_through_the_tunnel(
     assert other.node.tunnel.drops == {VpnDrop.LOOPED: 1}
 
 
-def test_a_record_for_an_expired_or_unknown_session_is_counted_as_a_drop(paths: Any, packet: Any) -> None:
+def test_a_datagram_for_an_expired_or_unknown_session_is_counted_as_a_drop(paths: Any, packet: Any) -> None:
     one, other = paths
     session = one.node.knows(other.node).current
     iov = session.sealer.seal_bundles([b"\x0b\0" + bytes(11)], 1472, Buffer(1 << 18))
@@ -231,7 +231,7 @@ def test_each_datagram_of_a_cached_session_is_still_validated(paths: Any, packet
     assert not other.node.tunnel.drops
 
 
-def test_each_bundle_that_resembles_a_cached_template_is_still_validated(paths: Any, packet: Any) -> None:
+def test_a_datagram_that_resembles_a_cached_one_is_still_validated(paths: Any, packet: Any) -> None:
     one, other = paths
     sealer, to = one.node.knows(other.node).current.sealer, other.udp.getsockname()
 
@@ -262,7 +262,7 @@ def test_each_bundle_that_resembles_a_cached_template_is_still_validated(paths: 
     assert other.node.tunnel.drops == {VpnDrop.SOURCE_MISMATCH: 5}
 
 
-def test_the_second_bundle_of_a_record_does_not_use_the_cached_flow(paths: Any, packet: Any) -> None:
+def test_the_second_of_two_datagrams_encrypted_together_is_not_dropped_as_a_replay(paths: Any, packet: Any) -> None:
     """Its counter is one higher than the first bundle's, so the cached flow would mistake it for a replay."""
     one, other = paths
     sealer, good = one.node.knows(other.node).current.sealer, packet(one.node.address, other.node.address)
@@ -284,7 +284,9 @@ def test_garbage_datagrams_of_any_size_are_counted_as_drops(paths: Any) -> None:
     assert other.node.tunnel.drops.total() == 12
 
 
-def test_truncated_corrupted_duplicated_and_reordered_records_deliver_each_packet_once(paths: Any, packet: Any) -> None:
+def test_each_packet_is_delivered_once_despite_damaged_duplicated_and_reordered_datagrams(
+    paths: Any, packet: Any
+) -> None:
     one, other = paths
     chance = random.Random(1)
     line = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -348,7 +350,7 @@ def test_the_receiver_sends_loss_reports_while_data_flows(paths: Any, packet: An
     assert 0.0 < members.share < INITIAL_LOSS
 
 
-def test_the_first_frame_of_a_new_session_confirms_it(wire: Any, packet: Any) -> None:
+def test_the_first_received_frame_confirms_a_new_session(wire: Any, packet: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob, is_eager=False)
     bob.meet(alice, is_eager=False)

@@ -73,7 +73,7 @@ def test_a_dead_path_keeps_its_last_known_mtu() -> None:
     assert search.due == pytest.approx(100 + 2 * PROBE_TIMEOUT + MIN_SEARCH_INTERVAL)
 
 
-def test_the_next_search_detects_a_changed_path_mtu() -> None:
+def test_the_next_mtu_search_detects_a_changed_path_mtu() -> None:
     search, _, _ = search_on(lambda size: size <= 1500)
     search, _, _ = search_on(lambda size: size <= 1400, search, now=100.0)
     assert search.found == 1400

@@ -151,7 +151,7 @@ def test_the_datagram_size_follows_the_path_mtu(mesh: Any, mtu: int) -> None:
     assert peer.datagram_size == (mtu - 48) // 8 * 8
 
 
-def test_a_packet_that_waited_for_the_handshake_starts_the_search_of_the_path_mtu(mesh: Any) -> None:
+def test_a_packet_queued_during_the_handshake_starts_path_mtu_discovery(mesh: Any) -> None:
     net = mesh(2)
     alice, bob = net.hosts
     net.part(alice, bob)
@@ -167,7 +167,7 @@ def test_a_packet_that_waited_for_the_handshake_starts_the_search_of_the_path_mt
     assert alice.node.knows(bob.node).peer.path.mtu.found is not None
 
 
-def test_an_idle_pair_sends_no_probes(mesh: Any) -> None:
+def test_two_idle_nodes_send_each_other_no_path_probes(mesh: Any) -> None:
     net = mesh(2)
     net.meet()
     net.wire.run(2)
@@ -176,7 +176,7 @@ def test_an_idle_pair_sends_no_probes(mesh: Any) -> None:
     assert len(net.wire.sent) == before
 
 
-def test_an_idle_relayed_pair_probes_the_direct_path_less_often(mesh: Any) -> None:
+def test_relayed_nodes_probe_the_direct_path_less_often_when_idle(mesh: Any) -> None:
     net = mesh()
     alice, bob, _ = net.hosts
     net.part(alice, bob)
@@ -202,7 +202,7 @@ def test_a_node_learns_its_external_endpoint_from_its_peers(mesh: Any) -> None:
     assert alice.node.tunnel.paths.reflexive_endpoints() == ("192.0.2.1:7000",)
 
 
-def test_an_external_endpoint_reported_by_only_one_of_several_peers_is_ignored(mesh: Any) -> None:
+def test_an_external_endpoint_that_only_one_of_several_peers_reports_is_ignored(mesh: Any) -> None:
     paths = mesh(1).hosts[0].node.tunnel.paths
     paths.reflexive = {b"liar": "198.51.100.9:53"}
     assert paths.reflexive_endpoints() == ("198.51.100.9:53",)  # the only report
@@ -230,7 +230,7 @@ def send_control_frame(net: Any, one: Any, other: Any, plain: bytes) -> None:
     net.wire.run(0.1)
 
 
-def test_relaying_to_an_unknown_peer_the_sender_or_the_relay_itself_is_refused(mesh: Any) -> None:
+def test_a_relay_refuses_to_forward_to_an_invalid_destination(mesh: Any) -> None:
     net = met(mesh)
     alice, _, carol = net.hosts
     for key in (bytes(32), alice.node.local.public, carol.node.local.public):
@@ -373,7 +373,7 @@ def test_pings_to_a_silent_peer_back_off(mesh):
     assert sender.node.knows(silent.node).peer.path.rounds <= 10
 
 
-def test_probes_through_a_relay_do_not_start_checks_of_the_relay(mesh):
+def test_probing_a_peer_through_a_relay_does_not_trigger_probes_of_the_relay(mesh):
     net = mesh(3)
     net.meet()
     sender, relay, silent = net.hosts

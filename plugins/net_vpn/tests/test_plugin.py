@@ -29,7 +29,7 @@ def test_the_entry_point_registers_the_vpn_network_plugin() -> None:
     assert offers == [("vpn", VpnNetwork, {"settings": VpnSettings, "section": "p2p.vpn", "feature": "overlay"})]
 
 
-def test_the_data_plane_imports_no_event_loop_and_only_three_small_modules_of_the_core() -> None:
+def test_the_data_plane_imports_only_three_small_core_modules() -> None:
     source = "import sys, kairos_net_vpn.dataplane.__main__; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", source], check=True, capture_output=True, text=True).stdout.split()
     assert not {"pydantic", "asyncio", "logging", "pyroute2"} & set(loaded)
@@ -53,14 +53,14 @@ def test_the_error_for_a_tunnel_that_cannot_be_created_suggests_a_fix(code: int,
     assert says in message
 
 
-async def test_create_false_disables_the_vpn() -> None:
+async def test_the_vpn_is_disabled_when_the_create_setting_is_false() -> None:
     host: NetworkHost = SharedLedger().host(1)
     async with VpnNetwork(VpnSettings(create=False)).attach(host) as attachment:
         assert (attachment.interface, attachment.node_ip) == (None, None)
     assert not host.published("vpn")
 
 
-def test_every_drop_is_explained_in_the_readme() -> None:
+def test_every_drop_reason_is_explained_in_the_readme() -> None:
     readme = Path(__file__).parents[1].joinpath("README.md").read_text()
     table = readme[readme.index("## Drops") :]
     assert [drop for drop in VpnDrop if f"`{drop}`" not in table] == []

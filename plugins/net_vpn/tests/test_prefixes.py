@@ -11,7 +11,7 @@ def packed(text: str) -> bytes:
     return ip_address(text).packed
 
 
-def test_a_peer_may_send_from_its_subnets_but_never_from_node_addresses() -> None:
+def test_a_peer_may_send_from_its_subnets_but_not_from_other_nodes_addresses() -> None:
     inside = Inside(frozenset({packed("10.1.0.1")}), (ip_network("10.1.0.0/24"), ip_network("fd00::/64")))
     sources = inside.sources((ip_network("0.0.0.0/0"), ip_network("::/0")))
     assert sources.find(packed("192.168.5.1"))

@@ -10,12 +10,12 @@ import pytest
 from kairos_net_vpn.dataplane.program import name_of_program
 
 
-def test_the_digest_covers_the_sources_of_all_packages() -> None:
+def test_the_source_digest_covers_the_vpn_package_by_default() -> None:
     package = Path(kairos_net_vpn.__file__).parent
     assert name_of_program() == name_of_program(package)
 
 
-def test_a_change_in_any_package_changes_the_digest(tmp_path: Path) -> None:
+def test_a_change_in_any_package_changes_the_source_digest(tmp_path: Path) -> None:
     source = tmp_path / "records" / "sealing.py"
     source.parent.mkdir()
     source.write_text("old")
@@ -24,14 +24,16 @@ def test_a_change_in_any_package_changes_the_digest(tmp_path: Path) -> None:
     assert name_of_program(tmp_path) != before
 
 
-def test_another_interpreter_changes_the_digest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_different_python_interpreter_changes_the_source_digest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     before = name_of_program(tmp_path)
     monkeypatch.setattr(sys, "version", "another")
     assert name_of_program(tmp_path) != before
 
 
 @pytest.mark.parametrize("module", ["prefixes", "rate_limit"])
-def test_a_change_in_a_core_module_of_the_data_plane_changes_the_digest(
+def test_changing_a_core_module_of_the_data_plane_changes_the_source_digest(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: str
 ) -> None:
     before, changed = name_of_program(), tmp_path / "changed.py"

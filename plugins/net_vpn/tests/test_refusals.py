@@ -73,7 +73,7 @@ def test_a_replayed_datagram_is_dropped_and_does_not_change_the_endpoint(wire: A
     assert bob.knows(alice).endpoint == alice.endpoint
 
 
-def test_a_replayed_initiation_is_dropped_as_stale(wire: Any, pair: Any) -> None:
+def test_a_replayed_handshake_initiation_is_dropped_as_stale(wire: Any, pair: Any) -> None:
     alice, bob = pair
     ((number, initiation, _),) = [sent for sent in wire.sent if sent[1][0] == spec.INITIATION]
     receiver = bob if number == alice.number else alice
@@ -82,7 +82,7 @@ def test_a_replayed_initiation_is_dropped_as_stale(wire: Any, pair: Any) -> None
     assert receiver.tunnel.drops == {VpnDrop.STALE_TIMESTAMP: 1}
 
 
-def test_an_old_initiation_replayed_to_a_restarted_node_steals_no_traffic(wire: Any, pair: Any) -> None:
+def test_replaying_an_old_handshake_to_a_restarted_node_cannot_redirect_traffic(wire: Any, pair: Any) -> None:
     alice, bob = pair
     ((number, initiation, _),) = [sent for sent in wire.sent if sent[1][0] == spec.INITIATION]
     sender, receiver = (alice, bob) if number == alice.number else (bob, alice)
@@ -95,7 +95,7 @@ def test_an_old_initiation_replayed_to_a_restarted_node_steals_no_traffic(wire: 
     assert receiver.say(sender) is not None
 
 
-def test_handshakes_of_one_peer_too_close_together_are_dropped(wire: Any) -> None:
+def test_too_frequent_handshakes_from_one_peer_are_dropped(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     bob.meet(alice, is_eager=False)
     for _ in range(3):
@@ -159,7 +159,7 @@ def test_removing_a_peer_removes_its_sessions_routes_and_timers(wire: Any, pair:
     assert alice.tunnel.wake == float("inf")
 
 
-def test_padding_hides_lengths_but_never_exceeds_the_mtu(pair: Any) -> None:
+def test_padding_hides_packet_lengths_but_never_exceeds_the_mtu(pair: Any) -> None:
     alice, bob = pair
     sizes = {len(alice.knows(bob).current.seal(bytes(size))) for size in range(1, 17)}
     assert sizes == {16 + spec.TRANSPORT_OVERHEAD}
@@ -191,7 +191,7 @@ def test_a_modified_or_truncated_datagram_is_dropped(pair: Any, position: int, m
 
 
 @pytest.mark.parametrize("follows", [True, False])
-def test_a_new_pre_shared_key_keeps_the_session_and_is_needed_for_the_next(wire: Any, pair: Any, follows: bool) -> None:
+def test_a_new_pre_shared_key_applies_only_from_the_next_session(wire: Any, pair: Any, follows: bool) -> None:
     alice, bob = pair
     session = alice.knows(bob).current
     alice.meet(bob, psk=b"n" * 32)

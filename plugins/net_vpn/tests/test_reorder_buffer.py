@@ -19,7 +19,7 @@ def test_the_reorder_buffer_is_bounded() -> None:
 
 
 @given(st.permutations(range(12)))
-def test_held_frames_are_released_in_counter_order(flow: list[int]) -> None:
+def test_the_reorder_buffer_releases_frames_in_counter_order(flow: list[int]) -> None:
     order, passed = ReorderBuffer(BufferPool()), []
     awaited = set(range(12))
     for number in flow:

@@ -20,7 +20,7 @@ def run(counters: list[int]) -> None:
 
 
 @given(near)
-def test_each_counter_is_accepted_once_in_any_order_within_the_window(counters: list[int]) -> None:
+def test_the_replay_window_accepts_each_counter_once_in_any_order(counters: list[int]) -> None:
     run(counters)
 
 
@@ -38,13 +38,13 @@ def test_slightly_reordered_counters_are_all_accepted(start: int, order: list[in
     assert not any(window.is_fresh(start + offset) for offset in order)
 
 
-def test_is_fresh_does_not_mark_a_counter_as_received() -> None:
+def test_checking_a_counter_with_is_fresh_does_not_mark_it_as_received() -> None:
     window = ReplayWindow()
     assert window.is_fresh(5)
     assert window.is_fresh(5)
 
 
-def test_a_jump_beyond_the_window_clears_all_old_bits() -> None:
+def test_a_counter_jump_beyond_the_replay_window_clears_its_bitmap() -> None:
     for rings in (1, 2, 3):
         window = ReplayWindow()
         for counter in range(64):
@@ -55,7 +55,7 @@ def test_a_jump_beyond_the_window_clears_all_old_bits() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 10_000), st.integers(1, 255)), max_size=20))
-def test_accept_all_equals_accepting_each_counter(spans: list[tuple[int, int]]) -> None:
+def test_accepting_counters_in_bulk_equals_accepting_them_one_by_one(spans: list[tuple[int, int]]) -> None:
     one, other = ReplayWindow(), ReplayWindow()
     for first, count in spans:
         one.accept_all(first, count)

@@ -168,7 +168,7 @@ def test_a_lost_datagram_is_retransmitted_and_the_stream_stays_in_order(splits: 
     splits=st.booleans(),
     uses_templates=st.booleans(),
 )
-def test_with_random_loss_nearly_all_data_arrives_and_none_twice(
+def test_retransmission_recovers_nearly_all_randomly_lost_data_without_duplicates(
     seed: int, share: float, members: int, delay: float, *, splits: bool, uses_templates: bool
 ) -> None:
     random = Random(seed)
@@ -200,7 +200,7 @@ def test_a_lost_retransmission_is_requested_again() -> None:
     assert [(each.number, each.members) for each in line.asked] == [(0, b"\2")] * 2
 
 
-def test_a_group_is_abandoned_after_repeated_unanswered_requests() -> None:
+def test_the_receiver_gives_up_after_repeated_unanswered_retransmit_requests() -> None:
     line = Line(lambda place: place == 3, delay=10.0)  # no answer comes
     for number in range(40):
         line.send(tcp(number))
@@ -212,7 +212,7 @@ def test_a_group_is_abandoned_after_repeated_unanswered_requests() -> None:
     assert len(line.frames) == 79, "later frames are not held forever"
 
 
-def test_a_long_loss_burst_is_treated_as_congestion_and_not_requested() -> None:
+def test_no_retransmission_is_requested_after_a_long_burst_of_losses() -> None:
     most = retransmit_requests.MAX_MISSING
     for count in (most, most + 1):
         line = Line(lambda place, count=count: 3 <= place < 3 + count)
@@ -233,7 +233,7 @@ def test_heavy_loss_is_not_hidden_from_tcp() -> None:
     assert line.opener.drops[VpnDrop.INCOMPLETE] + len(line.opener.waiting) > 200
 
 
-def test_a_standing_queue_pauses_retransmit_requests() -> None:
+def test_persistent_queueing_delay_pauses_retransmit_requests() -> None:
     line = Line(lambda place: place % 50 == 0)
     for number in range(20):
         line.send(tcp(number))
@@ -275,7 +275,7 @@ def test_occasional_late_answers_do_not_pause_retransmit_requests(late: float) -
     assert not missing or late > retransmit_requests.REORDER_TIMEOUT
 
 
-def test_super_packets_are_held_longer_when_answers_are_slow_on_a_short_path() -> None:
+def test_the_receiver_holds_gso_packets_longer_when_retransmissions_are_slow() -> None:
     line = Line(lambda place: place % 40 == 0)
     for number in range(250):
         line.delay = 2 * retransmit_requests.REORDER_TIMEOUT if number % 2 else 0.0003
@@ -285,7 +285,7 @@ def test_super_packets_are_held_longer_when_answers_are_slow_on_a_short_path() -
     assert line.frames[-120:] == [tcp(number) for number in range(130, 250)]
 
 
-def test_a_lost_last_datagram_of_a_requested_group_is_requested_after_a_timeout() -> None:
+def test_a_second_loss_at_the_end_of_a_packet_is_detected_by_timeout() -> None:
     line = Line(lambda place: place in (3, 14))  # no datagram follows the second loss, so only a timeout detects it
     line.send(tcp(0))
     line.rest(3 * retransmit_requests.MAX_RTT)
@@ -294,7 +294,7 @@ def test_a_lost_last_datagram_of_a_requested_group_is_requested_after_a_timeout(
     assert line.opener.check_requests_at(line.now) is None
 
 
-def test_a_heavily_reordered_group_is_completed_without_requests() -> None:
+def test_heavily_reordered_datagrams_are_reassembled_without_retransmit_requests() -> None:
     line = Line()
     line._carry, carry = lambda _: None, line._carry  # type: ignore[method-assign]
     line.send(tcp(0))
@@ -321,7 +321,7 @@ def test_a_duplicate_caused_by_a_retransmission_is_not_counted_as_a_replay() -> 
     assert line.opener.drops == {VpnDrop.UNNEEDED: 2, VpnDrop.REPLAYED: 1}
 
 
-def test_retransmits_are_requested_only_for_super_packets() -> None:
+def test_retransmits_are_requested_only_for_gso_packets() -> None:
     opener, sealer = Opener(KEY, Counter(), BufferPool()), Sealer(KEY, 1 << 20, chacha=False)
     first, _, last = sealer.seal_control_frame(bytes(4000), SIZE)
     wire = ReceiveBuffer.copy(bytes(first) + last, SIZE)
@@ -330,7 +330,7 @@ def test_retransmits_are_requested_only_for_super_packets() -> None:
     assert opener.choose_requests(1.0) == []
 
 
-def test_a_duplicate_datagram_of_a_completed_group_is_dropped_as_replayed() -> None:
+def test_a_duplicate_datagram_arriving_after_reassembly_is_dropped_as_a_replay() -> None:
     line = Line()
     line.send(tcp(1))
     first = line.find(0, 0, 0)
@@ -342,7 +342,7 @@ def test_a_duplicate_datagram_of_a_completed_group_is_dropped_as_replayed() -> N
 # -- the retransmit buffer
 
 
-def test_the_retransmit_buffer_keeps_only_the_latest_super_packets() -> None:
+def test_the_retransmit_buffer_keeps_only_the_latest_gso_packets() -> None:
     line = Line()
     for number in range(MAX_RECORDS + 3):
         line.send(tcp(number), members=4)
@@ -353,7 +353,7 @@ def test_the_retransmit_buffer_keeps_only_the_latest_super_packets() -> None:
 
 
 @pytest.mark.parametrize("members", [1, 3, 4, 64])
-def test_a_stored_datagram_is_found_only_by_its_session_record_group_and_position(members: int) -> None:
+def test_the_retransmit_buffer_returns_only_the_exact_datagram_requested(members: int) -> None:
     line = Line()
     carried: list[list[bytes]] = []
     line._carry = carried.append  # type: ignore[method-assign]
@@ -371,7 +371,7 @@ def test_a_stored_datagram_is_found_only_by_its_session_record_group_and_positio
 
 
 @pytest.mark.parametrize("members", [4, 64])
-def test_a_stored_buffer_is_exchanged_for_a_free_one(members: int) -> None:
+def test_a_buffer_kept_for_retransmission_is_not_reused_for_sending(members: int) -> None:
     line = Line()
     for number in range(3 * MAX_RECORDS):
         line.send(tcp(number), members)
@@ -380,7 +380,7 @@ def test_a_stored_buffer_is_exchanged_for_a_free_one(members: int) -> None:
         assert id(line._buffers.record) not in held
 
 
-def test_a_record_too_large_for_the_retransmit_buffer_is_not_stored() -> None:
+def test_a_packet_too_large_for_the_retransmit_buffer_is_not_stored() -> None:
     store = RetransmitBuffer(lambda: Buffer(4000))
     for number in range(2 * MAX_RECORDS):
         length = 4001 if number % 2 else 4000

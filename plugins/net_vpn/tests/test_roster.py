@@ -39,7 +39,7 @@ def view(entries: Mapping[PeerId, Mapping[str, Any]], **more: Any) -> RosterView
     return replace(plain, **more)
 
 
-def test_the_first_endpoint_of_a_peer_is_its_gossip_address_with_its_published_port() -> None:
+def test_a_peers_gossip_address_is_the_first_endpoint_to_be_tried() -> None:
     (bob,) = make_roster(view({BOB: entry()})).peers.values()
     assert bob.key == BOBS_KEY
     assert bob.endpoints == ("192.0.2.22:700", "192.0.2.2:700")
@@ -47,7 +47,7 @@ def test_the_first_endpoint_of_a_peer_is_its_gossip_address_with_its_published_p
     assert bob.eager
 
 
-def test_external_endpoints_are_tried_last_and_invalid_ones_are_skipped() -> None:
+def test_a_peers_external_endpoints_are_tried_last() -> None:
     seen = ["203.0.113.5:4001", "203.0.113.6:4001", "203.0.113.7:4001"]
     (bob,) = make_roster(view({BOB: entry(seen=seen)})).peers.values()
     assert bob.endpoints == ("192.0.2.22:700", "192.0.2.2:700", "203.0.113.5:4001", "203.0.113.6:4001")
@@ -56,7 +56,7 @@ def test_external_endpoints_are_tried_last_and_invalid_ones_are_skipped() -> Non
         assert bob.endpoints == ("192.0.2.22:700", "192.0.2.2:700")
 
 
-def test_the_relayed_vpn_address_is_tried_last_and_a_relayed_gossip_address_is_skipped() -> None:
+def test_a_peers_endpoint_through_a_relay_server_is_tried_last() -> None:
     detour, hosts = Address("127.77.3.9", 41234), [f"198.51.100.{n}" for n in range(1, 20)]
     links = (PeerLink(BOB, Address("127.77.3.9", 40000), alive=True),)
     (bob,) = make_roster(view({BOB: entry()}, links=links, detours={BOB: detour})).peers.values()
@@ -67,7 +67,7 @@ def test_the_relayed_vpn_address_is_tried_last_and_a_relayed_gossip_address_is_s
     assert bob.endpoints == (), "its VPN is down"
 
 
-def test_a_peer_gets_its_address_from_its_lease_and_not_from_its_entry() -> None:
+def test_a_peers_vpn_address_comes_from_its_lease_not_its_own_claim() -> None:
     (bob,) = make_roster(view({BOB: entry(address="10.1.0.1")})).peers.values()
     assert bob.addresses == ("10.1.0.2",)
 
@@ -122,7 +122,7 @@ def test_at_most_eight_endpoints_are_tried_per_peer() -> None:
     assert len(bob.endpoints) == 8
 
 
-def test_a_node_that_copies_a_public_key_does_not_displace_its_owner() -> None:
+def test_a_node_cannot_displace_a_peer_by_copying_its_public_key() -> None:
     leases = {IPv4Address("10.1.0.2"): BOB, IPv4Address("10.1.0.3"): EVE}
     copied = {BOB: entry(), EVE: entry(BOBS_KEY, hosts=["203.0.113.3"])}
     (bob,) = make_roster(view(copied, leases=leases)).peers.values()
@@ -130,13 +130,13 @@ def test_a_node_that_copies_a_public_key_does_not_displace_its_owner() -> None:
     assert {"192.0.2.22:700", "192.0.2.2:700"} < set(bob.endpoints)
 
 
-def test_a_node_that_publishes_our_own_key_is_reported() -> None:
+def test_another_node_that_publishes_this_nodes_public_key_is_reported() -> None:
     roster = make_roster(view({BOB: entry(), EVE: entry(MY_KEY)}))
     assert roster.peers.keys() == {BOBS_KEY}
     assert roster.unusable == {EVE}
 
 
-def test_a_malformed_entry_is_reported_and_does_not_affect_other_peers() -> None:
+def test_a_malformed_ledger_entry_does_not_affect_other_peers() -> None:
     bad = [
         {},
         entry(b"short"),
@@ -160,13 +160,13 @@ json = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(["key", "port", "hosts", "address"]), json))
-def test_an_arbitrary_entry_becomes_a_peer_or_is_reported_as_malformed(value: dict[str, Any]) -> None:
+def test_an_arbitrary_ledger_entry_becomes_a_peer_or_is_reported_as_malformed(value: dict[str, Any]) -> None:
     roster = make_roster(view({EVE: value}))
     assert (parse_entry(value) is None) == (EVE in roster.unusable)
 
 
 @given(st.lists(st.text(max_size=50), max_size=20))
-def test_arbitrary_hosts_give_only_ip_endpoints_outside_the_tunnel(hosts: list[str]) -> None:
+def test_arbitrary_published_hosts_yield_only_ip_endpoints_outside_the_vpn(hosts: list[str]) -> None:
     (bob,) = make_roster(view({BOB: entry(hosts=hosts)})).peers.values()
     assert not any(endpoint.startswith("10.1.0.") for endpoint in bob.endpoints)
 
@@ -189,7 +189,7 @@ def test_a_peer_gets_only_an_ipv4_address_if_either_side_lacks_ipv6() -> None:
         assert bob.addresses == ("10.1.0.2",)
 
 
-def test_a_subnet_advertised_by_several_peers_goes_to_the_live_peer_with_the_lowest_id() -> None:
+def test_the_live_peer_with_the_lowest_id_routes_a_shared_subnet() -> None:
     entries = {BOB: entry(routes=[str(SITE)]), EVE: entry(EVES_KEY, routes=[str(SITE)])}
     roster = make_roster(view(entries, policy=ALL))
     assert (roster.peers[BOBS_KEY].routes, roster.peers[EVES_KEY].standby) == ((str(SITE),), (str(SITE),))
@@ -198,7 +198,7 @@ def test_a_subnet_advertised_by_several_peers_goes_to_the_live_peer_with_the_low
     assert (roster.peers[EVES_KEY].routes, roster.peers[BOBS_KEY].standby) == ((str(SITE),), (str(SITE),))
 
 
-def test_a_route_is_rejected_if_it_overlaps_a_peer_address_a_local_network_or_our_own_routes() -> None:
+def test_a_route_that_overlaps_an_address_or_network_in_use_is_rejected() -> None:
     connected = ConnectedNetwork("eth1", IPv4Network("172.16.0.0/16"))
     entries = {BOB: entry(routes=["192.0.2.0/24", "172.16.5.0/24", str(SITE), "192.168.6.0/24"])}
     policy = replace(ALL, offered=(SITE,))
@@ -225,7 +225,7 @@ def test_an_address_inside_a_routed_subnet_is_not_used_as_an_endpoint() -> None:
     assert (bob.routes, bob.endpoints) == ((str(SITE),), ("192.0.2.22:700",))
 
 
-def test_the_router_must_lease_the_configured_address_and_advertise_a_default_route() -> None:
+def test_only_the_configured_router_node_gets_the_default_route() -> None:
     policy = RoutePolicy(router=IPv4Address("10.1.0.2"))
     roster = make_roster(
         view({BOB: entry(routes=["0.0.0.0/0"]), EVE: entry(EVES_KEY, routes=["0.0.0.0/0"])}, policy=policy)
@@ -235,7 +235,7 @@ def test_the_router_must_lease_the_configured_address_and_advertise_a_default_ro
     assert not roster.subnets.prefixes
 
 
-def test_an_invalid_route_is_skipped_but_a_routes_field_that_is_not_a_list_invalidates_the_entry() -> None:
+def test_an_invalid_advertised_route_is_skipped() -> None:
     value = entry(routes=["192.168.5.1/24", "nonsense", str(SITE), "10.0.0.0/33", *["192.168.7.0/24"] * 100])
     parsed = parse_entry(value)
     assert parsed is not None
@@ -246,7 +246,7 @@ def test_an_invalid_route_is_skipped_but_a_routes_field_that_is_not_a_list_inval
     assert parse_entry(entry(routes=[1])) is None
 
 
-def test_when_many_nodes_advertise_many_routes_each_gets_an_equal_share() -> None:
+def test_the_route_limit_is_divided_equally_among_the_advertising_nodes() -> None:
     crowd = [PeerId(number.to_bytes(32)) for number in range(100, 300)]
     entries = {
         peer: entry(peer.public_key, routes=[f"10.{place}.{number}.0/24" for number in range(MAX_ROUTES)])
@@ -261,7 +261,7 @@ OUR_PODS = PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"
 BOBS_PODS = {"pods": {"own": ["10.42.1.0/24"], "ranges": ["10.42.0.0/16"]}}
 
 
-def test_pod_networks_need_no_accept_routes_but_are_ignored_without_local_kubernetes() -> None:
+def test_pod_networks_are_routed_automatically_only_if_this_node_runs_kubernetes() -> None:
     (bob,) = make_roster(view({BOB: entry(**BOBS_PODS)}, pods=OUR_PODS)).peers.values()
     assert (bob.pods, bob.routes, bob.standby) == (("10.42.1.0/24",), (), ())
     (bob,) = make_roster(view({BOB: entry(**BOBS_PODS)})).peers.values()
@@ -273,7 +273,7 @@ def test_pod_networks_of_another_cluster_are_not_routed() -> None:
     assert not roster.pods.prefixes
 
 
-def test_the_tables_of_flannel_decide_which_node_owns_a_pod_network() -> None:
+def test_flannels_tables_decide_which_node_owns_a_pod_network() -> None:
     first, bobs, eves = IPv4Address("10.42.1.0"), IPv4Address("10.1.0.2"), IPv4Address("10.1.0.3")
     for node, routed in ((bobs, ("10.42.1.0/24",)), (eves, ())):
         (bob,) = make_roster(view({BOB: entry(**BOBS_PODS)}, pods=OUR_PODS, pod_nodes={first: node})).peers.values()
@@ -287,7 +287,7 @@ def test_an_address_inside_a_pod_network_is_not_used_as_an_endpoint() -> None:
     assert bob.endpoints == ("192.0.2.22:700", "192.0.2.2:700")
 
 
-def test_a_malformed_pods_field_invalidates_the_entry() -> None:
+def test_a_malformed_pods_field_invalidates_a_nodes_ledger_entry() -> None:
     assert parse_entry(entry(pods=[])) is None
     assert parse_entry(entry(pods={"own": "10.42.1.0/24"})) is None
     found = parse_entry(entry(pods={"own": ["nonsense"], "later": 1}))

@@ -51,7 +51,7 @@ def test_an_ipv6_packet_for_another_node_is_dropped(pair: Any, packet6: Any) -> 
     assert bob.tunnel.drops == {VpnDrop.NOT_OURS: 1}
 
 
-def test_a_host_behind_a_node_is_reached_and_answers(pair: Any, send: Any) -> None:
+def test_a_host_in_a_subnet_behind_a_node_is_reachable(pair: Any, send: Any) -> None:
     alice, bob = pair
     bob.forwards = ("192.168.5.0/24", "2001:db8:5::/48")
     bob.restart()
@@ -85,7 +85,7 @@ def next_hop(node: Any, address: str) -> Any:
     return node.tunnel.table.find_route(b"\x45" + bytes(15) + ip_address(address).packed)
 
 
-def test_the_most_specific_route_wins_and_the_wider_one_takes_over_when_it_is_removed(wire: Any) -> None:
+def test_the_most_specific_available_route_is_used(wire: Any) -> None:
     alice, bob, carol = (wire.add() for _ in range(3))
     alice.meet(bob, routes=prefixes("192.168.0.0/16"))
     alice.meet(carol, routes=prefixes("192.168.5.0/24"))
@@ -96,7 +96,7 @@ def test_the_most_specific_route_wins_and_the_wider_one_takes_over_when_it_is_re
     assert next_hop(alice, "192.168.5.7") is alice.knows(bob).peer
 
 
-def test_a_route_moves_to_another_peer_in_either_order_of_updates(wire: Any) -> None:
+def test_a_route_moves_to_another_peer_whichever_peer_is_updated_first(wire: Any) -> None:
     alice, bob, carol = (wire.add() for _ in range(3))
     route = prefixes("192.168.5.0/24")
     alice.meet(bob, routes=route)

@@ -158,9 +158,7 @@ SHAPES = [(4, vnet.TCP), (6, vnet.TCP), (4, vnet.UDP), (6, vnet.UDP)]
 @pytest.mark.parametrize("template", SHAPES)
 @pytest.mark.parametrize("chacha", [False, True])
 @pytest.mark.parametrize("members", [1, 2, 8, 16, 44, 64])
-def test_a_super_packet_arrives_in_one_piece_byte_for_byte(
-    template: tuple[int, int], chacha: bool, members: int
-) -> None:
+def test_a_gso_packet_arrives_unchanged_and_in_one_piece(template: tuple[int, int], chacha: bool, members: int) -> None:
     sealer, opener = pair(chacha=chacha)
     for length in (1401, 11570, 11571, 60000):
         frame = super_packet(*template, random.Random(length).randbytes(length), 1360)
@@ -183,7 +181,7 @@ def test_datagram_headers_match_the_documented_format() -> None:
     assert len(sent[8]) == 16 + 62 + (12900 - stride) + TAG
 
 
-def test_no_nonce_repeats_between_kinds_of_records() -> None:
+def test_no_nonce_repeats_across_different_message_types() -> None:
     sealer, _ = pair()
     buffer, seen = Buffer(SPARE), set()
     for _ in range(20):
@@ -196,7 +194,7 @@ def test_no_nonce_repeats_between_kinds_of_records() -> None:
         seen |= heads
 
 
-def test_each_record_cipher_has_a_key_distinct_from_the_session_key() -> None:
+def test_each_data_cipher_uses_a_key_different_from_the_session_key() -> None:
     nonce, plain = bytes(12), bytes(64)
     aes = derive_cipher(KEY, chacha=False).encrypt(nonce, plain, None)
     chacha = derive_cipher(KEY, chacha=True).encrypt(nonce, plain, None)
@@ -206,7 +204,7 @@ def test_each_record_cipher_has_a_key_distinct_from_the_session_key() -> None:
 
 
 @pytest.mark.parametrize("template", SHAPES)
-def test_when_a_group_is_lost_the_rest_of_the_record_arrives_with_corrected_headers(template: tuple[int, int]) -> None:
+def test_the_rest_of_a_gso_packet_arrives_when_one_datagram_is_lost(template: tuple[int, int]) -> None:
     frame = super_packet(*template, random.Random(1).randbytes(50000), 1360, flags=0x99)
     whole = segments(frame)
     for lost in range(35):
@@ -226,7 +224,7 @@ def test_when_a_group_is_lost_the_rest_of_the_record_arrives_with_corrected_head
     cuts=st.sets(st.integers(1, 34), max_size=6),
     again=st.sets(st.integers(0, 34), max_size=3),
 )
-def test_a_record_split_across_receive_calls_arrives_completely(
+def test_a_packet_split_across_receive_calls_arrives_completely(
     template: tuple[int, int], members: int, cuts: set[int], again: set[int]
 ) -> None:
     frame = super_packet(*template, random.Random(2).randbytes(50000), 1360)
@@ -299,7 +297,7 @@ def damage(sent: list[bytes], source: random.Random) -> None:
         sent.insert(source.randrange(len(sent)), sent.pop(source.randrange(len(sent))))
 
 
-def test_single_datagrams_in_any_order_yield_the_whole_payload() -> None:
+def test_datagrams_received_singly_in_any_order_yield_the_whole_payload() -> None:
     sealer, opener = pair()
     frame = super_packet(4, vnet.TCP, random.Random(2).randbytes(60000), 1360)
     sent = seal(sealer, frame)
@@ -309,7 +307,7 @@ def test_single_datagrams_in_any_order_yield_the_whole_payload() -> None:
     assert sum(len(piece.payload) for piece in pieces) == 60000
 
 
-def test_a_duplicate_record_is_delivered_once() -> None:
+def test_a_duplicated_packet_is_delivered_only_once() -> None:
     sealer, opener = pair()
     sent = seal(sealer, super_packet(4, vnet.TCP, bytes(60000), 1360))
     assert len(opened(opener, sent, 1472)) == 1
@@ -319,7 +317,7 @@ def test_a_duplicate_record_is_delivered_once() -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(which=st.integers(0, 100), position=st.integers(0, 1471), mask=st.integers(1, 255))
-def test_a_group_with_a_modified_byte_is_never_delivered(which: int, position: int, mask: int) -> None:
+def test_encrypted_data_with_a_modified_byte_is_never_delivered(which: int, position: int, mask: int) -> None:
     sealer, opener = pair()
     frame = super_packet(4, vnet.TCP, random.Random(4).randbytes(60000), 1360)
     sent = seal(sealer, frame)
@@ -342,7 +340,7 @@ def test_a_group_with_a_modified_byte_is_never_delivered(which: int, position: i
     body=st.binary(max_size=4000),
     size=st.integers(17, 200),
 )
-def test_garbage_is_counted_and_never_raises(
+def test_garbage_datagrams_are_counted_as_drops_without_an_exception(
     fields: tuple[int, ...], stride: int, number: int, body: bytes, size: int
 ) -> None:
     _, opener = pair()
@@ -353,7 +351,7 @@ def test_garbage_is_counted_and_never_raises(
 
 @settings(max_examples=100, deadline=None)
 @given(kind=st.integers(0, 3), plain=st.binary(max_size=3000), chacha=st.booleans())
-def test_authenticated_garbage_never_raises(kind: int, plain: bytes, chacha: bool) -> None:
+def test_correctly_encrypted_garbage_never_raises_an_exception(kind: int, plain: bytes, chacha: bool) -> None:
     sealer, opener = pair(chacha=chacha)
     sent = datagrams(sealer._seal_group((kind, 0), plain, 1472, (Buffer(SPARE), 0)))
     for frame in opened(opener, sent, 1472):
@@ -361,14 +359,14 @@ def test_authenticated_garbage_never_raises(kind: int, plain: bytes, chacha: boo
         assert len(frame) > 10
 
 
-def test_a_counter_at_its_maximum_is_rejected() -> None:
+def test_a_datagram_with_the_maximum_nonce_counter_is_rejected() -> None:
     sealer, opener = pair()
     sealer.counter = MAX_COUNTER
     assert opened(opener, datagrams(sealer.seal_bundles([b"\x0b\0" + bytes(11)], 1472, Buffer(SPARE))), 1472) == []
     assert opener.drops == {VpnDrop.REPLAYED: 1}
 
 
-def test_the_number_of_incomplete_groups_is_bounded() -> None:
+def test_the_number_of_unfinished_reassemblies_is_limited() -> None:
     sealer, opener = pair()
     for _ in range(100):
         opened(opener, seal(sealer, super_packet(4, vnet.TCP, bytes(9000), 1360))[:1], 1472)
@@ -376,7 +374,7 @@ def test_the_number_of_incomplete_groups_is_bounded() -> None:
     assert opener.drops == {VpnDrop.INCOMPLETE: 100 - MAX_WAITING}
 
 
-def test_a_datagram_too_large_for_its_group_is_not_stored() -> None:
+def test_an_oversized_fragment_is_not_stored_for_reassembly() -> None:
     _, opener = pair()
     for number in range(10):
         head = INDEX.to_bytes(4, "little") + bytes((1, 64, 0, 0)) + bytes(2) + number.to_bytes(6, "little")
@@ -385,7 +383,7 @@ def test_a_datagram_too_large_for_its_group_is_not_stored() -> None:
     assert opener.drops == {VpnDrop.MALFORMED: 10}
 
 
-def test_group_padding_does_not_leak_an_earlier_packet() -> None:
+def test_padding_does_not_leak_data_from_an_earlier_packet() -> None:
     """With UDP, a group has free space after its last whole packet. Old buffer content must not be sent in it."""
     sealer, _ = pair()
     buffers = sealing.SendBuffers()
@@ -430,7 +428,7 @@ def test_small_packets_of_one_flow_share_a_header_and_arrive_in_order() -> None:
     kinds=st.lists(st.tuples(st.integers(0, 3), st.integers(1, 1392), st.integers(1, 3)), min_size=1, max_size=20),
     size=st.sampled_from([1296, 1448, 1472, 9000]),
 )
-def test_any_mixture_of_small_packets_arrives_unaltered_and_each_flow_in_order(
+def test_mixed_small_packets_arrive_unchanged_and_in_order_within_each_flow(
     kinds: list[tuple[int, int, int]], size: int
 ) -> None:
     frames = []
@@ -464,7 +462,7 @@ def test_interleaved_flows_are_merged_into_a_few_frames() -> None:
     assert by_flow(arrived) == by_flow(frames)
 
 
-def test_a_shorter_packet_ends_a_super_packet_of_its_flow_and_a_longer_one_begins_another() -> None:
+def test_a_change_in_packet_size_ends_the_merged_gso_packet() -> None:
     frames = [udp(bytes([i]) * size, i) for i, size in enumerate((64, 64, 40, 64, 64, 90))]
     arrived = through(frames)
     assert [len(packets(one)) for one in arrived] == [3, 2, 1]
@@ -479,7 +477,7 @@ def packets(frame: bytes) -> list[bytes]:
     return [bytes(packet) for packet in plain]
 
 
-def test_packets_that_may_be_fragmented_keep_their_identification() -> None:
+def test_packets_that_may_be_fragmented_keep_their_ip_id_field() -> None:
     def fragmentable(identification: int) -> bytes:
         frame = bytearray(udp(bytes(64), identification))
         frame[16] = 0
@@ -498,7 +496,7 @@ def test_a_loss_report_round_trips() -> None:
 
 
 @pytest.mark.parametrize("broken", [lambda f: f[:20], lambda f: f[:45], lambda f: bytes(f[:6]) + b"\xff\xff" + f[8:]])
-def test_a_malformed_super_packet_from_the_local_kernel_is_rejected(broken: Callable[[bytes], bytes]) -> None:
+def test_a_malformed_gso_packet_from_the_local_kernel_is_rejected(broken: Callable[[bytes], bytes]) -> None:
     sealer, _ = pair()
     frame = bytearray(broken(bytes(super_packet(4, vnet.TCP, bytes(3000), 1360))))
     with pytest.raises(Refused):

@@ -16,7 +16,7 @@ def silence(*looks: tuple[float, int, int]) -> float | None:
     return detection.unanswered(looks[-1][0]).get(KEY)
 
 
-def test_a_peer_to_which_nothing_is_sent_is_not_unresponsive() -> None:
+def test_an_idle_peer_is_not_reported_as_unresponsive() -> None:
     assert silence((0, 500, 500), (5, 500, 500), (600, 500, 500)) is None
 
 

@@ -11,7 +11,7 @@ from kairos_net_vpn.wireguard.spec import Timing
 # -- establishing sessions
 
 
-def test_eager_peers_have_a_session_before_the_first_packet(wire: Any, pair: Any) -> None:
+def test_peers_marked_as_eager_connect_before_any_packet_is_sent(wire: Any, pair: Any) -> None:
     alice, bob = pair
     assert alice.say(bob) is not None
     assert bob.say(alice, b"answer") is not None
@@ -22,11 +22,11 @@ def test_eager_peers_have_a_session_before_the_first_packet(wire: Any, pair: Any
     assert not bob.tunnel.drops
 
 
-def test_one_handshake_is_enough_for_a_pair(wire: Any, pair: Any) -> None:
+def test_two_nodes_need_only_one_handshake_to_connect(wire: Any, pair: Any) -> None:
     assert (wire.count(spec.INITIATION), wire.count(spec.RESPONSE)) == (1, 1)
 
 
-def test_the_node_with_the_higher_key_initiates_if_the_other_cannot_reach_it(wire: Any) -> None:
+def test_the_higher_key_node_starts_the_handshake_if_its_peer_cannot_reach_it(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     lower = min(alice, bob, key=lambda node: node.local.public)
     wire.lose = lambda sender, datagram: sender is lower and datagram[0] == spec.INITIATION
@@ -37,7 +37,7 @@ def test_the_node_with_the_higher_key_initiates_if_the_other_cannot_reach_it(wir
     assert bob.say(alice) is not None
 
 
-def test_a_peer_that_adds_this_node_late_connects_within_two_seconds(wire: Any) -> None:
+def test_a_peer_that_learns_of_this_node_late_connects_within_two_seconds(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     wire.run(5)
@@ -89,7 +89,7 @@ def test_a_mesh_connects_despite_packet_loss(wire: Any) -> None:
     assert sum(len(node.arrived) for node in nodes) == len(pairs)
 
 
-def test_unanswered_initiations_back_off_and_stop(wire: Any) -> None:
+def test_unanswered_handshakes_are_retried_with_backoff_and_then_stop(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob, is_eager=False)
     alice.say(bob)
@@ -99,7 +99,7 @@ def test_unanswered_initiations_back_off_and_stop(wire: Any) -> None:
     assert not alice.tunnel.table.pending
 
 
-def test_initiations_to_an_eager_peer_continue_at_a_low_rate(wire: Any) -> None:
+def test_handshakes_to_a_peer_marked_as_eager_are_retried_at_a_low_rate(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     wire.run(1000)
@@ -121,7 +121,7 @@ def converse(wire: Any, pair: Any, times: int, pause: float) -> None:
         wire.run(pause)
 
 
-def test_a_session_is_renewed_while_it_is_used_and_no_packet_is_lost(wire: Any, pair: Any) -> None:
+def test_renewing_an_active_session_loses_no_packets(wire: Any, pair: Any) -> None:
     alice, bob = pair
     converse(wire, pair, 600, 0.5)
     assert len(bob.arrived) == len(alice.arrived) == 600
@@ -129,7 +129,7 @@ def test_a_session_is_renewed_while_it_is_used_and_no_packet_is_lost(wire: Any, 
     assert not alice.tunnel.drops + bob.tunnel.drops
 
 
-def test_a_session_is_renewed_when_the_initiator_only_listens(wire: Any, pair: Any) -> None:
+def test_a_session_is_renewed_even_if_its_initiator_only_receives_data(wire: Any, pair: Any) -> None:
     alice, bob = pair
     initiator, other = (alice, bob) if alice.knows(bob).current.is_initiator else (bob, alice)
     for _ in range(400):
@@ -138,7 +138,7 @@ def test_a_session_is_renewed_when_the_initiator_only_listens(wire: Any, pair: A
     assert len(initiator.arrived) == 400
 
 
-def test_an_idle_pair_sends_nothing_and_erases_its_keys(wire: Any, pair: Any) -> None:
+def test_two_idle_nodes_send_nothing_and_erase_their_session_keys(wire: Any, pair: Any) -> None:
     alice, bob = pair
     before = len(wire.sent)
     wire.run(1000)
@@ -211,7 +211,7 @@ def test_the_handshake_timeout_counts_from_the_first_unanswered_packet(wire: Any
     assert wire.count(spec.INITIATION) > before
 
 
-def test_after_an_exchange_only_the_last_packet_gets_a_keepalive(wire: Any, pair: Any) -> None:
+def test_only_one_keepalive_is_sent_after_two_way_traffic_ends(wire: Any, pair: Any) -> None:
     alice, _ = pair
     converse(wire, pair, 60, 0.1)
     before = len(wire.sent)
@@ -222,7 +222,7 @@ def test_after_an_exchange_only_the_last_packet_gets_a_keepalive(wire: Any, pair
     assert keepalive[0] == alice.number
 
 
-def test_an_expired_session_neither_sends_nor_receives(wire: Any) -> None:
+def test_an_expired_session_neither_sends_nor_receives_packets(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice)
@@ -258,7 +258,7 @@ def test_the_endpoint_of_a_roaming_peer_is_learned_from_its_packets(wire: Any, p
     assert len(bob.arrived) == 1
 
 
-def test_an_idle_roaming_peer_is_found_at_its_new_candidate_endpoints(wire: Any, pair: Any) -> None:
+def test_an_idle_roaming_peer_is_reached_at_its_newly_published_endpoint(wire: Any, pair: Any) -> None:
     alice, bob = pair
     bob.endpoint = ("198.51.100.9", 9)
     alice.meet(bob)
@@ -300,7 +300,7 @@ def test_sessions_are_renewed_without_loss_with_short_timers(wire: Any) -> None:
     assert wire.count(spec.INITIATION) >= 4
 
 
-def test_a_handshake_succeeds_with_a_peer_that_answers_slower_than_the_retry_interval(wire):
+def test_a_handshake_succeeds_when_the_round_trip_exceeds_the_retry_interval(wire):
     alice, bob = wire.add(), wire.add()
     wire.delay = 4.0
     bob.meet(alice, is_eager=False)

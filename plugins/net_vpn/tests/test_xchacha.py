@@ -69,7 +69,7 @@ def test_modified_ciphertext_or_associated_data_fails_to_decrypt(position: int, 
 
 
 @pytest.mark.parametrize("first", [NONCE, NONCE[:16] + b"\xff" * 8], ids=["somewhere", "at the end of the numbers"])
-def test_a_counting_cipher_never_repeats_a_nonce_and_each_message_decrypts(first: bytes) -> None:
+def test_a_cipher_with_a_nonce_counter_never_repeats_a_nonce(first: bytes) -> None:
     series = xchacha.CountingCipher(KEY, first)
     sealed = [series.seal(PLAINTEXT, ASSOCIATED) for _ in range(300)]
     assert len({nonce for nonce, _ in sealed}) == 300

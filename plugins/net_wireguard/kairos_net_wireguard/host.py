@@ -22,7 +22,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Lan:
-    """This machine's addresses in the LAN, the smallest MTU there, and the networks of all its interfaces."""
+    """This machine's LAN addresses, the smallest MTU of its LAN interfaces, and the subnets of all its interfaces."""
 
     hosts: tuple[str, ...] = ()
     mtu: int = _ETHERNET_MTU
@@ -52,7 +52,7 @@ def has_ipv6(root: Path = Path("/")) -> bool:
 
 
 def boot_id() -> str:
-    """Return the start of the kernel's boot_id, which differs after each boot (random(4))."""
+    """Return the first 8 characters of the kernel's boot_id, which changes at each boot (random(4))."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()[:8]
     except OSError:
@@ -60,7 +60,7 @@ def boot_id() -> str:
 
 
 def ensure_forwarding(routes: Iterable[Prefix], *, enable: bool, settings: Path = Path("/proc/sys")) -> None:
-    """Log a warning if the kernel does not forward packets for these networks. With `enable`, turn forwarding on.
+    """Turn IP forwarding on if `enable` is true. Log a warning if these routes need forwarding and it is off.
 
     Forwarding is never turned off again, because other software may depend on it by then.
     """
@@ -78,7 +78,7 @@ def ensure_forwarding(routes: Iterable[Prefix], *, enable: bool, settings: Path 
 
 
 def loosen_reverse_path(tunnel: str, settings: Path = Path("/proc/sys/net/ipv4/conf")) -> str:
-    """Set the reverse path filter (RFC 3704) to loose on the tunnel and flannel's interfaces, where it is strict.
+    """Change the reverse path filter (RFC 3704) from strict to loose on the VPN interface and flannel's interfaces.
 
     While one of two nodes sends pods' packets through WireGuard and the other through flannel's tunnel, each receives
     them on another interface than its route back uses, and a strict filter drops them. Returns the interface where that

@@ -1,4 +1,4 @@
-"""Creates and configures the kernel's WireGuard interface, by netlink. Imported only while a node is attached.
+"""Creates and configures the kernel's WireGuard interface through netlink. Imported only while the VPN is running.
 
 pyroute2's `WireGuard` runs its own event loop, so `Interface` must be called from a worker thread.
 """
@@ -27,7 +27,7 @@ _MAX_ALIAS = 255  # IFALIASZ - 1, linux/if.h
 
 @dataclass(frozen=True, slots=True)
 class InterfaceSettings:
-    """The desired WireGuard interface. `ports` are tried in order; 0 picks any free port."""
+    """The desired settings of the WireGuard interface. The UDP `ports` are tried in order; 0 picks any free port."""
 
     name: str
     owner: str
@@ -39,18 +39,18 @@ class InterfaceSettings:
 
 
 def owner_of(state_directory: Path) -> str:
-    """Return the alias of the interfaces that belong to the agent with this state directory."""
+    """Return the interface alias (ip-link(8)) that marks an interface as owned by the agent with this directory."""
     return f"kairos {state_directory}"[-_MAX_ALIAS:]
 
 
 class Interface:
-    """The WireGuard interface of this node. All methods block for some milliseconds, and raise NetworkError."""
+    """This node's WireGuard interface. Every method blocks for a few milliseconds and may raise NetworkError."""
 
     def __init__(self, settings: InterfaceSettings) -> None:
         self._settings = settings
 
     def ensure(self) -> KernelState:
-        """Create the interface, or reuse that of the previous agent, and apply the settings."""
+        """Create the WireGuard interface, or reuse the one that the previous agent left, and apply the settings."""
         settings = self._settings
         remove_interfaces(settings.owner, keep=settings.name)
         is_new = _create_if_missing(settings)
@@ -107,7 +107,7 @@ class Interface:
         remove_interfaces(self._settings.owner)
 
     def _open(self, *, is_new: bool) -> None:
-        """Set key and port, and bring the interface up, which opens the UDP port."""
+        """Set the interface's private key and listening port, then bring the interface up, which opens the UDP port."""
         name, ports = self._settings.name, self._settings.ports
         key = base64.b64encode(clamped(self._settings.private_key)).decode()
         with WireGuard() as device:
@@ -135,7 +135,7 @@ def clamped(key: bytes) -> bytes:
 
 
 def remove_interfaces(owner: str, keep: str = "") -> None:
-    """Delete the interfaces that belong to an agent, except the one named `keep`. Raises NetworkError."""
+    """Delete the interfaces whose alias is `owner`, except the one named `keep`. Raises NetworkError."""
     try:
         for each in netlink.interfaces():
             if each.alias == owner and each.name != keep:
@@ -145,7 +145,7 @@ def remove_interfaces(owner: str, keep: str = "") -> None:
 
 
 def _create_if_missing(settings: InterfaceSettings) -> bool:
-    """Create the interface and return True, or return False if the previous agent left it in place."""
+    """Create the interface if it is missing. Return True if it was created, False if the previous agent left it."""
     link = netlink.find_interface(settings.name)
     if link is not None and link.alias != settings.owner:
         raise NetworkError(
@@ -162,7 +162,7 @@ def _create_if_missing(settings: InterfaceSettings) -> bool:
 
 
 def _set_addresses(settings: InterfaceSettings) -> None:
-    """Add the wanted addresses and remove others, such as an earlier lease. Routing daemons need link-local ones."""
+    """Give the interface exactly the configured addresses. Keep link-local ones, which routing daemons need."""
     for each in netlink.interface_addresses():
         if each.interface == settings.name and each.own not in settings.addresses and not each.own.is_link_local:
             netlink.delete_address(settings.name, each.own)

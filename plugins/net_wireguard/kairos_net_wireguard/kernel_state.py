@@ -1,4 +1,4 @@
-"""Compares the kernel's WireGuard peers with the desired ones, and chooses an endpoint for each. Pure.
+"""Compares the kernel's WireGuard peers with the desired ones, and chooses an endpoint for each peer. No I/O.
 
 The kernel keeps one endpoint per peer and updates it when the peer roams. So an endpoint is chosen here only for peers
 from which nothing is received.
@@ -47,7 +47,7 @@ class KernelState:
 
 @dataclass(frozen=True, slots=True)
 class PeerChange:
-    """A change to one peer of the kernel's WireGuard device; None leaves a value as it is."""
+    """A change to one peer of the kernel's WireGuard device. A field that is None is not changed."""
 
     key: bytes
     is_removed: bool = False
@@ -89,13 +89,13 @@ class _Peer:
 
 
 class EndpointSelection:
-    """Rotates through the endpoints of each unresponsive peer. Times are monotonic seconds."""
+    """Tries the known endpoints of each unresponsive WireGuard peer in turn. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._peers: dict[bytes, _Peer] = {}
 
     def choose(self, wanted: Mapping[bytes, WantedPeer], state: KernelState, now: float) -> dict[bytes, Address]:
-        """Return the endpoints to set. A peer that responds, or has no endpoint to try, keeps the kernel's endpoint."""
+        """Return the endpoint to try now for each unresponsive peer that has any. Other peers keep their endpoint."""
         self._peers = {key: self._peers.get(key, _Peer()) for key in wanted}
         chosen = {}
         for key, peer in wanted.items():

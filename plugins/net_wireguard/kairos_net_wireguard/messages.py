@@ -1,4 +1,4 @@
-"""Translates between the values of `kernel_state` and pyroute2's form of WireGuard's netlink messages. Pure.
+"""Converts between the classes in `kernel_state` and pyroute2's WireGuard netlink messages. No I/O.
 
 Source: linux/include/uapi/linux/wireguard.h, and pyroute2/netlink/generic/wireguard.py.
 """
@@ -16,7 +16,7 @@ from kairos_net_wireguard.kernel_state import KernelPeer, KernelState, PeerChang
 
 
 def read_state(messages: Iterable[Any]) -> KernelState:
-    """Return the interface from the kernel's answer to WG_CMD_GET_DEVICE.
+    """Parse the kernel's reply to WG_CMD_GET_DEVICE, and return the state of the WireGuard interface.
 
     A peer with many allowed IPs continues in the next message, where only its key is repeated (linux/wireguard.h).
     """
@@ -48,7 +48,7 @@ def _read_peer(peer: Any) -> KernelPeer:
 
 
 def peer_attributes(change: PeerChange) -> dict[str, Any]:
-    """Return a change in the form of pyroute2's `WireGuard.set`."""
+    """Convert a peer change to the `peer` dictionary that pyroute2's `WireGuard.set` expects."""
     peer: dict[str, Any] = {"public_key": base64.b64encode(change.key).decode()}
     if change.is_removed:
         return {**peer, "remove": True}

@@ -38,7 +38,7 @@ class WireGuardNetwork(Network):
         self._node: AttachedNode | None = None
 
     def state(self) -> Mapping[str, Any]:
-        """Return the report on this node and its peers (`report.py`); empty while the node is not attached."""
+        """Return the VPN status of this node and its peers (see `report.py`). It is empty while the VPN is down."""
         return self._node.state() if self._node is not None else {}
 
     def preview(self) -> Attachment:
@@ -51,7 +51,7 @@ class WireGuardNetwork(Network):
         return (*examine(self._settings), *check_pool(self._settings, networks))
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
-        """Bring the interface up on entry and take it down on exit. Raises NetworkError on entry."""
+        """Return a context manager that keeps the WireGuard interface up. Entering it may raise NetworkError."""
         return self._attach(host)
 
     async def remove(self, state_directory: Path) -> None:
@@ -88,7 +88,7 @@ class WireGuardNetwork(Network):
 
 
 def _kernel() -> Any:
-    """Import the netlink code on first use. Its library takes 20 MB, which only a running VPN needs."""
+    """Import the netlink module on first use, because pyroute2 takes 20 MB and only a running VPN needs it."""
     return import_module("kairos_net_wireguard.interface")
 
 

@@ -1,4 +1,4 @@
-"""Keeps the kernel's WireGuard peers and routes in sync with the ledger, and publishes this node's entry."""
+"""Keeps the kernel's WireGuard peers and routes in sync with the ledger, and publishes this node's VPN details."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Place:
 
 
 class AttachedNode:
-    """Applies ledger changes to the interface while `running`. Interface calls block, so they run in `thread`."""
+    """Keeps the WireGuard interface in sync with the ledger. Blocking calls to the interface run in `thread`."""
 
     def __init__(
         self, host: NetworkHost, settings: VpnSettings, place: Place, interface: Interface, thread: Executor
@@ -79,12 +79,12 @@ class AttachedNode:
 
     @property
     def made(self) -> str:
-        """The boot id and interface index, which distinguish this interface from an earlier one with the same name."""
+        """An ID (boot ID and interface index) that tells this interface from an earlier one with the same name."""
         return f"{boot_id()}.{self._state.index}"
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Create the interface and keep it up to date. On exit, withdraw the node's endpoint.
+        """Create the interface and keep it up to date. On exit, remove this node's VPN endpoint from the ledger.
 
         If Kubernetes keeps running, the endpoint stays published. Raises NetworkError on entry.
         """
@@ -155,7 +155,7 @@ class AttachedNode:
         return next((f"{prefix} cannot be routed into the VPN: {reason}" for prefix, reason in failed.items()), "")
 
     def _read_ledger(self) -> Mapping[bytes, WantedPeer]:
-        """Rebuild the roster from the ledger, and return the desired peers."""
+        """Read the nodes and guests from the ledger, and return the WireGuard peers that the kernel should have."""
         view, before = self._view(), self._roster
         node_keys = [entry.get("key") for entry in view.entries.values()]
         self._admitted, _ = admitted_guests(self._host.published(GUESTS_TOPIC), view.leases, node_keys)
@@ -230,7 +230,7 @@ class AttachedNode:
         )
 
     def state(self) -> dict[str, Any]:
-        """Return the report on this node and its peers, in JSON types."""
+        """Return the VPN status of this node and its peers as JSON-compatible data."""
         return report(self._condition(), time.time())
 
     def examine(self) -> tuple[Finding, ...]:
@@ -243,7 +243,7 @@ def _has_key(entry: Mapping[str, Any]) -> bool:
 
 
 def _log_changes(before: Roster, after: Roster) -> None:
-    """Log newly rejected routes and newly invalid entries."""
+    """Log the subnet routes that were newly rejected, and the peers whose VPN entry has become invalid."""
     for (peer, prefix), reason in after.refused.items():
         if before.refused.get((peer, prefix)) != reason:
             _log.info("the route %s of peer %s is not accepted: %s", prefix, peer, reason)

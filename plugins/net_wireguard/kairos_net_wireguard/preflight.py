@@ -13,7 +13,7 @@ _MODULE = "wireguard"
 
 
 def examine(settings: VpnSettings, root: Path = Path("/")) -> Iterator[Finding]:
-    """Yield a finding for each requirement of the VPN, or nothing if `create` is false. Changes nothing."""
+    """Check each requirement of the VPN and yield a finding, unless `p2p.vpn.create` is false. Changes nothing."""
     if settings.create:
         yield _module(root)
         yield check_net_admin(root)
@@ -23,7 +23,7 @@ def examine(settings: VpnSettings, root: Path = Path("/")) -> Iterator[Finding]:
 
 
 def _module(root: Path) -> Finding:
-    """Check that the module is loaded, built in or installed. The kernel loads it with the first interface."""
+    """Check that the WireGuard kernel module is loaded, built in or installed. The kernel loads it on demand."""
     release = platform.release()
     directory = root / "lib/modules" / release
     files = [

@@ -1,4 +1,4 @@
-"""Builds this node's VPN report and the findings for `kairos doctor` from the kernel's state. Pure.
+"""Builds this node's VPN status report and the findings for `kairos doctor` from the kernel's state. No I/O.
 
 The report has the same keys as that of the `vpn` plugin, so that the dashboard works with both.
 """
@@ -20,7 +20,7 @@ SESSION_GRACE = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A snapshot of this node's VPN. `names` and `guests` give the names of nodes and guests by public key."""
+    """A snapshot of this node's VPN state. `names` and `guests` map public keys to node names and guest names."""
 
     interface: str
     address: str
@@ -42,7 +42,7 @@ class Condition:
 
 
 def report(condition: Condition, unix_now: float) -> dict[str, Any]:
-    """Return the state of this node and its peers, in JSON types."""
+    """Return the VPN status of this node and its peers as JSON-compatible data."""
     pods = frozenset(half.supernet() for half in condition.pods)
     members = [
         {**_describe(key, peer, condition, unix_now), "pods": None if pods.isdisjoint(peer.allowed) else "vpn"}

@@ -1,4 +1,4 @@
-"""Builds the kernel's WireGuard peers from the topology: keys, endpoints, allowed IPs and keepalives. Pure."""
+"""Builds the kernel's WireGuard peers from the VPN topology: keys, endpoints, allowed IPs and keepalives. No I/O."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MAX_ENDPOINTS = 8
 
 @dataclass(frozen=True, slots=True)
 class WantedPeer:
-    """The desired state of a WireGuard peer. `endpoints` are tried in order; a dead peer has none."""
+    """The desired state of a WireGuard peer. Its `endpoints` are tried in order; an offline peer has no endpoints."""
 
     key: bytes
     psk: bytes = field(repr=False)
@@ -31,7 +31,7 @@ class WantedPeer:
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The desired peers by public key, and the subnet and pod routes that the kernel needs."""
+    """The desired WireGuard configuration: the peers (by public key), and the routes to subnets and pod networks."""
 
     peers: Mapping[bytes, WantedPeer] = field(default_factory=dict)
     subnets: frozenset[Prefix] = frozenset()
@@ -42,7 +42,7 @@ class Roster:
 
 
 def make_roster(view: RosterView, psk: bytes) -> Roster:
-    """Return this node's peers, each with the pre-shared key `psk`. The same view always gives the same roster."""
+    """Return the WireGuard peers and routes for this node; each peer gets `psk`. The result is deterministic."""
     topology = read_topology(view)
     peers: dict[bytes, WantedPeer] = {}
     for peer in topology.peers:
@@ -62,7 +62,7 @@ def _make_peer(peer: VpnPeer, topology: Topology, psk: bytes) -> WantedPeer:
 
 
 def _endpoints(peer: VpnPeer, topology: Topology) -> Iterator[Address]:
-    """Yield the endpoints to try, in order: the peer's gossip address, its LAN addresses, its external endpoints."""
+    """Yield a peer's endpoints in the order to try them: gossip address, LAN addresses, then external endpoints."""
     entry, gossip = peer.entry, [peer.gossip_address.host] if peer.gossip_address is not None else []
     if entry.port is None:
         return
@@ -73,7 +73,7 @@ def _endpoints(peer: VpnPeer, topology: Topology) -> Iterator[Address]:
 
 
 def _merge(one: WantedPeer, other: WantedPeer) -> WantedPeer:
-    """Return one peer for two entries with the same public key.
+    """Merge two WireGuard peers that have the same public key into one.
 
     Only the real owner has the private key, so copying a key gains nothing and does not harm the owner.
     """

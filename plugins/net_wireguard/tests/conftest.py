@@ -1,4 +1,4 @@
-"""A kernel's WireGuard interface in memory, in place of the device, and the ledger entries of peers."""
+"""Test fixtures: an in-memory fake of the kernel's WireGuard interface, and ledger entries for peers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kairos_core.overlay.topology import Ip
 
 
 class FakeInterface:
-    """Keeps what the kernel would; a test may change it as other programs do. The real one passes tests/vm."""
+    """A fake WireGuard interface whose state a test may change. The real interface is tested in tests/vm."""
 
     def __init__(self, settings: InterfaceSettings) -> None:
         self.settings = settings
@@ -50,7 +50,7 @@ class FakeInterface:
 
 
 def applied(peers: dict[bytes, KernelPeer], changes: Iterable[PeerChange]) -> dict[bytes, KernelPeer]:
-    """Change peers as the kernel does: an allowed IP belongs to the peer that was given it last."""
+    """Apply peer changes like the kernel: an allowed IP moves to the peer to which it was assigned last."""
     for change in changes:
         if change.is_removed:
             del peers[change.key]
@@ -66,7 +66,7 @@ def applied(peers: dict[bytes, KernelPeer], changes: Iterable[PeerChange]) -> di
 
 @pytest.fixture
 def interfaces(monkeypatch: pytest.MonkeyPatch) -> list[FakeInterface]:
-    """Let networks make fake interfaces; they are listed in the order of their making."""
+    """Make the plugin create fake WireGuard interfaces, and return the list of them in creation order."""
     made: list[FakeInterface] = []
 
     def make(settings: InterfaceSettings) -> FakeInterface:
@@ -80,5 +80,5 @@ def interfaces(monkeypatch: pytest.MonkeyPatch) -> list[FakeInterface]:
 
 @pytest.fixture(scope="session")
 def apply_changes() -> Callable[..., dict[bytes, KernelPeer]]:
-    """Give the function that changes peers as the kernel does."""
+    """Return the function that applies WireGuard peer changes like the kernel."""
     return applied

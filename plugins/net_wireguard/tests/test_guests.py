@@ -1,4 +1,4 @@
-"""Guests that a node with the `vpn` plugin has added, as kernel WireGuard peers."""
+"""Tests that guests added by a node with the `vpn` plugin become peers of the kernel's WireGuard."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def peer(**more: Any) -> WantedPeer:
     return configure(make_roster(add_to_view(view, found), b"n" * 32).peers, found, PSK)[KEY]
 
 
-def test_a_guest_without_an_endpoint_gets_its_address_and_its_own_psk_but_no_keepalive() -> None:
+def test_a_guest_without_an_endpoint_becomes_a_peer_without_keepalive() -> None:
     found = peer()
     assert {str(prefix) for prefix in found.allowed} == {"10.1.0.9/32"}
     assert (found.endpoints, found.keepalive) == ((), 0)
@@ -50,7 +50,7 @@ def test_the_endpoint_and_keepalive_of_a_guest_are_configured() -> None:
     assert (found.endpoints, found.keepalive) == ((Address("192.0.2.9", 51820),), 25)
 
 
-def test_a_guest_loses_access_when_its_lease_or_entry_is_deleted_or_another_node_removes_it() -> None:
+def test_a_guest_loses_access_when_it_or_its_lease_is_removed() -> None:
     entry = {"peers": {"phone": PHONE}}
     assert admitted(entry)[KEY].name == "phone"
     assert admitted(entry, holder=TWO) == {}
@@ -79,6 +79,6 @@ _values = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(["peers", "dismissed"]), _values))
-def test_an_arbitrary_guest_entry_gives_only_guests_with_valid_keys(entry: dict[str, Any]) -> None:
+def test_arbitrary_ledger_data_never_yields_a_guest_with_an_invalid_key(entry: dict[str, Any]) -> None:
     for found in admitted(entry, {"peers": {"phone": PHONE}}).values():
         assert len(found.peer.key) == 32

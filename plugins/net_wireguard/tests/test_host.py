@@ -20,7 +20,9 @@ def write(file: Path, text: str) -> Path:
 @pytest.mark.parametrize(
     ("everywhere", "own", "after"), [(0, 0, "0"), (1, 0, "2"), (0, 1, "2"), (2, 1, "1"), (1, 2, "2")]
 )
-def test_a_strict_reverse_path_filter_becomes_loose(tmp_path: Path, everywhere: int, own: int, after: str) -> None:
+def test_a_strict_reverse_path_filter_is_changed_to_loose(
+    tmp_path: Path, everywhere: int, own: int, after: str
+) -> None:
     write(tmp_path / "all/rp_filter", f"{everywhere}\n")
     file = write(tmp_path / "lo/rp_filter", str(own))
     assert loosen_reverse_path("lo", tmp_path) == ""

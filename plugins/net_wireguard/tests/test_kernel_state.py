@@ -1,4 +1,4 @@
-"""The peer changes sent to the kernel, and the choice of each peer's endpoint."""
+"""Tests which WireGuard peer changes are sent to the kernel, and how each peer's endpoint is chosen."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ _known = _allowed.flatmap(
 
 
 @given(_wanted, _known)
-def test_applying_the_changes_gives_the_desired_peers_and_no_further_changes(
+def test_applying_the_computed_changes_gives_the_kernel_the_desired_peers(
     apply_changes: Callable[..., dict[bytes, KernelPeer]],
     wanted: dict[bytes, WantedPeer],
     known: dict[bytes, KernelPeer],
@@ -102,6 +102,6 @@ def test_a_new_address_of_an_unresponsive_peer_is_tried_immediately() -> None:
     assert selection.choose({KEY: WantedPeer(KEY, PSK, frozenset(), (TWO,), 25)}, state, 1) == {KEY: TWO}
 
 
-def test_no_endpoint_is_set_for_a_dead_peer_or_one_without_an_address() -> None:
+def test_no_endpoint_is_set_for_an_offline_or_addressless_peer() -> None:
     for peer in (WantedPeer(KEY, PSK), WantedPeer(KEY, PSK, keepalive=25)):
         assert EndpointSelection().choose({KEY: peer}, KernelState(7, 4000), 0) == {}

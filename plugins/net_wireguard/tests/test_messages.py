@@ -46,7 +46,7 @@ def test_a_peer_split_over_two_messages_is_merged() -> None:
     assert state.peers == {KEY: KernelPeer(KEY, PSK, None, ALLOWED | {more}, 15)}
 
 
-def test_a_removal_contains_only_the_public_key_of_the_peer() -> None:
+def test_the_message_that_removes_a_peer_contains_only_its_public_key() -> None:
     assert peer_attributes(PeerChange(KEY, is_removed=True, psk=PSK)).keys() == {"public_key", "remove"}
 
 

@@ -75,7 +75,7 @@ async def test_the_published_key_address_and_port_match_the_interface(
     assert host.published("vpn")[host.identity.peer_id] == {"key": entry["key"], "last_port": 4711}
 
 
-async def test_a_node_with_the_vpn_plugin_is_added_as_a_peer_and_removed_with_its_entry(
+async def test_a_node_running_the_vpn_plugin_is_a_peer_while_its_ledger_entry_exists(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path
 ) -> None:
     host = ledger.host(1, directory=tmp_path)
@@ -97,7 +97,7 @@ async def test_a_node_with_the_vpn_plugin_is_added_as_a_peer_and_removed_with_it
         await until(lambda: not interface.state.peers)
 
 
-async def test_pod_routes_are_added_and_the_local_pod_network_is_published(
+async def test_routes_to_the_pod_networks_of_other_nodes_are_added(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = ledger.host(1, directory=tmp_path)
@@ -115,7 +115,7 @@ async def test_pod_routes_are_added_and_the_local_pod_network_is_published(
         assert entry["pods"] == {"own": ["10.42.0.0/24"], "ranges": ["10.42.0.0/16"]}
 
 
-async def test_without_a_fallback_pod_routes_are_added_immediately_despite_an_overlap_and_after_a_restart(
+async def test_pod_routes_are_added_immediately_when_flannel_provides_no_fallback(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local_pods, "ROUTE_DELAY", 3600)
@@ -132,7 +132,7 @@ async def test_without_a_fallback_pod_routes_are_added_immediately_despite_an_ov
             assert (finding.verdict, finding.message) == (Severity.WRONG, "the pod range overlaps 192.0.2.0/24 of eth0")
 
 
-async def test_more_subnet_routes_are_accepted_than_with_the_vpn_plugin(
+async def test_the_wireguard_plugin_accepts_more_subnet_routes_than_the_vpn_plugin(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path
 ) -> None:
     nodes = range(2, 3 + MAX_ACCEPTED // MAX_ROUTES)
@@ -170,7 +170,7 @@ async def test_a_deleted_interface_is_recreated_and_the_agent_is_notified(
             await renewed.wait()
 
 
-async def test_the_report_has_the_same_keys_as_that_of_the_vpn_plugin(
+async def test_the_status_report_has_the_same_keys_as_the_vpn_plugins_report(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node.time, "time", lambda: 1000.0)
@@ -198,7 +198,7 @@ async def test_the_report_has_the_same_keys_as_that_of_the_vpn_plugin(
         assert repr(ledger.secret("vpn psk")) not in repr((interface.state, interface.settings, state))
 
 
-async def test_a_kernel_error_is_logged_once_and_the_change_is_retried(
+async def test_a_change_that_the_kernel_rejects_is_retried_and_logged_once(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     wireguard = WireGuardNetwork()
@@ -218,7 +218,7 @@ async def test_a_kernel_error_is_logged_once_and_the_change_is_retried(
     assert caplog.text.count("refuses the peer") == 1
 
 
-async def test_create_false_creates_no_interface(ledger: SharedLedger, interfaces: Any) -> None:
+async def test_no_interface_is_created_when_the_create_setting_is_false(ledger: SharedLedger, interfaces: Any) -> None:
     wireguard = WireGuardNetwork(VpnSettings(create=False))
     async with wireguard.attach(ledger.host(1)) as attachment:
         assert attachment.interface is None
@@ -226,7 +226,9 @@ async def test_create_false_creates_no_interface(ledger: SharedLedger, interface
     assert wireguard.preview().interface is None
 
 
-async def test_a_pool_that_overlaps_a_network_of_this_machine_is_refused(ledger: SharedLedger, interfaces: Any) -> None:
+async def test_a_vpn_address_pool_that_overlaps_a_local_network_is_refused(
+    ledger: SharedLedger, interfaces: Any
+) -> None:
     wireguard = WireGuardNetwork(VpnSettings(subnet=IPv4Network("192.0.2.0/25")))
     with pytest.raises(
         NetworkError, match=r"overlap the network 192\.0\.2\.0/24 of eth0.*Set another p2p\.vpn\.subnet"
@@ -236,7 +238,7 @@ async def test_a_pool_that_overlaps_a_network_of_this_machine_is_refused(ledger:
     assert any("overlap" in finding.message for finding in wireguard.examine())
 
 
-async def test_an_address_held_by_another_node_is_replaced_or_rejected_depending_on_env_dhcp(
+async def test_the_dhcp_setting_decides_whether_a_taken_vpn_address_is_replaced(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path
 ) -> None:
     other(ledger, 5)
@@ -277,7 +279,7 @@ async def test_the_pre_shared_key_between_nodes_changes_after_a_secret_rotation(
 
 
 @pytest.mark.system
-async def test_a_restricted_guest_has_an_allowed_address_only_once_its_rules_are_loaded(
+async def test_a_restricted_guest_gets_allowed_ips_only_after_its_firewall_rules_load(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nft = tmp_path / "nft"  # the real one, in a network namespace of its own

@@ -52,7 +52,7 @@ def texts(prefixes: Any) -> set[str]:
     return set(map(str, prefixes))
 
 
-def test_a_peer_gets_its_leased_address_its_ipv6_address_and_an_endpoint() -> None:
+def test_a_wireguard_peer_gets_its_vpn_addresses_and_an_endpoint() -> None:
     found = peer(view(), 1)
     assert texts(found.allowed) == {"10.1.0.2/32", "fd00:1:2::a01:2/128"}
     assert found.endpoints == (Address("192.0.2.1", 4001),)
@@ -60,7 +60,7 @@ def test_a_peer_gets_its_leased_address_its_ipv6_address_and_an_endpoint() -> No
     assert set(roster_of(view()).peers) == {key(1), key(2)}, "not this node itself"
 
 
-def test_a_peer_behind_a_router_gets_a_shorter_keepalive_and_a_dead_peer_gets_none() -> None:
+def test_a_peer_behind_a_router_gets_a_shorter_keepalive_interval() -> None:
     beyond = PeerLink(ONE, Address("203.0.113.9", 7373), alive=True)
     found = peer(view(links=(beyond,)), 1)
     assert found.keepalive == ROUTED_KEEPALIVE
@@ -75,13 +75,13 @@ def test_local_addresses_and_addresses_inside_the_vpn_are_not_used_as_endpoints(
     assert found.endpoints == (Address("192.0.2.1", 4001), Address("198.51.100.1", 5))
 
 
-def test_a_node_that_copies_a_public_key_does_not_displace_its_owner() -> None:
+def test_a_node_cannot_displace_a_peer_by_copying_its_public_key() -> None:
     found = roster_of(view(two=entry(1, hosts=["192.0.2.2"]))).peers
     assert set(found) == {key(1)}
     assert {"10.1.0.2/32", "10.1.0.3/32"} <= texts(found[key(1)].allowed)
 
 
-def test_a_node_with_a_malformed_entry_is_reported() -> None:
+def test_a_node_with_a_malformed_ledger_entry_is_reported() -> None:
     assert roster_of(view({"key": "nonsense"})).malformed == {ONE}
 
 
@@ -107,7 +107,7 @@ def test_a_subnet_route_fails_over_from_a_dead_node_to_a_live_one() -> None:
     assert ip_network("192.168.5.0/24") in roster.peers[key(2)].allowed
 
 
-def test_a_default_route_is_accepted_only_from_the_router_and_gets_no_kernel_route() -> None:
+def test_a_default_route_is_accepted_only_from_the_configured_router() -> None:
     routed = RoutePolicy(router=IPv4Address("10.1.0.2"))
     offers = [entry(number, routes=["0.0.0.0/0"]) for number in (1, 2)]
     roster = roster_of(view(*offers, policy=routed))
@@ -133,7 +133,7 @@ def test_a_pod_network_is_routed_only_if_kubernetes_could_have_assigned_it(claim
     assert (ip_network(claimed) in roster.peers[key(1)].allowed) is bool(routes)
 
 
-def test_pod_networks_claimed_by_two_live_nodes_or_by_another_cluster_stay_with_flannel() -> None:
+def test_a_pod_network_with_conflicting_owners_is_left_to_flannel() -> None:
     ours = PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),))
     claims = [entry(number, pods={"own": ["10.42.1.0/24"]}) for number in (1, 2)]
     assert roster_of(view(*claims, pods=ours)).pods == frozenset()
@@ -141,7 +141,7 @@ def test_pod_networks_claimed_by_two_live_nodes_or_by_another_cluster_stay_with_
     assert roster_of(view(claims[0])).pods == frozenset(), "this node has no pods itself"
 
 
-def test_if_two_nodes_claim_a_pod_network_the_one_that_kubernetes_routes_to_wins() -> None:
+def test_kubernetes_routes_decide_between_two_nodes_that_claim_one_pod_network() -> None:
     ours, contested = (
         PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),)),
         ip_network("10.42.1.0/24"),

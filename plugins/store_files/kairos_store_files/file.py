@@ -1,4 +1,4 @@
-"""The journal file: atomic creation, appending, and compaction.
+"""Creates the ledger's journal file atomically, appends to it, and compacts it.
 
 A new file is renamed into place only after it is synced to disk, so the journal always starts with a complete snapshot.
 """
@@ -19,7 +19,7 @@ ledger less often, but the file grows larger and takes longer to load."""
 
 
 class JournalFile:
-    """An open journal; `content` holds its entries."""
+    """An open journal file. `content` holds the ledger entries that are stored in it."""
 
     def __init__(self, path: Path, handle: int, content: Journal) -> None:
         self.path, self.content = path, content
@@ -29,7 +29,7 @@ class JournalFile:
 
     @classmethod
     def open(cls, path: Path) -> JournalFile:
-        """Open a journal and truncate an incomplete last record. Raises OSError, Damage, NewerFormat."""
+        """Open a journal file and cut off an incomplete last write. Raises OSError, Damage or NewerFormat."""
         handle = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         try:
             with open(handle, "rb", closefd=False) as stream:
@@ -66,7 +66,7 @@ class JournalFile:
         return cls(path, handle, Journal(mark, len(data), len(data), entries))
 
     def append(self, batch: StoreBatch) -> None:
-        """Append a batch and sync it to disk. Raises OSError; the file is then unchanged."""
+        """Append a batch of changes and sync it to disk. On failure, raise OSError and leave the file unchanged."""
         record = encode_batch(batch, self.content.mark)
         try:
             _write(self._handle, record, self.content.end)
@@ -81,12 +81,12 @@ class JournalFile:
 
     @property
     def is_long(self) -> bool:
-        """Whether compaction is due: batches make up at least half of the file."""
+        """Whether the journal needs compaction, because appended batches make up at least half of the file."""
         return self.content.end >= self._replace_at
 
     @property
     def is_named(self) -> bool:
-        """Whether the open file is still the one at its path, and was not deleted or replaced."""
+        """Whether the path still refers to the open file. False if the file was deleted or replaced."""
         try:
             return os.path.samestat(os.fstat(self._handle), self.path.stat())
         except FileNotFoundError:
@@ -101,7 +101,7 @@ class JournalFile:
 
 
 def _write(handle: int, data: bytes, at: int) -> None:
-    """Write all bytes. pwrite(2) may write fewer on a nearly full disk, or above 2 GiB."""
+    """Write all of `data` at offset `at`. One pwrite(2) may write less on a nearly full disk, or above 2 GiB."""
     left = memoryview(data)
     while left:
         written = os.pwrite(handle, left, at)

@@ -1,4 +1,4 @@
-"""The journal format: a header, a snapshot, and one record for each batch saved since. Pure.
+"""Encodes and decodes the journal file: a header, a snapshot, and a record for each later batch of changes. No I/O.
 
     header    magic 8 | format u32 | mark 16 | end of the snapshot u64 | checksum 16
     record    mark 16 | length of the changes u32 | checksum 16 | changes
@@ -42,7 +42,7 @@ Place = tuple[str, str]
 
 
 class Damage(Exception):
-    """The journal is damaged. `entries` are those of its undamaged records."""
+    """The journal file is damaged. `entries` holds the ledger entries that could still be read from it."""
 
     def __init__(self, why: str, entries: dict[Place, bytes] | None = None) -> None:
         super().__init__(why)
@@ -59,7 +59,7 @@ class NewerFormat(Exception):
 
 @dataclass
 class Journal:
-    """The content of a journal file. `end` is the offset of the next record; any bytes after it are a torn tail."""
+    """The decoded content of a journal file. `end` is the offset where valid data ends and the next write goes."""
 
     mark: bytes
     snapshot: int
@@ -68,7 +68,7 @@ class Journal:
 
 
 def encode_snapshot(entries: dict[Place, bytes], mark: bytes) -> bytes:
-    """Encode a journal with these entries and no batches; `mark` is 16 random bytes."""
+    """Encode a new journal file that holds a snapshot of these entries. `mark` must be 16 random bytes."""
     records = bytearray()
     changes = bytearray()
     for (bucket, key), signed in entries.items():
@@ -83,13 +83,13 @@ def encode_snapshot(entries: dict[Place, bytes], mark: bytes) -> bytes:
 
 
 def encode_batch(batch: StoreBatch, mark: bytes) -> bytes:
-    """Encode a batch as a record. Deletions come first, so a key that is both deleted and written is kept."""
+    """Encode a batch of changes for the journal. Deletions come first, so a key both deleted and written is kept."""
     deletions = [_change(_DELETE, bucket, key, b"") for bucket, key in batch.delete]
     return _record(mark, b"".join([*deletions, *[_change(_PUT, *each) for each in batch.put]]))
 
 
 def apply_batch(batch: StoreBatch, entries: dict[Place, bytes]) -> None:
-    """Change `entries` as reading the record of this batch would."""
+    """Apply a batch's deletions and writes to `entries`, in the same order as when the journal is read."""
     for place in batch.delete:
         entries.pop(place, None)
     entries.update({(bucket, key): signed for bucket, key, signed in batch.put})
@@ -123,7 +123,7 @@ def _decode_head(data: bytes) -> Journal:
 
 
 def _next_record(data: bytes, at: int, mark: bytes) -> int | None:
-    """Return the offset of the next valid record, or None."""
+    """Return the offset of the next journal record with a valid checksum, or None if there is none."""
     while (at := data.find(mark, at)) >= 0:
         if _is_record(data, at, mark):
             return at
@@ -148,7 +148,7 @@ def _apply(changes: bytes, entries: dict[Place, bytes]) -> None:
 
 
 def _decode_changes(changes: bytes) -> Iterator[tuple[int, Place, bytes]]:
-    """Yield (kind, (bucket, key), entry). The checksum has been verified, so no further checks are needed."""
+    """Yield (kind, (bucket, key), entry) for each change. The caller must have verified the checksum."""
     at = 0
     while at < len(changes):
         kind, *lengths = _CHANGE.unpack_from(changes, at)

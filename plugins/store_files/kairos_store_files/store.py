@@ -1,4 +1,4 @@
-"""The ledger in a plain file, for one agent at a time.
+"""Stores the ledger in a plain file, which only one agent may use at a time.
 
     ledger.journal                 a snapshot, and each batch since (see journal.py)
     ledger.journal.new             the next journal, while it is written
@@ -35,7 +35,7 @@ _LOCK_POLL_INTERVAL = 0.02
 
 
 class FilesStore(LedgerStore):
-    """Keeps the ledger in `directory/ledger.journal`. Opens nothing before the first call."""
+    """Stores the ledger in `directory/ledger.journal`. The file is not opened until the store is first used."""
 
     def __init__(self, directory: Path) -> None:
         self.path = directory / "ledger.journal"
@@ -52,7 +52,7 @@ class FilesStore(LedgerStore):
             return list(self._open().content.entries.values())
 
     def save(self, batch: StoreBatch) -> None:
-        """Save a batch atomically. Raises StoreError; the same batch may then be retried."""
+        """Save a batch of ledger changes atomically. After a StoreError, the caller may retry the same batch."""
         with self._explained("saved", damaged=self._advise_restart):
             file = self._open()
             if batch.put or batch.delete:
@@ -61,7 +61,7 @@ class FilesStore(LedgerStore):
                 self._compact(file)
 
     def close(self) -> None:
-        """Release the files; a later call opens them again."""
+        """Close the journal and release the lock. The next `load` or `save` opens them again."""
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -93,7 +93,7 @@ class FilesStore(LedgerStore):
         return self._file
 
     def _compact(self, file: JournalFile) -> None:
-        """Compact the journal into a snapshot. A failure is only logged, since the batch is already on disk."""
+        """Rewrite the journal as one snapshot. A failure is only logged, because all changes are already on disk."""
         try:
             self._replace(file)
         except OSError as error:
@@ -101,7 +101,7 @@ class FilesStore(LedgerStore):
             file.postpone()
 
     def _take_lock(self) -> int:
-        """Lock the directory. A lock on the journal would be lost when the next journal replaces it."""
+        """Lock the directory through `ledger.lock`. A lock on the journal would be lost when that file is replaced."""
         handle = os.open(self.path.with_name("ledger.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         give_up = time.monotonic() + LOCK_WAIT
         try:
@@ -147,7 +147,7 @@ class FilesStore(LedgerStore):
         return f"{error.strerror}: {self.path}. Look for disk errors in the kernel log (dmesg)."
 
     def _set_aside(self, damage: Damage) -> StoreError:
-        """Back up the damaged journal, then replace it with one that holds its intact entries.
+        """Back up the damaged journal, then replace it with a new journal that holds the entries that are intact.
 
         With this order, if the agent is killed in between, the next start finds the damage again instead of no journal.
         """

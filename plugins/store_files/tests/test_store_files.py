@@ -1,4 +1,4 @@
-"""The files store keeps every acknowledged batch, and never discards a journal silently."""
+"""Tests that the `files` store never loses saved changes, and never discards a journal file silently."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def batch(number: int, size: int = SIZE) -> StoreBatch:
 
 
 def saved(directory: Path, *batches: StoreBatch) -> Path:
-    """Save the batches in order, close the store, and return its path."""
+    """Save the batches of changes in order, close the store, and return the path of its journal file."""
     store = FilesStore(directory=directory)
     store.load()
     for each in batches:
@@ -69,7 +69,7 @@ def test_the_files_store_passes_the_conformance_checks(tmp_path: Path) -> None:
     check_ledger_store(lambda: FilesStore(directory=tmp_path))
 
 
-def test_the_store_is_registered_as_files(tmp_path: Path) -> None:
+def test_the_store_plugin_is_registered_under_the_name_files(tmp_path: Path) -> None:
     offer = load_plugins().get("ledger_store", "files")
     assert offer.distribution == "kairos-store-files"
     assert list(offer.create({}, directory=tmp_path).load()) == []
@@ -80,7 +80,7 @@ def test_the_store_files_are_readable_only_by_their_owner(tmp_path: Path) -> Non
     assert {path.name for path in tmp_path.iterdir()} == {"ledger.journal", "ledger.lock"}
 
 
-def test_a_second_agent_on_the_directory_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_second_agent_cannot_use_the_same_state_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kairos_store_files.store.LOCK_WAIT", 0.01)
     check_second_agent_is_refused(FilesStore, tmp_path)
 
@@ -88,7 +88,7 @@ def test_a_second_agent_on_the_directory_is_refused(tmp_path: Path, monkeypatch:
 # -- recovery after a crash
 
 
-def test_a_truncated_last_batch_is_removed_with_a_warning_and_earlier_batches_survive(
+def test_a_truncated_last_write_is_discarded_and_earlier_writes_are_kept(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = saved(tmp_path, batch(1), batch(2))
@@ -130,7 +130,7 @@ def test_entry_data_that_looks_like_a_journal_record_is_not_parsed_as_one(tmp_pa
     assert loaded(tmp_path) == entries(1)
 
 
-def test_saving_continues_after_a_torn_tail_is_truncated(tmp_path: Path) -> None:
+def test_saving_works_after_an_incomplete_last_write_is_removed(tmp_path: Path) -> None:
     path = saved(tmp_path, batch(1), batch(2))
     path.write_bytes(path.read_bytes()[:-1])
     store = FilesStore(directory=tmp_path)
@@ -139,7 +139,7 @@ def test_saving_continues_after_a_torn_tail_is_truncated(tmp_path: Path) -> None
     assert loaded(tmp_path) == entries(1, 3)
 
 
-def test_an_unfinished_compaction_file_is_ignored_and_later_replaced(tmp_path: Path) -> None:
+def test_a_temporary_file_left_by_an_interrupted_compaction_is_ignored(tmp_path: Path) -> None:
     path = saved(tmp_path, batch(1))
     path.with_name("ledger.journal.new").write_bytes(path.read_bytes()[:60])
     assert loaded(tmp_path) == entries(1)
@@ -151,13 +151,13 @@ def test_an_unfinished_compaction_file_is_ignored_and_later_replaced(tmp_path: P
     assert not path.with_name("ledger.journal.new").exists()
 
 
-def test_an_unfinished_file_from_the_first_start_is_ignored(tmp_path: Path) -> None:
+def test_a_temporary_file_left_by_an_interrupted_journal_creation_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "ledger.journal.new").write_bytes(b"half")
     assert loaded(tmp_path) == []
 
 
 @pytest.mark.system
-def test_kills_lose_no_acknowledged_batch(tmp_path: Path) -> None:
+def test_killing_the_process_loses_no_saved_changes(tmp_path: Path) -> None:
     kills = repeats(20, 200)
     assert check_survives_kills("kairos_store_files:FilesStore", tmp_path, kills) > 5 * kills, (
         "too few batches were saved"
@@ -177,7 +177,7 @@ def test_compaction_keeps_the_journal_size_proportional_to_its_entries(store: Fi
     assert len(store.load()) == 8
 
 
-def test_a_large_ledger_is_kept_in_a_snapshot_of_several_records(tmp_path: Path) -> None:
+def test_the_snapshot_of_a_large_ledger_is_split_into_several_journal_records(tmp_path: Path) -> None:
     for number in range(30):
         saved(tmp_path, batch(number, size=MIN_LOG // 5))
     assert loaded(tmp_path) == sorted(batch(number, size=MIN_LOG // 5).put[0][2] for number in range(30))
@@ -199,7 +199,7 @@ def flip(content: bytes, at: int) -> bytes:
 
 
 def with_damage(path: Path, damage: str) -> list[int]:
-    """Corrupt a journal with entries 0 and 1 in its snapshot and 2, 3, 4 in batches; return the intact entries."""
+    """Corrupt the test journal (snapshot: entries 0 and 1; batches: 2 to 4). Return the entries that stay intact."""
     whole = path.read_bytes()
     places = {number: whole.index(f"{number};".encode()) for number in range(5)}
     harmed, rescued = {
@@ -225,7 +225,7 @@ DAMAGES = [
 
 @pytest.fixture
 def filled(tmp_path: Path) -> Path:
-    """A file with the entries 0 and 1 in its snapshot, and 2, 3, 4 each in a batch."""
+    """A journal file with entries 0 and 1 in its snapshot, and entries 2, 3 and 4 in one appended batch each."""
     store = FilesStore(directory=tmp_path)
     store.save(StoreBatch(put=(*batch(0).put, *batch(1).put)))
     store.path.unlink()
@@ -280,7 +280,7 @@ def test_a_damaged_journal_is_copied_if_hard_links_are_unsupported(
     assert aside.read_bytes() == harmed
 
 
-def test_saving_into_a_damaged_file_is_an_error_and_leaves_it_for_the_next_start(tmp_path: Path) -> None:
+def test_saving_to_a_damaged_journal_fails_and_leaves_the_file_in_place(tmp_path: Path) -> None:
     path = tmp_path / "ledger.journal"
     path.write_bytes(b"x" * 5000)
     with pytest.raises(StoreError, match="Restart the agent"):
@@ -304,7 +304,7 @@ def test_a_file_in_a_newer_format_is_always_rejected_and_not_modified(
     assert len(list(tmp_path.glob("*damaged*"))) == 0
 
 
-def test_a_missing_directory_is_an_error_that_names_it(tmp_path: Path) -> None:
+def test_the_error_for_a_missing_directory_shows_its_path(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match=r"the ledger cannot be read: No such file or directory: .*gone"):
         FilesStore(directory=tmp_path / "gone").load()
 
@@ -332,7 +332,7 @@ def test_a_corrupted_journal_returns_only_entries_that_were_saved(
 # -- the disk -----------------------------------------------------------------------------------------------------
 
 
-def test_a_batch_that_fails_leaves_no_trace_and_can_be_saved_again(
+def test_a_failed_save_changes_nothing_and_can_be_retried(
     store: FilesStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(handle: int) -> None:
@@ -350,7 +350,7 @@ def test_a_batch_that_fails_leaves_no_trace_and_can_be_saved_again(
     assert loaded(tmp_path) == entries(1, 3)
 
 
-def test_a_failed_compaction_is_postponed_and_the_batch_is_still_saved(
+def test_a_save_succeeds_even_if_journal_compaction_fails(
     store: FilesStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(handle: int) -> None:
@@ -371,13 +371,13 @@ def test_a_failed_compaction_is_postponed_and_the_batch_is_still_saved(
 
 
 @pytest.mark.system
-def test_a_full_disk_loses_nothing_acknowledged_and_is_an_error_with_advice(tmp_path: Path) -> None:
+def test_a_full_disk_fails_the_save_without_losing_earlier_changes(tmp_path: Path) -> None:
     with small_disk(tmp_path) as disk:
         check_full_disk(FilesStore, disk, least=100)
 
 
 @pytest.mark.system
-def test_recovery_of_a_damaged_journal_on_a_full_disk_is_retried_until_there_is_space(tmp_path: Path) -> None:
+def test_recovery_of_a_damaged_journal_is_retried_until_the_disk_has_space(tmp_path: Path) -> None:
     with small_disk(tmp_path) as disk:
         path = saved(disk, *[batch(number) for number in range(20)])
         path.write_bytes(flip(path.read_bytes(), 3000))

@@ -8,5 +8,5 @@ __all__ = ["SqliteStore", "register_ledger_store"]
 
 @hookimpl
 def register_ledger_store(register: Register[LedgerStore]) -> None:
-    """Register the store `sqlite`."""
+    """Register the ledger store plugin `sqlite`."""
     register("sqlite", SqliteStore)

@@ -1,4 +1,4 @@
-"""The ledger in one SQLite file.
+"""Stores the ledger in one SQLite file.
 
     entry (bucket text, key text, signed blob)      primary key (bucket, key)
 
@@ -41,7 +41,7 @@ _CREATE = f"""
 
 
 class SqliteStore(LedgerStore):
-    """Keeps the ledger in `directory/ledger.db`. Opens nothing before the first call."""
+    """Stores the ledger in `directory/ledger.db`. The database is not opened until the store is first used."""
 
     def __init__(self, directory: Path) -> None:
         self.path = directory / "ledger.db"
@@ -62,11 +62,11 @@ class SqliteStore(LedgerStore):
             return [bytes(signed) for (signed,) in connection.execute("select cast(signed as blob) from entry")]
 
     def save(self, batch: StoreBatch) -> None:
-        """Save a batch atomically. Raises StoreError; the same batch may then be retried."""
+        """Save a batch of ledger changes atomically. After a StoreError, the caller may retry the same batch."""
         self._write(batch)
 
     def rewrite(self, batch: StoreBatch) -> None:
-        """Replace all saved entries with a batch. Raises StoreError."""
+        """Replace all saved ledger entries with the entries in `batch`. Raises StoreError."""
         self._write(batch, is_all=True)
 
     def _write(self, batch: StoreBatch, *, is_all: bool = False) -> None:
@@ -85,7 +85,7 @@ class SqliteStore(LedgerStore):
                 raise
 
     def close(self) -> None:
-        """Release the file; a later call opens it again."""
+        """Close the database. The next read or write opens it again."""
         if self._connection is not None:
             with suppress(sqlite3.Error):  # the final checkpoint is optional: the WAL has all data
                 self._connection.close()
@@ -114,7 +114,7 @@ class SqliteStore(LedgerStore):
         connection.execute("commit")
 
     def _create(self) -> None:
-        """Create a database and rename it into place. Its mode is 0600, which SQLite's WAL and SHM files inherit."""
+        """Create the database under a temporary name, then rename it. It and its WAL and SHM files get mode 0600."""
         unfinished = self.path.with_name("ledger.db.new")
         unfinished.unlink(missing_ok=True)
         # These remain if a killed agent's database was moved away, and SQLite would replay them into the new one.

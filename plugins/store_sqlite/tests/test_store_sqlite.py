@@ -1,4 +1,4 @@
-"""The SQLite store keeps every acknowledged batch, and never discards a database silently."""
+"""Tests that the SQLite store never loses saved changes, and never discards a database silently."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_the_sqlite_store_passes_the_conformance_checks(tmp_path: Path) -> None:
     check_ledger_store(lambda: SqliteStore(directory=tmp_path))
 
 
-def test_the_store_is_registered_as_sqlite(tmp_path: Path) -> None:
+def test_the_store_plugin_is_registered_under_the_name_sqlite(tmp_path: Path) -> None:
     offer = load_plugins().get("ledger_store", "sqlite")
     assert offer.distribution == "kairos-store-sqlite"
     assert list(offer.create({}, directory=tmp_path).load()) == []
@@ -62,13 +62,13 @@ def test_saving_creates_a_write_ahead_log(store: SqliteStore, tmp_path: Path) ->
     assert len(list(tmp_path.iterdir())) >= 2, "the file and its WAL"
 
 
-def test_a_second_agent_on_the_directory_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_second_agent_cannot_use_the_same_state_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kairos_store_sqlite.store.LOCK_WAIT", 0.01)
     check_second_agent_is_refused(SqliteStore, tmp_path)
 
 
 @pytest.mark.parametrize("damage", ["random", "empty", "headless", "truncated", "overwritten page"])
-def test_a_damaged_database_is_backed_up_and_the_next_load_is_empty(tmp_path: Path, damage: str) -> None:
+def test_a_damaged_database_is_backed_up_and_replaced_by_an_empty_one(tmp_path: Path, damage: str) -> None:
     path = filled(tmp_path)
     whole = path.read_bytes()
     harmed = {
@@ -98,7 +98,7 @@ def test_damaged_files_within_one_second_get_distinct_backup_names(tmp_path: Pat
     assert len(list(tmp_path.glob("ledger.db.damaged-*"))) == 3
 
 
-def test_saving_into_a_damaged_file_is_an_error_and_leaves_it_for_the_next_start(tmp_path: Path) -> None:
+def test_saving_to_a_damaged_database_fails_and_leaves_the_file_in_place(tmp_path: Path) -> None:
     path = filled(tmp_path)
     path.write_bytes(b"x" * 5000)
     with pytest.raises(StoreError, match="Restart the agent"):
@@ -127,12 +127,12 @@ def test_the_database_of_another_application_is_rejected_and_not_moved(tmp_path:
     assert [path.name for path in tmp_path.iterdir()] == ["ledger.db"]
 
 
-def test_a_missing_directory_is_an_error_that_names_it(tmp_path: Path) -> None:
+def test_the_error_for_a_missing_directory_shows_its_path(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match=r"the ledger cannot be read: No such file or directory: .*gone"):
         SqliteStore(directory=tmp_path / "gone").load()
 
 
-def test_an_unfinished_database_from_the_first_start_is_ignored(tmp_path: Path) -> None:
+def test_a_temporary_file_left_by_an_interrupted_database_creation_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "ledger.db.new").write_bytes(b"half")
     assert SqliteStore(directory=tmp_path).load() == []
 
@@ -172,7 +172,7 @@ def test_loading_a_corrupted_database_returns_bytes_or_raises_store_error(
 
 
 @pytest.mark.system
-def test_kills_lose_no_acknowledged_batch(tmp_path: Path) -> None:
+def test_killing_the_process_loses_no_saved_changes(tmp_path: Path) -> None:
     kills = repeats(20, 200)
     assert check_survives_kills("kairos_store_sqlite:SqliteStore", tmp_path, kills) > 5 * kills, (
         "too few batches were saved"
@@ -180,6 +180,6 @@ def test_kills_lose_no_acknowledged_batch(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_a_full_disk_loses_nothing_acknowledged_and_is_an_error_with_advice(tmp_path: Path) -> None:
+def test_a_full_disk_fails_the_save_without_losing_earlier_changes(tmp_path: Path) -> None:
     with small_disk(tmp_path) as disk:
         check_full_disk(SqliteStore, disk)

@@ -1,4 +1,4 @@
-"""Accepts and limits inbound streams, so that unauthenticated peers cost little and cannot hold resources."""
+"""Accepts inbound TLS streams, and limits the resources that unauthenticated peers can use."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _PAUSE = 0.5
 
 
 class Admission:
-    """Accepts TLS connections and passes the streams of members to the host. Owns the listening sockets."""
+    """Accepts TLS connections and passes the authenticated streams to the node. Owns the listening sockets."""
 
     def __init__(self, host: TransportHost, contexts: Contexts) -> None:
         self._host, self._contexts = host, contexts
@@ -78,7 +78,7 @@ class Admission:
             await asyncio.sleep(0)
 
     def admit(self, connection: Connection, source: Address) -> None:
-        """Run the handshake of an inbound connection and pass its stream to the host. On failure, close it."""
+        """Run the TLS handshake of an inbound connection. Pass the stream to the node, or close it on failure."""
         if self._is_closed:
             connection.close()
             return

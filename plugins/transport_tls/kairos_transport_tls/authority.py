@@ -1,4 +1,4 @@
-"""The certificates of a network key: its certificate authority (identical on every node) and each node's leaf.
+"""Builds the TLS certificates for a network key: the CA certificate (the same on every node) and each node's leaf.
 
 Every member derives the authority's private key from the token and signs its own leaf, so no server is needed. The
 leaf's key is the node's identity: TLS proves possession of it, and it determines the peer ID. Anyone with the token can
@@ -47,7 +47,7 @@ def _public_key(raw: bytes) -> bytes:
 
 
 def _key_id(public_key: bytes) -> bytes:
-    """Return the identifier of a key (RFC 5280, 4.2.1.2). It is only a name: no security rests on SHA-1 here."""
+    """Return a public key's X.509 key identifier (RFC 5280, 4.2.1.2). Security does not depend on this SHA-1 hash."""
     return hashlib.sha1(public_key, usedforsecurity=False).digest()
 
 
@@ -61,7 +61,7 @@ def _extensions(constraints: bytes, usage: bytes, key_id: bytes, issuer_key_id: 
 
 
 def _body(serial: int, subject: bytes, public_key: bytes, extensions: bytes) -> bytes:
-    """Return the signed part of a certificate (RFC 5280, 4.1: TBSCertificate), version 3."""
+    """Return the signed part of an X.509 v3 certificate (TBSCertificate; RFC 5280, 4.1)."""
     return der.sequence(
         der.explicit(0, der.integer(2)), der.integer(serial), _ED25519, _AUTHORITY, _VALIDITY,
         subject, _public_key(public_key), der.explicit(3, extensions),
@@ -80,7 +80,7 @@ def _certificate(body: bytes, signature: bytes) -> bytes:
 
 
 class Authority:
-    """The certificate authority of one network key. `der` is its certificate, the same bytes on every node."""
+    """The certificate authority derived from a network key. `der` is its certificate, identical on every node."""
 
     def __init__(self, key: NetworkKey) -> None:
         self._private_key = Ed25519PrivateKey.from_private_bytes(key.derive("network ca"))
@@ -90,7 +90,7 @@ class Authority:
         self.der = self._sign(_body(1, _AUTHORITY, public_key, extensions))
 
     def leaf(self, peer: PeerId) -> bytes:
-        """Sign the certificate of a node for its identity key."""
+        """Return a signed leaf certificate (DER) that contains the node's public identity key."""
         return self._sign(_leaf_body(peer.public_key, self._key_id))
 
     def _sign(self, body: bytes) -> bytes:
@@ -98,7 +98,7 @@ class Authority:
 
 
 def leaf_pem(authority: Authority, identity: Identity) -> bytes:
-    """Return a node's private key and leaf certificate as PEM. Never write it to disk: it holds the identity key."""
+    """Return a node's private key and leaf certificate as PEM. The result is secret: never write it to disk."""
     seed = der.octet_string(identity.private_key.private_bytes_raw())
     private = der.sequence(der.integer(0), _ED25519, der.octet_string(seed))  # RFC 8410, section 7
     certificate = ssl.DER_cert_to_PEM_cert(authority.leaf(identity.peer_id)).encode()
@@ -111,7 +111,7 @@ _KEY_AT, _ISSUER_AT = _SAMPLE.index(b"P" * 32), _SAMPLE.index(b"I" * 20)
 
 
 def peer_of(leaf: bytes | None) -> PeerId:
-    """Return the peer ID in a leaf certificate. Raises ProtocolError unless it has the exact format.
+    """Return the peer ID in a leaf certificate. Raises ProtocolError if it is not a Kairos node certificate.
 
     The signature is not checked here: TLS has verified the chain before.
     """

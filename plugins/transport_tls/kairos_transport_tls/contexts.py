@@ -1,4 +1,4 @@
-"""Client and server TLS contexts for each accepted network key, created on demand and discarded with the key.
+"""Creates client and server TLS contexts for each accepted network key on demand, and discards those of old keys.
 
 A client names its network key in the server name (SNI), such as `e493827.kairos.invalid` (no real host has such a name:
 RFC 2606). The label is public. The server presents the leaf for that key and verifies against that key's authority
@@ -22,12 +22,12 @@ _SUFFIX = ".kairos.invalid"
 
 
 def server_name(key: NetworkKey) -> str:
-    """Return the server name (SNI) by which a client names this key."""
+    """Return the TLS server name (SNI) that a client sends to select this network key."""
     return key.label + _SUFFIX
 
 
 class _UndecodableNames:
-    """A `sys.unraisablehook` that suppresses one CPython error and forwards all others.
+    """A `sys.unraisablehook` that hides CPython's error for a non-ASCII TLS server name, and forwards other errors.
 
     A non-ASCII server name aborts the handshake before our callback runs, and CPython prints a traceback. Any
     unauthenticated peer could fill the log that way. The connection is counted as `not_tls`.
@@ -65,7 +65,7 @@ def _load_leaf(context: ssl.SSLContext, pem: bytes) -> None:
 
 @dataclass
 class _Pair:
-    """The TLS contexts of one network key, for either side of a connection."""
+    """The client TLS context and the server TLS context for one network key."""
 
     client: ssl.SSLContext
     server: ssl.SSLContext
@@ -83,8 +83,8 @@ def _make_pair(key: NetworkKey, identity: Identity) -> _Pair:
 
 @dataclass
 class InitialContext:
-    """The initial TLS context of an inbound handshake. It has no certificate; the client's SNI selects the real
-    context.
+    """The TLS context with which an inbound handshake starts. It has no certificate, and is replaced by the context
+    that the client's server name (SNI) selects.
 
     Each instance serves one handshake at a time, so that the server name is known if the handshake fails.
     """
@@ -107,11 +107,11 @@ class Contexts:
             sys.unraisablehook = _UndecodableNames(sys.unraisablehook)
 
     def client(self, key: NetworkKey) -> ssl.SSLContext:
-        """Return the context to connect with under this key."""
+        """Return the client TLS context for outbound connections that use this network key."""
         return self._pair(key, self._host.network_keys()).client
 
     def enter(self) -> InitialContext:
-        """Take an initial context from the pool for one handshake; return it with `leave`. A new one costs 200 us."""
+        """Borrow a TLS context from the pool for one handshake (a new one costs 200 us). `leave` gives it back."""
         entrance = self._pool.pop() if self._pool else InitialContext()
         entrance.outcome = TlsDrop.NOT_TLS
 
@@ -128,11 +128,11 @@ class Contexts:
         return entrance
 
     def leave(self, entrance: InitialContext) -> None:
-        """Return an initial context to the pool, which grows to the peak number of concurrent handshakes."""
+        """Put a borrowed TLS context back into the pool, which grows to the peak number of concurrent handshakes."""
         self._pool.append(entrance)
 
     def check_accepted(self, name: str | None) -> None:
-        """Refuse a handshake whose key was replaced while it ran. Raises ProtocolError (unknown_key)."""
+        """Raise ProtocolError (unknown_key) if the network key of a TLS handshake was replaced during the handshake."""
         if all(name != server_name(key) for key in self._host.network_keys()):
             raise ProtocolError(Drop.UNKNOWN_KEY, "the network key was replaced during the handshake")
 

@@ -1,4 +1,4 @@
-"""Sends and receives UDP datagrams unchanged. The core encrypts and decrypts them.
+"""Sends and receives UDP datagrams without changing them. Encryption and decryption happen in `kairos_core`.
 
 It uses the sockets directly, because asyncio's datagram transport silently queues, without a limit, whatever the kernel
 does not accept immediately.
@@ -89,7 +89,7 @@ class DatagramSockets:
 
 
 def _send_from(sender: socket.socket, datagram: bytes, ip: IPv4Address | IPv6Address, port: int) -> str | None:
-    """Send one datagram; return the drop reason if it was lost, else None."""
+    """Send one datagram. Return None on success, or the drop reason if it could not be sent."""
     family = sender.family
     if family == socket.AF_INET and isinstance(ip, IPv6Address):
         return TlsDrop.UNREACHABLE

@@ -9,7 +9,7 @@ TRUE = b"\x01\x01\xff"
 
 
 def element(tag: int, content: bytes) -> bytes:
-    """Encode one value: tag, length in the shortest form, content."""
+    """Encode one DER element: the tag, the length in its shortest form, and the content."""
     size = len(content)
     if size < 0x80:
         return bytes((tag, size)) + content
@@ -39,7 +39,7 @@ def octet_string(content: bytes) -> bytes:
 
 
 def identifier(encoded: str) -> bytes:
-    """Return an object identifier, given as the hex of its content."""
+    """Encode an ASN.1 object identifier in DER. `encoded` is its content as a hex string."""
     return element(0x06, bytes.fromhex(encoded))
 
 
@@ -56,10 +56,10 @@ def general_time(value: str) -> bytes:
 
 
 def explicit(number: int, content: bytes) -> bytes:
-    """Return a value under an explicit tag, `[number]`."""
+    """Wrap a DER value in the explicit ASN.1 tag `[number]`."""
     return element(0xA0 | number, content)
 
 
 def implicit(number: int, content: bytes) -> bytes:
-    """Return a primitive value whose own tag is replaced by `[number]`."""
+    """Encode a primitive DER value with the implicit ASN.1 tag `[number]`, which replaces its own tag."""
     return element(0x80 | number, content)

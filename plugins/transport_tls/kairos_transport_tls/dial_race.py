@@ -36,15 +36,15 @@ HANDSHAKE_ERRORS = (ssl.SSLError, ConnectionResetError, ConnectionAbortedError)
 
 
 class DialRace:
-    """One connection attempt over both protocols. `secure` runs the TLS handshake, and closes the connection on
-    failure."""
+    """One attempt to connect to a peer, over both TCP and reliable UDP. The callback `secure` runs the TLS handshake,
+    and closes the connection on failure."""
 
     def __init__(self, targets: Sequence[SocketAddress], secure: Secure, exchange: Callable[[], UdpEndpoint]) -> None:
         self._targets, self._secure, self._exchange = targets, secure, exchange
         self._tcp_connect_done = asyncio.Event()
 
     async def run(self, seconds: float, head_start: float) -> Reached:
-        """Return the first established TLS connection. Raises TCP's OSError if neither protocol reaches the peer."""
+        """Return the first TLS connection to be established. If both TCP and UDP fail, raise the OSError from TCP."""
         runners = [by_tcp := asyncio.create_task(self._by_tcp(seconds))]
         winner = None
         try:
@@ -84,7 +84,7 @@ def _has_reached(runner: asyncio.Task[Reached]) -> bool:
 
 
 async def _cancel(losers: Iterable[asyncio.Task[Reached]]) -> None:
-    """Cancel the losing attempts, and close those that have connected in the meantime."""
+    """Cancel the connection attempts that lost the race, and close any that have connected in the meantime."""
     tasks = list(losers)
     for each in tasks:
         each.cancel()

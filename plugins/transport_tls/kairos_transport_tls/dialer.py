@@ -29,17 +29,17 @@ class _Refused(TransportError):
 
 
 class Dialer:
-    """Opens streams for one node."""
+    """Opens this node's outbound TLS streams to other nodes."""
 
     def __init__(self, host: TransportHost, contexts: Contexts, exchange: Callable[[], UdpEndpoint]) -> None:
-        """`exchange` returns the reliable UDP endpoint, which is loaded only when TCP does not connect."""
+        """Create a dialer. It calls `exchange` to get the reliable UDP endpoint only when TCP does not connect."""
         self._host, self._contexts, self._exchange = host, contexts, exchange
         self._without_tcp: dict[Address, None] = {}  # last reached by reliable UDP
         self._dials: set[asyncio.Task[TlsStream]] = set()
         self._outbound: set[TlsStream] = set()
 
     async def connect(self, address: Address) -> TlsStream:
-        """Open a stream. Raises TransportError, also if the dialer is closed in the meantime."""
+        """Open a TLS stream to `address`. Raises TransportError if that fails or the dialer is closed meanwhile."""
         dial = asyncio.create_task(self._dial(address))
         self._dials.add(dial)
         dial.add_done_callback(self._dials.discard)

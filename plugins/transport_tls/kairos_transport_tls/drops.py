@@ -1,4 +1,4 @@
-"""The drop reasons of this transport, in addition to the common ones in `kairos_core.Drop`."""
+"""The reasons why the TLS transport drops a connection or datagram. `kairos_core.Drop` has the common reasons."""
 
 from enum import StrEnum
 

@@ -1,4 +1,4 @@
-"""Message framing in a byte stream: each message is prefixed with its length, u32 big endian. Pure.
+"""Frames messages in a byte stream: each message is prefixed with its length (32 bits, big endian). No I/O.
 
 The length is checked before the message is buffered, so a peer can make us hold at most one message and one read.
 """
@@ -28,11 +28,11 @@ class FrameDecoder:
         self._buffer = bytearray()
 
     def receive_data(self, data: bytes) -> None:
-        """Copy bytes into the buffer. Call `next_message` until it returns None before adding more."""
+        """Append received bytes to the buffer. Before appending more, call `next_message` until it returns None."""
         self._buffer += data
 
     def next_message(self) -> bytes | None:
-        """Return the next complete message, None when more bytes are needed.
+        """Return the next complete message, or None if more bytes are needed.
 
         Raises ProtocolError (oversized) for a length over the limit; the stream is then unusable.
         """

@@ -63,7 +63,7 @@ Connection: TypeAlias = socket.socket | asyncio.Transport
 
 
 class _Hold(asyncio.Protocol):
-    """Leaves the first bytes in the kernel until TLS takes over."""
+    """A placeholder protocol that pauses reading, so that received bytes stay in the kernel until TLS starts."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -71,7 +71,7 @@ class _Hold(asyncio.Protocol):
 
 
 async def start_tls(connection: Connection, context: ssl.SSLContext, server_name: str | None) -> TlsConnection:
-    """Run the TLS handshake as the client of `server_name`, or as the server if that is None.
+    """Run the TLS handshake: as a client if `server_name` is given, otherwise as a server.
 
     Closes the connection on failure. Raises OSError, including ssl.SSLError.
     """

@@ -23,7 +23,7 @@ def _are_addresses(listen: tuple[str, ...]) -> tuple[str, ...]:
 
 
 class TlsSettings(Settings):
-    """The port and the addresses to listen on. All addresses share one port number, for TCP and UDP alike."""
+    """The port and the addresses that the transport listens on. TCP and UDP use the same port on all addresses."""
 
     port: int | None = setting(
         default=None,

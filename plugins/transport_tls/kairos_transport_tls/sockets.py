@@ -121,7 +121,7 @@ def parse_host(host: str) -> IPv4Address | IPv6Address | None:
 
 
 def to_kernel(ip: IPv4Address | IPv6Address, port: int) -> tuple[str, int] | tuple[str, int, int, int]:
-    """Return the socket address. Raises OSError when the scope names no interface of this machine."""
+    """Convert an IP address and port to a socket address tuple. Raises OSError for an unknown IPv6 zone."""
     if isinstance(ip, IPv4Address):
         return str(ip), port
     scope = ip.scope_id
@@ -130,7 +130,7 @@ def to_kernel(ip: IPv4Address | IPv6Address, port: int) -> tuple[str, int] | tup
 
 
 def from_kernel(name: tuple[str, int] | tuple[str, int, int, int]) -> Address:
-    """Return the address of a socket name: v4-mapped as IPv4, link-local with interface (`fe80::1%eth0`)."""
+    """Convert a socket address to an `Address`. IPv4-mapped IPs become IPv4; link-local IPs keep their `%zone`."""
     host, port = name[0].partition("%")[0], name[1]
     if host.startswith("::ffff:") and "." in host:
         return Address(host.removeprefix("::ffff:"), port)

@@ -1,4 +1,4 @@
-"""A stream: whole messages over one TLS connection, and the greeting that opens it.
+"""Sends and receives whole messages over one TLS connection, after both sides have exchanged a greeting message.
 
 In TLS 1.3 the client finishes its handshake before the server has verified its certificate, so a rejection shows only
 at the first read. Therefore both sides send a greeting: the client immediately, the server once it has accepted the
@@ -24,7 +24,7 @@ MAX_GREETING = 256
 
 
 class TlsStream(Stream):
-    """A stream to one peer. One task may receive, any number may send."""
+    """A message stream to one peer over TLS. Only one task may receive from it, but any number of tasks may send."""
 
     def __init__(self, lane: TlsConnection, address: Address) -> None:
         """Wrap an established TLS connection. Raises ProtocolError for a wrong certificate or ALPN protocol."""
@@ -42,17 +42,17 @@ class TlsStream(Stream):
         return f"TlsStream({self.peer.short} at {self.address})"
 
     def when_lost(self, call: Callable[[], object]) -> None:
-        """Call a function when the connection is lost for any reason; immediately if it is already lost."""
+        """Register a callback for the loss of the connection. If it is already lost, the callback runs immediately."""
         if self._tls.is_lost:
             call()
         self._tls.when_lost = call
 
     async def greet(self) -> None:
-        """Send our greeting. Raises TransportError."""
+        """Send the greeting, which is the first message on every stream. Raises TransportError."""
         await self.send(GREETING)
 
     async def greeted(self) -> None:
-        """Wait for the peer's greeting. Raises TransportError, ProtocolError (bad_hello)."""
+        """Wait for the peer's first message (the greeting). Raises TransportError or ProtocolError (bad_hello)."""
         try:
             greeting = await self.receive()
         except ProtocolError:

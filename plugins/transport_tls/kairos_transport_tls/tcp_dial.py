@@ -18,7 +18,7 @@ MAX_ADDRESSES = 4
 
 
 async def connected(targets: Sequence[SocketAddress], seconds: float) -> tuple[socket.socket, SocketAddress]:
-    """Connect to the first address that accepts; return the socket and that address. Raises OSError."""
+    """Try the addresses in order; return the first connected TCP socket and its address. Raises OSError."""
     failure = OSError("the name has no address")
     for target in targets:
         try:

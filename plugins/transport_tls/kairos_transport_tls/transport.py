@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class TlsTransport(Transport):
-    """TLS 1.3 streams and UDP datagrams on one port number. Can be started once."""
+    """A transport that carries TLS 1.3 streams and UDP datagrams on one port number. It can be started only once."""
 
     def __init__(self, settings: TlsSettings | None = None) -> None:
         self._settings = settings or TlsSettings()

@@ -12,7 +12,7 @@ from kairos_testing.transports import RecordingHost, running
 
 @pytest.fixture
 def make_tls():
-    """Return a function that builds transport factories with the given settings, on any free port."""
+    """Return a function that takes settings and returns a factory of transports that listen on any free port."""
     return lambda **settings: lambda: TlsTransport(TlsSettings(**{"port": 0, **settings}))
 
 
@@ -25,7 +25,7 @@ async def member(make_tls):
 
 @pytest.fixture
 def hand_made():
-    """Return a factory of client TLS contexts, with a leaf that `key` signs for `identity`, or without one."""
+    """Return a factory of client TLS contexts. Each may have a certificate for `identity`, signed with `key`."""
 
     def make(key=None, identity=None, alpn=ALPN):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -41,7 +41,7 @@ def hand_made():
 
 @pytest.fixture
 def dial(member):
-    """Return a function that opens a raw connection to the member: plain TCP, or TLS with a context and network key."""
+    """Return a function that connects directly to the test node, over plain TCP or (given a context and key) TLS."""
 
     @asynccontextmanager
     async def opened(context=None, key=None, name=None):
@@ -75,7 +75,7 @@ def instantly():
 
 @pytest.fixture
 def no_tcp(monkeypatch):
-    """Make every TCP connection attempt fail, as between two NATs."""
+    """Make every TCP connection attempt fail, as it does when both nodes are behind NAT."""
 
     async def refuse(targets, seconds):
         raise ConnectionRefusedError(111, "Connection refused")

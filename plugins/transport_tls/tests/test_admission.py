@@ -37,7 +37,7 @@ async def is_disconnected(reader):
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_random_bytes_are_dropped_as_not_tls_and_members_still_connect(member, friend, dial, seed):
+async def test_a_connection_that_sends_random_bytes_is_dropped_as_not_tls(member, friend, dial, seed):
     noise = random.Random(seed)
     async with dial() as (reader, writer):
         writer.write(noise.randbytes(noise.choice([1, 5, 100, 20_000])))
@@ -116,7 +116,7 @@ async def test_a_certificate_for_one_network_key_is_rejected_under_another(membe
     assert await member.host.saw_drop() == "stranger"
 
 
-async def test_an_old_key_is_refused_once_its_epoch_is_over(member, dial, hand_made, key):
+async def test_an_old_network_key_is_refused_after_it_expires(member, dial, hand_made, key):
     async with dial(hand_made(key, CLIENT), key) as (reader, writer):
         writer.write(encode_frame(GREETING))
         assert await within(reader.readexactly(4 + len(GREETING))) == encode_frame(GREETING)
@@ -131,21 +131,21 @@ async def test_an_old_key_is_refused_once_its_epoch_is_over(member, dial, hand_m
     "greeting",
     [encode_frame(b"GET / HTTP/1.1"), encode_frame(b""), struct.pack("!I", MAX_MESSAGE), b"\xff" * 300],
 )
-async def test_a_member_with_an_invalid_greeting_is_rejected(member, dial, hand_made, key, greeting):
+async def test_a_node_that_sends_an_invalid_greeting_message_is_rejected(member, dial, hand_made, key, greeting):
     async with dial(hand_made(key, CLIENT), key) as (reader, writer):
         writer.write(greeting)
         assert await is_disconnected(reader)
     assert await member.host.saw_drop() == "bad_hello"
 
 
-async def test_a_greeting_may_have_extra_bytes_for_later_versions(member, dial, hand_made, key):
+async def test_a_greeting_message_may_have_extra_bytes_for_future_protocol_versions(member, dial, hand_made, key):
     async with dial(hand_made(key, CLIENT), key) as (_, writer):
         writer.write(encode_frame(GREETING + b" and more") + encode_frame(b"message"))
         stream = await within(member.host.streams.get())
         assert await within(stream.receive()) == b"message"
 
 
-async def test_another_application_protocol_is_refused(member, dial, hand_made, key):
+async def test_a_client_with_a_different_alpn_protocol_is_refused(member, dial, hand_made, key):
     async with dial(hand_made(key, CLIENT, alpn="h2"), key) as (reader, writer):
         writer.write(encode_frame(GREETING))
         assert await is_disconnected(reader)
@@ -201,7 +201,7 @@ async def test_members_can_connect_during_a_flood_of_half_open_connections(membe
         await asyncio.gather(*(writer.wait_closed() for _, writer in flood), return_exceptions=True)
 
 
-async def test_streams_per_peer_are_limited_and_closing_one_frees_a_slot(member, friend, make_tls, monkeypatch):
+async def test_the_number_of_open_streams_per_peer_is_limited(member, friend, make_tls, monkeypatch):
     monkeypatch.setattr(admission, "MAX_STREAMS_PER_PEER", 2)
     streams = [await friend.open_stream(member) for _ in range(2)]
     await refused(friend.transport.connect(member.address))
@@ -239,7 +239,7 @@ async def test_accept_is_retried_after_file_descriptors_run_out(member, friend, 
     assert dict(member.host.drops) == {"no_descriptors": 2}
 
 
-async def test_connect_errors_distinguish_another_network_a_stopped_node_and_the_node_itself(make_tls, member):
+async def test_each_cause_of_a_failed_connection_has_its_own_error_message(make_tls, member):
     async with running(make_tls(), RecordingHost("x", token_for_test("theirs"))) as (outside,):
         error = await refused(outside.transport.connect(member.address))
         assert "another network" in str(error)
@@ -314,14 +314,14 @@ async def test_a_cancelled_connect_leaves_no_pending_dial(friend, member):
 
 
 async def test_both_ends_of_a_stream_set_tcp_nodelay_and_keepalive(friend, member):
-    """With Nagle's algorithm each handshake and each short answer would take 40 ms."""
+    """With Nagle's algorithm, each handshake and each short reply would take 40 ms."""
     for stream in await friend.open_stream(member):
         connection = stream._tls.writer.get_extra_info("socket")
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
 
-async def test_a_handshake_that_spans_a_secret_rotation_is_rejected(member, friend, dial, hand_made, key):
+async def test_a_handshake_is_rejected_if_the_secret_is_rotated_during_it(member, friend, dial, hand_made, key):
     async with dial(hand_made(key, CLIENT), key) as (reader, writer):
         member.host._keyring.switch(b"new")
         writer.write(encode_frame(GREETING))

@@ -30,7 +30,7 @@ def test_every_node_derives_the_same_certificate_authority_from_a_key(host):
         assert Authority(mine).der == Authority(theirs).der
 
 
-def test_each_key_and_each_token_has_its_own_authority(host):
+def test_each_network_key_and_token_has_its_own_certificate_authority(host):
     other_network = RecordingHost("one", token_for_test("theirs"))
     keys = (*host.network_keys(), *other_network.network_keys())
     assert len({Authority(key).der for key in keys}) == 8
@@ -41,7 +41,7 @@ def read(certificate):
     return x509.load_der_x509_certificate(certificate)
 
 
-def test_a_leaf_certificate_has_the_identity_key_and_verifies_only_under_its_own_authority(host):
+def test_a_node_certificate_verifies_only_against_the_ca_that_signed_it(host):
     current, other, *_ = (Authority(key) for key in host.network_keys())
     leaf = current.leaf(host.identity.peer_id)
     read(leaf).verify_directly_issued_by(read(current.der))
@@ -119,7 +119,7 @@ def test_a_der_length_is_encoded_in_its_shortest_form(size, head):
 
 
 def test_a_certificate_with_a_different_subject_serial_or_ca_flag_is_rejected(host):
-    """A member can sign any certificate, so nothing but the key may vary."""
+    """Any node with the token can sign certificates, so only the public key may differ between them."""
     key, other = (Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32) for n in (1, 2))
     for subject, serial, is_authority in (("kairos node", 7, False), ("a name", 1, False), ("kairos node", 7, True)):
         with pytest.raises(ProtocolError, match="not a Kairos node certificate"):
@@ -145,7 +145,7 @@ SIGNATURE_AT = 340 - 64
 
 @given(st.integers(0, 339), st.integers(1, 255))
 def test_a_corrupted_certificate_never_yields_another_peer_id(position, change):
-    """TLS, not `peer_of`, verifies the signature and the issuer's key."""
+    """`peer_of` does not verify the signature or the issuer's key, because TLS does that."""
     host = RecordingHost("one")
     whole = Authority(host.network_keys()[0]).leaf(host.identity.peer_id)
     leaf = bytearray(whole)

@@ -27,7 +27,7 @@ paths = st.builds(
 
 
 def transfer(path, size, seconds=60.0):
-    """Send random bytes from the first side to the second; return how long that took."""
+    """Send random bytes from one end of the connection to the other. Return the seconds that the transfer took."""
     data, began = random.Random(size).randbytes(size), path.now
     path.ends[0].write(data)
     assert path.run(lambda: len(path.received[1]) >= size, seconds)
@@ -36,7 +36,7 @@ def transfer(path, size, seconds=60.0):
 
 
 @given(paths, st.lists(st.integers(0, 5000), max_size=20), st.lists(st.integers(0, 5000), max_size=20))
-def test_all_bytes_arrive_in_order_in_both_directions_and_both_ends_close(faults, forth, back):
+def test_all_bytes_arrive_in_order_in_both_directions(faults, forth, back):
     path = VirtualPath(faults)
     written = bytearray(), bytearray()
     for number in range(max(len(forth), len(back))):
@@ -170,7 +170,7 @@ def test_data_beyond_the_initial_receive_window_is_rejected():
         (Type.ACK, Acknowledgement(1, 0, 9, 0).encode(), "malformed"),
     ],
 )
-def test_an_invalid_datagram_is_dropped_with_a_reason_and_the_connection_still_works(kind, body, drop):
+def test_an_invalid_datagram_is_dropped_without_breaking_the_connection(kind, body, drop):
     path = VirtualPath(Faults())
     with pytest.raises(ProtocolError) as raised:
         path.ends[0].receive(kind, body, path.now)

@@ -9,7 +9,7 @@ from kairos_transport_tls.contexts import Contexts, server_name
 from kairos_testing.transports import NOON, RecordingHost, running
 
 
-def test_a_tls_context_is_cached_and_discarded_with_its_key():
+def test_a_tls_context_is_cached_until_its_network_key_expires():
     host = RecordingHost("one")
     contexts = Contexts(host)
     current = host.network_keys()[0]
@@ -92,7 +92,7 @@ def test_no_repr_shows_a_secret(make_tls):
     assert host.network_keys()[0].derive("network ca").hex() not in shown
 
 
-def test_other_unraisable_errors_are_still_shown(monkeypatch):
+def test_the_unraisable_hook_still_shows_unrelated_errors(monkeypatch):
     shown = []
     monkeypatch.setattr(sys, "unraisablehook", shown.append)
     Contexts(RecordingHost("one"))

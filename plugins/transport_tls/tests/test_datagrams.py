@@ -51,7 +51,7 @@ async def test_a_datagram_to_an_unusable_destination_is_counted_as_a_drop(member
     assert dict(member.host.drops) == {drop: 1}
 
 
-async def test_a_datagram_over_the_limit_is_counted_by_sender_and_receiver(member):
+async def test_both_sender_and_receiver_count_an_oversized_datagram_as_a_drop(member):
     member.transport.send(bytes(MAX_DATAGRAM + 1), member.address)
     assert dict(member.host.drops) == {"oversized": 1}
     member.host.drops.clear()

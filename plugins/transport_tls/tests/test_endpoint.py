@@ -35,7 +35,7 @@ class Caller:
         return decode_head(data)[0], len(data)
 
     async def prove(self):
-        """Return a connection ID that the node accepts from this address."""
+        """Request a connection ID from the node, and return it. It is valid only for this client's address."""
         self.send(Type.OPEN, NONCE + bytes(ID - len(NONCE)))
         return (await self.receive())[0].id
 
@@ -50,7 +50,7 @@ def caller(member):
 
 @pytest.fixture
 def other(member):
-    """A second raw client, at another address."""
+    """A second raw reliable UDP client, with a different source address."""
     made = Caller(member)
     yield made
     made.socket.close()
@@ -61,7 +61,7 @@ def connections(node):
 
 
 @pytest.mark.parametrize("kind", [Type.OPEN, Type.DATA, Type.ACK, Type.PING])
-async def test_an_unvalidated_address_gets_no_amplified_reply_and_no_state(member, caller, kind):
+async def test_an_unvalidated_source_address_gets_no_reply_larger_than_its_request(member, caller, kind):
     asked = caller.send(kind, NONCE + bytes(ID - len(NONCE)))
     answer, size = await caller.receive()
     assert size <= asked
@@ -70,7 +70,7 @@ async def test_an_unvalidated_address_gets_no_amplified_reply_and_no_state(membe
     assert not member.transport._admission._handshakes
 
 
-async def test_an_end_datagram_is_not_answered(member, caller):
+async def test_a_datagram_of_type_end_gets_no_reply(member, caller):
     caller.send(Type.END, bytes(ID))
     caller.send(Type.PING, bytes(ID))
     assert (await caller.receive())[0].type is Type.END
@@ -78,7 +78,7 @@ async def test_an_end_datagram_is_not_answered(member, caller):
         caller.socket.recv(1)
 
 
-async def test_a_connection_id_is_rejected_from_another_address(member, caller, other):
+async def test_a_connection_id_is_valid_only_from_the_address_that_requested_it(member, caller, other):
     name = await caller.prove()
     other.send(Type.DATA, name, Segment(1, 0, b"x").encode())
     assert (await other.receive())[0].type is Type.END
@@ -95,7 +95,7 @@ def test_a_connection_id_expires():
     assert not AddressValidator(b"another's secret").is_proof(name, source, 1000.0)
 
 
-async def test_non_tls_data_closes_a_udp_connection_and_a_late_datagram_does_not_reopen_it(member, caller):
+async def test_a_late_datagram_does_not_reopen_a_closed_udp_connection(member, caller):
     name = await caller.prove()
     caller.send(Type.DATA, name, Segment(1, 0, b"GET / HTTP/1.1\r\n\r\n").encode())
     assert await member.host.saw_drop() == "not_tls"
@@ -122,7 +122,7 @@ async def test_invalid_reliable_udp_datagrams_are_counted_as_drops(member, calle
     await member.host.saw_drop("replayed")
 
 
-async def test_a_stream_over_udp_reports_that_its_address_accepts_datagrams(member, make_tls, no_tcp):
+async def test_a_stream_over_udp_reports_that_the_peer_is_reachable_by_udp(member, make_tls, no_tcp):
     async with running(make_tls(), RecordingHost("friend")) as (friend,):
         near, far = await friend.open_stream(member)
         assert (near.takes_datagrams, far.takes_datagrams) == (True, True)
@@ -183,7 +183,7 @@ async def test_dialing_a_stopped_node_fails_quickly_with_few_datagrams(member):
             deaf.recv(1)
 
 
-async def test_connect_errors_over_udp_distinguish_another_network_and_the_node_itself(make_tls, member, no_tcp):
+async def test_each_cause_of_a_failed_udp_connection_has_its_own_error_message(make_tls, member, no_tcp):
     async with running(make_tls(), RecordingHost("x", token_for_test("theirs"))) as (outside,):
         assert "another network" in str(await refused(outside.transport.connect(member.address)))
         assert await member.host.saw_drop() == "abandoned"

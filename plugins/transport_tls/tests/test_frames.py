@@ -18,7 +18,7 @@ def decode_all(decoder: FrameDecoder, data: bytes) -> list[bytes]:
 
 
 @given(st.lists(st.binary(max_size=300)), st.lists(st.integers(1, 50)))
-def test_messages_round_trip_however_the_bytes_are_split(messages, cuts):
+def test_messages_are_decoded_correctly_wherever_the_byte_stream_is_split(messages, cuts):
     data = b"".join(map(encode_frame, messages))
     decoder, received, at = FrameDecoder(), [], 0
     for cut in cuts:
@@ -30,7 +30,7 @@ def test_messages_round_trip_however_the_bytes_are_split(messages, cuts):
 
 
 @given(st.binary(max_size=2000))
-def test_arbitrary_bytes_yield_messages_within_the_limit_or_a_protocol_error(data):
+def test_decoding_arbitrary_bytes_never_yields_an_oversized_message(data):
     decoder = FrameDecoder(limit=64)
     with contextlib.suppress(ProtocolError):
         messages = decode_all(decoder, data)

@@ -1,4 +1,4 @@
-"""Over real interfaces: link-local addresses between two network namespaces, and a machine without IPv6."""
+"""Tests the transport on real interfaces: with link-local addresses in two network namespaces, and without IPv6."""
 
 import contextlib
 import subprocess
@@ -120,7 +120,7 @@ def call(namespace, address):
     return out
 
 
-def test_link_local_addresses_carry_streams_and_datagrams_and_keep_their_interface(namespaces):
+def test_streams_and_datagrams_work_over_ipv6_link_local_addresses(namespaces):
     first, second = namespaces
     with echoing(first) as server:
         assert call(second, f"[{link_local(first)}%wire]:7373") == "done\n"

@@ -21,7 +21,7 @@ def taken():
 
 @pytest.fixture
 def bound():
-    """Return a function that binds sockets, and close them after the test."""
+    """Return a function that binds sockets. The sockets are closed after the test."""
     opened = []
 
     def open_(settings):
@@ -45,7 +45,7 @@ def test_a_free_port_is_used_if_the_default_port_is_in_use(bound, taken, monkeyp
     assert bound(TlsSettings()).port not in (0, taken)
 
 
-def test_a_configured_port_that_is_in_use_is_an_error_with_advice(taken):
+def test_the_error_for_a_configured_port_in_use_suggests_a_fix(taken):
     with pytest.raises(TransportError, match=rf"port {taken} .*in use.*ss -tulpn"):
         bind(TlsSettings(port=taken))
 
@@ -57,7 +57,7 @@ def test_binding_fails_if_only_the_udp_port_is_in_use(bound):
             bind(TlsSettings(port=udp.getsockname()[1]))
 
 
-def test_listening_on_a_non_local_address_is_an_error_with_advice():
+def test_the_error_for_a_non_local_listen_address_suggests_a_fix():
     with pytest.raises(TransportError, match="only addresses that this machine has"):
         bind(TlsSettings(port=0, listen=("192.0.2.1",)))
 
@@ -75,7 +75,7 @@ def test_the_wildcard_address_falls_back_to_ipv4_without_ipv6(bound, monkeypatch
     assert [each.getsockname()[0] for each in sockets.tcp] == ["0.0.0.0"]
 
 
-def test_ipv4_and_ipv6_can_be_listed_side_by_side(bound):
+def test_the_transport_can_listen_on_ipv4_and_ipv6_addresses_together(bound):
     sockets = bound(TlsSettings(port=0, listen=("::", "0.0.0.0")))
     assert [each.family for each in sockets.tcp] == [socket.AF_INET6, socket.AF_INET]
 
@@ -86,7 +86,7 @@ def test_the_listen_setting_accepts_only_ip_addresses(listen):
         TlsSettings.checked({"listen": listen})
 
 
-def test_settings_refuse_a_misspelt_name():
+def test_a_misspelled_setting_name_is_rejected():
     with pytest.raises(ValidationError, match="prot"):
         TlsSettings.checked({"prot": 1})
 
@@ -107,7 +107,7 @@ def test_socket_addresses_are_normalized(name, address):
 
 
 @given(st.ip_addresses(), st.integers(1, 65535))
-def test_an_address_round_trips_through_its_socket_form(ip, port):
+def test_an_address_is_unchanged_after_conversion_to_a_socket_address_and_back(ip, port):
     family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
     name = to_kernel(ip, port)
     address = from_kernel((socket.inet_ntop(family, socket.inet_pton(family, name[0])), *name[1:]))

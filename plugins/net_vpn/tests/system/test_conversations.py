@@ -14,7 +14,7 @@ def conversation(one: Any, other: Any, seconds: int) -> Any:
     return one.lab.ping(one.namespace, other.address, count=40 * seconds, interval=0.025)
 
 
-def test_a_tcp_stream_arrives_intact_while_concurrent_pings_lose_almost_nothing(three: Any, talk: Any) -> None:
+def test_a_tcp_stream_and_concurrent_pings_both_pass_through_the_vpn(three: Any, talk: Any) -> None:
     alice, bob, _ = three
     pings = conversation(alice, bob, 6)
     assert talk(alice, bob, 2).wait(30) == 0

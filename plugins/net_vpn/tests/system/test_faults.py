@@ -100,9 +100,7 @@ def bad_line(lab: Any, run: Any) -> Any:
         line.kill()
 
 
-def test_a_tcp_stream_arrives_intact_over_a_link_that_drops_reorders_and_corrupts_datagrams(
-    bad_line: Any, wait: Any, talk: Any
-) -> None:
+def test_a_tcp_stream_arrives_intact_over_a_faulty_link(bad_line: Any, wait: Any, talk: Any) -> None:
     alice, bob = bad_line
     pids = [machine.status["pid"] for machine in bad_line]
     talkers = [talk(alice, bob, 6), talk(bob, alice, 6)]
@@ -124,7 +122,9 @@ def test_a_tcp_stream_survives_session_renewals(lab: Any, talk: Any) -> None:
 
 
 @pytest.mark.parametrize("sender", [0, 1])
-def test_a_tcp_stream_survives_a_killed_data_plane(lab: Any, wait: Any, talk: Any, sender: int) -> None:
+def test_a_tcp_stream_survives_when_the_data_plane_process_is_killed(
+    lab: Any, wait: Any, talk: Any, sender: int
+) -> None:
     machines = two(lab)
     talker = talk(*machines, 5)
     time.sleep(1)

@@ -47,7 +47,7 @@ while True:
 """
 
 
-def test_peers_exchange_packets_renew_sessions_and_connect_during_a_handshake_flood(lab: Any, wait: Any) -> None:
+def test_the_vpn_keeps_working_during_a_handshake_flood(lab: Any, wait: Any) -> None:
     alice, bob, eve = (lab.add() for _ in range(3))
     for machine in (alice, bob):
         machine.start(timing=QUICK)

@@ -187,7 +187,7 @@ def test_tcp_works_in_both_directions_with_wireguard_go(alice: Any, stock: Stock
     assert not {name for name in alice.status["drops"] if "unseal" in name or "replayed" in name}
 
 
-def test_a_transfer_with_wireguard_go_loses_nothing_when_we_renew_sessions(alice: Any, stock: Stock, wait: Any) -> None:
+def test_renewing_sessions_with_wireguard_go_loses_no_data(alice: Any, stock: Stock, wait: Any) -> None:
     stock.say_in_ledger()
     alice.start(timing=QUICK)
     stock.start(alice)
@@ -279,7 +279,7 @@ def catching(machine: Any, kind: int, destination: str) -> Iterator[Callable[[],
         yield lambda: bytes.fromhex(catcher.communicate(timeout=20)[0].strip())
 
 
-def test_we_answer_the_cookie_challenge_of_wireguard_go_under_load(
+def test_a_node_answers_the_cookie_challenge_of_an_overloaded_wireguard_go(
     lab: Any, alice: Any, stock: Stock, wait: Any
 ) -> None:
     eve = lab.add()
@@ -297,7 +297,9 @@ def test_we_answer_the_cookie_challenge_of_wireguard_go_under_load(
     assert "vpn_unseal" not in alice.status["drops"]
 
 
-def test_wireguard_go_answers_our_cookie_challenge_under_load(lab: Any, alice: Any, stock: Stock, wait: Any) -> None:
+def test_wireguard_go_answers_the_cookie_challenge_of_an_overloaded_node(
+    lab: Any, alice: Any, stock: Stock, wait: Any
+) -> None:
     eve = lab.add()
     stock.say_in_ledger(has_port=False)
     alice.start()

@@ -103,9 +103,7 @@ def offloads(machine: Any, wait: Any) -> dict[str, bool]:
 
 
 @pytest.mark.parametrize("missing", MISSING, ids=lambda missing: "-".join(missing) or "none")
-def test_tcp_and_udp_work_in_both_directions_with_any_offload_missing(
-    lab: Any, wait: Any, missing: dict[str, bool]
-) -> None:
+def test_tcp_and_udp_work_when_any_kernel_offload_is_unavailable(lab: Any, wait: Any, missing: dict[str, bool]) -> None:
     alice, bob = lab.add(), lab.add()
     alice.start(allowed=missing)
     bob.start()
@@ -132,7 +130,7 @@ def test_a_plain_wireguard_peer_receives_complete_packets(lab: Any, wait: Any) -
     assert not alice.status["drops"].keys() & {"vpn_tun_refused", "vpn_malformed", "vpn_unseal", "vpn_replayed"}
 
 
-def test_datagrams_are_sized_for_an_ipv6_underlay(lab: Any, wait: Any) -> None:
+def test_the_datagram_size_leaves_room_for_ipv6_underlay_headers(lab: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     for machine in (alice, bob):
         machine.run("ip", "addr", "del", f"{machine.underlay}/24", "dev", "eth0")

@@ -62,9 +62,7 @@ def transfer(one: Any, other: Any) -> float:
             server.kill()
 
 
-def test_two_nodes_use_a_relay_and_switch_to_the_direct_path_when_the_firewall_opens(
-    lab: Any, run: Any, wait: Any
-) -> None:
+def test_relayed_nodes_switch_to_the_direct_path_when_the_firewall_opens(lab: Any, run: Any, wait: Any) -> None:
     alice, bob, carol = (lab.add() for _ in range(3))
     for one, other in ((alice, bob), (bob, alice)):
         forbid(run, one, other)
@@ -117,7 +115,7 @@ def test_traffic_moves_to_another_relay_when_the_relay_is_killed(lab: Any, run: 
 
 
 @pytest.mark.parametrize(("here", "there"), [(1280, 1280), (1400, 1400), (9000, 9000), (9000, 1400), (1500, 1280)])
-def test_an_underlay_of_any_mtu_works_without_configuration(lab: Any, wait: Any, here: int, there: int) -> None:
+def test_the_vpn_adapts_to_the_underlay_mtu_without_configuration(lab: Any, wait: Any, here: int, there: int) -> None:
     """If the two MTUs differ, the switch silently drops oversized frames (a PMTU black hole)."""
     alice, bob = lab.add(here), lab.add(there)
     for machine in (alice, bob):

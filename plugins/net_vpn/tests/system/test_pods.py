@@ -125,7 +125,7 @@ def test_pod_traffic_continues_after_a_vpn_setting_changes(pods: Any, wait: Any)
     assert "mtu 1400" in two.run("ip", "link", "show", "kairos0")
 
 
-def test_the_interface_remains_after_an_orphaned_data_plane_exits(pods: Any, wait: Any) -> None:
+def test_the_vpn_interface_remains_after_a_data_plane_without_an_agent_exits(pods: Any, wait: Any) -> None:
     one, two = pods
     pid = two.status["pid"]
     two.stop()
@@ -136,7 +136,7 @@ def test_the_interface_remains_after_an_orphaned_data_plane_exits(pods: Any, wai
     wait(lambda: pod_answers(one, two), 5, "pods answer")
 
 
-def test_without_kubernetes_a_stopped_agent_deletes_the_interface(pods: Any) -> None:
+def test_stopping_the_agent_deletes_the_interface_if_kubernetes_is_not_running(pods: Any) -> None:
     two = pods[1]
     two.stop()
     two.start(needed=False)
@@ -182,7 +182,7 @@ def test_no_pod_packets_are_lost_while_agents_restart(routed: Any, wait: Any) ->
     assert routes_of(one) == ["10.42.2.0/25", "10.42.2.128/25"]
 
 
-def test_pod_routes_are_restored_on_a_new_interface_and_removed_when_kubernetes_stops(routed: Any, wait: Any) -> None:
+def test_pod_routes_are_restored_when_the_vpn_interface_is_recreated(routed: Any, wait: Any) -> None:
     one, two = routed
     one.run("ip", "link", "delete", "kairos0")
     wait(lambda: len(routes_of(one)) == 2 and pod_answers(one, two), 10, "the routes are back, though flannel is not")
@@ -221,7 +221,7 @@ def test_a_node_cannot_claim_the_pod_network_of_a_node_that_publishes_none(lab: 
         assert not watched(one, two).lost()
 
 
-def test_without_a_fallback_pod_routes_survive_an_overlap_and_a_restart(lab: Any, run: Any, wait: Any) -> None:
+def test_pod_routes_survive_an_agent_restart_when_flannel_provides_no_fallback(lab: Any, run: Any, wait: Any) -> None:
     with machines_with_pods(lab, run, knows=(False, False), strict=True) as (one, two):
         one.run("ip", "address", "add", "10.42.200.1/24", "dev", "eth0")
         for machine, other in ((one, two), (two, one)):

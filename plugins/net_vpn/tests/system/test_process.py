@@ -41,7 +41,7 @@ def test_the_data_plane_drops_all_privileges(three: Any) -> None:
         assert "could not drop all privileges" not in machine.log.read_text()
 
 
-def test_the_data_plane_writes_no_core_dump_and_other_processes_cannot_read_its_memory(three: Any) -> None:
+def test_the_data_planes_memory_is_protected_from_core_dumps_and_other_processes(three: Any) -> None:
     pid = three[0].status["pid"]
     (cores,) = [line for line in Path(f"/proc/{pid}/limits").read_text().splitlines() if "core file" in line]
     assert cores.split()[4:6] == ["0", "0"]
@@ -53,7 +53,7 @@ def test_the_data_plane_writes_no_core_dump_and_other_processes_cannot_read_its_
     assert own.returncode == 0
 
 
-def test_the_data_plane_holds_no_descriptors_except_its_device_sockets_and_log(three: Any) -> None:
+def test_the_data_plane_holds_only_the_file_descriptors_that_it_needs(three: Any) -> None:
     pid = three[0].status["pid"]
     held = sorted(str(Path(link).readlink()).split(":")[0] for link in Path(f"/proc/{pid}/fd").iterdir())
     assert held.count("/dev/net/tun") == 1
@@ -81,7 +81,7 @@ def test_traffic_continues_while_the_agent_is_killed_and_restarted(three: Any, w
     assert bob.drops("vpn_dataplane_died") == 0
 
 
-def test_a_data_plane_that_was_taken_over_is_still_supervised_and_updated(three: Any, wait: Any) -> None:
+def test_a_restarted_agent_supervises_the_data_plane_that_it_took_over(three: Any, wait: Any) -> None:
     alice, bob, carol = three
     pid = bob.status["pid"]
     bob.kill()
@@ -121,7 +121,7 @@ def test_an_agent_with_the_vpn_disabled_stops_the_leftover_data_plane(three: Any
     assert not bob.has_interface()
 
 
-def test_a_data_plane_without_an_agent_exits_after_its_linger_time(lab: Any, wait: Any) -> None:
+def test_a_data_plane_without_an_agent_exits_after_a_grace_period(lab: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     alice.start(timing={"linger": 2.0})
     bob.start()

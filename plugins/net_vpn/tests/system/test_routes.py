@@ -104,7 +104,7 @@ def routes_of(machine: Any) -> list[str]:
 # -- IPv6
 
 
-def test_ipv6_between_nodes_carries_pings_of_all_sizes_and_tcp(three: Any, start: Any) -> None:
+def test_pings_and_tcp_work_between_nodes_over_ipv6(three: Any, start: Any) -> None:
     alice, bob, carol = three
     addresses = [ipv6_of(machine) for machine in three]
     assert len({address.rpartition(":a01:")[0] for address in addresses}) == 1
@@ -127,7 +127,7 @@ def test_a_forged_ipv6_source_is_dropped_and_counted(three: Any, wait: Any) -> N
 
 
 @pytest.mark.parametrize("how", ["by a setting", "by the kernel"])
-def test_a_node_without_ipv6_is_reachable_by_ipv4_and_logs_when_the_kernel_lacks_it(lab: Any, how: str) -> None:
+def test_a_node_without_ipv6_is_still_reachable_by_ipv4(lab: Any, how: str) -> None:
     alice, bob = lab.add(), lab.add()
     if how == "by the kernel":
         alice.run("sysctl", "-qw", "net.ipv6.conf.default.disable_ipv6=1")
@@ -188,7 +188,7 @@ def test_a_directly_connected_subnet_is_not_routed_into_the_tunnel(lab: Any, sit
     assert routes_of(alice) == []
 
 
-def test_a_node_with_routes_warns_when_ip_forwarding_is_off(lab: Any) -> None:
+def test_a_node_that_advertises_routes_warns_when_ip_forwarding_is_off(lab: Any) -> None:
     bob = lab.add()
     bob.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
     bob.start(routes=[SITE])
@@ -196,7 +196,7 @@ def test_a_node_with_routes_warns_when_ip_forwarding_is_off(lab: Any) -> None:
     assert bob.run("sysctl", "-n", "net.ipv4.ip_forward") == "0\n"
 
 
-def test_a_subnet_route_fails_over_and_replies_are_accepted_from_either_router(lab: Any, site: Any, wait: Any) -> None:
+def test_a_subnet_route_fails_over_to_another_router(lab: Any, site: Any, wait: Any) -> None:
     alice, *routers = machines = [lab.add() for _ in range(3)]
     first, second = sorted(routers, key=lambda machine: Identity(bytes([machine.number]) * 32).peer_id)
     for machine in routers:
@@ -220,7 +220,7 @@ def test_a_subnet_route_fails_over_and_replies_are_accepted_from_either_router(l
     assert len(machines) == 3
 
 
-def test_routes_survive_a_data_plane_restart_and_are_restored_on_a_new_device(lab: Any, site: Any, wait: Any) -> None:
+def test_subnet_routes_survive_a_data_plane_restart(lab: Any, site: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     site.join(bob)
     site.leave_through(bob)
@@ -290,7 +290,7 @@ def test_a_host_behind_a_node_is_also_reachable_by_ipv6(lab: Any, site: Any, wai
 # -- the router
 
 
-def test_packets_without_another_route_go_to_the_node_in_env_router(lab: Any, site: Any, wait: Any) -> None:
+def test_packets_without_a_specific_route_go_to_the_configured_router_node(lab: Any, site: Any, wait: Any) -> None:
     alice, bob, carol = (lab.add() for _ in range(3))
     site.join(bob)
     site.leave_through(bob)

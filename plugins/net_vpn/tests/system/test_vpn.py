@@ -68,7 +68,7 @@ def test_a_forged_source_address_is_dropped_and_counted(three: Any, wait: Any) -
     assert eve.pings(bob)
 
 
-def test_malicious_datagrams_are_counted_by_drop_reason_and_cause_no_crash(lab: Any, wait: Any) -> None:
+def test_malicious_datagrams_are_dropped_without_crashing_the_data_plane(lab: Any, wait: Any) -> None:
     alice, bob, eve = (lab.add() for _ in range(3))
     alice.start()
     bob.start(records=False)  # so alice's pings are of WireGuard's type 4
@@ -106,7 +106,7 @@ def test_malicious_datagrams_are_counted_by_drop_reason_and_cause_no_crash(lab: 
     assert bob.status["pid"] == pid
 
 
-def test_a_killed_data_plane_is_back_within_five_seconds_on_the_same_device_and_port(three: Any, wait: Any) -> None:
+def test_a_killed_data_plane_is_restarted_within_five_seconds(three: Any, wait: Any) -> None:
     alice, bob, carol = three
     for victim, other in ((bob, alice), (alice, bob), (carol, alice)):
         device, port, pid = (
@@ -125,7 +125,7 @@ def test_a_killed_data_plane_is_back_within_five_seconds_on_the_same_device_and_
         wait(lambda victim=victim: victim.drops("vpn_dataplane_died") == 1, 10, "counted")
 
 
-def test_an_agent_that_restarts_long_after_a_kill_reuses_its_port(three: Any, wait: Any) -> None:
+def test_an_agent_restarted_long_after_being_killed_reuses_its_vpn_port(three: Any, wait: Any) -> None:
     alice, bob, _ = three
     bob.stop()
     bob.start(timing={"linger": 0.5})
@@ -145,7 +145,7 @@ def test_a_deleted_tun_device_is_recreated(three: Any, wait: Any) -> None:
     alice.reaches(bob, 5)
 
 
-def test_a_clean_shutdown_removes_everything_and_the_next_start_reuses_the_port(three: Any) -> None:
+def test_a_clean_shutdown_removes_the_vpn_from_the_machine(three: Any) -> None:
     _, bob, _ = three
     pid, port = bob.status["pid"], bob.entry["port"]
     bob.stop()
@@ -214,7 +214,7 @@ def test_the_error_for_an_interface_name_in_use_suggests_a_fix(lab: Any) -> None
     assert "p2p.vpn.interface" in str(failed.value)
 
 
-def test_no_secret_is_in_arguments_environment_or_log(three: Any) -> None:
+def test_no_secret_appears_in_process_arguments_environment_or_logs(three: Any) -> None:
     for machine in three:
         identity = Identity(bytes([machine.number]) * 32)
         secrets = [identity.exchange_key("vpn").private_bytes_raw(), SharedLedger().secret("vpn psk")]

@@ -1,4 +1,4 @@
-"""Interfaces, addresses and routes in a real kernel, on a bridge: most kernels of test machines have no WireGuard.
+"""Tests interfaces, addresses and routes in a real kernel. A bridge replaces WireGuard, which most test machines lack.
 
 WireGuard's own part is in `tests/vm/test_net_wireguard.py`.
 """
@@ -27,7 +27,7 @@ device = interface.Interface(settings)
 
 
 def in_namespace(script: str) -> str:
-    """Run a script with the interface kairos0 in a network namespace of its own; any warning is an error."""
+    """Run a script in a new network namespace that has the interface kairos0. Any warning is treated as an error."""
     if os.geteuid() != 0:
         pytest.skip("network namespaces need root")
     command = ["unshare", "--net", sys.executable, "-W", "error", "-c", BEGIN + script]
@@ -36,7 +36,7 @@ def in_namespace(script: str) -> str:
     return done.stdout
 
 
-def test_addresses_and_routes_converge_to_the_desired_ones() -> None:
+def test_the_interface_gets_exactly_the_desired_addresses_and_routes() -> None:
     output = in_namespace("""
 for number in (2, 2, 3):
     interface._set_addresses(replace(settings, addresses=(ip_interface(f"10.1.0.{number}/24"), addresses[1])))
@@ -52,7 +52,7 @@ print([str(prefix.network_address) for prefix in netlink.owned_routes("kairos0")
     assert output.splitlines() == ["['10.1.0.3', 'fd00::1']", taken, taken, "{}", "['10.42.1.0']"]
 
 
-def test_routes_get_their_source_address_and_the_gateways_of_other_routes_are_read() -> None:
+def test_routes_are_added_with_their_configured_source_address() -> None:
     output = in_namespace("""
 interface._set_addresses(replace(settings, addresses=(addresses[0], ip_interface("10.42.0.0/32"))))
 netlink.configure_interface("kairos0", up=True)

@@ -1,4 +1,4 @@
-"""Connection IDs that prove that a peer can receive at its source address.
+"""Validates a peer's source address: the peer must echo a connection ID that was sent to that address.
 
 An ID contains a keyed hash of the address, like TCP's SYN cookies (RFC 4987, 3.6) and QUIC's Retry (RFC 9000, 8.1).
 Until the peer returns it, no state is stored for the peer, and no reply is larger than its request.
@@ -26,7 +26,7 @@ class AddressValidator:
         self._secret = secret
 
     def prove(self, name: bytes, source: Address, now: float) -> bytes:
-        """Return the full connection ID for an OPEN request, whose `name` holds the client's part."""
+        """Return the full connection ID for an OPEN request. `name` starts with the nonce that the client chose."""
         return self._make(name[:NONCE], source, int(now / VALID_FOR))
 
     def is_proof(self, name: bytes, source: Address, now: float) -> bool:

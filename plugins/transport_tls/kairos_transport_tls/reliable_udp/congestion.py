@@ -43,7 +43,7 @@ class Congestion:
         self._losses, self._before = 0, (self.window, self._threshold)  # losses in this recovery; the state before it
 
     def acknowledged(self, sent_at: float, *, has_queue: bool) -> None:
-        """Grow the window: by one per segment in slow start (which queueing delay ends), then by one per round trip."""
+        """Grow the window by a segment per ACK in slow start (until queueing delay appears), then per round trip."""
         self._ignorable_losses = min(_MAX_IGNORED_LOSSES, self._ignorable_losses + TOLERATED_LOSS)
         if has_queue:
             self._threshold = min(self._threshold, self.window)
@@ -51,7 +51,7 @@ class Congestion:
             self.window += 1 if self.window < self._threshold else 1 / self.window
 
     def lost(self, sent_at: float, now: float, *, has_queue: bool) -> None:
-        """Shrink the window for a lost segment, only once for all segments that were in flight together."""
+        """Shrink the congestion window after a loss. Losses of segments that were in flight together count once."""
         if sent_at <= self._recovering_since:
             self._losses += 1
         elif self._ignorable_losses >= 1 and not has_queue:
@@ -62,19 +62,19 @@ class Congestion:
             self.window = self._threshold = max(_LEAST_WINDOW, self.window * _AFTER_LOSS)
 
     def found(self) -> None:
-        """Undo a loss that turned out to be reordering (RFC 4015)."""
+        """Undo the reduction of the congestion window when a segment was only reordered, not lost (RFC 4015)."""
         if self._losses == 1:
             self.window, self._threshold = max(self.window, self._before[0]), self._before[1]
         self._losses = max(0, self._losses - 1)
 
     def collapsed(self) -> None:
-        """Reset the window after persistent congestion: a long time without any acknowledgement (RFC 9002, 7.6)."""
+        """Reset the congestion window after a long time without any ACK (persistent congestion; RFC 9002, 7.6)."""
         self._threshold = max(_LEAST_WINDOW, min(self._threshold, self.window * _AFTER_LOSS))
         self.window, self._recovering_since = _LEAST_WINDOW, -math.inf
 
 
 class Pacer:
-    """Spreads the segments of a window over the round trip, in bursts of `BURST` at most."""
+    """Spreads the segments of a congestion window over one round trip, in bursts of at most `BURST` segments."""
 
     def __init__(self) -> None:
         self._interval, self._whole_at = 0.0, -math.inf  # the second: when a full burst may be sent again
@@ -86,5 +86,5 @@ class Pacer:
 
     @property
     def opens_at(self) -> float:
-        """When the next segment may be sent."""
+        """The earliest time at which the next segment may be sent."""
         return self._whole_at - (BURST - 1) * self._interval

@@ -1,4 +1,4 @@
-"""A reliable UDP connection: an ordered byte stream in both directions. Pure.
+"""A reliable UDP connection: an ordered byte stream in both directions. No I/O.
 
 The application calls `write` and `read`, the network calls `receive`, and a timer calls `handle_timer` at `next_timer`.
 After each of these, send what `datagrams_to_send` yields.
@@ -46,7 +46,7 @@ class UdpConnection:
         return self._sender.unsent
 
     def read(self, size: int) -> bytes:
-        """Return up to about `size` received bytes. Requires `has_unread`."""
+        """Return received bytes, up to about `size`. Call this only if `has_unread` is true."""
         return self._receiver.read(size)
 
     @property
@@ -60,7 +60,7 @@ class UdpConnection:
     # -- the network's side -----------------------------------------------------------------------------------------
 
     def receive(self, kind: Type, body: bytes, now: float) -> None:
-        """Handle the body of a datagram. Raises ProtocolError if it is dropped."""
+        """Handle the body of a received datagram. Raises ProtocolError if the datagram must be dropped."""
         if kind is Type.END:
             self.is_over = True
             return
@@ -74,7 +74,7 @@ class UdpConnection:
             self._receiver.pinged(message)
 
     def next_timer(self) -> float:
-        """Return when to call `handle_timer`, unless another event comes first."""
+        """Return the time at which `handle_timer` must be called, unless another event comes first."""
         if self.is_over:
             return math.inf
         ping_at = max(self._received_at + _KEEPALIVE, self._pinged_at + _KEEPALIVE / 2)

@@ -1,4 +1,4 @@
-"""A reliable UDP connection as an asyncio transport, so that TLS can use it like a TCP connection."""
+"""Wraps a reliable UDP connection in an asyncio transport, so that TLS can use it like a TCP connection."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class UdpConnectionDriver(asyncio.Transport):
     _start_tls_compatible = True
 
     def __init__(self, pipe: UdpConnection, send: Callable[[bytes], None], when_over: Callable[[], None]) -> None:
-        """`send` sends a datagram. `when_over` is called once the connection is closed and its data is delivered."""
+        """Wrap a connection. `send` sends a datagram; `when_over` is called after it closes and its data is read."""
         super().__init__()
         self._connection, self._send, self._when_over = pipe, send, when_over
         self._loop = asyncio.get_running_loop()
@@ -39,7 +39,7 @@ class UdpConnectionDriver(asyncio.Transport):
     # -- the network's side -----------------------------------------------------------------------------------------
 
     def receive(self, kind: Type, body: bytes) -> None:
-        """Handle a datagram. Raises ProtocolError if it is dropped."""
+        """Handle a received datagram. Raises ProtocolError if the datagram must be dropped."""
         self._schedule_step()
         self._connection.receive(kind, body, self._loop.time())
 
@@ -144,14 +144,14 @@ class UdpConnectionDriver(asyncio.Transport):
         return self._is_closing
 
     def close(self) -> None:
-        """Detach the protocol. As with a closed TCP socket, data that was already written is still delivered."""
+        """Close the connection. As with a TCP socket, data that was already written is still delivered."""
         if not self._is_closing:
             self._connection.close(self._loop.time())
             self._schedule_step()
             self._detach()
 
     def abort(self) -> None:
-        """Same as `close`: with TCP, the data queued here would already be in the kernel."""
+        """Close the connection like `close`. Queued data is still sent, as data in a kernel TCP buffer would be."""
         self.close()
 
     def _force_close(self, error: BaseException | None) -> None:

@@ -1,4 +1,4 @@
-"""The reliable UDP connections of a node: opens and accepts them, and dispatches their datagrams."""
+"""Opens and accepts a node's reliable UDP connections, and passes each received datagram to its connection."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class UdpEndpoint:
             driver.stop()
 
     def receive(self, datagram: bytes, source: Address) -> None:
-        """Handle a datagram that starts with `KIND`. Invalid ones are counted as drops."""
+        """Handle a received reliable UDP datagram (first byte `KIND`). An invalid datagram is counted as a drop."""
         try:
             head, body = decode_head(datagram)
             driver = self._drivers.get((source, head.id, head.by_opener))
@@ -88,7 +88,7 @@ class UdpEndpoint:
             self._host.dropped(error.drop)
 
     def _receive_first(self, head: Head, body: bytes, source: Address) -> None:
-        """Handle a datagram without an existing connection. A reply is never larger than the datagram."""
+        """Handle a datagram that belongs to no open connection. The reply is never larger than that datagram."""
         now = self._loop.time()
         if head.type is Type.OPEN and head.by_opener:
             name = self._validator.prove(head.id, source, now)

@@ -28,7 +28,7 @@ class Receiver:
         self._must_acknowledge = False
 
     def receive(self, segment: Segment) -> None:
-        """Store a segment. Raises ProtocolError (replayed, beyond_window); an acknowledgement is due even then."""
+        """Store a segment. A duplicate or out-of-window segment raises ProtocolError, but still causes an ACK."""
         self.pinged(segment.serial)
         ahead = segment.number - self._expected
         if ahead < 0 or segment.number in self._early:
@@ -43,7 +43,7 @@ class Receiver:
             self._arrived >>= 1
 
     def pinged(self, serial: int) -> None:
-        """Record a datagram that must be acknowledged."""
+        """Note that the datagram with this serial number has arrived and must be acknowledged."""
         self._latest, self._must_acknowledge = max(self._latest, serial), True
 
     @property
@@ -51,7 +51,7 @@ class Receiver:
         return bool(self._unread)
 
     def read(self, size: int) -> bytes:
-        """Return up to about `size` bytes, which frees space in the receive window."""
+        """Return received bytes, up to about `size`. Reading frees space in the receive window."""
         pieces = [self._unread.popleft()]
         size -= len(pieces[0])
         while self._unread and size > 0:

@@ -46,10 +46,10 @@ class RoundTrip:
 
     @property
     def until_lost(self) -> float:
-        """Seconds after which a segment counts as lost, if a later one was acknowledged (RFC 9002, 6.1.2)."""
+        """The seconds after which a segment counts as lost if a later segment was acknowledged (RFC 9002, 6.1.2)."""
         return max(9 / 8 * max(self.smoothed, self._latest), _GRANULARITY)
 
     @property
     def until_probe(self) -> float:
-        """The probe timeout: seconds without an acknowledgement before sending again (RFC 9002, 6.2.1)."""
+        """The probe timeout: the seconds to wait for an acknowledgement before retransmitting (RFC 9002, 6.2.1)."""
         return self.smoothed + max(4 * self._variation, _GRANULARITY) + MAX_ACK_DELAY

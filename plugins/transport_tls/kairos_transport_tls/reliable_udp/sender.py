@@ -1,4 +1,4 @@
-"""Splits the stream into segments, and retransmits each until it is acknowledged (RFC 9002, counted in segments)."""
+"""Splits a byte stream into segments, and retransmits each until it is acknowledged (RFC 9002, counting segments)."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Sender:
         self._sent_at, self._lost_at = -math.inf, math.inf
 
     def write(self, data: bytes) -> None:
-        """Add bytes to the stream."""
+        """Queue bytes for sending."""
         self._unsent += data
 
     @property
@@ -119,7 +119,7 @@ class Sender:
     # -- timers and sending
 
     def next_timer(self) -> float:
-        """Return when to call `handle_timer`, and then `segments_to_send`."""
+        """Return the time at which `handle_timer` and then `segments_to_send` must be called."""
         timer = min(self._lost_at, self._probe_at)
         return min(timer, self._pacer.opens_at) if self._has_next else timer
 
@@ -131,7 +131,7 @@ class Sender:
         return self._sent_at + min(self.round_trip.until_probe * (1 << self._probes), _MAX_PROBE_PAUSE)
 
     def handle_timer(self, now: float) -> None:
-        """Detect lost segments, or schedule a probe."""
+        """Handle an expired timer: mark overdue segments as lost, or schedule a probe if no ACK has arrived."""
         if now >= self._lost_at:
             self._find_lost(now)
         elif now >= self._probe_at:
@@ -142,7 +142,7 @@ class Sender:
 
     @property
     def _has_next(self) -> bool:
-        """Whether a segment is waiting, and both the congestion window and the receive window allow it."""
+        """Whether a segment is waiting to be sent, and both the congestion and receive windows have room for it."""
         is_there = bool(self._lost) or (bool(self._unsent) and self._number < self._limit)
         return is_there and len(self._flight) < self._congestion.window
 
@@ -170,10 +170,10 @@ class Sender:
 
     @property
     def is_asking(self) -> bool:
-        """Whether a PING must request a window update, because no segment in flight will trigger one."""
+        """Whether a PING must be sent to get a receive window update, because no segment in flight will cause one."""
         return self._is_probing
 
     def ping(self, now: float) -> int:
-        """Return the serial number for a datagram that is sent now and requires an acknowledgement."""
+        """Allocate the next serial number, for an outgoing datagram that the peer must acknowledge."""
         self._serial, self._sent_at, self._is_probing = self._serial + 1, now, False
         return self._serial

@@ -51,13 +51,13 @@ class Head:
     by_opener: bool
 
     def encode(self) -> bytes:
-        """Encode the header. For types without a body, this is the whole datagram."""
+        """Encode the header. For a datagram type that has no body, the header is the whole datagram."""
         return _HEAD.pack(KIND, self.type | (_BY_OPENER if self.by_opener else 0), self.id)
 
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """A piece of the stream."""
+    """A numbered piece of the byte stream, sent in one reliable UDP datagram."""
 
     serial: int
     """Counts the datagrams of one end. A retransmitted segment gets a new serial number (RFC 9002, 4.2)."""
@@ -71,7 +71,7 @@ class Segment:
 
 @dataclass(frozen=True, slots=True)
 class Acknowledgement:
-    """Reports the received segments and the receive window to the sender."""
+    """An ACK message, which tells the sender the received segments and the receive window."""
 
     latest: int
     """The highest serial number received."""
@@ -88,7 +88,7 @@ class Acknowledgement:
 
 
 def encode_ping(serial: int) -> bytes:
-    """Return the body of a PING."""
+    """Return the encoded body of a PING datagram."""
     return _PING.pack(serial)
 
 
