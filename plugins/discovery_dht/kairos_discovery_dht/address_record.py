@@ -1,4 +1,4 @@
-"""The address list: a mutable DHT item (BEP 44) with the members' addresses. Only members can read or write it.
+"""The address list: a mutable DHT item (BEP 44) that holds node addresses. Reading or writing it needs the token.
 
 Its key pair is derived from the token and an epoch's rendezvous name, and its DHT target from the public key. Without
 the token, two lists cannot be linked to each other or to a network. The list has no owner: a member merges its record
@@ -51,7 +51,7 @@ same number, DHT nodes would store different lists, and no member would notice."
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The record of a member: its address, or None once the member has left."""
+    """One member's entry in an address list: its address, or None once the member has left."""
 
     who: bytes
     since: int
@@ -59,7 +59,7 @@ class Record:
 
 
 class AddressList:
-    """This node's copy of the address list for one epoch."""
+    """This node's copy of the DHT item that lists the members' addresses for one time period (epoch)."""
 
     def __init__(self, secret: bytes) -> None:
         """`secret` is 32 bytes that only members can derive; each epoch has its own."""
@@ -82,7 +82,7 @@ class AddressList:
         return f"AddressList({self.target.hex()[:8]}, {len(self.records)} records)"
 
     def read(self, item: Mapping[bytes, Value]) -> bool:
-        """Merge an item from a DHT node. Return False if it was not written by a member."""
+        """Merge an item that a DHT node returned into this list. Return False if no member wrote the item."""
         text, version = self._decrypt(item), item.get(b"seq")
         if text is None or not isinstance(version, int):
             return False
@@ -96,11 +96,11 @@ class AddressList:
 
     @property
     def is_written(self) -> bool:
-        """Whether the newest version holds all the records and relays that we know."""
+        """True if the newest signed version of this list holds all the addresses and relays that this node knows."""
         return self._written == (self.records, self.relays)
 
     def add(self, *records: Record) -> None:
-        """Merge records. If they do not fit, records of members that have left are dropped first, then the oldest."""
+        """Merge entries into the list. If it is full, drop entries of departed members first, then the oldest."""
         for record in records:
             known = self.records.get(record.who)
             if known is None or known.since < record.since:
@@ -114,7 +114,7 @@ class AddressList:
         self.records = dict(islice(self.records.items(), MAX_RECORDS - len(self.relays.pieces())))
 
     def name_relays(self, addresses: Iterable[str]) -> None:
-        """Replace the relay list, using the newest record's timestamp. With no addresses, keep the old list."""
+        """Replace the relay addresses, dated with the newest entry's timestamp. Empty `addresses` change nothing."""
         self.relays = max(self.relays, RelayList.fitting(max(self._newest, self.relays.since + 1), addresses))
         self.add()
 
@@ -123,13 +123,13 @@ class AddressList:
         return max((record.since for record in self.records.values()), default=0)
 
     def others(self, who: bytes, *aliases: bytes) -> int:
-        """Count the other members whose records are not stale."""
+        """Count the other members whose entries in this address list are not stale."""
         newest = self._newest
         current = (record for record in self.records.values() if record.address and record.since >= newest - RECENT)
         return sum(record.who not in (who, *aliases) for record in current)
 
     def write(self, nonce: bytes, chance: int) -> None:
-        """Encrypt and sign the next version into `item`. `nonce` is 12 random bytes, `chance` a random number."""
+        """Encrypt and sign the list's next version into `item`. `nonce` is 12 random bytes, `chance` a random int."""
         self.version = min((self.version // STEP + 1) * STEP + chance % STEP, MAX_VERSION)
         slots = [*map(_packed, self.records.values()), *(bytes(WHO) + piece for piece in self.relays.pieces())]
         text = b"".join(slots).ljust(MAX_RECORDS * _RECORD.size, b"\0")
@@ -166,7 +166,7 @@ def _packed(record: Record) -> bytes:
 
 
 def _records(text: bytes) -> Iterable[Record]:
-    """Yield the records of a decrypted list, skipping invalid records and padding."""
+    """Yield the members' entries in a decrypted address list, skipping invalid entries and padding."""
     for who, since, host, port in _RECORD.iter_unpack(text):
         mapped = IPv6Address(host).ipv4_mapped
         address = unpack((mapped.packed if mapped else host) + port.to_bytes(2))

@@ -12,7 +12,7 @@ from kairos_discovery_dht.storage import Storage
 
 
 class BootstrapNode:
-    """Answers KRPC queries and sends none. It returns no other nodes, since members list them in `p2p.bootstrap`."""
+    """A DHT node that only answers queries. It refers to no other nodes: members list those in `p2p.bootstrap`."""
 
     def __init__(self) -> None:
         self._storage = Storage(secrets.token_bytes(ID), secrets.token_bytes(32), closest=lambda _target: ())

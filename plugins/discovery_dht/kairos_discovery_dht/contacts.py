@@ -30,11 +30,11 @@ class Contacts:
         return sum(len(table.contacts) for table in self._tables)
 
     def count(self, *, is_ipv6: bool) -> int:
-        """Return the number of nodes of one family."""
+        """Return the number of known DHT nodes in one address family."""
         return len(self._tables[is_ipv6].contacts)
 
     def set_own_id(self, me: bytes, *, is_ipv6: bool) -> None:
-        """Set this node's ID in one family. The routing table keeps more nodes near this ID."""
+        """Set this node's DHT ID for one address family. The routing table keeps more nodes near this ID."""
         self._tables[is_ipv6].set_own_id(me)
 
     def heard(self, node: Contact) -> None:
@@ -51,7 +51,7 @@ class Contacts:
         return [address for table in self._tables for address in table.latest]
 
     def closest(self, target: bytes, count: int = CLOSEST, *, is_ipv6: bool | None = None) -> Sequence[Contact]:
-        """Return the `count` nodes closest to a target, of one family or of each."""
+        """Return the `count` DHT nodes closest to a target ID, from one address family or from each."""
         goal = int.from_bytes(target)
         return [
             node

@@ -1,4 +1,4 @@
-"""The discovery `dht`. It imports the DHT node only if a DHT is enabled."""
+"""The discovery plugin `dht`. It imports the DHT code only if a DHT is enabled."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class DhtDiscovery(Discovery):
     """Finds peers in other IP networks through the public DHT, or through a private DHT that this node is part of."""
 
     def __init__(self, settings: DhtSettings | None = None, *, haste: float = 1.0) -> None:
-        """`haste` speeds up the clock by that factor, for tests."""
+        """Create the discovery plugin. Tests set `haste` to speed up its clock by that factor."""
         settings = settings or DhtSettings()
         self._reason = _reason_disabled(settings)
         self._policy = OWN if settings.bootstrap else PUBLIC
@@ -33,7 +33,7 @@ class DhtDiscovery(Discovery):
         self._driver: DhtDriver | None = None
 
     async def run(self, beacon: DiscoveryHost) -> None:
-        """Exchange addresses with peers through the DHT until cancelled; then mark this node's records as left.
+        """Exchange addresses with peers through the DHT until cancelled; then mark this node as departed in the DHT.
 
         Does nothing if no DHT is enabled. Raises NetworkError if the discovery host provides no socket.
         """

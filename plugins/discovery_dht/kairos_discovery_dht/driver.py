@@ -1,4 +1,4 @@
-"""The driver of the DHT node: runs it on the real socket, clock and disk."""
+"""Runs the DHT node's state machine with a real socket, clock and disk."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ CHECK_INTERVAL = 1.0
 
 
 class DhtDriver:
-    """Runs a `Rendezvous` on the real socket, clock and disk."""
+    """Runs the DHT node's state machine (`Rendezvous`) with a real socket, clock and disk."""
 
     def __init__(self, bootstrap: Sequence[str], beacon: DiscoveryHost, policy: Policy, haste: float) -> None:
         self._bootstrap, self._host, self._policy, self._haste = bootstrap, beacon, policy, haste
@@ -61,7 +61,7 @@ class DhtDriver:
         self._addresses: dict[str, tuple[Address, ...]] = {}
 
     async def run(self) -> None:
-        """Exchange addresses with peers until cancelled, then mark this node's records as left.
+        """Exchange addresses with peers until cancelled, then mark this node as departed in the DHT.
 
         Raises NetworkError if the discovery host provides no socket.
         """
@@ -96,7 +96,7 @@ class DhtDriver:
 
     @property
     def reachability(self) -> Reachability | None:
-        """The kind of NAT or firewall in front of this node; None until a DHT node has replied, or failed to."""
+        """The kind of NAT or firewall in front of this node; None until a DHT query is answered or times out."""
         if self._rendezvous.unanswered >= BLOCKED_AFTER:
             return Reachability.BLOCKED
         return (
@@ -109,7 +109,7 @@ class DhtDriver:
 
     @property
     def _needs_bootstrap(self) -> bool:
-        """Whether to resolve the bootstrap hosts. For IPv6 once is enough: many machines never reach a node there."""
+        """True if the bootstrap host names must be resolved. For IPv6, often unreachable, one lookup is enough."""
         if not self._policy.is_public or self._contacts.count(is_ipv6=False) < FEW:
             return True
         return self._contacts.count(is_ipv6=True) < FEW and len(self._addresses) < len(self._bootstrap)
@@ -221,7 +221,7 @@ def _read(file: Path | None) -> str:
 
 
 def _write(file: Path | None, contacts: Contacts, bootstrap: Sequence[str]) -> None:
-    """Save the known DHT nodes. A failure is only logged: the next start then queries `p2p.bootstrap` alone."""
+    """Save the known DHT nodes. A failure is only logged: a restarted agent then uses only `p2p.bootstrap`."""
     if file is None or not len(contacts):
         return
     new = file.with_name(f"{file.name}.new")

@@ -1,4 +1,4 @@
-"""The state per address family: IPv4 and IPv6 are separate DHTs (BEP 32). No I/O."""
+"""This node's DHT state for each address family: IPv4 and IPv6 are separate DHTs (BEP 32). No I/O."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ class Family:
 
     @property
     def outside(self) -> Address | None:
-        """Our external address, as the nodes of this family see it."""
+        """This node's external address, as the DHT nodes of this address family report it."""
         return self.questions.reports.address
 
     def entrance(self, mapped: Address | None) -> Address | None:
-        """Return the address to publish: the router's port mapping if there is no second NAT, or else `outside`."""
+        """Return the address to publish: the router's mapped port, or the address in `outside` behind a second NAT."""
         is_last = mapped is not None and self.outside is not None and mapped.host == self.outside.host
         return mapped if is_last else self.outside

@@ -150,7 +150,7 @@ _READERS: Mapping[bytes, Callable[[bytes, Mapping[bytes, Value]], Message | None
 
 
 def is_id(value: Value | None) -> bool:
-    """Return True if a value has the form of a node ID or a target."""
+    """Return True if a value has the format of a DHT node ID or of a lookup target."""
     return isinstance(value, bytes) and len(value) == ID
 
 
@@ -169,7 +169,7 @@ def pack(address: Address) -> bytes:
 
 
 def unpack(value: Value | None) -> Address | None:
-    """Read compact IP-address/port info; None for other bytes, and for an address that cannot be a DHT node's."""
+    """Decode a compact IP address and port. Return None if it is malformed or no DHT node can have it."""
     if not isinstance(value, bytes) or len(value) not in (6, 18):
         return None
     ip = IPv4Address(value[:4]) if len(value) == 6 else IPv6Address(value[:16])
@@ -180,7 +180,7 @@ def unpack(value: Value | None) -> Address | None:
 
 
 def pack_contacts(contacts: Sequence[Contact]) -> dict[bytes, Value]:
-    """Return the fields `nodes` and `nodes6` of a reply: compact node info (BEP 5, BEP 32)."""
+    """Encode DHT nodes as the reply fields `nodes` and `nodes6` (compact node info, BEP 5 and BEP 32)."""
     fields: dict[bytes, Value] = {}
     for name, is_ipv6 in ((b"nodes", False), (b"nodes6", True)):
         chosen = [node for node in contacts if node.address.is_ipv6 is is_ipv6]

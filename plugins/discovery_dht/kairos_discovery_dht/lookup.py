@@ -70,7 +70,7 @@ class _Candidate:
 
 
 class Lookup:
-    """The lookup of the nodes closest to a target."""
+    """One Kademlia lookup, which searches for the DHT nodes closest to a target ID."""
 
     def __init__(
         self,
@@ -123,7 +123,7 @@ class Lookup:
                     del self._known[each.contact.address]
 
     def is_done(self, now: float) -> bool:
-        """Return True if all responsive close nodes have replied."""
+        """Return True if the lookup is finished: all responsive nodes close to the target have replied."""
         candidates = self._candidates(now, self._time_to_wait)
         if self.asked >= MAX_ASKED:
             candidates = [each for each in candidates if each.asked is not None]
@@ -133,7 +133,7 @@ class Lookup:
 
     @property
     def has_answers(self) -> bool:
-        """Whether a node has replied."""
+        """True if any DHT node has replied during this lookup."""
         return any(each.has_answered for each in self._known.values())
 
     @property
@@ -142,13 +142,13 @@ class Lookup:
         return any(each.has_answered and address not in self.entries for address, each in self._known.items())
 
     def add(self, first: Iterable[Contact], entries: Collection[Address]) -> None:
-        """Add more initial nodes, and replace the list of bootstrap hosts."""
+        """Add more DHT nodes for the lookup to start from, and replace the list of bootstrap hosts."""
         self.entries = entries
         for contact in first:
             self._known.setdefault(contact.address, _Candidate(contact))
 
     def next_timer(self, now: float) -> float:
-        """Return when a silent node counts as late or lost: then the results of `next` and `is_done` may change."""
+        """Return the time when a pending query next becomes late or times out, which may change `next` or `is_done`."""
         moments = [self._end]
         for address, each in self._known.items():
             if each.asked is not None and not each.has_answered:
@@ -165,7 +165,7 @@ class Lookup:
         return {address for address, each in self._known.items() if each.is_awaited}
 
     def _unasked(self, now: float) -> _Candidate | None:
-        """Return the closest node that has not been queried, if there is room for a query."""
+        """Return the closest node that has not been queried yet; None if the query limits are reached."""
         candidates = self._candidates(now, self._time_to_replace)
         if self.asked >= MAX_ASKED or sum(each.is_awaited for each in candidates) >= PARALLEL:
             return None
@@ -193,7 +193,7 @@ class Lookup:
         return self._select(responsive)
 
     def _select(self, nearest: Iterable[_Candidate]) -> list[_Candidate]:
-        """Return the CLOSEST nodes with valid IDs, then those of the CLOSEST of all that have none.
+        """Return the CLOSEST nearest nodes with valid IDs, followed by any invalid-ID nodes among the nearest CLOSEST.
 
         Queries go out in this order, so that nodes with invented IDs cannot use up MAX_ASKED.
         """
@@ -216,6 +216,6 @@ class Lookup:
 
 
 def network_of(address: Address) -> str:
-    """Return the network that one customer of a provider usually has: /24, or /56 of IPv6."""
+    """Return the subnet of an address at the size that one ISP customer usually has: IPv4 /24 or IPv6 /56."""
     host = address.host.partition("%")[0]
     return str(ip_network((ip_address(host), 56 if address.is_ipv6 else 24), strict=False))

@@ -20,7 +20,7 @@ change sooner, but makes false reports more effective."""
 
 
 class Nat(StrEnum):
-    """The kind of NAT between this node and the others, as far as its peers are concerned (RFC 4787, section 4.1)."""
+    """The kind of NAT in front of this node, classified by its effect on peers (RFC 4787, section 4.1)."""
 
     UNKNOWN = "unknown"
     NONE = "none"
@@ -38,7 +38,7 @@ REACHABILITY = {
 
 
 class AddressReports:
-    """The reports of other hosts on our external address."""
+    """Collects the external addresses that other hosts report for this node."""
 
     def __init__(self) -> None:
         self.address: Address | None = None
@@ -61,7 +61,7 @@ class AddressReports:
 
     @property
     def steady(self) -> Address | None:
-        """The external address if peers can use it too; None behind a symmetric NAT, or without reports."""
+        """This node's external address if any peer can use it; None behind a symmetric NAT or if none is reported."""
         return self.address if self._kind in (Nat.SAME, Nat.UNKNOWN) and self._reports else None
 
     def finding(self, own_hosts: Container[str], port: int) -> Finding:

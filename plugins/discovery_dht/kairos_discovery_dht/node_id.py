@@ -26,7 +26,7 @@ def has_valid_id(node: Contact) -> bool:
 
 
 def _prefix(host: str, salt: int) -> int:
-    """Return the first 21 bits of the ID whose last byte is `salt`."""
+    """Compute the first 21 bits of a BEP 42 node ID, given that the ID's last byte is `salt`."""
     ip = ip_address(host.partition("%")[0])
     masked = bytearray(byte & mask for byte, mask in zip(ip.packed, _MASKS[ip.version], strict=False))
     masked[0] |= (salt & 7) << 5

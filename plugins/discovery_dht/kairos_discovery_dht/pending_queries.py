@@ -1,4 +1,4 @@
-"""The KRPC queries that await a reply, and this node's external address as the replies report it. No I/O."""
+"""Tracks the KRPC queries that await a reply, and the external address that replies report. No I/O."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class PendingQueries:
     """Sends KRPC queries, and gives each reply to the callback of its query."""
 
     def __init__(self, me: bytes, random: Random, to_one: int) -> None:
-        """`me` is this node's ID, `to_one` the limit on queries in ten seconds to one host."""
+        """`me` is this node's DHT ID. `to_one` is the maximum number of queries to one host in ten seconds."""
         self.me = me
         self.unsent: deque[tuple[bytes, Address]] = deque()
         """Datagrams to send; the driver removes them."""
@@ -48,7 +48,7 @@ class PendingQueries:
         now: float,
         then: Callable[[Reply, float], None] = lambda _, __: None,
     ) -> None:
-        """Send a query, unless the rate limit is reached; `then` gets the reply, if one comes."""
+        """Send a query, unless the rate limit is reached. The callback `then` receives the reply, if one arrives."""
         if not self._limiter.spend(address, now):
             return
         transaction = self._random.randbytes(4)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The services that this node gives to a DHT, and the rates of its queries."""
+    """The rules for this node in one DHT: whether it answers queries, and how often it sends its own."""
 
     is_public: bool
     """True for the public DHT. This node is then read-only (BEP 43): it stores nothing and answers no queries. The

@@ -14,7 +14,7 @@ site share one external address, so a lower per-host limit slows down discovery 
 
 
 class DatagramLimiter:
-    """Allows `each` datagrams per host and `whole` in total per window. It tracks at most `whole` hosts."""
+    """Limits datagrams per time window to `each` per host and `whole` in total. It tracks at most `whole` hosts."""
 
     def __init__(self, each: int, whole: int) -> None:
         self._each, self._whole, self._until = each, whole, float("-inf")

@@ -22,10 +22,10 @@ list is then retried, because the failure may be temporary and other members sti
 
 
 class RecordPoller:
-    """Polls one address list, and calls `found` with each address as soon as it is read."""
+    """Polls one address list in the DHT, and calls `found` with each member's address as soon as it is read."""
 
     def __init__(self, page: AddressList, questions: PendingQueries, found: Callable[[Address, bool], None]) -> None:
-        """`found` receives an address, and whether a member signed it: announcements (BEP 5) are not signed."""
+        """The callback `found` gets an address and whether a member signed it; BEP 5 announcements are unsigned."""
         self.page, self.due, self.rounds = page, 0.0, 0
         """`due` is when the next lookup begins, `rounds` the number of lookups since our address last changed."""
         self.is_answered = False
@@ -44,7 +44,7 @@ class RecordPoller:
         return self._lookup is not None
 
     def begin(self, known: Iterable[Contact], now: float, entries: Collection[Address] = ()) -> None:
-        """Start a lookup at the known nodes and the last lookup's results. `entries` are the bootstrap hosts."""
+        """Start a lookup from the known DHT nodes and the last lookup's results. `entries` are the bootstrap hosts."""
         target = self.page.announcement if self._uses_announcements else self.page.target
         first = [*known, *(contact for contact, _ in self._closest)]
         self._lookup = Lookup(target, first, entries, self._silent, needs_token=True)
@@ -52,7 +52,7 @@ class RecordPoller:
         self.proceed(now)
 
     def add(self, first: Iterable[Contact], entries: Collection[Address]) -> None:
-        """Add initial nodes to the running lookup, if it has had no reply yet."""
+        """Give the running lookup more DHT nodes to start from, if it has had no reply yet."""
         if self._lookup is not None and not self._lookup.has_answers:
             self._lookup.add(first, entries)
 
@@ -72,7 +72,7 @@ class RecordPoller:
         return self._lookup.is_done(now)
 
     def end(self, now: float, random: Random) -> None:
-        """Finish the lookup: write the list to nodes that lack it, or announce this node (BEP 5) if none stores it."""
+        """Finish the lookup: store the address list on nodes that lack it. If none stores it, announce (BEP 5)."""
         assert self._lookup is not None
         lookup, self._lookup = self._lookup, None
         closest, self._silent = lookup.closest(), lookup.silent()
@@ -108,7 +108,7 @@ class RecordPoller:
                 self._announced = now
 
     def next_timer(self, now: float) -> float:
-        """Return when `proceed` or the next lookup is due (monotonic seconds)."""
+        """Return the time (monotonic seconds) at which to call `proceed` or start the next lookup."""
         return self.due if self._lookup is None else self._lookup.next_timer(now)
 
     def tell(self) -> None:

@@ -1,4 +1,4 @@
-"""The relay addresses in an address list, for members that cannot reach any peer without a relay. No I/O.
+"""Encodes the relay addresses published in the DHT for members that can reach peers only through a relay. No I/O.
 
     since u32 | HOST:PORT of each relay in ASCII, with spaces between | zeros
 
@@ -26,7 +26,7 @@ class RelayList:
 
     @classmethod
     def fitting(cls, since: int, addresses: Iterable[str]) -> RelayList:
-        """Create a list from the addresses that are printable ASCII and fit into MAX_TEXT."""
+        """Create a relay list from those addresses that are printable ASCII and fit into MAX_TEXT."""
         taken: list[str] = []
         for address in addresses:
             is_plain = address and all("!" <= character <= "~" for character in address)
@@ -36,10 +36,10 @@ class RelayList:
 
     @classmethod
     def decode(cls, data: bytes) -> RelayList:
-        """Decode the joined pieces. Never fails: invalid bytes give a shorter or empty list."""
+        """Decode a relay list from the joined output of `pieces`. Invalid bytes give a shorter or empty list."""
         return cls.fitting(int.from_bytes(data[:_SINCE]), data[_SINCE:].rstrip(b"\0").decode("latin-1").split(" "))
 
     def pieces(self) -> list[bytes]:
-        """Encode the list; the empty one has no piece."""
+        """Encode the relay list as byte chunks for an address list. An empty relay list gives no chunks."""
         data = self.since.to_bytes(_SINCE) + " ".join(self.addresses).encode() if self.addresses else b""
         return [data[at : at + PIECE].ljust(PIECE, b"\0") for at in range(0, len(data), PIECE)]

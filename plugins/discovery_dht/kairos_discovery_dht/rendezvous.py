@@ -1,4 +1,4 @@
-"""The DHT node as a state machine: decides when to read each address list, and which ones to write to. No I/O.
+"""The DHT node's state machine: decides when to read and write the lists of member addresses in the DHT. No I/O.
 
     receive(data, source)  ->  handle_timer()  ->  datagrams_to_send(), addresses_found(), next_timer()
 
@@ -79,7 +79,7 @@ class Rendezvous:
         random: Random,
         policy: Policy = OWN,
     ) -> None:
-        """`secret` derives 32 bytes for a purpose from the token."""
+        """`secret` is a function that derives a 32-byte key for a given purpose from the network token."""
         self.contacts = contacts
         self.is_lonely = False
         """True while the node is searching for peers."""
@@ -106,17 +106,17 @@ class Rendezvous:
 
     @property
     def bootstrap(self) -> Sequence[Address]:
-        """The bootstrap addresses, IPv4 first; `enter` changes them."""
+        """The addresses of the bootstrap nodes, IPv4 first. The method `enter` sets them."""
         return tuple(address for family in self._families for address in family.bootstrap)
 
     @property
     def outside(self) -> Address | None:
-        """Our external address, as the nodes of the DHT see it; the IPv4 one if there are two."""
+        """This node's external address as DHT nodes report it. IPv4 is preferred over IPv6."""
         return self._preferred.outside
 
     @property
     def entrance(self) -> Address | None:
-        """The address to publish: the router's port mapping if there is no second NAT, or else `outside`."""
+        """The address to publish: the router's mapped port, or the address in `outside` behind a second NAT."""
         return self._preferred.entrance(self.mapped)
 
     @property
@@ -126,12 +126,12 @@ class Rendezvous:
 
     @property
     def mirrors(self) -> Sequence[Address]:
-        """The nodes to ask for an external address: those in the family of `outside`, most recent reply first."""
+        """The DHT nodes to ask for an external address: those with the IP version of `outside`, latest reply first."""
         return [address for address in self.contacts.latest if address.is_ipv6 is self._preferred.is_ipv6]
 
     @property
     def unanswered(self) -> int:
-        """Lookups without a reply since the last reply, in the family that works best."""
+        """The number of consecutive lookups that got no reply, in the address family that works best."""
         used = (family for family in self._families if family.bootstrap or self.contacts.count(is_ipv6=family.is_ipv6))
         return min((family.unanswered for family in used), default=0)
 
@@ -146,7 +146,7 @@ class Rendezvous:
         return max((poller.page.relays for poller in self._pollers()), default=RelayList()).addresses
 
     def use(self, names: RendezvousNames, now: float) -> None:
-        """Set the current rendezvous names, and discard the address lists of all other names."""
+        """Set the names under which nodes currently meet in the DHT, and discard the address lists of other names."""
         self._announced = names.announce
         order = [*names.announce, *sorted(names.accept - {*names.announce})]
         for family in self._families:
@@ -162,7 +162,7 @@ class Rendezvous:
                 family.readings[name] = poller
 
     def enter(self, bootstrap: Sequence[Address], now: float) -> None:
-        """Set the bootstrap addresses. If they are the first known nodes of their family, start lookups immediately."""
+        """Set the bootstrap addresses. Start lookups at once in an address family that had no known DHT nodes."""
         for family in self._families:
             addresses = [address for address in bootstrap if address.is_ipv6 is family.is_ipv6]
             if addresses and not family.bootstrap and not self.contacts.count(is_ipv6=family.is_ipv6):
@@ -223,12 +223,12 @@ class Rendezvous:
                 yield family.questions.unsent.popleft()
 
     def addresses_found(self) -> Iterable[Address]:
-        """Return the members' addresses that were read since the last call, each once."""
+        """Return the members' addresses that were read from the DHT since the last call, without duplicates."""
         found, self._found = self._found, {}
         return found
 
     def depart(self, now: float) -> None:
-        """Start marking this node's records as left. `has_departed` becomes True when all lists are updated."""
+        """Start marking this node as departed in every address list. `has_departed` becomes True when that is done."""
         self._is_leaving = True
         for family in self._families:
             family.readings = {name: each for name, each in family.readings.items() if family.who in each.page.records}
@@ -242,7 +242,7 @@ class Rendezvous:
 
     @property
     def _preferred(self) -> Family:
-        """The family that status reports: IPv4, which more peers have, unless only IPv6 works."""
+        """The address family that the status shows: IPv4, which more peers have, unless only IPv6 works."""
         return min(self._families, key=lambda family: (family.outside is None, family.unanswered >= BLOCKED_AFTER))
 
     def _pollers(self) -> Iterator[RecordPoller]:
@@ -262,7 +262,7 @@ class Rendezvous:
         poller.begin([*known, *first], now, self._entries(family))
 
     def _end(self, family: Family, name: str, now: float, unix_now: float) -> None:
-        """Finish a lookup: write our record if the list should have it, and schedule the next lookup."""
+        """Finish a lookup: add this node to the address list if it is needed there, and schedule the next lookup."""
         poller = family.readings[name]
         page = poller.page
         others = page.others(*(each.who for each in self._families))
@@ -284,7 +284,7 @@ class Rendezvous:
         poller.due = now + self._pause(family, poller, others) * slower
 
     def _update_record(self, family: Family, page: AddressList, unix_now: float, *, is_wanted: bool) -> None:
-        """Set our record in an address list to our external address, or mark it as left."""
+        """Write this node's external address into an address list, or mark this node as departed there."""
         own, entrance = page.records.get(family.who), family.entrance(self.mapped)
         if entrance is None or not (is_wanted or own is not None):
             return

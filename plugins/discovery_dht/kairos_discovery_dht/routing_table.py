@@ -1,4 +1,4 @@
-"""The routing table of one address family: the k-buckets of the `kademlia` package, without its networking. No IO.
+"""The routing table of one address family: the k-buckets of the `kademlia` package, without its networking. No I/O.
 
 A full bucket keeps its nodes until one of them fails to reply; newer nodes wait as replacements. So the table holds
 long-lived nodes from all over the ID space (Maymounkov, Mazieres 2002, "Kademlia", sections 2.2 and 4.1).
@@ -20,7 +20,7 @@ MAX_BUCKETS = 8
 
 
 class RoutingTable:
-    """The nodes of one family that have replied."""
+    """The Kademlia routing table for one address family. It holds the DHT nodes that have replied."""
 
     def __init__(self) -> None:
         self._table = routing.RoutingTable(None, CLOSEST, Node(bytes(ID)))
@@ -28,13 +28,13 @@ class RoutingTable:
 
     @property
     def contacts(self) -> Sequence[Contact]:
-        """The nodes in the buckets, without the replacements."""
+        """The DHT nodes in the k-buckets, without those in the replacement caches."""
         nodes = (node for bucket in self._table.buckets for node in bucket.get_nodes())
         return [Contact(node.id, Address(node.ip, node.port)) for node in nodes]
 
     @property
     def latest(self) -> Sequence[Address]:
-        """The addresses of all nodes and replacements, most recent reply first."""
+        """The addresses of all DHT nodes, including the replacement caches, with the most recent reply first."""
         return [*reversed(self._known)]
 
     def add(self, contact: Contact) -> None:
@@ -50,7 +50,7 @@ class RoutingTable:
             self._insert(node)
 
     def remove(self, address: Address) -> None:
-        """Remove a node; the newest replacement takes its place."""
+        """Remove a DHT node from its k-bucket. The newest node in the replacement cache takes its place."""
         if (node := self._known.pop(address, None)) is not None:
             self._bucket(node).remove_node(node)
 

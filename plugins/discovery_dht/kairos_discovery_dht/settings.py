@@ -1,4 +1,4 @@
-"""The DHT settings. The core also reads them, and validates the addresses."""
+"""The DHT settings. `kairos_core` also reads these settings, and validates the addresses in them."""
 
 from __future__ import annotations
 

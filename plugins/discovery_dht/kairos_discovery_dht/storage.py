@@ -52,7 +52,7 @@ class Refusal(Exception):
 
 @dataclass(slots=True)
 class _Stored:
-    """An item with its fields, or an announcement with none."""
+    """A stored DHT item with its fields, or a stored peer announcement, which has no fields."""
 
     host: str
     until: float
@@ -80,12 +80,12 @@ class Storage:
         return encode_reply(query.transaction, self._me, source, values)
 
     def item(self, target: bytes, now: float) -> Mapping[bytes, Value]:
-        """Return the fields of the item at a target; empty if there is no item."""
+        """Return the fields of the item stored under a target ID; empty if there is no such item."""
         stored = self._places.get(target, {}).get(None)
         return stored.fields if stored is not None and stored.until > now else {}
 
     def put(self, target: bytes, fields: Mapping[bytes, Value], host: str, now: float) -> bool:
-        """Store a verified item, and return True if it is new. Raises Refusal (302 for an old version)."""
+        """Store a verified DHT item, and return True if it is new. Raises Refusal (code 302 if it is outdated)."""
         current = self.item(target, now)
         before, version = current.get(b"seq"), fields[b"seq"]
         if isinstance(before, int) and isinstance(version, int) and version <= before and fields != current:

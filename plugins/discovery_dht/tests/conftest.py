@@ -84,7 +84,7 @@ class Internet:
         return self.now - began
 
     def send(self, sender: Host, data: bytes, destination: Address) -> None:
-        """Carry a datagram from a host."""
+        """Send a datagram from a host through the simulated internet."""
         sender.sent += 1
         sender.asked[destination] += 1
         sender.spoken_to.add(destination.host)

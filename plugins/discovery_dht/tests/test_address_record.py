@@ -25,7 +25,7 @@ def written(*records: Record, secret: bytes = SECRET, nonce: int = 1) -> Address
     return page
 
 
-def test_a_member_can_read_records_that_another_member_wrote() -> None:
+def test_a_member_can_read_addresses_that_another_member_wrote() -> None:
     page, six = AddressList(SECRET), Record(b"sixsix", 7, Address("2001:db8::7", 1))
     assert page.read(written(record(1), six).item)
     assert page.records == {each.who: each for each in (record(1), six)}
@@ -36,7 +36,7 @@ def test_the_signed_bytes_match_the_bep_44_test_vector() -> None:
     assert signed_text(1, b"Hello World!") == b"3:seqi1e1:v12:Hello World!"
 
 
-def test_a_different_secret_has_a_different_target_and_cannot_read_the_list() -> None:
+def test_an_address_list_cannot_be_read_with_a_different_secret() -> None:
     non_member = AddressList(b"x" * 32)
     assert non_member.target != AddressList(SECRET).target
     assert non_member.announcement != AddressList(SECRET).announcement
@@ -48,7 +48,7 @@ def test_the_size_of_an_address_list_hides_the_number_of_members() -> None:
     assert len(sizes) == 1
 
 
-def test_a_reply_with_a_full_address_list_and_eight_nodes_fits_in_a_datagram() -> None:
+def test_a_reply_with_a_full_address_list_fits_in_one_datagram() -> None:
     full = written(*map(record, range(1, 30)))
     assert len(full.records) == MAX_RECORDS
     nodes = pack_contacts([Contact(b"n" * 20, HERE)] * 8)
@@ -86,7 +86,7 @@ def test_a_replayed_address_list_neither_removes_nor_restores_members() -> None:
     assert page.item is newest
 
 
-def test_a_full_address_list_drops_departed_members_first_and_then_the_oldest() -> None:
+def test_a_full_address_list_drops_departed_members_before_the_oldest_ones() -> None:
     page = AddressList(SECRET)
     page.add(*(record(number, 1000 + number) for number in range(1, MAX_RECORDS + 1)))
     page.add(replace(record(90, 5000), address=None))
@@ -97,7 +97,7 @@ def test_a_full_address_list_drops_departed_members_first_and_then_the_oldest() 
     assert record(91).who in page.records
 
 
-def test_a_restarted_node_is_listed_once_and_stale_records_are_not_counted() -> None:
+def test_a_restarted_node_appears_only_once_in_the_address_list() -> None:
     page = AddressList(SECRET)
     page.add(record(1, 10_000), Record(b"before", 9_000, record(1).address), record(2, 10_500), record(3, 1_000))
     assert b"before" not in page.records
@@ -106,7 +106,7 @@ def test_a_restarted_node_is_listed_once_and_stale_records_are_not_counted() -> 
 
 
 @given(st.lists(st.tuples(st.integers(1, 9), st.integers(0, 9)), max_size=12))
-def test_merging_records_gives_the_same_result_in_any_order(changes: list[tuple[int, int]]) -> None:
+def test_merging_address_lists_gives_the_same_result_in_any_order(changes: list[tuple[int, int]]) -> None:
     records = [record(number, since) for number, since in changes]
     one, other = AddressList(SECRET), AddressList(SECRET)
     one.add(*records)

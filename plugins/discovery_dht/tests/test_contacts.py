@@ -23,7 +23,7 @@ def test_saved_contacts_can_be_loaded() -> None:
     assert again.closest(bytes(20)) == contacts.closest(bytes(20)) == [node(n) for n in range(8)]
 
 
-def test_each_family_has_its_own_table() -> None:
+def test_ipv4_and_ipv6_contacts_are_kept_in_separate_tables() -> None:
     contacts = Contacts()
     contacts.heard(node(1))
     for number in range(2 * MAX_CONTACTS):
@@ -33,7 +33,7 @@ def test_each_family_has_its_own_table() -> None:
     assert [each.address.is_ipv6 for each in again.closest(bytes(20), is_ipv6=True)] == [True] * 8
 
 
-def test_a_file_with_both_families_in_any_order_loads() -> None:
+def test_a_contacts_file_may_mix_ipv4_and_ipv6_nodes_in_any_order() -> None:
     nodes = [["01" * 20, "[2001:db8::1]:6881"], ["02" * 20, "198.51.100.1:6881"], ["03" * 20, "[2001:db8::3]:6881"]]
     contacts = load_contacts(json.dumps({"bootstrap": [*HERE], "nodes": nodes}), HERE)
     assert (contacts.count(is_ipv6=False), contacts.count(is_ipv6=True)) == (1, 2)
@@ -45,7 +45,7 @@ def test_saved_nodes_of_another_dht_are_not_loaded() -> None:
     assert len(load_contacts(contacts.saved(("other.example:1",)), HERE)) == 0
 
 
-def test_public_nodes_saved_with_the_former_bootstrap_hosts_load() -> None:
+def test_public_dht_contacts_saved_with_older_default_bootstrap_hosts_still_load() -> None:
     former = ["dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bittorrent.com:6881"]
     text = json.dumps({"bootstrap": former, "nodes": [["01" * 20, "198.51.100.1:6881"]]})
     assert (len(load_contacts(text, ENTRIES)), len(load_contacts(text, HERE))) == (1, 0)

@@ -38,7 +38,7 @@ def test_a_reply_contains_the_clients_address_and_known_nodes() -> None:
     assert reply == Reply(b"aa", ME, HERE, tuple(nodes), (), b"t", {b"seq": 3})
 
 
-def test_an_error_response_keeps_its_code() -> None:
+def test_decoding_a_krpc_error_preserves_its_error_code() -> None:
     assert decode_message(encode_failure(b"aa", 302, "older")) == Failure(b"aa", 302)
 
 

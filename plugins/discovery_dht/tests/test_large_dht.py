@@ -1,4 +1,4 @@
-"""Two sites in a model of the public DHT: millions of nodes in each family, computed on demand, on virtual time."""
+"""Tests with two sites in a simulated public DHT. Its millions of IPv4 and IPv6 nodes are computed on demand."""
 
 import hashlib
 import heapq
@@ -31,7 +31,7 @@ class Site:
 
 
 class LargeDht:
-    """Nodes name only nodes of their own family, as BEP 32 says. 30 % are dead, and 10 % give no write token."""
+    """A simulated DHT: 30 % of nodes are dead, 10 % give no write token, and none mixes IPv4 and IPv6 (BEP 32)."""
 
     def __init__(self, seed: int) -> None:
         self.now, self._seed = 0.0, seed
@@ -94,7 +94,7 @@ class LargeDht:
         return self._contact(family, number).id, values
 
     def _bucket(self, family: int, number: int, target: bytes) -> list[int]:
-        """Return the eight nodes that a node knows near a target: they share one more bit with the target."""
+        """Return the eight nodes that a node knows near a target. Their IDs match the target in one more bit."""
         goal = int.from_bytes(target) >> 160 - BITS[family]
         free = (number ^ goal).bit_length() - 1
         if free <= 3:
@@ -113,14 +113,14 @@ class LargeDht:
 
 
 def have_met(one: Site, two: Site) -> bool:
-    """Return whether each site has the other's address in every family that they share."""
+    """Return whether the two sites know each other's address in every IP version that both have."""
     shared = one.addresses.keys() & two.addresses.keys()
     return all(one.addresses[family] in two.found and two.addresses[family] in one.found for family in shared)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("first", "second"), [((4, 6), (4,)), ((6,), (4, 6)), ((4, 6), (4, 6))], ids=str)
-def test_two_sites_meet_in_every_family_that_they_share(seed, first, second):
+def test_two_sites_find_each_other_over_every_ip_version_they_share(seed, first, second):
     dht = LargeDht(seed)
     one = dht.add(1, first)
     dht.run(5)
@@ -129,7 +129,7 @@ def test_two_sites_meet_in_every_family_that_they_share(seed, first, second):
     assert not one.found & {*one.addresses.values()}
 
 
-def test_a_site_that_fell_back_to_announcements_returns_to_the_address_list():
+def test_a_site_uses_the_address_list_again_after_falling_back_to_announcements():
     dht = LargeDht(0)
     dht.gives_tokens = False
     one = dht.add(1, (4,))
@@ -140,7 +140,7 @@ def test_a_site_that_fell_back_to_announcements_returns_to_the_address_list():
 
 
 @pytest.mark.parametrize(("families", "reported"), [((4,), 4), ((6,), 6), ((4, 6), 4)], ids=str)
-def test_status_reports_a_family_that_works_and_prefers_ipv4(families, reported):
+def test_status_shows_ipv4_unless_only_ipv6_works(families, reported):
     dht = LargeDht(0)
     site = dht.add(1, families)
     dht.run(8)

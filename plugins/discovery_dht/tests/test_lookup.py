@@ -30,7 +30,7 @@ def distance(contact: Contact) -> int:
 
 
 class Nodes:
-    """A DHT of `count` nodes at random distances, each of which knows 8 of the others near to any target."""
+    """A simulated DHT of `count` nodes with random IDs. Each node knows 8 others near any target ID."""
 
     def __init__(self, count: int, seed: int) -> None:
         chance = random.Random(seed)
@@ -87,14 +87,14 @@ def test_a_lookup_waits_longer_for_replies_on_a_slow_link() -> None:
 
 
 def after_a_quick_reply(**options) -> Lookup:
-    """Return a lookup whose first node has named six closer ones, after 0.05 s."""
+    """Return a lookup whose first node has replied after 0.05 s with six closer nodes."""
     lookup = Lookup(TARGET, [node(9)], **options)
     lookup.next(0.0)
     lookup.answered(node(9), [node(n) for n in range(1, 7)], None, 0.05)
     return lookup
 
 
-def test_late_nodes_are_replaced_but_still_awaited() -> None:
+def test_a_lookup_queries_other_nodes_while_it_awaits_late_replies() -> None:
     lookup = after_a_quick_reply()
     assert len(lookup.next(0.05)) == PARALLEL
     assert lookup.next(0.1) == []
@@ -189,6 +189,6 @@ def test_an_unsolicited_reply_is_ignored() -> None:
     assert lookup.closest() == []
 
 
-def test_nodes_are_grouped_by_ipv4_24_or_ipv6_56_prefix() -> None:
+def test_subnets_are_24_bit_prefixes_for_ipv4_and_56_bit_for_ipv6() -> None:
     assert network_of(Address("198.51.100.7", 1)) == "198.51.100.0/24"
     assert network_of(Address("2001:db8:0:12ff::7", 1)) == "2001:db8:0:1200::/56"

@@ -30,7 +30,7 @@ def test_doctor_describes_each_nat_type(seen, own, verdict, words):
     assert finding.remedy or verdict == "ok"
 
 
-def test_the_same_port_in_all_reports_is_usable_by_peers():
+def test_the_external_address_is_usable_if_all_reports_show_the_same_port():
     reports = reported(OLD, OLD, OLD)
     assert (reports.nat(()), reports.steady) == (Nat.SAME, OLD)
     assert reports.nat({OLD.host}) is Nat.NONE

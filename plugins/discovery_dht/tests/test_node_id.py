@@ -22,7 +22,7 @@ def test_crc32c_matches_the_rfc_3720_test_vector():
     ],
 )
 def test_node_ids_match_the_bep_42_examples(host, last, first):
-    """The last three of the first 24 bits are random."""
+    """Only 21 bits of each ID are compared, because the next three bits are random."""
 
     class Chance(random.Random):
         def getrandbits(self, k):

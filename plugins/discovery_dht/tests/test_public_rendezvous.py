@@ -1,4 +1,4 @@
-"""Nodes that have only a token, as read-only clients of a simulated public DHT."""
+"""Tests of nodes that have only the network token, and use a simulated public DHT as read-only clients."""
 
 import hashlib
 
@@ -60,7 +60,7 @@ def test_nodes_find_each_other_despite_packet_loss_and_dead_public_dht_nodes(pub
     assert net.run(20, lambda: know(one, two)) < 4
 
 
-def test_queries_per_host_stay_below_the_blocking_threshold(public):
+def test_a_node_queries_each_host_too_rarely_to_be_blocked(public):
     net, entries = public(1)
     host = net.add(1, "token", entries, policy=PUBLIC)
     for _ in range(12):
@@ -133,7 +133,7 @@ def test_the_node_id_is_regenerated_once_the_external_address_is_known(public):
     assert host.rendezvous.outside == host.address
 
 
-def test_two_groups_that_formed_apart_meet_within_two_minutes_of_being_connected(public):
+def test_two_separate_sets_of_nodes_meet_within_two_minutes_once_connected(public):
     net, entries = public(1)
     groups = [
         [net.add(n, "token", [], nat=True, policy=PUBLIC, is_lonely=False) for n in numbers]

@@ -3,7 +3,7 @@ from kairos_discovery_dht.rate_limit import WINDOW, DatagramLimiter
 from kairos_core import Address
 
 
-def test_datagrams_are_limited_per_host_and_in_total_until_the_window_ends():
+def test_datagrams_are_rate_limited_per_host_and_in_total():
     limiter = DatagramLimiter(2, 3)
 
     def allowed(host, now):

@@ -1,4 +1,4 @@
-"""Relay addresses are stored with the records of an address list, without changing its size."""
+"""Tests that relay addresses are stored in the DHT address list without changing its size."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,7 +19,7 @@ def written(members, relays, chance=0):
 
 
 @given(st.binary(max_size=600) | st.text("a:. \0\n", max_size=600).map(str.encode))
-def test_any_bytes_decode_to_a_bounded_relay_list_that_round_trips(data):
+def test_decoding_arbitrary_bytes_gives_a_valid_relay_list_of_bounded_size(data):
     relays = RelayList.decode(data)
     assert len(relays.pieces()) <= 6
     assert RelayList.decode(b"".join(relays.pieces())) == relays
@@ -29,14 +29,14 @@ def test_a_relay_address_that_does_not_fit_is_omitted():
     assert RelayList.fitting(1, ["x" * 200 + ":443", *RELAYS]).addresses == RELAYS
 
 
-def test_a_full_address_list_makes_room_for_relays_and_keeps_its_size():
+def test_adding_relays_to_a_full_address_list_keeps_its_size():
     page, reader = written(MAX_RECORDS, RELAYS), AddressList(bytes(32))
     assert reader.read(page.item)
     assert (reader.relays.addresses, len(reader.records), reader.is_written) == (RELAYS, MAX_RECORDS - 2, True)
     assert len(page.item[b"v"]) == len(written(1, ()).item[b"v"])
 
 
-def test_relays_that_an_older_version_has_left_out_are_written_again():
+def test_relays_are_written_again_if_another_writer_omits_them():
     page = written(2, RELAYS)
     assert page.read(written(2, (), chance=1).item)
     assert (page.relays.addresses, page.is_written) == (RELAYS, False)

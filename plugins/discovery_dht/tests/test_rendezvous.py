@@ -1,4 +1,4 @@
-"""Nodes that have a token and the address of a private DHT, on virtual time."""
+"""Tests of nodes that have the network token and the address of a private DHT, on a simulated clock."""
 
 import random
 
@@ -16,7 +16,7 @@ def know(*hosts) -> bool:
 
 
 def dht(net, count=1):
-    """Start DHT nodes that belong to another network and know each other."""
+    """Start DHT nodes that know each other and use a different network token."""
     addresses = [Address(f"198.51.{200 + n}.2", 7373) for n in range(count)]
     for n in range(count):
         net.add(200 + n, "of somebody else", addresses)
@@ -56,7 +56,7 @@ def test_a_member_can_be_the_only_bootstrap_node(internet):
     assert net.run(20, lambda: know(one, two)) < 2.5
 
 
-def test_networks_in_one_dht_do_not_see_each_other(internet):
+def test_networks_with_different_tokens_do_not_find_each_other_in_one_dht(internet):
     net = internet(1)
     bootstrap = dht(net)
     ours = [net.add(n, "ours", bootstrap) for n in (1, 2)]
@@ -199,7 +199,7 @@ def test_the_mapped_port_is_published_unless_there_is_a_second_nat(internet):
     assert one.rendezvous.mapped not in one.found, "a node ignores its own address"
 
 
-def test_members_learn_relays_from_the_dht_and_forget_unpublished_ones(internet):
+def test_members_learn_the_currently_published_relays_from_the_dht(internet):
     net = internet(1)
     bootstrap = dht(net)
     told, untold = (net.add(n, "token", bootstrap, nat=True, is_lonely=False) for n in (1, 2))

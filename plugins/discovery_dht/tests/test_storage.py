@@ -41,7 +41,7 @@ def put(store: Storage, made: AddressList, now: float = 0.0, source: Address = H
     )
 
 
-def test_an_item_is_stored_for_two_hours_and_sent_only_to_nodes_that_lack_it() -> None:
+def test_a_stored_item_is_served_for_two_hours() -> None:
     store, made = storage(), page()
     written: list[bytes] = []
     store.written = written.append
@@ -57,7 +57,7 @@ def test_an_item_is_stored_for_two_hours_and_sent_only_to_nodes_that_lack_it() -
     assert store.item(made.target, KEPT_ITEM + 101) == {}
 
 
-def test_an_older_item_or_a_different_item_with_the_same_version_is_refused() -> None:
+def test_storing_an_outdated_or_conflicting_item_version_is_refused() -> None:
     store = storage()
     put(store, page(2))
     assert put(store, page(1)) == Failure(b"t", 302)
@@ -78,7 +78,7 @@ def test_an_invalid_or_oversized_put_is_refused(field: str, value: Value, code: 
     assert store.item(made.target, 0.0) == {}
 
 
-def test_a_write_token_is_bound_to_one_host_and_expires() -> None:
+def test_a_write_token_is_valid_for_one_host_for_a_limited_time() -> None:
     store, made = storage(), page()
     found = ask(store, b"get", {b"target": made.target})
     assert isinstance(found, Reply)
@@ -109,7 +109,7 @@ def test_stored_items_are_limited_per_host() -> None:
     assert store._hosts.total() == 1
 
 
-def test_a_flood_from_many_hosts_is_bounded_and_evicts_no_existing_item() -> None:
+def test_a_flood_from_many_hosts_evicts_no_stored_item() -> None:
     store, first = storage(), page()
     put(store, first)
     for number in range(MAX_STORED + 50):

@@ -1,4 +1,4 @@
-"""The discovery `mdns`: announces this node on the local network, and finds peers there."""
+"""The discovery plugin `mdns`: announces this node on the local network, and finds peers there."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ SETTLE = 0.1
 
 
 class MdnsSettings(Settings):
-    """The section `p2p.mdns`."""
+    """The settings in the configuration section `p2p.mdns`."""
 
     interfaces: list[str] = setting(
         default_factory=list,
@@ -61,7 +61,7 @@ class MdnsDiscovery(Discovery):
     """Finds peers on the local network by multicast DNS (RFC 6762) and service discovery (RFC 6763)."""
 
     def __init__(self, settings: MdnsSettings | None = None, *, overlap: float = OVERLAP) -> None:
-        """`overlap` is how many seconds an old name stays announced. Tests shorten it."""
+        """`overlap` is how many seconds a replaced mDNS instance name is still announced. Tests shorten it."""
         self._interfaces = tuple((settings or MdnsSettings()).interfaces)
         self._overlap = overlap
         self._lan = Lan()
@@ -153,8 +153,7 @@ class MdnsDiscovery(Discovery):
                     await responder.ask()
 
     async def _announce_while_waiting(self, beacon: DiscoveryHost, responder: Responder) -> None:
-        """While the node waits for peers, repeat its announcement so that they connect, and report the known peers
-        again."""
+        """While this node waits for peers, repeat its mDNS announcement and report the cached peers to it again."""
         while True:
             await asyncio.sleep(min(STEADY, WAITING * max(1.0, len(beacon.peers) / PEERS_PER_WAIT)))
             if beacon.is_waiting:

@@ -1,4 +1,4 @@
-"""Builds and parses service instance names (RFC 6763), and the addresses in a peer's untrusted records. Pure.
+"""Builds and parses DNS-SD instance names (RFC 6763), and reads addresses from untrusted DNS records. No I/O.
 
 An instance is `<rendezvous>-<random>._kairos._udp.local.`: the rendezvous name of the current epoch, and sixteen random
 characters per start that distinguish the nodes. Sources: RFC 6763, sections 4 and 7; RFC 6762, section 11.
@@ -23,7 +23,7 @@ def instance_name(rendezvous: str, suffix: str) -> str:
 
 
 def rendezvous_of(name: str) -> str | None:
-    """Return the rendezvous name contained in an instance name, or None."""
+    """Return the rendezvous name (under which one network's nodes meet) in a DNS-SD instance name, or None."""
     lowered = name.lower()  # DNS names are case-insensitive
     if not lowered.endswith("." + SERVICE_TYPE):
         return None

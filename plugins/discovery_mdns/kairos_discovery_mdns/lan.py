@@ -1,4 +1,4 @@
-"""Selects the interfaces for multicast DNS, and the addresses to announce on them. Pure."""
+"""Selects the interfaces for multicast DNS, and the addresses to announce on them. No I/O."""
 
 from __future__ import annotations
 

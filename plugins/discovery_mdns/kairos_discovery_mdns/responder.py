@@ -42,7 +42,7 @@ class Responder:
     """Announces our service instances on the LAN, and reports those of peers."""
 
     def __init__(self, port: int, suffix: str, host: str) -> None:
-        """Announce `port` under instance names that end in `suffix`, at the random host name `host`."""
+        """The responder announces `port` on the random host name `host`. Its instance names end in `suffix`."""
         self._port, self._suffix, self._host = port, suffix, host
         self._ours: dict[str, AsyncServiceInfo] = {}
         self._lan = Lan()
@@ -53,7 +53,7 @@ class Responder:
         self._found: Callable[[Address], None] = lambda address: None
 
     def report(self, accept: Callable[[], frozenset[str]], found: Callable[[Address], None]) -> None:
-        """Call `found` with the addresses of peers that announce one of the names that `accept` returns."""
+        """Call `found` with the addresses of each peer whose announced name is among those that `accept` returns."""
         self._accept, self._found = accept, found
 
     async def start(self, lan: Lan) -> None:
@@ -74,7 +74,7 @@ class Responder:
         return self._zeroconf.zeroconf
 
     async def use(self, lan: Lan) -> Lan:
-        """Switch to these interfaces. Takes half a second, during which the announcements are repeated."""
+        """Switch mDNS to these interfaces. This takes half a second, while the announcements are repeated."""
         self._lan = lan
         for info in self._ours.values():
             info.addresses = _packed(lan)
@@ -83,7 +83,7 @@ class Responder:
         return lan
 
     async def announce(self, rendezvous: Iterable[str]) -> None:
-        """Also announce these rendezvous names. Takes half a second, during which the announcement is repeated."""
+        """Add these rendezvous names to the mDNS announcements. This takes half a second, as packets are repeated."""
         names = {instance_name(name, self._suffix) for name in rendezvous} - set(self._ours)
         infos = [self._info(name) for name in names]
         self._ours |= {info.name: info for info in infos}
@@ -115,7 +115,7 @@ class Responder:
             self._engine.async_send(self._engine.generate_service_broadcast(info, None))
 
     async def ask(self) -> None:
-        """Report the known instances, and query for others; known ones need not respond (RFC 6762, section 7.1)."""
+        """Report the cached service instances, and query for more. Cached ones need not respond (RFC 6762, 7.1)."""
         if self._browser is not None:
             await self._browser.async_cancel()
         # Ask for multicast responses: with two nodes on one machine, a unicast response reaches only one of them.
@@ -127,7 +127,7 @@ class Responder:
         )
 
     def report_known(self) -> None:
-        """Report all cached peers again, because the accepted names change and the node may have dropped addresses."""
+        """Report all cached peers again: the accepted names may have changed, or the node may have lost addresses."""
         accept, pointers = self._accept(), self._engine.cache.async_all_by_details(SERVICE_TYPE, _PTR, _IN)
         names = (str(getattr(pointer, "alias", "")) for pointer in pointers)
         for name in islice((name for name in names if self._is_wanted(name, accept)), MAX_REPORTED):

@@ -64,7 +64,7 @@ def run(*command: str) -> str:
 
 @pytest.fixture
 def machines() -> Iterator[list[Machine]]:
-    """Two machines, each with an unconfigured `eth0`, on one wire."""
+    """Two machines connected by a virtual cable, each with an unconfigured `eth0`."""
     made: list[Machine] = []
     try:
         for letter in "ab":
@@ -78,7 +78,7 @@ def machines() -> Iterator[list[Machine]]:
 
 @pytest.fixture
 def lan(machines: list[Machine]) -> list[Machine]:
-    """Two machines on one wire, with IPv4 (10.77.0.1, 10.77.0.2) and IPv6 link-local addresses."""
+    """Two connected machines with IPv4 (10.77.0.1, 10.77.0.2) and IPv6 link-local addresses."""
     for number, machine in enumerate(machines, 1):
         machine.ip("addr", "add", f"10.77.0.{number}/24", "dev", "eth0")
         machine.ip("link", "set", "eth0", "up")

@@ -46,7 +46,7 @@ def browse(machine: str, directory: Path) -> list[list[str]]:
     return [line.split(";") for line in done.stdout.splitlines() if line.startswith("=")]
 
 
-def test_avahi_resolves_the_service_over_ipv4_and_ipv6_and_sees_no_machine_name(lan, tmp_path) -> None:
+def test_avahi_resolves_the_service_over_ipv4_and_ipv6(lan, tmp_path) -> None:
     missing = [tool for tool in ("avahi-daemon", "avahi-browse", "dbus-daemon") if not shutil.which(tool)]
     assert not missing, f"{missing} are missing; install avahi-daemon, avahi-utils and dbus"
 

@@ -22,7 +22,7 @@ def test_a_lan_interface_is_announced_with_all_its_addresses() -> None:
     )
 
 
-def test_interfaces_that_are_virtual_down_or_without_an_address_are_skipped() -> None:
+def test_virtual_down_and_unaddressed_interfaces_are_not_used_for_mdns() -> None:
     links = [
         link("lo", "127.0.0.1/8", flags=UP | LOOPBACK),
         link("docker0", "172.17.0.1/16"),
@@ -48,5 +48,5 @@ def test_an_elastic_ip_is_not_announced() -> None:
     assert lan_of([link("eth0", "192.168.1.7/24", "192.168.1.110/32")]).addresses == ("192.168.1.7",)
 
 
-def test_a_32_bit_prefix_address_is_announced_if_it_is_the_only_one() -> None:
+def test_a_host_address_with_prefix_32_is_announced_if_no_other_exists() -> None:
     assert lan_of([link("eth0", "95.217.1.2/32")]).addresses == ("95.217.1.2",)

@@ -31,7 +31,7 @@ async def finish(task: "asyncio.Task[None]") -> None:
 
 
 class Timed(FakeDiscoveryHost):
-    """Records after how many seconds each address was found. `enough` is set once there are `wanted` addresses."""
+    """Records how long it took to find each address. The event `enough` is set once `wanted` addresses are found."""
 
     def __init__(self, network: str, port: int, wanted: int) -> None:
         super().__init__(network, port)
@@ -46,7 +46,7 @@ class Timed(FakeDiscoveryHost):
 
 
 def node(port: int, within: float, *, wanted: int = 1000, network: str = "ours", **more: Any) -> Main:
-    """Run a node until it finds `wanted` addresses or `within` seconds pass. Return when each was found.
+    """Run a node until it finds `wanted` addresses or `within` seconds pass. Return the time of each discovery.
 
     `together` is a barrier at which finished nodes wait for the others, `interfaces` is the setting, and `beacon` is
     the host class. Times count from `since`, by default the node's start.
@@ -67,7 +67,7 @@ def node(port: int, within: float, *, wanted: int = 1000, network: str = "ours",
     return main
 
 
-def test_two_machines_find_each_other_by_ipv4_and_ipv6_within_a_second_and_a_half(lan) -> None:
+def test_two_machines_quickly_find_each_other_over_ipv4_and_ipv6(lan) -> None:
     together = Barrier(2)
     results = [m.start(node(7001 + n, 10, wanted=2, together=together)) for n, m in enumerate(lan)]
     first, second = (result.result(20) for result in results)
@@ -88,7 +88,7 @@ def test_a_node_that_starts_later_is_found_within_half_a_second(lan) -> None:
     assert Address("10.77.0.2", 7002) in early.result(20)
 
 
-def test_a_node_with_another_token_is_not_reported(lan) -> None:
+def test_a_node_with_a_different_token_is_not_discovered(lan) -> None:
     ours = lan[0].start(node(7001, 3))
     theirs = lan[1].start(node(7002, 3, network="theirs"))
     assert (ours.result(20), theirs.result(20)) == ({}, {})
@@ -101,7 +101,7 @@ def test_mdns_passes_the_discovery_conformance_check(lan) -> None:
     lan[0].start(check).result(100)
 
 
-def test_an_old_name_is_withdrawn_after_the_overlap(lan) -> None:
+def test_a_replaced_instance_name_is_withdrawn_after_the_overlap_period(lan) -> None:
     async def rotate() -> None:
         beacon = FakeDiscoveryHost("ours", 7001)
         task = asyncio.create_task(MdnsDiscovery(overlap=0.5).run(beacon))
@@ -166,7 +166,7 @@ def test_addresses_are_read_from_the_namespace_of_the_calling_thread(lan) -> Non
     assert "127.0.0.1/8" in lan[0].start(read).result(10)["lo"]
 
 
-def test_port_5353_in_exclusive_use_gives_an_error_with_a_fix(lan) -> None:
+def test_the_error_suggests_a_fix_if_port_5353_is_taken(lan) -> None:
     async def refused() -> str:
         with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as greedy:
             greedy.bind(("::", 5353))
@@ -215,7 +215,7 @@ def test_forged_instances_cause_a_bounded_number_of_queries(lan) -> None:
 
 
 class Waiting(Timed):
-    """The host of a node that is waiting for peers."""
+    """A fake discovery host whose node is waiting for peers."""
 
     @property
     def is_waiting(self) -> bool:
@@ -223,7 +223,7 @@ class Waiting(Timed):
 
 
 @pytest.mark.parametrize("waiting", [0, 1])
-def test_a_waiting_node_finds_its_peer_within_seconds_after_a_partition_heals(lan, waiting: int) -> None:
+def test_a_waiting_node_finds_its_peer_soon_after_a_partition_heals(lan, waiting: int) -> None:
     for machine in lan:
         machine.cut()
     together, began = Barrier(2), time.monotonic()

@@ -13,7 +13,7 @@ link_local = st.builds("fe80::{:x}%{}".format, st.integers(1, 0xFFFF), st.intege
 hosts = st.lists(st.one_of(ips, scoped, link_local, st.text(max_size=40)), max_size=40)
 
 
-def test_the_rendezvous_name_is_read_back_from_an_instance() -> None:
+def test_the_rendezvous_name_can_be_parsed_from_an_instance_name() -> None:
     assert rendezvous_of(instance_name(RENDEZVOUS, "x7y2")) == RENDEZVOUS
 
 
@@ -21,7 +21,7 @@ def test_instance_names_are_case_insensitive() -> None:
     assert rendezvous_of(instance_name(RENDEZVOUS, "x7y2").upper()) == RENDEZVOUS
 
 
-def test_an_instance_of_another_service_has_no_rendezvous() -> None:
+def test_parsing_an_instance_name_of_another_service_returns_none() -> None:
     assert rendezvous_of("printer-1._ipp._tcp.local.") is None
     assert rendezvous_of("_kairos._udp.local.") is None
     assert rendezvous_of("nodash._kairos._udp.local.") is None
@@ -62,19 +62,19 @@ def test_addresses_that_no_lan_peer_can_have_are_ignored() -> None:
     assert addresses_of(7373, hostile, LINKS) == ()
 
 
-def test_a_record_without_a_port_gives_no_address() -> None:
+def test_a_dns_record_without_a_port_gives_no_address() -> None:
     for port in (None, 0, -1, 65536):
         assert addresses_of(port, ["192.168.1.7"], LINKS) == ()
 
 
-def test_one_record_gives_a_bounded_number_of_addresses() -> None:
+def test_one_dns_record_gives_a_limited_number_of_addresses() -> None:
     many = [f"10.0.{n // 250}.{n % 250 + 1}" for n in range(1000)]
     assert len(addresses_of(7373, many, LINKS)) == MAX_ADDRESSES
 
 
 @settings(deadline=None)
 @given(st.one_of(st.none(), st.integers()), hosts)
-def test_any_record_gives_only_addresses_that_can_be_dialed(port: int | None, hosts: list[str]) -> None:
+def test_arbitrary_dns_records_give_only_usable_peer_addresses(port: int | None, hosts: list[str]) -> None:
     found = addresses_of(port, hosts, LINKS)
     assert len(found) <= MAX_ADDRESSES
     for address in found:

@@ -1,4 +1,4 @@
-"""The state machine that requests and renews this machine's port mappings at one router. Pure.
+"""The state machine that requests and renews this machine's port mappings at one router. No I/O.
 
     want(port)  ->  handle_timer()  ->  datagrams_to_send(), next_timer()
     receive(data)  ->  external(port)
@@ -64,7 +64,7 @@ class Client:
     """A PCP and NAT-PMP client for one router."""
 
     def __init__(self, own: str, nonce: Callable[[InternalPort], bytes], random: Random) -> None:
-        """`own` is this machine's IPv4 address towards the router, and `nonce` returns the nonce for a port.
+        """`own` is this machine's IPv4 address on the router's network. `nonce` returns the PCP nonce for a port.
 
         A port's nonce has 12 bytes and must never change, so that a machine can renew its mappings after a crash.
         """
@@ -101,7 +101,7 @@ class Client:
 
     @property
     def refusal(self) -> str:
-        """Why the router refuses a mapping; "" if it refuses none."""
+        """The reason why the router refuses a port mapping; "" if it has refused none."""
         return next((mapping.refusal for mapping in self._mappings.values() if mapping.refusal), "")
 
     @property
@@ -166,7 +166,7 @@ class Client:
             yield self._unsent.pop(0)
 
     def rest(self, now: float) -> None:
-        """Back off, because the router's port is closed or the router does not respond."""
+        """Pause the requests with backoff, because the router's port is closed or the router does not respond."""
         self._use_protocol(is_pcp=True)
         self.is_answered, self.has_rested = False, True
         self._backoff_until, self._backoff = now + self._backoff, min(2 * self._backoff, LONGEST_REST)
@@ -180,7 +180,7 @@ class Client:
 
     @property
     def _asked(self) -> Sequence[_Mapping]:
-        """The mappings to request now: only the first one until the router has responded."""
+        """The mappings to request now. Until the router has responded once, this is only the first mapping."""
         mappings = list(self._mappings.values())
         return mappings if self.is_answered else mappings[:1]
 
@@ -196,7 +196,7 @@ class Client:
         mapping.due = now + max(response.lifetime * self._random.uniform(0.5, 0.625), SHORTEST_REST)
 
     def _postpone(self, mapping: _Mapping, refusal: str, lifetime: int, now: float) -> None:
-        """Back off for one mapping that the router refuses, or ignores while it answers other requests."""
+        """Delay the next request for one mapping, because the router refuses or ignores only that mapping."""
         rest = max(lifetime, SHORTEST_REST * 2 ** min(mapping.refusals, 16))
         mapping.tries, mapping.refusal, mapping.refusals = 0, refusal, mapping.refusals + 1
         mapping.due = now + min(rest, LONGEST_REST)

@@ -1,4 +1,4 @@
-"""The `portmap` discovery. It does not find peers; it makes this machine reachable for them."""
+"""The discovery plugin `portmap`. It does not find peers; it makes this machine reachable for them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LOOK = 30.0
 
 
 class PortmapDiscovery(Discovery):
-    """Requests port mappings from the router: for the gossip port (UDP and TCP), and for ports that networks use."""
+    """Asks the router to forward the gossip port (UDP and TCP) and the ports that network plugins use."""
 
     def __init__(self) -> None:
         self._objection = ""
@@ -68,7 +68,7 @@ class PortmapDiscovery(Discovery):
 
 
 def _finding(session: Session) -> Finding:
-    """Return a finding on whether the router forwards ports, with the external addresses."""
+    """Return a `kairos doctor` finding that says whether the router forwards ports, and from which addresses."""
     router, client = session.gateway.address, session.client
     ports: dict[Address, list[str]] = {}
     for port, external in client.granted:

@@ -1,4 +1,4 @@
-"""Detects that the router has lost its mappings, by comparing its epoch time with our clock. Pure."""
+"""Detects that the router has lost its mappings, by comparing its epoch time with our clock. No I/O."""
 
 from __future__ import annotations
 

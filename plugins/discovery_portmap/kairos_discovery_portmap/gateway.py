@@ -52,7 +52,7 @@ def is_private(host: str) -> bool:
 
 
 def objection(gateway: str, own: Iterable[IPv4Address]) -> str:
-    """Return why port mappings must not be requested from a gateway, or "" if they may be."""
+    """Return the reason not to request port mappings from a gateway, or "" if requests are allowed."""
     if not gateway:
         return "there is no default gateway"
     if not is_private(gateway):

@@ -1,4 +1,4 @@
-"""The requests and responses that PCP and NAT-PMP have in common. Pure."""
+"""The requests and responses that PCP and NAT-PMP have in common. No I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Protocol(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class InternalPort:
-    """A port of this machine."""
+    """A local TCP or UDP port for which a mapping is requested."""
 
     protocol: Protocol
     number: int
@@ -23,7 +23,7 @@ class InternalPort:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request to map an external port to an internal one for `lifetime` seconds; 0 deletes the mapping."""
+    """A request to map an external port to an internal one for `lifetime` seconds. Lifetime 0 deletes the mapping."""
 
     port: InternalPort
     suggested: int
@@ -35,7 +35,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """The router's response. `port` is None if it is not about a mapping, and `host` if it has no external address."""
+    """The router's response. `port` is None if it concerns no mapping; `host` is None without an external address."""
 
     epoch: int
     """Seconds since the router started or last lost its mappings."""

@@ -1,4 +1,4 @@
-"""The NAT Port Mapping Protocol, used by older routers. Pure. Source: RFC 6886, section 3.
+"""The NAT Port Mapping Protocol, used by older routers. No I/O. Source: RFC 6886, section 3.
 
 request:    version 1 | opcode 1                     for the external address
             version 1 | opcode 1 | reserved 2 | internal port 2 | external port 2 | lifetime 4

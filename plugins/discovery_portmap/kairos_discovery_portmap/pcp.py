@@ -1,4 +1,4 @@
-"""The Port Control Protocol, version 2: its opcode MAP. Pure. Source: RFC 6887, sections 7 and 11.
+"""Encodes and decodes MAP messages of the Port Control Protocol (PCP) version 2. No I/O. Source: RFC 6887, 7 and 11.
 
     request:   version 1 | opcode 1 | reserved 2 | lifetime 4 | client's address 16
     response:  version 1 | opcode 1 | reserved 1 | result 1 | lifetime 4 | epoch 4 | reserved 12

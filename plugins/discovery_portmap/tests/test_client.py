@@ -20,7 +20,7 @@ def nonce(port: InternalPort) -> bytes:
 
 
 class Home:
-    """A machine and its router, on virtual time. Without a router, requests get no response."""
+    """A simulated machine and its home router. If there is no router, requests get no response."""
 
     def __init__(self, router: PortControl | None, host: str = "192.168.1.2") -> None:
         self.router, self.host, self.now = router, host, 0.0
@@ -69,7 +69,7 @@ def test_a_router_forwards_the_ports_for_as_long_as_the_agent_runs(only_nat_pmp,
     assert len(home.sent) < 48 * 2 * 4, "in a day: each port at half its lifetime, and the address"
 
 
-def test_a_silent_router_is_tried_with_both_protocols_and_then_with_backoff():
+def test_the_client_backs_off_after_trying_both_protocols_on_a_silent_router():
     home = Home(None)
     home.run(10)
     assert [data[0] for _, data in home.sent if len(data) > 2] == [2, 2, 2, 0, 0, 0]
@@ -89,7 +89,7 @@ def test_a_router_that_starts_later_than_the_machine_is_found():
     assert home.client.external(GOSSIP) == Address(OUTSIDE, 7373)
 
 
-def test_all_mappings_are_restored_soon_after_a_renewal_detects_a_router_restart():
+def test_the_client_restores_all_mappings_after_a_router_restart():
     home = Home(PortControl(OUTSIDE, 0.0))
     home.client.want(VPN, math.inf)
     home.run(100)
@@ -100,7 +100,7 @@ def test_all_mappings_are_restored_soon_after_a_renewal_detects_a_router_restart
     assert max(renewed) - min(renewed) < 6
 
 
-def test_an_external_port_in_use_is_replaced_by_the_same_one_for_udp_and_tcp():
+def test_udp_and_tcp_get_the_same_alternative_port_if_one_is_taken():
     router = PortControl(OUTSIDE, 0.0)
     one, other = Home(router), Home(router, "192.168.1.3")
     one.run(1)
@@ -117,7 +117,7 @@ def test_a_machine_renews_its_mappings_after_a_crash():
     assert not again.client.refusal
 
 
-def test_a_refusal_is_reported_and_retried_with_backoff():
+def test_a_refused_mapping_is_retried_with_backoff():
     router = PortControl(OUTSIDE, 0.0)
     home = Home(router, "192.168.1.2")
     home.host = (
@@ -161,7 +161,7 @@ def test_a_mapping_that_is_no_longer_wanted_is_not_renewed():
     assert home.externals == {7373}
 
 
-def test_release_deletes_all_mappings():
+def test_releasing_the_client_deletes_all_its_port_mappings():
     home = Home(PortControl(OUTSIDE, 0.0))
     home.run(1)
     home.client.release()
@@ -178,7 +178,7 @@ def test_the_number_of_mapped_ports_is_limited():
     assert len(home.router.mappings) == MAX_PORTS
 
 
-def test_an_unsolicited_response_or_one_with_a_wrong_nonce_is_dropped():
+def test_the_client_drops_responses_that_match_no_request():
     home = Home(None)
     home.client.handle_timer(0.0)
     [request] = home.client.datagrams_to_send()

@@ -30,7 +30,7 @@ async def test_no_gateway_is_looked_up_if_port_mapping_is_disabled(monkeypatch):
 
 
 class Router(asyncio.DatagramProtocol):
-    """A router on loopback."""
+    """A fake router that listens on the loopback interface."""
 
     def __init__(self) -> None:
         self.control = PortControl("203.0.113.5", time.monotonic())
@@ -44,7 +44,7 @@ class Router(asyncio.DatagramProtocol):
 
 @pytest.fixture
 async def router(monkeypatch):
-    """Serve on a free loopback port, and make the session use it as the default gateway."""
+    """Run a fake router on a free loopback port, and make the session use it as the default gateway."""
     loop = asyncio.get_running_loop()
     transport, router = await loop.create_datagram_endpoint(Router, local_addr=(HERE.address, 0))
     monkeypatch.setattr(session_module, "PORT", transport.get_extra_info("sockname")[1])
@@ -53,7 +53,7 @@ async def router(monkeypatch):
     transport.close()
 
 
-async def test_a_session_creates_its_mappings_and_deletes_them_on_exit(router):
+async def test_a_session_deletes_its_port_mappings_when_it_ends(router):
     session = Session(HERE, FakeDiscoveryHost("ours", 7373))
     discovery = PortmapDiscovery()
     discovery._session = session

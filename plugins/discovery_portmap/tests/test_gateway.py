@@ -42,11 +42,11 @@ def test_the_gateway_comes_from_the_default_route_with_the_lowest_metric(routes,
         ("10.0.0.1", ["10.0.0.2", "8.8.8.8"], "public address 8.8.8.8"),
     ],
 )
-def test_mappings_are_requested_only_from_a_private_gateway_by_a_machine_without_a_public_address(gateway, own, reason):
+def test_port_mappings_are_requested_only_inside_a_private_network(gateway, own, reason):
     found = objection(gateway, map(IPv4Address, own))
     assert reason in found
     assert bool(reason) is bool(found)
 
 
-def test_public_ipv6_and_empty_addresses_are_not_private():
+def test_only_private_ipv4_addresses_count_as_private():
     assert [host for host in ("172.31.0.1", "172.32.0.1", "fd00::1", "") if is_private(host)] == ["172.31.0.1"]

@@ -51,7 +51,7 @@ def test_a_nat_pmp_response_grants_the_requested_mapping(request):
     assert (response.host, response.port) == ("203.0.113.5", None)
 
 
-def test_a_refusal_is_named_as_in_the_rfc():
+def test_a_refusal_code_is_reported_with_its_rfc_name():
     router = PortControl("203.0.113.5", 0.0)
     request = pcp.encode_request(Request(InternalPort(Protocol.UDP, 7373), 7373, 1800), "192.168.1.2")
     assert pcp.decode_response(router.respond(request, "192.168.1.3", 0.0)).refusal == "ADDRESS_MISMATCH"

@@ -40,7 +40,7 @@ def _parse_or_off(ctx: click.Context, param: click.Parameter, text: str) -> Addr
 
 
 def _check_tls_options(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:
-    """Check the TLS options during parsing, so that `kairos install --relay` also rejects one without the other."""
+    """Require the TLS certificate and key together. This runs during parsing, so `kairos install --relay` does too."""
     if bool(value) is not bool(ctx.params.get("tls_cert")):
         raise click.UsageError("--tls-cert and --tls-key must be used together.")
     return value

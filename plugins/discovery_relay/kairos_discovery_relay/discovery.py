@@ -1,4 +1,4 @@
-"""The discovery `relay`. It imports the relay client only if there is a relay to use."""
+"""The discovery plugin `relay`. It imports the relay client only if there is a relay to use."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class RelayDiscovery(Discovery):
         self._wake = asyncio.Event()
 
     async def run(self, beacon: DiscoveryHost) -> None:
-        """Stay connected to the relays in `p2p.relays`, or else to those that other nodes publish, until cancelled.
+        """Stay connected to the relays in `p2p.relays` until cancelled. If it is empty, use other nodes' relays.
 
         Raises NetworkError if the discovery host provides no secret or no peer ID.
         """
@@ -49,7 +49,7 @@ class RelayDiscovery(Discovery):
         self._wake.clear()
 
     async def _run_client(self, relays: Sequence[str], beacon: DiscoveryHost) -> None:
-        """Stay connected to these relays until the selection changes."""
+        """Stay connected to these relays until a different set of relays is selected."""
         from kairos_discovery_relay.client.client import RelayClient  # noqa: PLC0415 - saves 1 MB
 
         self._client = RelayClient(relays, beacon, is_configured=bool(self._relays))

@@ -48,7 +48,7 @@ _LABEL = b"kairos relay 1"
 
 
 class Purpose(IntEnum):
-    """Why a member connects to a relay."""
+    """The purpose of a client's connection to a relay."""
 
     MEMBER = 1  # to send and receive frames
     CALL = 2  # to open a stream to the member that the hello names
@@ -56,7 +56,7 @@ class Purpose(IntEnum):
 
 
 class Kind(IntEnum):
-    """The kind of a frame."""
+    """The type of a frame in the relay protocol."""
 
     DATAGRAMS = 1
     HERE = 2  # from the relay: this member is in the room
@@ -68,7 +68,7 @@ class Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """A client's first message to a relay. `receiver` is the called member; `call` identifies the stream."""
+    """A client's first message to a relay. For a stream, `receiver` is the target client and `call` the stream ID."""
 
     purpose: Purpose
     room: bytes
@@ -89,7 +89,7 @@ class Frame:
 
 
 def encode_hello(hello: Hello, nonce: bytes, key: Ed25519PrivateKey) -> bytes:
-    """Encode a hello, signed with the room's private key for the nonce of this connection's challenge."""
+    """Encode a hello message. It signs the relay's challenge nonce with the private key of the client's network."""
     fields = (MAGIC, hello.purpose, hello.room, hello.member, hello.receiver, hello.call)
     unsigned = _HELLO.pack(*fields, bytes(64))[:-64]
     return unsigned + key.sign(_LABEL + nonce + unsigned)

@@ -1,4 +1,4 @@
-"""Selects the relays to use: those in `p2p.relays`, or else those that other nodes publish in the ledger or the DHT."""
+"""Selects the relays to use: those in `p2p.relays` or, if unset, those that other nodes publish (ledger or DHT)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def relays_to_use(configured: Sequence[str], beacon: DiscoveryHost) -> tuple[str
 
 
 def is_local(host: str) -> bool:
-    """Return whether a host is an IP address that means something different on each machine or link."""
+    """Return True if a host is an IP address that is valid only on one machine or link, such as loopback."""
     try:
         ip = ip_address(host.partition("%")[0])
     except ValueError:

@@ -1,4 +1,4 @@
-"""The relay settings. The core also reads `p2p.relays`, and validates the addresses."""
+"""The relay settings. `kairos_core` also reads `p2p.relays`, and validates the addresses in it."""
 
 from __future__ import annotations
 

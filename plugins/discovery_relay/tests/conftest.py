@@ -77,7 +77,7 @@ class Site:
         self.open: list[Peer] = []
 
     async def connect(self, name: str = "") -> tuple[Peer, bytes]:
-        """Connect, and return the nonce of the challenge too."""
+        """Open a connection to the relay, and return it with the nonce of the relay's challenge."""
         peer = Peer(*await asyncio.open_connection("127.0.0.1", self.port, ssl=self._tls()), name)
         self.open.append(peer)
         challenge = await peer.reader.readexactly(CHALLENGE_SIZE)
@@ -93,7 +93,7 @@ class Site:
         return context
 
     async def enter(self, name: str, key: Ed25519PrivateKey = KEY) -> Peer:
-        """Enter the room as a member."""
+        """Connect to the relay as a member of the test network."""
         peer, nonce = await self.connect(name)
         peer.writer.write(encode_hello(Hello(Purpose.MEMBER, room_of(key), number(name)), nonce, key))
         peer.writer.write(encode_frame(Frame(Kind.PING, data=b"am I in?")))
@@ -133,5 +133,5 @@ async def _running(tls: ssl.SSLContext | None = None, **limits: Any) -> AsyncIte
 
 @pytest.fixture
 def running() -> Run:
-    """Run a relay with custom limits: `async with running(rooms=1) as site`."""
+    """Return a context manager that runs a relay with custom limits: `async with running(rooms=1) as site`."""
     return _running

@@ -60,7 +60,7 @@ class Node(FakeDiscoveryHost):
 
 @asynccontextmanager
 async def member(*relays: int, network: str = "ours") -> AsyncIterator[Node]:
-    """Run the discovery of a node with the relays at these ports."""
+    """Run a node's relay discovery, using the relays at these ports."""
     node = Node(network)
     node.discovery = RelayDiscovery(RelaySettings(relays=tuple(f"127.0.0.1:{port}" for port in relays)))
     task = asyncio.create_task(node.discovery.run(node))
@@ -121,7 +121,7 @@ async def test_datagrams_from_other_local_processes_are_not_relayed(running):
         assert (await two.receive())[0] == b"from the node"
 
 
-async def test_a_stream_comes_from_the_callers_relayed_address_and_supports_half_close(running):
+async def test_a_relayed_stream_arrives_from_the_senders_relayed_address(running):
     async with running() as site, member(site.port) as one, member(site.port) as two:
         await met(one, two)
         reader, writer = await asyncio.open_connection(*one.to(two))
@@ -150,7 +150,7 @@ async def test_a_stream_to_a_disconnected_member_closes_immediately(running):
         assert one.drops["relay_absent"] == 1
 
 
-async def test_only_unknown_members_of_the_same_network_are_reported_to_the_node(running):
+async def test_the_client_reports_only_new_peers_of_its_own_network(running):
     async with running() as site, member(site.port, network="theirs") as non_member, member(site.port) as one:
         async with member(site.port) as two:
             await until(lambda: one.addresses and two.addresses)
@@ -191,7 +191,7 @@ async def test_doctor_reports_each_relays_status_and_peer_count(running):
         assert "127.0.0.1:9 is unreachable" in down.message
 
 
-async def test_a_learned_relay_that_resolves_to_loopback_is_not_contacted(running):
+async def test_a_relay_published_by_a_peer_is_skipped_if_it_resolves_to_loopback(running):
     async with running() as site, member() as one:
         one.relay_hints.report((f"127.1:{site.port}",))  # only the resolver reads this as 127.0.0.1
         await until(lambda: "resolves to a local address" in one.discovery.examine()[0].message)
@@ -278,7 +278,7 @@ async def withholding(port: int, kind: Kind) -> AsyncIterator[int]:
         await ended.wait()
 
 
-async def test_the_client_switches_from_a_near_relay_that_drops_datagrams_to_a_working_one(running, monkeypatch):
+async def test_the_client_switches_away_from_a_relay_that_drops_datagrams(running, monkeypatch):
     monkeypatch.setattr(health_probes, "ROUND", 0.3)
     async with (
         running() as near,

@@ -23,7 +23,7 @@ KAIROS = (sys.executable, "-m", "kairos_core.cli")
 
 @contextmanager
 def relay(*options: str) -> Iterator[subprocess.Popen[str]]:
-    """Run a relay for the duration of the context, after reading its first log line."""
+    """Start a relay process, wait for its first log line, and keep it running for the duration of the context."""
     process = subprocess.Popen([*KAIROS, "relay", *options], stderr=subprocess.PIPE, text=True)
     assert process.stderr is not None
     with process:
@@ -34,7 +34,7 @@ def relay(*options: str) -> Iterator[subprocess.Popen[str]]:
             process.terminate()
 
 
-def test_the_relay_serves_metrics_drops_root_and_exits_cleanly() -> None:
+def test_the_relay_process_serves_metrics_without_root_privileges() -> None:
     port, metrics = free_port(), free_port()
     with relay("--listen", f"127.0.0.1:{port}", "--metrics", f"127.0.0.1:{metrics}") as process:
         status = Path(f"/proc/{process.pid}/status").read_text()

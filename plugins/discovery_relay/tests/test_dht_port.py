@@ -15,7 +15,7 @@ PING = b"d1:ad2:id20:" + bytes(20) + b"e1:q4:ping1:t2:xy1:y1:qe"
 
 
 @pytest.mark.parametrize("host", ["", "0.0.0.0", "127.0.0.9"])
-async def test_dht_replies_report_the_client_address_and_invalid_datagrams_are_counted(host):
+async def test_the_relays_dht_replies_report_the_clients_address(host):
     async with relaying(Listen(0, (Address(host, free_port()),), dht=load_dht_node()), Limits()) as relay:
         with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as client:
             client.bind(("127.0.0.1", 0))

@@ -41,7 +41,9 @@ FROM_MEMBERS = FRAMES.filter(lambda frame: frame.kind in (Kind.DATAGRAMS, Kind.P
 
 
 @given(st.sampled_from(Purpose), NUMBERS, NUMBERS, st.binary(min_size=16, max_size=16))
-def test_a_hello_round_trips(purpose: Purpose, member: bytes, receiver: bytes, call: bytes) -> None:
+def test_an_encoded_hello_message_decodes_to_the_same_values(
+    purpose: Purpose, member: bytes, receiver: bytes, call: bytes
+) -> None:
     hello = Hello(purpose, ROOM, member, receiver, call)
     assert decode_hello(encode_hello(hello, NONCE, KEY), NONCE) == hello
 
@@ -68,7 +70,7 @@ def test_random_bytes_are_rejected_as_a_hello(data: bytes) -> None:
 
 
 @given(st.lists(FRAMES, max_size=5), st.integers(1, 50))
-def test_frames_round_trip_for_any_read_size(frames: list[Frame], step: int) -> None:
+def test_frames_are_decoded_correctly_however_the_byte_stream_is_split(frames: list[Frame], step: int) -> None:
     data, reader = b"".join(map(encode_frame, frames)), FrameReader()
     found = [frame for at in range(0, len(data), step) for frame in reader.feed(data[at : at + step])]
     assert found == frames
@@ -117,7 +119,7 @@ def test_consecutive_datagrams_for_one_receiver_are_forwarded_together() -> None
 
 
 @pytest.mark.parametrize("kind", [Kind.HERE, Kind.GONE, Kind.CALLED])
-def test_relay_only_frame_kinds_from_a_client_are_rejected(kind: Kind) -> None:
+def test_a_client_cannot_send_frame_types_reserved_for_the_relay(kind: Kind) -> None:
     data = encode_frame(Frame(Kind.DATAGRAMS, b"a" * 8, b"good", size=4)) + encode_frame(Frame(kind))
     found = runs(memoryview(bytearray(data)), ME)
     assert next(found).frames == 1
@@ -125,7 +127,7 @@ def test_relay_only_frame_kinds_from_a_client_are_rejected(kind: Kind) -> None:
         next(found)
 
 
-def test_the_largest_frame_is_accepted_and_a_larger_one_is_rejected_from_its_header() -> None:
+def test_an_oversized_frame_is_rejected_as_soon_as_its_header_arrives() -> None:
     head = encode_frame(Frame(Kind.DATAGRAMS, ME, bytes(MAX_DATA), size=1400))
     assert len(list(FrameReader().feed(head))) == 1
     with pytest.raises(ProtocolError):

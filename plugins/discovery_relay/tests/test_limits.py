@@ -13,7 +13,7 @@ from kairos_discovery_relay.server.room_table import RoomTable
 from kairos_core import ProtocolError
 
 
-def test_a_room_is_deleted_when_its_last_member_leaves() -> None:
+def test_a_relay_room_is_deleted_when_its_last_client_leaves() -> None:
     rooms: RoomTable[str] = RoomTable(Limits())
     links, replaced = rooms.enter(b"room", b"a", "link a")
     rooms.enter(b"room", b"b", "link b")
@@ -23,7 +23,7 @@ def test_a_room_is_deleted_when_its_last_member_leaves() -> None:
     assert (rooms.members, len(rooms), rooms.find(b"room", b"a")) == (0, 0, None)
 
 
-def test_a_member_can_reconnect_to_a_full_room() -> None:
+def test_a_client_can_reconnect_to_a_full_relay_room() -> None:
     rooms: RoomTable[str] = RoomTable(Limits(members=1))
     rooms.enter(b"room", b"a", "old")
     assert rooms.enter(b"room", b"a", "new")[1] == "old"
@@ -33,7 +33,7 @@ def test_a_member_can_reconnect_to_a_full_room() -> None:
         rooms.enter(b"room", b"b", "other")
 
 
-def test_at_the_room_limit_members_can_still_join_existing_rooms() -> None:
+def test_clients_can_join_existing_rooms_when_no_more_rooms_are_allowed() -> None:
     rooms: RoomTable[str] = RoomTable(Limits(rooms=1))
     rooms.enter(b"room", b"a", "a")
     with pytest.raises(ProtocolError, match=RelayDrop.NO_ROOM):
@@ -46,7 +46,7 @@ CALL = Hello(Purpose.CALL, b"room", b"a", receiver=b"b", call=b"1")
 ANSWER = Hello(Purpose.ANSWER, b"room", b"b", call=b"1")
 
 
-def test_a_stream_can_be_accepted_only_once_and_only_by_the_called_member() -> None:
+def test_only_the_target_client_can_accept_a_stream_and_only_once() -> None:
     calls: PendingStreams[str] = PendingStreams(Limits())
     calls.open(CALL, "caller")
     with pytest.raises(ProtocolError, match=RelayDrop.UNANSWERED):
@@ -59,7 +59,7 @@ def test_a_stream_can_be_accepted_only_once_and_only_by_the_called_member() -> N
     assert len(calls) == 0
 
 
-def test_streams_are_limited_per_room_and_closing_one_frees_its_slot() -> None:
+def test_the_relay_limits_the_open_streams_of_each_network() -> None:
     calls: PendingStreams[str] = PendingStreams(Limits(calls=1))
     calls.open(CALL, "caller")
     with pytest.raises(ProtocolError, match=RelayDrop.BUSY):
@@ -71,7 +71,7 @@ def test_streams_are_limited_per_room_and_closing_one_frees_its_slot() -> None:
     calls.open(CALL, "again")
 
 
-def test_a_host_is_an_ipv4_address_or_an_ipv6_network() -> None:
+def test_per_host_limits_apply_to_an_ipv4_address_or_ipv6_prefix() -> None:
     assert host_of("192.0.2.1") == host_of("::ffff:192.0.2.1") == "192.0.2.1"
     assert host_of("2001:db8:1:2:3::4") == host_of("2001:db8:1:2::1") == "2001:db8:1:2::"
     assert host_of("fe80::1%eth0") == "fe80::"

@@ -24,7 +24,7 @@ async def until(is_so: Any) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_members_of_a_room_are_announced_to_each_other_and_exchange_datagrams(running: Any) -> None:
+async def test_clients_of_the_same_network_exchange_datagrams_through_the_relay(running: Any) -> None:
     async with running() as site:
         a = await site.enter("a")
         assert await a.receive() == Frame(Kind.PONG, data=b"am I in?")
@@ -40,7 +40,7 @@ async def test_members_of_a_room_are_announced_to_each_other_and_exchange_datagr
         assert await a.receive() == Frame(Kind.GONE, number("b"))
 
 
-async def test_rooms_are_isolated_from_each_other(running: Any) -> None:
+async def test_the_relay_isolates_clients_of_different_networks(running: Any) -> None:
     async with running() as site:
         (a,) = await site.meet("a")
         non_member = await site.enter("b", Ed25519PrivateKey.generate())
@@ -137,7 +137,7 @@ async def test_a_slow_reader_loses_datagrams_without_blocking_other_members(runn
         await until(lambda: not site.relay.memory)
 
 
-async def test_memory_is_limited_over_all_members(running: Any) -> None:
+async def test_the_relay_limits_the_total_buffer_memory_of_all_clients(running: Any) -> None:
     async with running(memory=1) as site:
         a, slow = await site.meet("a", "slow")
         slow.writer.transport.pause_reading()
@@ -146,7 +146,7 @@ async def test_memory_is_limited_over_all_members(running: Any) -> None:
             await asyncio.sleep(0)
 
 
-async def test_at_the_memory_limit_the_room_that_buffers_most_is_evicted(running: Any) -> None:
+async def test_the_relay_evicts_from_the_largest_network_when_memory_is_full(running: Any) -> None:
     async with running(memory=100_000) as site:
         a, slow = await site.meet("a", "slow")
         other = await site.enter("other", Ed25519PrivateKey.generate())
@@ -190,7 +190,7 @@ async def test_a_sender_over_the_rate_limit_is_throttled_without_loss(running: A
         (b"too little", RelayDrop.LATE),
     ],
 )
-async def test_an_invalid_or_late_hello_is_refused(running: Any, data: bytes, drop: RelayDrop) -> None:
+async def test_the_relay_refuses_an_invalid_or_late_hello_message(running: Any, data: bytes, drop: RelayDrop) -> None:
     async with running(hello=0.3 if drop == RelayDrop.LATE else 60.0) as site:
         peer, _ = await site.connect()
         peer.writer.write(data)
@@ -199,7 +199,7 @@ async def test_an_invalid_or_late_hello_is_refused(running: Any, data: bytes, dr
         assert (site.relay.drops, site.relay.hosts.connections) == ({drop: 1}, 0)
 
 
-async def test_a_member_that_sends_an_invalid_frame_is_disconnected_and_the_others_are_notified(running: Any) -> None:
+async def test_the_relay_disconnects_a_client_that_sends_an_invalid_frame(running: Any) -> None:
     async with running() as site:
         a, b = await site.meet("a", "b")
         b.send("a", b"the last")
@@ -221,7 +221,7 @@ async def test_an_idle_member_is_pinged_and_then_disconnected(running: Any) -> N
         assert site.relay.drops == {RelayDrop.SILENT: 1}
 
 
-async def test_connections_without_a_hello_are_limited_per_host(running: Any) -> None:
+async def test_the_relay_limits_unfinished_handshakes_per_host(running: Any) -> None:
     async with running(greeting=1) as site:
         await site.connect()
         reader, writer = await asyncio.open_connection("127.0.0.1", site.port)

@@ -54,12 +54,12 @@ def test_invalid_published_relay_addresses_are_ignored(entry):
     assert relays_to_use((), Publishing({PeerId(bytes(32)): entry}, 7001)) == ()
 
 
-def test_the_number_of_learned_relays_is_limited():
+def test_a_node_uses_a_limited_number_of_relays_published_by_peers():
     ledger = {PeerId(bytes([n]) * 32): {"at": [f"203.0.113.{n}:{port}" for port in range(1, 99)]} for n in range(9)}
     assert len(relays_to_use((), Publishing(ledger, 7001))) == MAX_RELAYS
 
 
-def test_relays_from_the_dht_are_used_but_not_republished():
+def test_a_node_does_not_republish_relay_addresses_learned_from_the_dht():
     node = Publishing({}, 7001)
     node.relay_hints.report((OTHER,))
     assert (relays_to_use((), node), node.relay_hints.named) == ((OTHER,), ())
@@ -74,7 +74,7 @@ def test_invalid_relay_host_names_are_ignored(text):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0", "[::1]", "[::ffff:127.0.0.1]", "[fe80::1%eth0]"])
-def test_a_local_address_is_used_only_by_the_node_that_configures_it(host):
+def test_a_local_relay_address_is_used_only_by_the_node_that_configures_it(host):
     ledger, local = {}, f"{host}:9100"
     configuring, other = Publishing(ledger, 7001), Publishing(ledger, 7002)
     assert relays_to_use((local, ONE), configuring) == (local, ONE)

@@ -70,9 +70,7 @@ async def test_the_client_detects_whether_a_relay_uses_tls(
         await asyncio.wait([task])
 
 
-async def test_a_plain_text_client_of_a_tls_relay_is_refused_and_cleaned_up(
-    running: Any, pair: tuple[str, str]
-) -> None:
+async def test_a_tls_relay_refuses_a_client_that_does_not_use_tls(running: Any, pair: tuple[str, str]) -> None:
     async with running(tls=load_certificate(*pair)) as site:
         reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
         writer.write(b"GET / HTTP/1.1\r\n\r\n")

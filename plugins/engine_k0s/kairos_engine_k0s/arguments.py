@@ -1,4 +1,4 @@
-"""Parses and merges k0s arguments, including those that k0s passes to the kubelet. Pure.
+"""Parses and merges k0s arguments, including those that k0s passes to the kubelet. No I/O.
 
 k0s reads its command line with spf13/pflag: two dashes for long names, one for letters.
 """
@@ -63,5 +63,5 @@ def is_on(arguments: Iterable[str], name: str) -> bool:
 
 
 def kubelet_value(arguments: Iterable[str], name: str) -> str | None:
-    """Return the last value of `--name=value` among the arguments for the kubelet."""
+    """Return the value of the last `--name=value` flag among the kubelet's arguments."""
     return argument_value((argument_value(arguments, KUBELET) or "").split(), name)

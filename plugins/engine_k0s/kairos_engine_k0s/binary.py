@@ -34,7 +34,7 @@ def find_program(root: Path) -> str | None:
 
 
 def install_program(source: Path, root: Path) -> str:
-    """Copy k0s from a file, or from a directory with one, to /usr/local/bin; return its path. Raises EngineError."""
+    """Copy the k0s binary from a file or directory to /usr/local/bin, and return its path. Raises EngineError."""
     binary = _binary(source) if source.is_dir() else source
     target = root / "usr/local/bin/k0s"
     temporary = target.with_name(".k0s.new")
@@ -54,7 +54,7 @@ def install_program(source: Path, root: Path) -> str:
 
 
 def _binary(directory: Path) -> Path:
-    """Return `k0s`, else the release for this machine (k0s-v1.33.4+k0s.0-amd64) that is last by name."""
+    """Return the file `k0s` in a directory or, if missing, the last `k0s-v*-ARCH` file for this machine by name."""
     architecture = _ARCHITECTURES.get(platform.machine(), platform.machine())
     releases = sorted(directory.glob(f"k0s-v*-{architecture}"))
     return releases[-1] if releases and not (directory / "k0s").exists() else directory / "k0s"

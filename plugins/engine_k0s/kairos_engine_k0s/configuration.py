@@ -1,4 +1,4 @@
-"""Turns a node's plan into k0s.yaml, the configuration of a controller. Pure.
+"""Turns a node's plan into k0s.yaml, the configuration of a controller. No I/O.
 
 Only `spec.api` and `spec.storage` are a node's own. All other parts must be equal on each controller of a cluster, so
 they depend only on facts that all controllers know. Source: docs.k0sproject.io, pages configuration,
@@ -42,7 +42,7 @@ def cluster_config(plan: NodePlan, given: Mapping[str, Any]) -> str:
 
 
 def merged(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge mappings key by key; the user's value replaces any other value, including a list."""
+    """Merge two mappings key by key. Any other user value, including a list, replaces Kairos' value."""
     result = dict(ours)
     for key, value in theirs.items():
         known = result.get(key)

@@ -134,7 +134,7 @@ class K0sEngine(Engine):
             self._applied, self._kubeconfig = None, (0, "")
 
     async def expel(self, node_name: str) -> None:
-        """Drain the node, remove its etcd member, delete it, and invalidate the join tokens that it issued.
+        """Remove a node: drain it, remove its etcd member, delete it, and invalidate the join tokens it issued.
 
         The member is removed first, because the Node object provides its address. A controller without a kubelet has no
         Node, so its member is found by name. Source: docs.k0sproject.io, remove_controller.
@@ -159,7 +159,7 @@ class K0sEngine(Engine):
         await invalidate_tokens_of(program, str(data), node_name)
 
     async def _reset(self, program: str | None, data: Path) -> None:
-        """Run `k0s reset`. It also tries to uninstall a service of k0s' own, which may not exist."""
+        """Run `k0s reset`. That command also tries to uninstall k0s' own system service, which may not exist."""
         if not await asyncio.to_thread(data.is_dir):
             return
         if program is None:
@@ -215,7 +215,7 @@ class K0sEngine(Engine):
         return replace(launch, no_proxy=(*node_networks(plan.attachment), *launch.no_proxy))
 
     def _checked_launches(self, plan: NodePlan) -> tuple[Launch, Launch]:
-        """Return the plan's launch twice: without and with the first master's rejoin token. Raises EngineError."""
+        """Return two checked k0s start configurations: without and with the rejoin token. Raises EngineError."""
         lasting = self._launch_of(plan)
         check_cluster(self._disk, lasting)
         may_add = lasting.is_first and not self._controller.in_force.replace_args
@@ -229,7 +229,7 @@ class K0sEngine(Engine):
         return (*files, launch.configuration) if launch.configuration else files
 
     def _retire_controller(self, data_directory: str) -> None:
-        """Move a former master's etcd aside: with it, k0s would not join if the machine became a master again."""
+        """Move a former master's etcd data aside. With that data, k0s could not join as a master again."""
         self._disk.remove(TOKENS)
         if retired := self._disk.retire(f"{data_directory}/etcd"):
             _log.warning("this machine is a worker now; the data of its etcd is kept in %s", retired)
@@ -243,7 +243,7 @@ class K0sEngine(Engine):
         self._disk.forget()
 
     async def _status_for_agent(self, plan: NodePlan, launch: Launch) -> EngineStatus:
-        """Return the status with what only the agent needs: pod networks, and a master's credentials."""
+        """Add the fields that only the Kairos agent needs to the status: pod networks and a master's credentials."""
         health = await self._health.health(launch, plan.attachment.endpoint)
         pods = pod_networks(launch, plan.attachment, health.pod_networks)
         status = replace(health.status, pods=pods, port=launch.spec.api_port)
@@ -264,7 +264,7 @@ class K0sEngine(Engine):
         )
 
     async def _issued_tokens(self, plan: NodePlan, launch: Launch) -> dict[str, str]:
-        """Return this master's join tokens. The first master's service gets new ones too, without a restart."""
+        """Return this master's join tokens. On the first master, new tokens are also applied without restarting k0s."""
         tokens = await self._issuer.tokens(self._program, launch, plan)
         if launch.is_first and tokens != self._tokens:
             async with self._changing:

@@ -1,4 +1,4 @@
-"""The k0s flags that need special handling when merged: switches, repeatable flags and short names. Pure.
+"""The k0s flags that need special handling when merged: switches, repeatable flags and short names. No I/O.
 
 Source: docs.k0sproject.io, pages cli/k0s_controller and cli/k0s_worker, and pkg/config/cli.go of k0sproject/k0s. A flag
 that is not listed here takes one value; k0s itself rejects unknown flags.

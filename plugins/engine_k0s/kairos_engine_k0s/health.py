@@ -1,4 +1,4 @@
-"""Checks the health of k0s on this machine: ready if its Kubernetes node is ready, otherwise a one-sentence reason."""
+"""Checks the health of k0s on this machine. k0s is ready if its Kubernetes node is; otherwise a reason is reported."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ kubelet.conf names only the master through which the node first joined. Source: 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Health:
-    """A status without credentials, whether the local API server is ready, and the node's pod networks if known."""
+    """A health check result: the status without credentials, API server readiness, and the pod networks if known."""
 
     status: EngineStatus
     is_serving: bool = False
@@ -68,7 +68,7 @@ class HealthChecker:
         return replace(health, status=replace(health.status, nodes=server.nodes), is_serving=True)
 
     async def _node_health(self, launch: Launch, message: str) -> Health:
-        """Return the health of this machine's node; `message` is used if it is ready or has no kubelet."""
+        """Return the health of this machine's Kubernetes node, with `message` if it is ready or has no kubelet."""
         ready = EngineStatus(EngineState.READY, message)
         if not launch.runs_pods:
             return Health(status=ready)
@@ -89,7 +89,7 @@ class HealthChecker:
         return in_use if in_use.exists() else self._disk.path(f"{launch.data_directory}/{KUBELET_CONFIG}")
 
     async def _not_ready(self, launch: Launch, message: str, state: EngineState = EngineState.STARTING) -> Health:
-        """Return `message` with the error from k0s' log, if any. A permanent error means FAILED."""
+        """Return a not-ready status with `message` and any error from k0s' log. A permanent error gives FAILED."""
         secrets = [secret.get_secret_value() for secret in launch.environment.values()]
         secrets += [launch.token.content] if launch.token else []
         status = JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(launch.service), secrets)

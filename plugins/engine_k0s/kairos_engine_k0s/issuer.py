@@ -1,4 +1,4 @@
-"""The join tokens that this master issues: created once, labeled with its name, and replaced when no longer valid.
+"""Creates this master's join tokens once, labels them with its node name, and replaces them when they become invalid.
 
 Each token is a Secret in the cluster. The label lets another master delete them when this one is removed.
 """
@@ -33,7 +33,7 @@ class Issuer:
         self._labeled: dict[str, str] = {}
 
     async def tokens(self, program: str, launch: Launch, plan: NodePlan) -> dict[str, str]:
-        """Return valid tokens by role; none with `--single`. The API server must be ready. Raises EngineError."""
+        """Return valid join tokens by role (none with `--single`). Needs a ready API server. Raises EngineError."""
         tokens = await asyncio.to_thread(saved_tokens, self._disk, launch)
         if not launch.is_joinable:
             if not self._disk.path(TOKENS).exists():
@@ -52,7 +52,7 @@ class Issuer:
         return tokens
 
     async def _label(self, program: str, data: str, tokens: dict[str, str], node_name: str) -> bool:
-        """Label the tokens, once per agent process; return False if one of them was invalidated."""
+        """Label the join tokens' Secrets with the node name, once per process. Return False if a Secret is gone."""
         if tokens != self._labeled:
             names = (f"bootstrap-token-{id_of(token)}" for token in tokens.values())
             try:
@@ -66,7 +66,7 @@ class Issuer:
 
 
 def saved_tokens(disk: Disk, launch: Launch) -> dict[str, str]:
-    """Return the saved tokens; none if they are damaged, or k0s now has another certificate authority."""
+    """Return the saved join tokens, or {} if they are damaged or belong to a different certificate authority."""
     authority = disk.read(f"{launch.data_directory}/pki/ca.crt")
     try:
         tokens: dict[str, str] = json.loads(disk.read(TOKENS) or "{}")
@@ -77,12 +77,12 @@ def saved_tokens(disk: Disk, launch: Launch) -> dict[str, str]:
 
 
 async def invalidate_tokens_of(program: str, data: str, node_name: str) -> None:
-    """Invalidate all tokens that a master has issued; nothing happens for other nodes. Raises EngineError."""
+    """Invalidate all join tokens that the named master has issued; do nothing for a worker. Raises EngineError."""
     await _kubectl(program, data, "delete", "secret", f"--selector={_label_of(node_name)}")
 
 
 def _label_of(node_name: str) -> str:
-    """Return `KEY=VALUE`. A name that is not a valid value is hashed, so that it cannot extend a selector."""
+    """Return a node's label as `KEY=VALUE`. An invalid label value is hashed, so that it cannot alter a selector."""
     name = node_name.lower()
     return f"{LABEL}={name if _LABEL_VALUE.fullmatch(name) else hashlib.sha256(name.encode()).hexdigest()[:32]}"
 

@@ -1,4 +1,4 @@
-"""Turns a node's plan into k0s' arguments, environment and files. Pure; tested against a golden matrix.
+"""Turns a node's plan into k0s' arguments, environment and files. No I/O. Tests compare the output to a golden file.
 
 Design decisions:
 
@@ -122,7 +122,7 @@ class Launch:
         )
 
     def with_token(self, token: str) -> Launch:
-        """Return a copy of this launch with a join token added."""
+        """Return a copy of this k0s start configuration with a join token added."""
         return replace(self, arguments=(*self.arguments, f"--token-file={TOKEN}"), token=File(TOKEN, token))
 
 
@@ -132,7 +132,7 @@ def launch_of(
     worker: WorkerSettings,
     read: Callable[[str], str | None] = lambda path: None,
 ) -> Launch:
-    """Return the launch for a plan; `read` is used to read a user-provided k0s.yaml. Raises EngineError."""
+    """Return the k0s start configuration for a node's plan. `read` loads the user's k0s.yaml. Raises EngineError."""
     plan.check()
     block = block_of(plan, controller, worker)
     arguments = arguments_of(plan, block)
@@ -161,7 +161,7 @@ def launch_of(
 
 
 def launch_on(disk: Disk) -> Launch | None:
-    """Rebuild what `status` needs of the launch from saved state; None if never started. Raises EngineError."""
+    """Load the start configuration that `status` needs from saved state; None if k0s never ran. Raises EngineError."""
     state = disk.state()
     if not state.service:
         return None
@@ -176,12 +176,12 @@ def launch_on(disk: Disk) -> Launch | None:
 
 
 def block_of(plan: NodePlan, controller: ControllerSettings, worker: WorkerSettings) -> ServiceSettings:
-    """Return the user's settings for the plan's role; empty ones if that section is disabled."""
+    """Return the user's settings for the node's role, or empty settings if that configuration section is disabled."""
     return controller.in_force if plan.role.is_master else worker.in_force
 
 
 def arguments_of(plan: NodePlan, block: ServiceSettings) -> tuple[str, ...]:
-    """Return the role and the flags of k0s for a plan, whose join token need not be known yet."""
+    """Return k0s' subcommand (controller or worker) and flags for a node's plan. No join token is needed yet."""
     theirs = tuple(argument for argument in parse_arguments(block.args) if argument.name)
     merged = theirs if block.replace_args else merge_arguments(_arguments(plan, block), theirs)
     if _given_token(block) and not any(argument.name == _TOKEN_FILE.name for argument in merged):
@@ -220,7 +220,7 @@ def _arguments(plan: NodePlan, block: ServiceSettings) -> list[Argument]:
 
 
 def _token(plan: NodePlan, block: ServiceSettings) -> File:
-    """Return the join token file, with the user's token if there is one, otherwise the plan's."""
+    """Return the join token file. It holds the user's token if one is set, otherwise the token from the node's plan."""
     given = _given_token(block)
     if given or plan.join is None:
         return File(TOKEN, given or "")
@@ -230,7 +230,7 @@ def _token(plan: NodePlan, block: ServiceSettings) -> File:
 
 
 def _check_join(plan: NodePlan, *, joins: bool) -> None:
-    """Refuse to join without a token. With manual roles, the user's arguments may provide one."""
+    """Refuse to join a cluster without a token. If roles are set manually, the user's arguments may provide it."""
     # If the plan has a join, the token is missing only with replace_args, which is deliberate.
     if plan.role in (Role.WORKER, Role.HA) and plan.join is None and not joins:
         raise EngineError(
@@ -258,7 +258,7 @@ def _given_config(block: ServiceSettings) -> Mapping[str, Any]:
 
 
 def _manifests(plan: NodePlan, launch: Launch) -> tuple[File, ...]:
-    """Return the networks' manifests, which k0s deploys from a directory of its controllers, or the kubelet runs."""
+    """Return the network plugins' manifests as files for k0s' manifest directory or the kubelet's static pods."""
     data, static_pods = launch.data_directory, kubelet_value(launch.arguments, "pod-manifest-path")
     files = []
     for manifest in plan.attachment.manifests if plan.role.is_master else ():

@@ -1,4 +1,4 @@
-"""The patterns of k0s' log: the format of its lines, and the errors that waiting does not fix. Pure."""
+"""Patterns for k0s' log: the line format, and the permanent errors that a retry does not fix. No I/O."""
 
 from __future__ import annotations
 

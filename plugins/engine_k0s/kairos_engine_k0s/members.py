@@ -21,14 +21,14 @@ NO_MEMBERS = ("wrong storage type", "does not support external etcd cluster")
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member of etcd: its name (the machine's, unless k0s.yaml gives another) and its peer address."""
+    """An etcd member: its name (the host name, unless k0s.yaml sets another) and its peer address."""
 
     name: str
     address: str
 
 
 async def members(program: str, data_directory: str) -> tuple[Member, ...]:
-    """Return the members of etcd; none if the cluster keeps its state elsewhere. Raises EngineError."""
+    """Return the etcd members, or no members if the cluster uses another datastore. Raises EngineError."""
     try:
         _, output = await run_program(program, "etcd", "member-list", f"--data-dir={data_directory}", timeout=30.0)
     except EngineError as error:
@@ -49,7 +49,7 @@ async def remove_member(program: str, data_directory: str, address: str) -> None
 
 
 def member_of(members: Iterable[Member], name: str, node: ClusterNode | None) -> Member | None:
-    """Return the etcd member that runs on a node, if any. Pure.
+    """Return the etcd member that runs on a node, if any. No I/O.
 
     It is matched by address, then by name. A worker is not matched by name, since a controller's machine may have the
     same one. (A controller that was promoted from a worker has no control plane label.)

@@ -19,7 +19,7 @@ _CA_KEY, _ETCD = "pki/ca.key", "etcd/member/snap/db"
 
 
 def rejoin_token(disk: Disk, launch: Launch, plan: NodePlan) -> str | None:
-    """Return the token with which the first master joins another master if its data is lost; None if it has none."""
+    """Return the join token that lets the first master rejoin the cluster after data loss; None if there is none."""
     token = saved_tokens(disk, launch).get("controller")
     shared = plan.cluster_token
     if token is None and plan.rejoin and shared and shared.get_secret_value().startswith("{"):
@@ -54,7 +54,7 @@ def check_data(disk: Disk, launch: Launch, plan: NodePlan) -> None:
 
 
 def rejoin_advice(disk: Disk, launch: Launch, plan: NodePlan) -> str:
-    """Return the manual step that is needed while a master that lost its data tries to rejoin; otherwise "".
+    """Return the manual step that a master needs to rejoin after losing its data, or "" if no step is needed.
 
     etcd refuses a new member with the address of an old one, and k0s logs that only at level debug.
     """
@@ -88,13 +88,13 @@ def check_cluster(disk: Disk, launch: Launch) -> None:
 
 
 def has_new_token(disk: Disk, launch: Launch) -> bool:
-    """Return whether k0s must be restarted because its token has changed: it reads it only until it has joined."""
+    """Return True if a changed join token requires a k0s restart. k0s ignores the token once it has joined."""
     before = disk.read(TOKEN) if TOKEN in disk.state().files else None
     return before != (launch.token.content if launch.token else None) and not _has_joined(disk, launch)
 
 
 def _has_joined(disk: Disk, launch: Launch) -> bool:
-    """Return True if the file exists that makes k0s ignore its join token."""
+    """Return True if this node has joined, judging by the file that makes k0s ignore its join token."""
     if not launch.is_controller:
         return _exists(disk, launch, KUBELET_CONFIG)
     return _exists(disk, launch, _ETCD if launch.spec.has_etcd else _CA_KEY)

@@ -1,4 +1,4 @@
-"""The pod networks that a Kairos network must route. Pure.
+"""Determines the pod networks that a Kairos network plugin, such as the VPN, must route. No I/O.
 
 kube-router, k0s' default, sends pod traffic without a tunnel to nodes in its own subnet, which in the VPN are all
 nodes. The VPN drops these packets unless it knows each node's pod network.
@@ -16,7 +16,7 @@ from kairos_engine_k0s.spec import parse_ranges
 
 
 def pod_networks(launch: Launch, attachment: Attachment, assigned: Sequence[str]) -> PodNetworks | None:
-    """Return the pod networks: empty if pod traffic takes another path, None until the node has `assigned` ones."""
+    """Return the pod networks that the VPN must route (possibly none), or None until pod CIDRs are `assigned`."""
     addresses = (kubelet_value(launch.arguments, "node-ip") or "").split(",")
     ranges = launch.spec.routed_ranges
     if not (attachment.interface and attachment.node_ip in addresses and launch.runs_pods and ranges):

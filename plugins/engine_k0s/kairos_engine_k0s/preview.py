@@ -1,4 +1,4 @@
-"""Explains each argument, variable and file of k0s for `kairos plan`. Pure."""
+"""Explains each argument, variable and file of k0s for `kairos plan`. No I/O."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ _ARGUMENTS = MappingProxyType(
 
 
 def showable(plan: NodePlan) -> NodePlan:
-    """Return a plan for a preview: a sample replaces the join token, which only other machines know."""
+    """Return the node's plan with a sample join token for `kairos plan`, as only other machines know the real one."""
     return plan if plan.join is None else replace(plan, join=Join("https://master.invalid:6443", sample_token()))
 
 
 def preview_of(
     launch: Launch, settings: tuple[ControllerSettings, WorkerSettings], program: str, files: Iterable[File]
 ) -> Preview:
-    """Explain a launch; `files` are those of the supervisor."""
+    """Explain a k0s start configuration for `kairos plan`. `files` are the service supervisor's files."""
     block, section = (settings[0], "k0s") if launch.is_controller else (settings[1], "k0s-worker")
     theirs = frozenset(map(str, parse_arguments(block.in_force.args)))
     steps = [

@@ -1,4 +1,4 @@
-"""The configuration sections `k0s` and `k0s-worker`. Pure."""
+"""The configuration sections `k0s` and `k0s-worker`. No I/O."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class ControllerSettings(ServiceSettings):
 
     @property
     def address_ranges(self) -> tuple[AddressRange, ...]:
-        """The ranges of pods and services, which the core checks for overlaps."""
+        """The pod and Service CIDRs, which Kairos checks for overlaps with other networks."""
         network: Any = self.config
         for key in ("spec", "network"):
             network = network.get(key) if isinstance(network, Mapping) else None

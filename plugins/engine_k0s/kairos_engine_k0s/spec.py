@@ -1,4 +1,4 @@
-"""The ports, storage and networks in k0s.yaml. Pure. Source: docs.k0sproject.io, configuration and networking."""
+"""The ports, storage and networks in k0s.yaml. No I/O. Source: docs.k0sproject.io, configuration and networking."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Spec:
 
 
 def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
-    """Read a parsed k0s.yaml and the controller's arguments. Invalid values count as unset: k0s reports them."""
+    """Build a `Spec` from k0s.yaml and the controller's arguments. Invalid values count as unset; k0s reports them."""
     usual, spec = Spec(), _at(config, "spec")
     network, storage = _at(spec, "network"), _at(spec, "storage")
     disabled = ",".join(each.partition("=")[2] for each in arguments if each.startswith("--disable-components="))
@@ -57,7 +57,7 @@ def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
 
 
 def parse_ranges(values: Iterable[Any]) -> tuple[str, ...]:
-    """Return the values that are network prefixes."""
+    """Return those of the given values that are valid CIDRs."""
     ranges = []
     for value in values:
         with suppress(ValueError):
@@ -66,7 +66,7 @@ def parse_ranges(values: Iterable[Any]) -> tuple[str, ...]:
 
 
 def port_of(value: Any, usual: int) -> int:
-    """Return a value as a port number, or `usual` if it is not a number."""
+    """Return a value as a port number, or the default `usual` if the value is not a number."""
     return int(value) if str(value).isdecimal() else usual
 
 

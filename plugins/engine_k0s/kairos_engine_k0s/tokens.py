@@ -1,4 +1,4 @@
-"""Packs k0s' two join tokens, for controllers and for workers, into Kairos' single join token. Pure.
+"""Packs k0s' two join tokens, for controllers and for workers, into Kairos' single join token. No I/O.
 
 Each k0s token is a gzipped kubeconfig in base64 (pkg/token of k0sproject/k0s). Kairos' join token is a string that only
 engines parse: here a JSON object with both tokens. Its key `pods` gives workers the pod ranges that kube-router routes.
@@ -28,13 +28,13 @@ _DAMAGED = "the join token is not a k0s token: {}. The masters run another engin
 
 
 def format_tokens(tokens: dict[str, str], *, routed_ranges: Sequence[str] | None = None) -> SecretStr:
-    """Return the join token that carries k0s' tokens, by role."""
+    """Combine k0s' controller and worker tokens into one Kairos join token."""
     pods = {} if routed_ranges is None else {"pods": list(routed_ranges)}
     return SecretStr(json.dumps({role: tokens[role] for role in ROLES if role in tokens} | pods))
 
 
 def routed_ranges_in(joined: SecretStr) -> tuple[str, ...] | None:
-    """Return the pod ranges in a join token, one per address family; None if it has none, as in older versions."""
+    """Return the pod CIDRs in a join token, one per IP version; None if it has none (older Kairos versions)."""
     try:
         return parse_ranges(json.loads(joined.get_secret_value())["pods"][:2])
     except (ValueError, KeyError, TypeError, RecursionError):
@@ -42,7 +42,7 @@ def routed_ranges_in(joined: SecretStr) -> tuple[str, ...] | None:
 
 
 def token_for(role: str, joined: SecretStr) -> str:
-    """Return k0s' token for a role from a join token. Raises EngineError."""
+    """Extract k0s' controller or worker token from a Kairos join token. Raises EngineError."""
     text = joined.get_secret_value().strip()
     if not text.startswith("{"):
         return text
@@ -100,7 +100,7 @@ def id_of(token: str) -> str:
 
 
 def _kubeconfig(token: str) -> str:
-    """Unpack a token. Raises ValueError."""
+    """Decode a k0s join token into the kubeconfig that it contains. Raises ValueError."""
     try:
         packed = base64.b64decode(token, validate=True)
         unpacking = zlib.decompressobj(wbits=31)  # 31: a gzip header. Source: zlib.h

@@ -1,4 +1,4 @@
-"""The system users of a controller. Only `k0s install` creates them; without them etcd and the API server run as root.
+"""Creates a k0s controller's system users, as `k0s install` would. Without them, etcd and the API server run as root.
 
 `k0s reset` deletes them. Source: pkg/install and pkg/constant of k0sproject/k0s.
 """
@@ -51,7 +51,7 @@ def _missing(disk: Disk, launch: Launch) -> list[str]:
 
 
 def _command(root: Path, home: str) -> tuple[str, ...]:
-    """Return the command that creates a user who cannot log in: shadow's, else BusyBox's. Raises EngineError."""
+    """Return the command (shadow-utils or BusyBox) that creates a user who cannot log in. Raises EngineError."""
     shell = _locate("nologin", root) or "/bin/false"
     if useradd := _locate("useradd", root):
         return useradd, "--system", "--no-create-home", "--home-dir", home, "--shell", shell

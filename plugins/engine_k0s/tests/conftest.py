@@ -51,7 +51,7 @@ class Machine(EngineMachine):
     SERVICE = "k0scontroller"
 
     def engine(self, *arguments: str, **spec: Any) -> K0sEngine:
-        """Return an engine with further arguments, and further keys in `spec` of k0s.yaml."""
+        """Return a k0s engine with extra arguments, and with extra keys in the `spec` section of k0s.yaml."""
         own = (f"'--kubelet-extra-args=--healthz-port={self.health}'", *arguments)
         return K0sEngine(
             ControllerSettings(args=own, config={"spec": spec | {"api": {"port": self.port, **spec.get("api", {})}}}),
@@ -64,7 +64,7 @@ class Machine(EngineMachine):
         return NodePlan(role, self.name, Attachment(node_ip=self.address), join=join)
 
     def redirected(self, join: Join, issuer: Machine) -> Join:
-        """Return another master's tokens with this master's port: a join replaces only their host."""
+        """Return another master's join tokens rewritten to this master's port; the engine replaces only the host."""
         tokens = json.loads(join.token.get_secret_value())
         for role in ("controller", "worker"):
             text = gzip.decompress(base64.b64decode(tokens[role])).decode().replace(f":{issuer.port}", f":{self.port}")

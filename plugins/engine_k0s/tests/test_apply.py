@@ -41,7 +41,7 @@ class Machine:
         os.chmod(root / "usr/local/bin/k0s", 0o755)
 
     def engine(self, *args: str) -> K0sEngine:
-        """Return a new engine, as a restarted agent has."""
+        """Return a new engine object, to simulate a restart of the Kairos agent."""
         settings = ControllerSettings(args=args), WorkerSettings(args=args)
         return K0sEngine(*settings, root=self.root, supervisor=self.supervisor)
 
@@ -59,14 +59,14 @@ def _worker(token: str) -> NodePlan:
     return NodePlan(Role.WORKER, "a", Attachment(), join=Join("https://10.1.0.2:6443", SecretStr(token)))
 
 
-async def test_an_unchanged_plan_starts_a_stopped_service_and_restarts_nothing(machine: Machine) -> None:
+async def test_applying_an_unchanged_plan_starts_a_stopped_service_without_a_restart(machine: Machine) -> None:
     await machine.engine().apply(MASTER)
     assert machine.supervisor.orders() == ["restart k0scontroller"]
     await machine.engine().apply(MASTER)
     assert machine.supervisor.orders() == ["start k0scontroller"]
 
 
-async def test_changed_arguments_or_k0s_yaml_restart_k0s(machine: Machine) -> None:
+async def test_changing_the_arguments_or_k0s_yaml_restarts_k0s(machine: Machine) -> None:
     await machine.engine().apply(MASTER)
     await machine.engine("--debug").apply(MASTER)
     await machine.engine("--debug").apply(replace(MASTER, tls_names=("extra.example",)))
@@ -85,7 +85,9 @@ async def test_manifests_are_added_and_removed_without_a_restart(machine: Machin
     assert machine.supervisor.orders() == ["restart k0scontroller", "start k0scontroller", "start k0scontroller"]
 
 
-async def test_a_new_token_restarts_k0s_only_until_the_node_has_joined(machine: Machine, make_token: Make) -> None:
+async def test_a_new_join_token_restarts_k0s_only_before_the_node_has_joined(
+    machine: Machine, make_token: Make
+) -> None:
     tokens = [make_token("kubelet-bootstrap", "https://10.1.0.1:6443", secret) for secret in ("one", "two", "three")]
     await machine.engine().apply(_worker(tokens[0]))
     await machine.engine().apply(_worker(tokens[1]))
@@ -96,7 +98,7 @@ async def test_a_new_token_restarts_k0s_only_until_the_node_has_joined(machine: 
     assert (machine.root / "etc/k0s/token").stat().st_mode & 0o777 == 0o600
 
 
-async def test_a_machine_of_another_cluster_is_refused_and_nothing_is_touched(
+async def test_apply_changes_nothing_on_a_machine_that_belongs_to_another_cluster(
     machine: Machine, make_token: Make
 ) -> None:
     await machine.engine().apply(_worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443", authority="ONE\n")))
@@ -119,7 +121,7 @@ async def test_a_ca_left_by_a_failed_join_does_not_block_joining_another_cluster
     assert not (machine.root / "var/lib/k0s/pki/ca.crt").exists()
 
 
-async def test_a_node_that_changes_its_role_runs_one_service_only(machine: Machine, make_token: Make) -> None:
+async def test_a_node_runs_only_one_k0s_service_after_a_role_change(machine: Machine, make_token: Make) -> None:
     await machine.engine().apply(_worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443")))
     await machine.engine().apply(MASTER)
     assert machine.supervisor.orders() == ["restart k0sworker", "stop k0sworker", "restart k0scontroller"]
@@ -144,7 +146,7 @@ def _served(machine: Machine, make_token: Make, *data: str) -> str:
     return tokens["controller"]
 
 
-async def test_the_first_master_gets_a_token_to_rejoin_without_a_restart(machine: Machine, make_token: Make) -> None:
+async def test_the_first_master_gets_a_rejoin_token_without_restarting_k0s(machine: Machine, make_token: Make) -> None:
     await machine.engine().apply(FIRST)
     token = _served(machine, make_token, "pki/ca.key", "etcd/member/snap/db")
     await machine.engine().apply(REJOINING)
@@ -153,7 +155,7 @@ async def test_the_first_master_gets_a_token_to_rejoin_without_a_restart(machine
     assert (machine.root / "etc/k0s/token").read_text() == with_host(token, "10.1.0.2")
 
 
-async def test_a_first_master_without_state_rejoins_with_a_shared_or_configured_token(
+async def test_a_first_master_without_saved_state_rejoins_with_a_provided_token(
     machine: Machine, make_token: Make
 ) -> None:
     with pytest.raises(EngineError, match="k0s token create --role=controller"):
@@ -192,7 +194,7 @@ async def test_a_new_controller_gets_the_missing_system_users(machine: Machine) 
 
 
 @pytest.mark.parametrize("reason", ["it has data", "useradd fails"])
-async def test_a_controller_without_its_users_runs_and_the_doctor_says_so(machine: Machine, reason: str) -> None:
+async def test_doctor_reports_a_controller_that_runs_without_its_system_users(machine: Machine, reason: str) -> None:
     _install_useradd(machine, "exit 1" if reason == "useradd fails" else "")
     if reason == "it has data":
         machine.write("var/lib/k0s/pki/ca.key", "")
@@ -203,7 +205,7 @@ async def test_a_controller_without_its_users_runs_and_the_doctor_says_so(machin
     assert "for u in konnectivity-server kube-apiserver kube-scheduler;" in finding.remedy
 
 
-async def test_an_exited_k0s_is_a_failure_with_its_error_message(machine: Machine, make_token: Make) -> None:
+async def test_the_status_shows_the_error_message_when_k0s_exits(machine: Machine, make_token: Make) -> None:
     token = make_token("kubelet-bootstrap", "https://10.1.0.1:6443")
     engine = machine.engine()
     assert (await engine.status()).state is EngineState.ABSENT
@@ -214,7 +216,7 @@ async def test_an_exited_k0s_is_a_failure_with_its_error_message(machine: Machin
     assert status.message == "k0s has ended; k0s says: cannot use …"
 
 
-async def test_a_controller_that_has_written_nothing_yet_is_starting(machine: Machine) -> None:
+async def test_the_status_is_starting_until_the_controller_writes_its_files(machine: Machine) -> None:
     engine = machine.engine()
     await engine.apply(MASTER)
     assert (await engine.status()).state is EngineState.STARTING
@@ -224,7 +226,7 @@ async def test_a_controller_that_has_written_nothing_yet_is_starting(machine: Ma
     assert "one for the other role" in status.message
 
 
-async def test_removal_restores_a_preexisting_k0s_yaml(machine: Machine) -> None:
+async def test_removing_the_engine_restores_a_preexisting_k0s_yaml(machine: Machine) -> None:
     machine.write("etc/k0s/k0s.yaml", "kind: ClusterConfig\n")
     engine = machine.engine()
     await engine.apply(MASTER)

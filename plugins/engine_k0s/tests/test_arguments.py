@@ -30,7 +30,7 @@ def test_arguments_are_parsed_in_every_form_that_k0s_accepts(items: list[str], e
     assert " ".join(map(str, parse_arguments(items))) == expected
 
 
-def test_user_flags_override_kairos_flags_and_repeatable_flags_are_combined() -> None:
+def test_user_flags_override_kairos_flags_unless_they_are_repeatable() -> None:
     ours = parse_arguments(["--enable-worker", "--labels=a=b", "--config=/etc/k0s/k0s.yaml"])
     theirs = parse_arguments(["--labels=c=d", "--labels=a=b", "--enable-worker=false"])
     merged = [str(argument) for argument in merge_arguments(ours, theirs)]
@@ -38,7 +38,7 @@ def test_user_flags_override_kairos_flags_and_repeatable_flags_are_combined() ->
     assert not is_on(merged, "enable-worker")
 
 
-def test_the_kubelets_arguments_are_merged_within_their_flag() -> None:
+def test_user_and_kairos_kubelet_arguments_are_merged_into_one_flag() -> None:
     ours = parse_arguments(["--kubelet-extra-args='--hostname-override=edge-7 --node-ip=10.1.0.7'"])
     theirs = parse_arguments(["--kubelet-extra-args='--node-ip=192.168.1.7 --max-pods=50'"])
     (merged,) = map(str, merge_arguments(ours, theirs))

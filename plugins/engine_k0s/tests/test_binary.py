@@ -24,13 +24,13 @@ def test_the_binary_for_this_architecture_is_installed_from_a_directory(
     assert find_program(tmp_path) == installed
 
 
-def test_a_missing_install_source_is_an_error_that_names_the_setting(tmp_path: Path) -> None:
+def test_the_error_for_a_missing_install_source_names_the_setting(tmp_path: Path) -> None:
     with pytest.raises(EngineError, match=r"Set k0s\.install\.source"):
         install_program(tmp_path / "nothing", tmp_path)
     assert find_program(tmp_path) is None
 
 
-async def test_a_missing_k0s_binary_is_an_error_with_install_instructions(tmp_path: Path) -> None:
+async def test_the_error_for_a_missing_k0s_binary_explains_how_to_install_it(tmp_path: Path) -> None:
     engine = K0sEngine(root=tmp_path)
     assert await engine.installed() is None
     with pytest.raises(EngineError, match="Put the k0s binary into /usr/local/bin"):

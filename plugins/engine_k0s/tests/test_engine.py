@@ -29,7 +29,7 @@ pytestmark = pytest.mark.system
 Make = Callable[[str], Any]  # a Machine of conftest.py
 
 
-async def test_a_master_a_second_master_and_a_worker_form_one_cluster(machine: Make) -> None:
+async def test_two_masters_and_a_worker_form_one_cluster(machine: Make) -> None:
     await check_cluster(machine)
 
 
@@ -58,7 +58,7 @@ async def test_a_worker_of_one_cluster_refuses_to_join_another(machine: Make) ->
         await engine.apply(worker.plan(Role.WORKER, foreign))
 
 
-async def test_another_masters_token_restarts_no_worker_that_has_joined(machine: Make) -> None:
+async def test_a_token_from_another_master_does_not_restart_a_joined_worker(machine: Make) -> None:
     (_, second, worker), (_, joining, working), join = await formed(machine)
     other = second.join(await reached(joining, EngineState.READY))
     assert other.token != join.token
@@ -75,7 +75,7 @@ async def test_k0s_is_restarted_when_it_dies(machine: Make) -> None:
     await check_crash_recovery(machine("a"))
 
 
-async def test_a_changed_configuration_restarts_and_a_manifest_does_not(machine: Make) -> None:
+async def test_a_configuration_change_restarts_k0s_but_a_manifest_change_does_not(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a, role=Role.MASTER)
     pid = a.pid()
@@ -90,7 +90,7 @@ async def test_a_changed_configuration_restarts_and_a_manifest_does_not(machine:
     assert not deployed.exists()
 
 
-async def test_secrets_are_not_in_argv_and_their_files_are_owner_only(machine: Make) -> None:
+async def test_secrets_are_passed_in_private_files_instead_of_arguments(machine: Make) -> None:
     master, worker = machine("master"), machine("worker")
     _, join = await begun(master)
     await joined(worker, Role.WORKER, join)
@@ -101,18 +101,18 @@ async def test_secrets_are_not_in_argv_and_their_files_are_owner_only(machine: M
         assert stat.S_IMODE((master.root / file).stat().st_mode) == 0o600, file
 
 
-async def test_the_kubeconfig_points_to_the_elastic_ip_or_else_the_node(machine: Make) -> None:
+async def test_the_kubeconfig_prefers_the_elastic_ip_over_the_node_address(machine: Make) -> None:
     await check_kubeconfig(machine("a"))
 
 
-async def test_a_master_is_not_ready_while_the_elastic_ip_leads_to_no_api_server(machine: Make) -> None:
+async def test_a_master_is_not_ready_until_the_elastic_ip_reaches_an_api_server(machine: Make) -> None:
     a = machine("a")
     engine = a.engine(api={"onlyBindToAddress": True})
     await engine.apply(replace(a.plan(Role.MASTER), attachment=Attachment(node_ip=a.address, endpoint="127.0.0.99")))
     assert (await a.says(engine, "elastic IP 127.0.0.99")).state is EngineState.STARTING
 
 
-async def test_removal_deletes_only_the_files_that_kairos_created(machine: Make) -> None:
+async def test_removing_the_engine_deletes_only_files_that_kairos_created(machine: Make) -> None:
     before = {"etc/k0s/k0s.yaml": "kind: ClusterConfig\n"}
     await check_removal(machine("a"), before, meanwhile={}, left=["usr/local/bin/k0s"])
 

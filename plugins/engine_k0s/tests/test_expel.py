@@ -1,4 +1,4 @@
-"""Removing a node from the cluster, with a scripted k0s and with the fake k0s as processes."""
+"""Tests of removing a node from the cluster. They use a shell script as k0s, or run the fake k0s as processes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Controller:
         Disk(HOME, self.root).remember(service="k0scontroller", data_directory=DATA_DIRECTORY)
 
     def answer(self, node: str = "", *, address: str = "10.1.0.1", drain: str = "exit 0", list: str = "") -> K0sEngine:
-        """Script the replies: `get` returns the controller `node`; `drain` and `list` are shell commands to run."""
+        """Set the script's replies: `get` returns `node`, while `drain` and `list` run the given shell commands."""
         document = {
             "metadata": {"name": node, "labels": {"node-role.kubernetes.io/control-plane": "true"}},
             "status": {"addresses": [{"type": "InternalIP", "address": address}]},
@@ -76,7 +76,7 @@ def controller(tmp_path: Path) -> Controller:
     return Controller(tmp_path)
 
 
-async def test_a_controller_is_drained_then_leaves_etcd_then_is_deleted(controller: Controller) -> None:
+async def test_a_controller_is_drained_and_removed_from_etcd_before_deletion(controller: Controller) -> None:
     await controller.answer("node-a").expel("node-a")
     assert controller.runs == [
         "kubectl get node node-a",
@@ -100,7 +100,7 @@ async def test_a_controller_without_a_kubelet_is_removed_only_from_etcd(controll
     ]
 
 
-async def test_a_node_without_an_etcd_member_is_only_deleted(controller: Controller) -> None:
+async def test_removing_a_node_without_an_etcd_member_leaves_etcd_unchanged(controller: Controller) -> None:
     await controller.answer("node-a", address="10.1.0.9").expel("node-a")
     assert controller.runs[2:-1] == ["etcd member-list", "kubectl delete node node-a"]
 
@@ -156,7 +156,7 @@ async def test_removal_without_the_k0s_binary_fails_and_keeps_the_saved_state(tm
 
 
 @pytest.mark.system
-async def test_one_of_three_controllers_is_removed_and_rejoins_cleanly(machine: Make) -> None:
+async def test_a_removed_controller_can_rejoin_a_three_controller_cluster(machine: Make) -> None:
     await check_node_removal(machine)
 
 

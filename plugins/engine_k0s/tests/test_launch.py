@@ -16,7 +16,7 @@ Make = Callable[..., str]
     ("role", "reason"),
     [(Role.NONE, "nothing to apply"), (Role.WORKER, "Wait for a master"), (Role.HA, "Wait for a master")],
 )
-def test_a_plan_that_cannot_run_is_refused_with_the_reason(role: Role, reason: str) -> None:
+def test_an_invalid_node_plan_is_refused_with_the_reason(role: Role, reason: str) -> None:
     with pytest.raises(EngineError, match=reason):
         launch_of(NodePlan(role, "a", Attachment()), ControllerSettings(), WorkerSettings())
 
@@ -51,7 +51,7 @@ def test_a_user_token_file_is_not_overwritten_even_at_the_default_path() -> None
     assert launch.token is None
 
 
-def test_the_token_of_another_engine_is_refused_and_not_shown() -> None:
+def test_a_join_token_of_another_engine_is_refused_without_being_shown() -> None:
     join = Join("https://10.1.0.2:6443", SecretStr("K10f00d::server:hidden"))
     with pytest.raises(EngineError, match="not a k0s token") as caught:
         launch_of(NodePlan(Role.WORKER, "a", Attachment(), join=join), ControllerSettings(), WorkerSettings())
@@ -65,7 +65,7 @@ def test_a_manifest_name_cannot_escape_the_manifest_directory(name: str) -> None
         launch_of(plan, ControllerSettings(), WorkerSettings())
 
 
-def test_a_static_pod_gets_the_api_port_and_the_kubeconfig_and_needs_a_kubelet() -> None:
+def test_a_static_pod_manifest_gets_the_api_port_and_kubeconfig_path() -> None:
     pod = Manifest("kubevip.yaml", "", static_pod=True, template=f"{Manifest.PORT} {Manifest.KUBECONFIG}")
     plan = NodePlan(Role.MASTER, "a", Attachment(manifests=(pod,)))
     launch = launch_of(plan, ControllerSettings(config={"spec": {"api": {"port": 7443}}}), WorkerSettings())
@@ -111,7 +111,7 @@ def test_files_and_ports_follow_the_configured_arguments() -> None:
     assert launch.manifests[0].path == "/srv/k0s/manifests/kairos/vip.yaml"
 
 
-def test_a_cluster_started_with_single_is_not_joinable() -> None:
+def test_a_cluster_started_with_the_single_flag_cannot_be_joined() -> None:
     launches = [
         launch_of(NodePlan(Role.MASTER, "a", Attachment()), ControllerSettings(args=args), WorkerSettings())
         for args in ((), ("--single",))
@@ -129,7 +129,7 @@ def test_k0s_config_is_merged_into_k0s_yaml_key_by_key() -> None:
     assert spec["network"]["kuberouter"] == {"metricsPort": 9090, "mtu": 1400}
 
 
-def test_the_settings_repr_hides_k0s_config() -> None:
+def test_the_repr_of_the_settings_hides_the_k0s_config_value() -> None:
     settings = ControllerSettings.checked({"config": {"spec": {"password": "hidden"}}})
     assert settings.config == {"spec": {"password": "hidden"}}
     assert "hidden" not in repr(settings)

@@ -1,4 +1,4 @@
-"""The errors that are found in k0s' log. The lines in capitals are from runs of k0s 1.34.3."""
+"""Tests of finding errors in k0s' log. The uppercase constants hold real log lines from k0s 1.34.3."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_errors_before_a_restart_are_ignored(then: str) -> None:
         (WRONG_VALUE, "check k0s.config"),
     ],
 )
-def test_an_error_that_waiting_does_not_fix_gets_advice(line: str, advice: str) -> None:
+def test_a_permanent_error_is_reported_with_advice(line: str, advice: str) -> None:
     complaint = JOURNAL.last_complaint(f"{START}\n{line}")
     assert complaint
     assert complaint.is_hopeless

@@ -102,7 +102,7 @@ def described_with_files(launch: Launch) -> str:
 
 
 def _unpacked(token: str) -> str:
-    """Return the content of a token; the compressed bytes depend on the zlib version."""
+    """Return a join token's decompressed content, because the compressed bytes depend on the zlib version."""
     if not token.startswith("H4sI"):
         return token
     document = yaml.safe_load(gzip.decompress(base64.b64decode(token)))
@@ -112,18 +112,18 @@ def _unpacked(token: str) -> str:
 CASES = {name: (plan, controller, worker) for name, plan, controller, worker in cases()}
 
 
-def test_all_launches_match_the_golden_file() -> None:
+def test_all_k0s_start_configurations_match_the_golden_file() -> None:
     found = table(CASES, launch_of, described_with_files)
     assert found == GOLDEN.read_text(), "regenerate (see the module docstring) and review the diff"
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_no_secret_is_in_the_arguments_or_a_repr(name: str) -> None:
+def test_no_secret_appears_in_the_k0s_arguments_or_in_repr_output(name: str) -> None:
     check_hidden(launch_of(*CASES[name]), SECRETS)
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_k0s_accepts_every_generated_argument_and_gets_at_most_one_token(name: str) -> None:
+def test_k0s_accepts_every_generated_command_line(name: str) -> None:
     launch = launch_of(*CASES[name])
     options = parse(launch.role, launch.arguments[1:])
     sources = [bool(options.words), bool(options.value("token-file"))]

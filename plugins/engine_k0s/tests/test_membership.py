@@ -39,7 +39,7 @@ def _token(status: EngineStatus, role: str = "controller") -> str:
     return token_for(role, status.join_token)
 
 
-async def test_a_first_master_that_lost_its_data_rejoins_after_the_advised_command(machine: Make) -> None:
+async def test_the_advised_command_lets_the_first_master_rejoin_after_data_loss(machine: Make) -> None:
     machines = first, second, _ = [machine(name) for name in ("first", "second", "third")]
     engines, join = [], None
     for each in machines:
@@ -57,7 +57,7 @@ async def test_a_first_master_that_lost_its_data_rejoins_after_the_advised_comma
     assert authority_of(_token(await engines[0].status())) == authority_of(_token(status))
 
 
-async def test_a_single_master_that_lost_its_data_creates_no_cluster_until_the_tokens_file_is_deleted(
+async def test_a_single_master_does_not_create_a_new_cluster_after_data_loss(
     machine: Make,
 ) -> None:
     alone = machine("alone")
@@ -75,7 +75,7 @@ async def test_a_single_master_that_lost_its_data_creates_no_cluster_until_the_t
     assert authority_of(_token(after)) != authority_of(token_for("controller", before.token))
 
 
-async def test_the_tokens_of_a_removed_master_are_rejected_and_status_says_why(machine: Make) -> None:
+async def test_the_join_tokens_of_a_removed_master_are_rejected(machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, join = await begun(first)
     departed = first.join(await (await joined(second, Role.HA, join)).status())
@@ -92,7 +92,7 @@ async def test_the_tokens_of_a_removed_master_are_rejected_and_status_says_why(m
 
 
 @pytest.mark.thorough
-async def test_tokens_are_replaced_once_after_a_revocation_or_an_invalidation(machine: Make) -> None:
+async def test_a_master_replaces_its_join_tokens_once_after_they_are_revoked(machine: Make) -> None:
     master, pids = machine("a"), set()
 
     async def ids(revocations: int) -> set[str]:
@@ -118,7 +118,7 @@ async def test_tokens_are_replaced_once_after_a_revocation_or_an_invalidation(ma
 
 
 @pytest.mark.thorough
-async def test_a_worker_is_ready_through_another_master_when_the_one_it_joined_is_lost(machine: Make) -> None:
+async def test_a_worker_stays_ready_when_the_master_it_joined_is_lost(machine: Make) -> None:
     engine, join = await begun(machine("first"))
     others = [await joined(machine(name), Role.HA, join) for name in ("second", "third")]
     worker = machine("worker")

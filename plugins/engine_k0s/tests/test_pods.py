@@ -26,12 +26,12 @@ def _reported(plan: NodePlan, *args: str, assigned: tuple[str, ...] = ROUTED.own
     return pod_networks(launch_of(plan, controller, WorkerSettings()), plan.attachment, assigned)
 
 
-def test_kube_routers_networks_are_unknown_until_the_node_has_one() -> None:
+def test_pod_networks_are_unknown_until_the_node_has_a_pod_cidr() -> None:
     assert _reported(MASTER, assigned=()) is None
     assert _reported(MASTER) == ROUTED
 
 
-def test_each_address_family_has_its_range() -> None:
+def test_a_dual_stack_cluster_reports_ipv4_and_ipv6_pod_ranges() -> None:
     own = ("fd00::800/117", "10.244.1.0/24")
     found = _reported(MASTER, assigned=own, dualStack={"enabled": True, "IPv6podCIDR": "fd00::/108"})
     assert found == replace(ROUTED, own=own, ranges=("fd00::/108", "10.244.0.0/16"))
@@ -49,7 +49,7 @@ def test_each_address_family_has_its_range() -> None:
         (("--enable-worker=false",), {}),
     ],
 )
-def test_no_pod_networks_are_reported_if_pod_traffic_is_not_routed_through_the_vpn(
+def test_no_pod_networks_are_reported_if_pod_traffic_bypasses_the_vpn(
     args: tuple[str, ...], network: dict[str, Any]
 ) -> None:
     assert _reported(MASTER, *args, **network) == PodNetworks()
@@ -65,13 +65,15 @@ def test_no_pod_networks_are_reported_if_pod_traffic_is_not_routed_through_the_v
         ('{"worker": "w", "pods": 1}', "calico", PodNetworks()),
     ],
 )
-def test_a_worker_trusts_the_masters_ranges_over_its_own_file(token: str, provider: str, expected: PodNetworks) -> None:
+def test_a_worker_prefers_the_masters_pod_ranges_to_its_own_configuration(
+    token: str, provider: str, expected: PodNetworks
+) -> None:
     plan = NodePlan(Role.WORKER, "a", VPN, join=Join("", SecretStr(token)))
     assert _reported(plan, provider=provider) == expected
 
 
 @pytest.mark.system
-async def test_a_master_and_a_worker_report_their_pod_networks_also_after_an_agent_restart(machine: Make) -> None:
+async def test_nodes_still_report_their_pod_networks_after_an_agent_restart(machine: Make) -> None:
     join = None
     for each, role in ((machine("master"), Role.MASTER), (machine("worker"), Role.WORKER)):
         plan = replace(each.plan(role, join), attachment=replace(VPN, node_ip=each.address))
@@ -86,7 +88,7 @@ async def test_a_master_and_a_worker_report_their_pod_networks_also_after_an_age
 
 
 @pytest.mark.system
-async def test_a_node_without_a_pod_network_is_not_ready_but_others_can_join(machine: Make) -> None:
+async def test_other_nodes_can_join_a_master_that_has_no_pod_network_yet(machine: Make) -> None:
     join = None
     for each, role in ((machine("master"), Role.MASTER), (machine("worker"), Role.WORKER)):
         engine = each.engine(network={"provider": "custom"})

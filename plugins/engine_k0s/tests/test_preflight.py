@@ -38,7 +38,7 @@ def test_a_worker_needs_only_the_kubelet_port() -> None:
     assert numbers(WORKER, args=("--kubelet-extra-args=--port=11250",)) == [11250]
 
 
-def test_an_external_database_needs_no_etcd_ports_and_k0s_config_changes_the_ports() -> None:
+def test_the_required_ports_depend_on_the_datastore_and_k0s_config() -> None:
     without = [6443, 8132, 9443, 10250]
     assert numbers(replace(MASTER, datastore=SecretStr("mysql://db/k0s"))) == without
     assert numbers(MASTER, args=("--single",)) == [2379, 2380, 6443, 10250]
@@ -46,7 +46,7 @@ def test_an_external_database_needs_no_etcd_ports_and_k0s_config_changes_the_por
     assert numbers(MASTER, config=moved) == [2379, 2380, 7132, 7443, 7944, 10250]
 
 
-def test_the_firewall_advice_has_the_ports_between_nodes_and_the_ranges() -> None:
+def test_the_firewall_advice_lists_node_ports_and_cluster_cidrs() -> None:
     engine = K0sEngine(ControllerSettings(config={"spec": {"api": {"port": 7443}}}))
     ranges = ("10.244.0.0/16", "10.96.0.0/12")
     ports = ("7443/tcp", "9443/tcp", "8132/tcp", "2380/tcp", "10250/tcp", "179/tcp")
@@ -56,7 +56,7 @@ def test_the_firewall_advice_has_the_ports_between_nodes_and_the_ranges() -> Non
     assert calico.preview(WORKER).inbound.ports == ("10250/tcp", "4789/udp")
 
 
-def test_a_port_conflict_is_an_error_only_for_a_role_that_the_node_may_run(tmp_path: Path) -> None:
+def test_a_port_conflict_is_an_error_only_for_the_nodes_possible_roles(tmp_path: Path) -> None:
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         held.listen()

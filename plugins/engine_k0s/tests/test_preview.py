@@ -1,4 +1,4 @@
-"""What `kairos plan` shows of k0s: a reason for everything, and no secret."""
+"""Tests that `kairos plan` gives a reason for each k0s setting and shows no secret."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ HUSH = "hush-hush"
 
 
 @pytest.mark.parametrize("role", [Role.MASTER, Role.CLUSTER_INIT])
-def test_each_step_of_a_master_has_a_reason_and_secrets_are_hidden(role: Role) -> None:
+def test_the_preview_of_a_master_explains_each_setting_without_showing_secrets(role: Role) -> None:
     settings = ControllerSettings.checked({"args": ["--debug"], "env": {"SOME": HUSH}})
     database = SecretStr(f"postgres://u:{HUSH}@db/k")
     plan = NodePlan(role, "edge-7", Attachment("kairos0", "10.1.0.7"), datastore=database)

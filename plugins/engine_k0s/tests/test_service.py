@@ -24,7 +24,7 @@ def left(tmp_path: Path) -> LeftoverMachine:
     return LeftoverMachine(K0sEngine, HOME, tmp_path)
 
 
-async def test_there_is_no_service_before_the_first_apply(left: LeftoverMachine) -> None:
+async def test_the_engine_has_no_service_until_a_plan_is_applied(left: LeftoverMachine) -> None:
     await check_no_service(left)
 
 
@@ -38,7 +38,7 @@ async def test_the_service_log_hides_tokens_and_logins(left: LeftoverMachine) ->
     await check_log(left, launch.definition, lines)
 
 
-async def test_the_status_is_read_from_disk_without_a_prior_apply(left: LeftoverMachine) -> None:
+async def test_a_new_process_reads_the_engine_status_from_disk(left: LeftoverMachine) -> None:
     launch = Launch("k0scontroller", ("controller",), {"K0S_TOKEN": SecretStr("hush-hush")})
     record = {"data_directory": launch.data_directory, "health_port": 10248}
     log = "Error: cannot start with hush-hush\n"
@@ -50,5 +50,5 @@ async def test_a_manually_stopped_service_is_not_a_failure(left: LeftoverMachine
     await check_stop_is_reported(left, launch.definition, data_directory="/var/lib/k0s", health_port=10248)
 
 
-async def test_a_damaged_state_file_is_a_failure(left: LeftoverMachine) -> None:
+async def test_a_damaged_state_file_gives_a_failed_status(left: LeftoverMachine) -> None:
     await check_damaged_record(left)

@@ -23,7 +23,7 @@ def test_one_join_token_contains_the_controller_and_worker_tokens() -> None:
     assert json.loads(joined.get_secret_value()) == {"controller": "c", "worker": "w"}
 
 
-def test_a_worker_only_join_token_cannot_join_a_controller() -> None:
+def test_a_controller_cannot_join_with_a_worker_only_token() -> None:
     joined = format_tokens({"worker": "w"})
     assert token_for("worker", joined) == "w"
     with pytest.raises(EngineError, match="no part for a controller"):
@@ -43,7 +43,7 @@ def test_changing_the_host_of_a_token_keeps_its_port_credentials_and_ca(make_tok
     assert authority_of(changed) == authority_of(token) == "PEM\n"
 
 
-def test_equal_tokens_give_equal_files_at_any_time(make_token: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rewriting_a_token_gives_the_same_bytes_at_any_time(make_token: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     token = make_token("kubelet-bootstrap", "https://10.1.0.1:6443")
     made = []
     for now in (1e9, 2e9):
@@ -63,7 +63,7 @@ def test_equal_tokens_give_equal_files_at_any_time(make_token: Make, monkeypatch
         (base64.b64encode(gzip.compress(b"\xff\xfe", mtime=0)).decode(), "not a kubeconfig"),
     ],
 )
-def test_an_invalid_token_is_rejected_with_the_reason_and_not_shown(token: str, why: str) -> None:
+def test_the_error_for_an_invalid_token_does_not_show_the_token(token: str, why: str) -> None:
     with pytest.raises(EngineError, match=why) as caught:
         with_host(token, "10.1.0.2")
     assert "secret" not in str(caught.value)

@@ -1,4 +1,4 @@
-"""Installs k3s, and the images that it needs, from a file or directory of this machine. Blocking.
+"""Installs k3s and its container images from a local file or directory. These functions block.
 
 Source: docs.k3s.io, "Air-Gap Install": k3s imports the archives in <data-dir>/agent/images when it starts.
 """
@@ -59,7 +59,7 @@ def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Ev
 
 
 def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, stopped: threading.Event) -> None:
-    """Copy an image archive to k3s' import directory, and remove the archive that Kairos copied for another release.
+    """Copy an image archive to k3s' import directory, and delete the archive that Kairos copied for another release.
 
     An archive of the same name that the administrator put there is kept. Raises EngineError.
     """
@@ -82,7 +82,7 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
 
 
 def _is_same(archive: Path, copy: Path) -> bool:
-    """Return True if two archives have the same size and mtime, the test by which k3s skips an import."""
+    """Return True if two archives have the same size and mtime. k3s uses the same test to skip an import."""
     one, other = archive.stat(), copy.stat()
     return (one.st_size, one.st_mtime_ns) == (other.st_size, other.st_mtime_ns)
 

@@ -1,4 +1,4 @@
-"""Parses and merges k3s arguments, and separates the secrets from them. Pure."""
+"""Parses and merges k3s arguments, and separates the secrets from them. No I/O."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kairos_engine_k3s.flags import ADDING, SECRET, SHORT, SWITCHES
 
 
 def _split(word: str) -> tuple[str, str, str]:
-    """Split a flag into name, equals sign and value. Go's flag package treats one dash and two alike."""
+    """Split a flag into name, equals sign and value. As in Go's flag package, `-flag` and `--flag` are the same."""
     name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
     return SHORT.get(name, name), equals, value
 
@@ -49,7 +49,7 @@ def take_secrets(arguments: Iterable[Argument]) -> tuple[tuple[Argument, ...], d
 
 
 def component_value(arguments: Iterable[str], flag: str, key: str) -> str | None:
-    """Return the last `value` of `--flag=key=value` (such as --kubelet-arg) among formatted arguments."""
+    """Return the last value that the arguments set for `key` with `--flag=key=value`, such as with --kubelet-arg."""
     start = f"--{flag}={key}="
     values = [text.removeprefix(start) for text in arguments if text.startswith(start)]
     return values[-1] if values else None

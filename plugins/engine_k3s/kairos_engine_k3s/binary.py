@@ -63,7 +63,7 @@ def _version_in(output: str) -> str:
 
 
 def put_program(draft: Path, disk: Disk) -> str:
-    """Atomically rename the verified file `draft` to PROGRAM, and return the path. Raises EngineError.
+    """Install the verified file `draft` as the k3s binary by an atomic rename; return its path. Raises EngineError.
 
     A k3s that the administrator installed is backed up, and restored when ours is removed. The saved state is marked as
     not running, so that a running k3s is restarted.
@@ -89,7 +89,7 @@ def link_kubectl(disk: Disk) -> None:
 
 
 def unlink_kubectl(disk: Disk) -> None:
-    """Remove the link that `link_kubectl` created, but no other kubectl. Raises EngineError."""
+    """Remove the kubectl symlink if `link_kubectl` created it. Raises EngineError."""
     link = disk.path(KUBECTL)
     if link.is_symlink() and os.readlink(link) == _OUR_LINK:
         disk.remove(KUBECTL)

@@ -1,4 +1,4 @@
-"""Reads k3s' own config.yaml as flags. They count as user settings, and override the environment.
+"""Reads k3s' own config.yaml as flags. These flags count as user settings, and override environment variables.
 
 Source: docs.k3s.io, installation/configuration, and k3s-io/k3s pkg/configfilearg/parser.go: the files of config.yaml.d
 are read after config.yaml, sorted by name; a key replaces an earlier one, or appends to it if it ends with a plus.

@@ -1,4 +1,4 @@
-"""Detects a crash loop from how long k3s runs. Pure.
+"""Detects a crash loop from how long k3s runs. No I/O.
 
 The log is not enough: k3s logs nothing when the kernel kills it. Nor is the node's status: Kubernetes reports a node as
 ready for 50 s after the kubelet's last report, so a k3s that crashes just after each report always looks healthy.
@@ -44,7 +44,7 @@ class CrashLoop:
 
     @property
     def is_on(self) -> bool:
-        """True if the last runs were short and the current run has not yet lasted clearly longer."""
+        """True if k3s is crash-looping: its last runs were short, and the current run is not yet clearly longer."""
         return len(self._short) == SHORT_RUNS
 
     def _stable_after(self) -> float:

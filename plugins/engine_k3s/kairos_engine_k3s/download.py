@@ -1,4 +1,4 @@
-"""Downloads the k3s binary, checksum files and channel versions from k3s' releases or a mirror. Blocking.
+"""Downloads the k3s binary, checksum files and channel versions from k3s' releases or a mirror. The calls block.
 
 Imported only when needed, so that an agent does not otherwise load an HTTP client. urllib honours HTTPS_PROXY,
 HTTP_PROXY and NO_PROXY.
@@ -72,7 +72,7 @@ class Downloader:
         self._progress = progress or Progress("")
 
     def text(self, url: str, advice: str) -> str:
-        """Return the text of a short file. Raises EngineError."""
+        """Download a short file and return its text. Raises EngineError."""
 
         def attempt(deadline: float) -> str:
             with self._opened(url, advice, _Redirects()) as response:
@@ -213,7 +213,7 @@ class _PermanentError(Exception):
 
 
 class _Redirects(HTTPRedirectHandler):
-    """Follows HTTP redirects, except from https to http and from a channel to its release page."""
+    """Follows HTTP redirects, but not from https to http, and not from a release channel to its release page."""
 
     def __init__(self, to_version: bool = False) -> None:
         self._to_version, self.has_version = to_version, False

@@ -1,4 +1,4 @@
-"""The node's addresses in a cluster with IPv6 pods.
+"""Chooses the node's IP addresses for a cluster whose pods use IPv6.
 
 k3s exits unless `--node-ip` has an address of each family in `--cluster-cidr` (k3s-io/k3s, pkg/agent/run.go). A
 configuration that all machines share cannot name these addresses, so the IPv6 one is read from the node's interface.
@@ -35,7 +35,7 @@ def stable_ipv6(disk: Disk, interface: str | None, endpoint: str | None) -> str 
 
 
 def node_addresses(node_ip: str, ipv6: str | None, cluster_cidr: str) -> str:
-    """Return the value of `--node-ip`, in the order of the pod networks. Raises EngineError if IPv6 is missing."""
+    """Return the value of `--node-ip`, with IP versions in pod CIDR order. Raises EngineError if IPv6 is missing."""
     families = families_of(cluster_cidr)
     if 6 not in families or ":" in node_ip:
         return node_ip

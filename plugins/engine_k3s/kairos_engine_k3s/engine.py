@@ -175,7 +175,7 @@ class K3sEngine(Engine):
             await kubectl.delete(node.name)
 
     async def _kubectl(self) -> Kubectl:
-        """Return k3s' kubectl with administrator rights. Raises EngineError if k3s is not a server."""
+        """Return the kubectl of k3s with administrator rights. Raises EngineError unless this node is a k3s server."""
         state = await asyncio.to_thread(self._disk.state)
         program = await asyncio.to_thread(find_program, self._root)
         if program is None or not state.kubeconfig:
@@ -191,7 +191,7 @@ class K3sEngine(Engine):
         return *found, *advice, examine_launches(self._root, launches)
 
     def _launch_of(self, plan: NodePlan, *, is_preview: bool = False) -> Launch:
-        """Return a plan's launch with config.yaml applied. A preview needs no interface. Raises EngineError."""
+        """Return a plan's start configuration, with config.yaml. A preview needs no interface. Raises EngineError."""
         place = plan.attachment
         configured = read_configuration(self._disk, block_of(plan, self._server, self._agent))
         ipv6 = stable_ipv6(self._disk, place.interface, place.endpoint)
@@ -201,7 +201,7 @@ class K3sEngine(Engine):
         return replace(launch, node_networks=node_networks(place))
 
     def _launches(self, plans: Sequence[NodePlan]) -> list[Launch]:
-        """Return the launches for these plans; only those of the service on this machine, if it is among them."""
+        """Return the plans' k3s start configurations. If some match the installed service, return only those."""
         launches = []
         for plan in plans:
             with contextlib.suppress(EngineError, ValueError):  # an invalid plan has no requirements to check
@@ -222,7 +222,7 @@ class K3sEngine(Engine):
         return service if service.name else None
 
     def _resolve_token(self, plan: NodePlan) -> tuple[Launch, TokenState]:
-        """Return the launch with the current join token, and the token state to save."""
+        """Return the k3s start configuration with the current join token, and the token state to save."""
         before = TokenState.decode(self._disk.read(MEMORY))
         given = token_of(plan)
         if plan.role is Role.CLUSTER_INIT and plan.rejoin is None and before.server and given == before.given:
@@ -238,7 +238,7 @@ class K3sEngine(Engine):
         return launch, TokenState(given, found, token, server)
 
     def _retire_server(self, data_directory: str) -> None:
-        """Move the data of a k3s server aside when this machine becomes an agent.
+        """Move the k3s server data aside when this machine changes from a k3s server to a k3s agent.
 
         Otherwise k3s would start with outdated certificates and etcd data if the machine became a server again.
         """
@@ -280,7 +280,7 @@ class K3sEngine(Engine):
             self._disk.write(File(MEMORY, tokens.encode()))
 
     def _shared(self, found: str) -> str:
-        """Return the token with which other nodes are to join; `found` is the one in k3s' file."""
+        """Return the join token to give to other nodes. `found` is the token in k3s' token file."""
         if found != self._tokens.found and password(found) == password(self._tokens.written):
             self._save_tokens(replace(self._tokens, found=found))  # k3s was started with the token that we wrote
         return shared_token(found, self._tokens)
@@ -304,7 +304,7 @@ class K3sEngine(Engine):
         )
 
     def _agent_token(self, launch: Launch, cluster: str) -> SecretStr | None:
-        """Return the agent token, or None if it equals the server token.
+        """Return the k3s agent token, with which workers join, or None if it equals the server token.
 
         k3s writes `agent-token` next to `token`, or as a link to it; releases from 2021 do neither. `cluster` is the
         hash of the certificate authority.

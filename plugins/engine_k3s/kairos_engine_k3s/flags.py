@@ -1,4 +1,4 @@
-"""The k3s flags that need special handling when merged: switches, repeatable flags and secrets. Pure.
+"""The k3s flags that need special handling when merged: switches, repeatable flags and secrets. No I/O.
 
 Source: docs.k3s.io, pages cli/server and cli/agent (k3s-io/docs at 0243496 and 1f023c0). A flag that is not listed here
 takes one value; k3s itself rejects unknown flags.

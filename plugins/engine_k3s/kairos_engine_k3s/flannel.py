@@ -1,4 +1,4 @@
-"""Reads the pod networks of k3s' flannel, so that a Kairos network can route pod traffic directly.
+"""Reads the pod networks of k3s' flannel, so that a Kairos network plugin (the VPN) can route pod traffic directly.
 
 flannel tells its CNI plugin these networks in a file. k3s writes that file at flannel's path once it knows its subnet
 (k3s-io/k3s pkg/agent/flannel/flannel.go, WriteSubnetFile):
@@ -32,7 +32,7 @@ _LONGEST = 4096
 
 
 def pod_networks(disk: Disk, launch: Launch) -> PodNetworks | None:
-    """Return the pod networks: empty if the user configured pod routing, None before flannel has started."""
+    """Return flannel's pod networks. They are empty with custom pod routing, and None until flannel has started."""
     interface = argument_value(launch.effective, "flannel-iface")
     if interface is None or not launch.runs_node or _has_custom_routing(launch):
         return PodNetworks()
@@ -44,7 +44,7 @@ def pod_networks(disk: Disk, launch: Launch) -> PodNetworks | None:
 
 
 def carrier_of(launch: Launch, attachment: Attachment) -> str:
-    """Describe how pod traffic will reach other nodes; "" if the network cannot route it or no pods run here."""
+    """Describe how pod traffic will reach other nodes. Return "" if the VPN cannot route it or no pods run here."""
     if not attachment.carries_pods or not launch.runs_node:
         return ""
     if _has_custom_routing(launch) or argument_value(launch.effective, "flannel-iface") != attachment.interface:
@@ -55,7 +55,7 @@ def carrier_of(launch: Launch, attachment: Attachment) -> str:
 
 
 def parse_subnets(text: str, interface: str) -> PodNetworks:
-    """Read flannel's file. An address family is left out unless it has a network with the node's subnet inside."""
+    """Parse flannel's subnet file. An IP version is skipped unless its pod network contains the node's subnet."""
     values = _variables(text[:_LONGEST])
     own, ranges = [], []
     for wide, narrow in _FAMILIES:
@@ -68,7 +68,7 @@ def parse_subnets(text: str, interface: str) -> PodNetworks:
 
 
 def _has_custom_routing(launch: Launch) -> bool:
-    """Return True if the user's flags select a kind of pod routing that a Kairos network must not replace."""
+    """Return True if the user's flags configure pod routing that the Kairos VPN must not replace."""
     launch = replace(launch, configured=(*launch.of_masters, *launch.configured))  # these are flags of servers
     backend = argument_value(launch.effective, "flannel-backend")
     return backend not in (None, "host-gw") or launch.is_on("no-flannel") or launch.is_on("flannel-external-ip")
@@ -83,7 +83,7 @@ def _read(disk: Disk, name: str) -> str:
 
 
 def _backend(text: str) -> str | None:
-    """Return the backend in flannel's configuration, None before k3s has written it."""
+    """Return the backend name in flannel's configuration, or None if k3s has not written that file yet."""
     try:
         document = json.loads(text)
         return str(document["Backend"]["Type"])

@@ -1,4 +1,4 @@
-"""Checks the health of k3s on this machine: ready if its Kubernetes node is ready, otherwise a one-sentence reason."""
+"""Checks the health of k3s on this machine. k3s is ready if its Kubernetes node is; otherwise a reason is reported."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ class HealthChecker:
         return await self._not_ready(launch, EngineState.FAILED, _LOOPS if self._loop.is_on else "k3s has ended")
 
     async def _credentials(self, launch: Launch) -> str:
-        """Return the admin kubeconfig once k3s has written it and the join token; otherwise ""."""
+        """Return the admin kubeconfig, or "" until k3s has written both the kubeconfig and the join token."""
         token = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/server/node-token")
         return (token and await asyncio.to_thread(self._disk.read, launch.kubeconfig)) or ""
 
@@ -117,7 +117,7 @@ class HealthChecker:
         return status
 
     async def _not_ready(self, launch: Launch, state: EngineState, message: str) -> EngineStatus:
-        """Return a status with the error from k3s' log, or else with `message`. A permanent error means FAILED."""
+        """Return a not-ready status with the error in k3s' log, or `message` if none. Permanent errors give FAILED."""
         log = await self._supervisor.log(launch.service)
         if self._log_at_ready in log:  # otherwise the marker has scrolled out of the log
             log = log[log.index(self._log_at_ready) + len(self._log_at_ready) :]

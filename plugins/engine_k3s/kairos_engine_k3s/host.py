@@ -1,4 +1,4 @@
-"""Checks for what k3s needs on Red Hat and SUSE systems: its SELinux policy, and no nm-cloud-setup.
+"""Checks two k3s requirements on Red Hat and SUSE: the SELinux policy is installed, and nm-cloud-setup is disabled.
 
 Source: k3s-io/k3s, install.sh (setup_selinux, and the unit's check for nm-cloud-setup).
 """

@@ -68,7 +68,7 @@ class Installer:
         )
 
     async def provide_images(self, data_directory: str) -> None:
-        """Put the images of an air-gap directory where k3s imports them. Raises EngineError."""
+        """Copy the container images from the air-gap directory to k3s' import directory. Raises EngineError."""
         disk, assets = self._disk, self._assets
         archive = await asyncio.to_thread(images_in, self._install.source, assets)
         if archive is not None:
@@ -76,7 +76,7 @@ class Installer:
                 await in_thread(lambda stopped: copy_images(archive, data_directory, disk, assets, stopped))
 
     async def _is_wanted(self, found: str) -> bool:
-        """Return True if k3s has the configured version. Raises EngineError if not, and Kairos did not install it."""
+        """Return True if k3s has the configured version. If not, raise EngineError unless Kairos may replace it."""
         reported = await program_version(found)
         if parse_version(reported) == self._install.version:
             return True
@@ -130,7 +130,7 @@ class Installer:
         downloader.file(url, draft, digest, advice)
 
     async def _put(self, draft: Path, version: str, origin: str) -> str:
-        """Install the file `draft` if it runs and has the right version; return the path. Raises EngineError."""
+        """Install the k3s binary `draft` if it runs and has the right version; return its path. Raises EngineError."""
         try:
             await asyncio.to_thread(draft.chmod, 0o755)  # its checksum was right
             reported = await self._version_of(draft, origin)
@@ -151,7 +151,7 @@ class Installer:
 
     @contextmanager
     def _with_backoff(self, what: str) -> Iterator[None]:
-        """Reject a source for AGAIN seconds after it raised InvalidReleaseError. Raises EngineError."""
+        """Block an install source for AGAIN seconds after it gave an invalid k3s release. Raises EngineError."""
         until, reason = self._refused.get(what, (0.0, ""))
         if time.monotonic() < until:
             raise EngineError(reason)
@@ -164,7 +164,7 @@ class Installer:
 
 
 def _signature(file: Path) -> str:
-    """Return a file's path, size and mtime, so that a replaced file is retried immediately."""
+    """Return a file's path, size and mtime, which show whether a rejected install file has been replaced."""
     try:
         state = file.stat()
     except OSError:

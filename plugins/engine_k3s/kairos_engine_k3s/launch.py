@@ -1,4 +1,4 @@
-"""Turns a node's plan into k3s' arguments, environment and files. Pure; tested against a golden matrix.
+"""Turns a node's plan into k3s' arguments, environment and files. No I/O. Tests compare the output to a golden file.
 
 Design decisions:
 
@@ -89,7 +89,7 @@ class Launch:
 
     @property
     def effective(self) -> tuple[str, ...]:
-        """All flags that k3s uses, in its order: those from its config file come first, and later ones win."""
+        """All flags that k3s uses: first those from its config file, then the arguments. Later flags win."""
         return (*self.configured, *self.arguments)
 
     @property
@@ -98,7 +98,7 @@ class Launch:
 
     @property
     def has_company(self) -> bool:
-        """Whether this is a server that may be one of several."""
+        """True if this is a k3s server with embedded etcd or an external datastore, so other servers can join."""
         return self.has_etcd or (self.is_server and bool(self._variable("K3S_DATASTORE_ENDPOINT")))
 
     @property
@@ -120,12 +120,12 @@ class Launch:
 
     @property
     def runs_node(self) -> bool:
-        """Whether pods may run here; a master may be started without a kubelet (`--disable-agent`)."""
+        """True if pods can run on this machine. A master started with `--disable-agent` has no kubelet."""
         return not self.is_on("disable-agent")
 
     @property
     def secrets(self) -> list[str]:
-        """The secrets to redact from k3s' log. The join address is not a secret."""
+        """The secrets to redact from k3s' log. The address of the server to join is not among them."""
         configured = [argument_value(self.configured, name) for name in SECRET]
         given = [secret.get_secret_value() for name, secret in self.environment.items() if name != "K3S_URL"]
         return [*given, *filter(None, configured)]
@@ -151,12 +151,12 @@ class Launch:
         return tuple(filter(None, (*self.node_networks, *ranges, domain and f".{domain}")))
 
     def of_cluster(self, flag: str) -> str:
-        """Return the comma-separated values of a server flag; a worker reads them from its `k3s.args`."""
+        """Return the comma-separated values of a k3s server flag. A worker reads them from its `k3s.args` setting."""
         return _values(self.effective if self.is_server else self.of_masters, flag)
 
     @property
     def lasting(self) -> Service:
-        """The service definition without join-only settings. k3s is restarted when this changes."""
+        """The service definition without the settings needed only for joining. A change to it restarts k3s."""
         return replace(
             self.definition,
             arguments=tuple(
@@ -204,7 +204,7 @@ def launch_of(
     *,
     ipv6: str | None = None,
 ) -> Launch:
-    """Return a plan's launch, given the flags from config.yaml and the node's IPv6 address. Raises EngineError."""
+    """Return a plan's k3s start configuration, using config.yaml's flags and the IPv6 address. Raises EngineError."""
     plan.check()
     ours = without_overridden(our_arguments(plan, server), configured)
     secrets = _datastore(plan)
@@ -240,7 +240,7 @@ def launch_of(
 
 
 def launch_on(disk: Disk) -> Launch | None:
-    """Rebuild what `status` needs of the launch from saved state; None if never started. Raises EngineError."""
+    """Load the start configuration that `status` needs from saved state; None if k3s never ran. Raises EngineError."""
     state = disk.state()
     if not state.service:
         return None
@@ -254,17 +254,17 @@ def launch_on(disk: Disk) -> Launch | None:
 
 
 def block_of(plan: NodePlan, server: ServerSettings, agent: AgentSettings) -> ServiceSettings:
-    """Return the user's settings for the plan's role; empty ones if that section is disabled."""
+    """Return the user's settings for the node's role, or empty settings if that configuration section is disabled."""
     return server.in_force if plan.role.is_master else agent.in_force
 
 
 def our_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
-    """Return the arguments that Kairos derives from the plan, without the user's."""
+    """Return the k3s arguments that Kairos derives from the node's plan, without the user's arguments."""
     return _server_arguments(plan, server) if plan.role.is_master else _node_arguments(plan)
 
 
 def _with_families(ours: Sequence[Argument], theirs: Sequence[Argument], ipv6: str | None, pods: str) -> list[Argument]:
-    """Return our arguments with a `--node-ip` for each IP family of the pods, unless the user sets that flag."""
+    """Return Kairos' arguments with a `--node-ip` address for each pod IP version, unless the user sets that flag."""
     is_ours = all(each.name != "node-ip" for each in theirs)
     return [
         Argument(each.name, node_addresses(each.value or "", ipv6, pods))
@@ -275,7 +275,7 @@ def _with_families(ours: Sequence[Argument], theirs: Sequence[Argument], ipv6: s
 
 
 def _values(arguments: Sequence[str], flag: str) -> str:
-    """Return all values of a flag, separated by commas: k3s combines repeated ranges."""
+    """Return all values of a flag, joined by commas, because k3s combines the CIDRs of a repeated flag."""
     return ",".join(text.partition("=")[2] for text in arguments if text.startswith(f"--{flag}="))
 
 
@@ -290,7 +290,7 @@ def _check_name(launch: Launch) -> None:
 
 
 def _check_join(plan: NodePlan, launch: Launch) -> None:
-    """Refuse to join without a server or token. With manual roles, the user's arguments may provide them."""
+    """Refuse to join without a server or token. If roles are set manually, the user's arguments may provide them."""
     if plan.join is not None:
         return  # even if the user replaces our arguments or environment: that is deliberate
     server = argument_value(launch.effective, "server") or launch.environment.get("K3S_URL")
@@ -332,7 +332,7 @@ def _server_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
 
 
 def _passing(plan: NodePlan, arguments: set[str], environment: Mapping[str, str]) -> frozenset[str]:
-    """Return the names of our settings that are needed only to join, except those that the user has replaced."""
+    """Return the names of the flags and variables that Kairos sets only for joining, unless the user overrides them."""
     ours = _join_environment(plan)
     variables = {name for name in ("K3S_TOKEN", AGENT_TOKEN) if name in ours and environment.get(name) == ours[name]}
     server = plan.join is not None and f"--server={plan.join.server}" in arguments

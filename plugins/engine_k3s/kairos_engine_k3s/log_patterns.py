@@ -1,4 +1,4 @@
-"""Patterns for k3s' log: the line formats, and the errors that do not resolve by waiting. Pure."""
+"""Patterns for k3s' log: the line formats, and the errors that do not resolve by waiting. No I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Turns the networks' manifests into files that k3s deploys, and empties the files of obsolete ones. Pure.
+"""Turns the network plugins' manifests into files that k3s deploys, and empties obsolete manifest files. No I/O.
 
 k3s keeps a file's objects when the file is deleted, but deletes them when the file is empty. So an obsolete manifest is
 emptied, and stays empty until k3s is removed.
@@ -22,7 +22,7 @@ EMPTY = "# Emptied by Kairos: so k3s deletes what it deployed from here, which i
 def manifest_files(
     plan: NodePlan, data_directory: str, api_port: int, kubeconfig: str = Manifest.DEFAULT_KUBECONFIG
 ) -> tuple[File, ...]:
-    """Return the networks' manifests as auto-deploy or static pod files. Raises EngineError for an invalid name."""
+    """Return the network plugins' manifests as auto-deploy or static pod files. Raises EngineError for a bad name."""
     files = []
     for manifest in plan.attachment.manifests if plan.role.is_master else ():
         if "/" in manifest.name or not manifest.name.endswith((".yaml", ".yml", ".json")):
@@ -37,7 +37,7 @@ def manifest_files(
 
 
 def emptied_files(made: Iterable[str], wanted: Iterable[File], data_directory: str) -> tuple[File, ...]:
-    """Return empty files for the obsolete manifests in `made`. Static pods need none: deleting the file stops them."""
+    """Return an empty file to overwrite each obsolete manifest in `made`. Static pod files are just deleted instead."""
     kept = {file.path for file in wanted}
     directory = f"{data_directory}/{_DEPLOYED}/"
     return tuple(File(path, EMPTY) for path in made if path.startswith(directory) and path not in kept)

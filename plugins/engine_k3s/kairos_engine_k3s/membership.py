@@ -1,4 +1,4 @@
-"""Suggests a fix when this server's address differs from the one registered in etcd. Pure.
+"""Suggests a fix when this server's address differs from the one registered in etcd. No I/O.
 
 etcd stores the address of each member, and k3s never updates it at startup. A server with a new address logs "this
 server is a not a member of the etcd cluster" and waits forever, even if it is the only server.
@@ -20,7 +20,7 @@ _PAGE = "docs/how-to/lost-master.md"
 
 
 def address_change_advice(complaint: str, launch: Launch) -> str:
-    """Return the fix if k3s reports that etcd has its old address, or "". It must fit a 256-character status."""
+    """Return advice if k3s reports that etcd has this node's old address, or "". It must fit a 256-character status."""
     match = _NOT_A_MEMBER.search(complaint)
     if match is None:
         return ""

@@ -20,7 +20,7 @@ _RANGE = re.compile(r"bytes (\d+)-\d+/(?:\d+|\*)\Z")
 
 
 class PartialDownload:
-    """An open partial download, locked to one process. Only its owner can read it until the checksum is verified."""
+    """An unfinished download that one process has locked. The file has mode 0600 until its checksum is verified."""
 
     def __init__(self, path: Path, descriptor: int) -> None:
         self.path = path
@@ -30,7 +30,7 @@ class PartialDownload:
         self.is_resumed = self.size > 0
 
     def headers(self) -> dict[str, str]:
-        """Return the headers that request the rest, if the server's content is unchanged. Source: RFC 9110, 13.1.5."""
+        """Return the HTTP headers that resume the download if the remote file is unchanged (RFC 9110, 13.1.5)."""
         if not self.size:
             return {}
         tag = self._tag.read_text(errors="replace") if self._tag.exists() else None
@@ -43,7 +43,7 @@ class PartialDownload:
         return self.is_resumed
 
     def restart(self, tag: str | None = None) -> None:
-        """Discard the downloaded bytes. Without a strong ETag, only the checksum detects a mix of two files."""
+        """Discard the bytes downloaded so far. Without a strong ETag, only the checksum reveals a changed file."""
         self._file.truncate(0)
         self.size, self.is_resumed = self._file.seek(0), False
         self._tag.unlink(missing_ok=True)
@@ -114,7 +114,7 @@ def _opened(path: Path) -> int:
 
 
 def remove_partial_downloads(directory: Path, but: Path | None = None) -> None:
-    """Remove unfinished downloads and copies from a directory, except `but`, which will be resumed."""
+    """Delete unfinished downloads and copies in a directory. The file `but` is kept, so that it can be resumed."""
     for path in (*directory.glob(".k3s.*.part"), *directory.glob(".k3s.*.part.tag"), directory / ".k3s.new"):
         if but is None or not path.name.startswith(but.name):
             with contextlib.suppress(OSError):  # the next write there reports the error

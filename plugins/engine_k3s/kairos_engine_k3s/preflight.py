@@ -17,7 +17,7 @@ _OURS = frozenset(("k3s",))
 
 
 def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Finding]:
-    """Yield a finding for each requirement, met or not. `installs`: Kairos will install a missing k3s."""
+    """Yield a finding for each k3s requirement, met or not. `installs` is True if Kairos will install k3s itself."""
     if program is None and not installs:
         remedy = "put the k3s binary into /usr/local/bin, or set k3s.install"
         yield Finding("k3s", Severity.WRONG, "k3s is not installed", remedy)
@@ -28,7 +28,7 @@ def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Find
 
 
 def examine_launches(root: Path, launches: Iterable[Launch]) -> Finding:
-    """Check whether a process other than k3s uses any port that these launches need."""
+    """Check whether a process other than k3s uses a port that these k3s start configurations need."""
     ports = dict.fromkeys(port for launch in launches for port in ports_of(launch))
     return check_ports("Kubernetes ports", tuple(ports), _OURS, root)
 

@@ -1,4 +1,4 @@
-"""Explains each argument, variable and file of k3s for `kairos plan`. Pure."""
+"""Explains each argument, variable and file of k3s for `kairos plan`. No I/O."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _SHARED = "p2p.auto.ha.external_db, where all masters keep the cluster's state; 
 def steps_of(
     plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, AgentSettings], files: Iterable[File]
 ) -> tuple[Step, ...]:
-    """Explain the launch of a plan; `files` are those of the supervisor."""
+    """Explain a plan's k3s start configuration for `kairos plan`. `files` are the service supervisor's files."""
     return (*_arguments(plan, launch, settings), *_variables(plan, launch, settings), *_files(launch, files))
 
 

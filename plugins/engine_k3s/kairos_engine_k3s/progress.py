@@ -1,4 +1,4 @@
-"""The progress of a download, for `status`. Pure: one thread writes it, another reads it."""
+"""Holds the progress of a k3s download for `status`. One thread writes it, and another reads it. No I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""File names, URLs, checksums and channels of k3s releases. Pure.
+"""File names, URLs, checksums and channels of k3s releases. No I/O.
 
 Source: the assets of https://github.com/k3s-io/k3s/releases, and install.sh of k3s (setup_verify_arch,
 get_release_version, download_hash).
@@ -38,7 +38,7 @@ _MACHINES = {
 
 @dataclass(frozen=True, slots=True)
 class Assets:
-    """The names of the release files that this machine needs. The first existing file in `images` is used."""
+    """The names of the k3s release files that this machine needs. Of the names in `images`, the first found is used."""
 
     program: str
     sums: str
@@ -69,7 +69,7 @@ def parse_sums(text: str) -> dict[str, str]:
 
 
 def parse_channel(answer: str) -> str | None:
-    """Return the version that a channel's answer names, None when it names none.
+    """Return the k3s version in a release channel's response, or None if the response has no version.
 
     The answer is the URL that the server redirects to, whose last part is the version, or (from a mirror of
     plain files) the version itself.
@@ -82,7 +82,7 @@ def parse_channel(answer: str) -> str | None:
 
 
 def parse_version(output: str) -> str:
-    """Return the version alone from what `k3s --version` prints: `v1.31.4+k3s1 (a562d090)`."""
+    """Extract the version number from `k3s --version` output such as `v1.31.4+k3s1 (a562d090)`."""
     return (output.split() or [""])[0]
 
 
@@ -94,7 +94,7 @@ def checked_version(value: str) -> str:
 
 
 def checked_channel(value: str) -> str:
-    """Check the name of a channel, and return it. Raises ValueError."""
+    """Validate and return the name of a k3s release channel. Raises ValueError."""
     if value and not _CHANNEL.match(value):
         raise ValueError(f"{value!r} is not a valid k3s channel; use stable, latest or a minor version like v1.36")
     return value

@@ -1,4 +1,4 @@
-"""The configuration sections `k3s` and `k3s-agent`. Pure."""
+"""The configuration sections `k3s` and `k3s-agent`. No I/O."""
 
 from __future__ import annotations
 

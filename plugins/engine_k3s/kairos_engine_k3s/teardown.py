@@ -36,7 +36,7 @@ async def tear_down(root: Path, data_directory: str) -> None:
 
 
 def has_unpacked(data: Path) -> bool:
-    """Return True if k3s has unpacked its binaries here. If not, containerd and the kubelet never ran from here.
+    """Return True if k3s has unpacked its binaries on this machine. If not, its containerd and kubelet never ran.
 
     Without this check, directories of another kubelet on the machine would be deleted.
     """
@@ -56,7 +56,7 @@ async def _remove_pods(root: Path, data: Path) -> None:
 
 
 def _kill_containers(data: Path) -> None:
-    """Kill our container shims and their descendants, parents first so that they cannot restart their children."""
+    """Kill k3s' container shims and their descendants. Parents die first, so that they cannot restart children."""
     doomed = [pid for pid in _processes() if _is_shim(pid, data)]
     families = {pid: _parent(pid) for pid in _processes()}
     while children := {pid for pid, parent in families.items() if parent in doomed}.difference(doomed):

@@ -1,4 +1,4 @@
-"""The released location of `ElasticIp`, which is now a public name of kairos_core."""
+"""Re-exports `ElasticIp`, which has moved to kairos_core, so that imports from earlier releases keep working."""
 
 from kairos_core import ElasticIp
 

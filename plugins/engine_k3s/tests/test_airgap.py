@@ -60,7 +60,7 @@ def test_the_install_source_may_be_a_single_file(release: Path) -> None:
     assert images_in(release / "k3s", ASSETS) is None
 
 
-def test_a_directory_may_hold_images_only(release: Path) -> None:
+def test_the_install_directory_may_contain_only_images(release: Path) -> None:
     (release / "k3s").unlink()
     for name in (IMAGES, f"{IMAGES}.zst"):
         archived(release, name, b"")
@@ -81,20 +81,20 @@ def test_a_file_without_a_checksum_is_copied_unverified(release: Path, draft: Pa
     assert draft.exists()
 
 
-def test_a_checksum_mismatch_is_rejected_and_the_copy_is_deleted(release: Path, draft: Path) -> None:
+def test_a_copy_with_a_wrong_checksum_is_deleted(release: Path, draft: Path) -> None:
     add_sum(release, "k3s", "0" * 64)
     with pytest.raises(InvalidReleaseError, match=r"k3s is damaged: .*sha256sum-amd64\.txt beside it says 000"):
         copy(release / "k3s", draft)
     assert not draft.exists()
 
 
-def test_a_missing_install_source_is_an_error_that_names_the_setting(tmp_path: Path, draft: Path) -> None:
+def test_the_error_for_a_missing_install_source_names_the_setting(tmp_path: Path, draft: Path) -> None:
     with pytest.raises(EngineError, match=r"No such file.*Set k3s\.install\.source"):
         copy(tmp_path / "nothing", draft)
     assert not draft.exists()
 
 
-def test_stopping_the_agent_cancels_the_copy_and_deletes_it(release: Path, draft: Path) -> None:
+def test_stopping_the_agent_deletes_an_unfinished_copy(release: Path, draft: Path) -> None:
     stopped = threading.Event()
     stopped.set()
     with pytest.raises(EngineError, match="was cancelled"):
@@ -102,7 +102,7 @@ def test_stopping_the_agent_cancels_the_copy_and_deletes_it(release: Path, draft
     assert not draft.exists()
 
 
-def test_images_are_copied_to_the_k3s_import_directory_and_recorded(release: Path, tmp_path: Path) -> None:
+def test_images_are_copied_to_the_k3s_import_directory(release: Path, tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path / "root")
     disk.remember(running="a digest")
     install(archived(release, IMAGES, b"images"), disk)
@@ -112,7 +112,7 @@ def test_images_are_copied_to_the_k3s_import_directory_and_recorded(release: Pat
     assert [path.name for path in disk.path(target).parent.iterdir()] == [IMAGES]
 
 
-def test_unchanged_images_are_not_copied_again_and_do_not_restart_k3s(release: Path, tmp_path: Path) -> None:
+def test_unchanged_images_are_not_copied_again(release: Path, tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path / "root")
     archive = archived(release, IMAGES, b"images")
     install(archive, disk)

@@ -32,7 +32,7 @@ class ImageCheckingSupervisor(FakeSupervisor):
 
 @pytest.fixture
 def source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An air-gap directory, on a machine that reports x86_64."""
+    """An air-gap install directory. The machine's architecture is faked as x86_64."""
     monkeypatch.setattr(platform, "machine", lambda: "x86_64")
     (tmp_path / "source").mkdir()
     return tmp_path / "source"
@@ -73,7 +73,7 @@ async def test_a_failed_upgrade_leaves_the_running_k3s_unchanged(source: Path, t
     assert (await after.installed() or "").startswith(OLD)
 
 
-async def test_images_are_installed_before_k3s_starts_and_removed_with_the_engine(source: Path, tmp_path: Path) -> None:
+async def test_container_images_are_installed_before_k3s_starts(source: Path, tmp_path: Path) -> None:
     release(source, NEW)
     (source / "k3s-airgap-images-amd64.tar.zst").write_bytes(b"images")
     k3s, supervisor = engine(tmp_path, source=source)
@@ -84,7 +84,7 @@ async def test_images_are_installed_before_k3s_starts_and_removed_with_the_engin
     assert left == set()
 
 
-async def test_removal_restores_the_k3s_binary_that_kairos_replaced(source: Path, tmp_path: Path) -> None:
+async def test_removing_the_engine_restores_the_k3s_binary_that_kairos_replaced(source: Path, tmp_path: Path) -> None:
     theirs = Disk(HOME, tmp_path / "root").path(PROGRAM)
     theirs.parent.mkdir(parents=True)
     release(theirs.parent, OLD)
@@ -98,7 +98,7 @@ async def test_removal_restores_the_k3s_binary_that_kairos_replaced(source: Path
     assert [path.name for path in theirs.parent.iterdir()] == ["k3s"]
 
 
-async def test_removal_deletes_a_partial_download(tmp_path: Path) -> None:
+async def test_removing_the_engine_deletes_a_partial_download(tmp_path: Path) -> None:
     part = Disk(HOME, tmp_path / "root").path(PROGRAM).with_name(f".k3s.{NEW}.part")
     part.parent.mkdir(parents=True)
     part.write_bytes(b"half of it")

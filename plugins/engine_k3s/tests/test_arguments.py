@@ -32,7 +32,7 @@ def test_arguments_are_parsed_in_every_form_that_k3s_accepts(items: list[str], e
     assert " ".join(map(str, parse_arguments(items))) == expected
 
 
-def test_user_flags_override_kairos_flags_and_repeatable_flags_are_combined() -> None:
+def test_user_flags_override_kairos_flags_unless_they_are_repeatable() -> None:
     ours = parse_arguments(["--node-ip=10.1.0.1", "--tls-san=a", "--flannel-iface=kairos0", "--cluster-init"])
     theirs = parse_arguments(["--tls-san=b", "--tls-san=a", "-i=192.168.0.1", "--cluster-init=false"])
     merged = [str(argument) for argument in merge_arguments(ours, theirs)]
@@ -45,7 +45,7 @@ def test_user_flags_override_kairos_flags_and_repeatable_flags_are_combined() ->
     ]
 
 
-def test_secrets_move_to_the_environment() -> None:
+def test_secret_arguments_are_moved_to_environment_variables() -> None:
     visible, secrets = take_secrets(parse_arguments(["-t one", "--datastore-endpoint=two", "--debug"]))
     assert visible == (Argument("debug"),)
     assert secrets == {"K3S_TOKEN": "one", "K3S_DATASTORE_ENDPOINT": "two"}

@@ -24,7 +24,7 @@ def drafted(disk: Disk, content: str = "ours") -> Path:
     return draft
 
 
-def test_the_installed_binary_is_executable_and_leaves_no_temporary_file(disk: Disk) -> None:
+def test_installing_k3s_leaves_an_executable_binary_and_no_temporary_file(disk: Disk) -> None:
     installed = put_program(drafted(disk), disk)
     assert os.access(installed, os.X_OK)
     assert find_program(disk.root) == installed
@@ -56,14 +56,14 @@ def test_a_preexisting_k3s_symlink_is_restored_as_a_symlink(disk: Disk, tmp_path
     assert disk.path(PROGRAM).is_symlink()
 
 
-def test_a_failed_install_is_an_error_that_names_the_target_path(disk: Disk) -> None:
+def test_the_error_for_a_failed_install_names_the_target_path(disk: Disk) -> None:
     draft = drafted(disk)
     draft.unlink()
     with pytest.raises(EngineError, match=r"cannot put k3s into .*usr/local/bin/k3s"):
         put_program(draft, disk)
 
 
-def test_kubectl_is_linked_only_to_a_k3s_that_kairos_installed_and_is_removed_with_it(disk: Disk) -> None:
+def test_kubectl_is_linked_only_to_a_k3s_that_kairos_installed(disk: Disk) -> None:
     link_kubectl(disk)
     assert not disk.path(KUBECTL).is_symlink()
     put_program(drafted(disk), disk)
@@ -75,7 +75,7 @@ def test_kubectl_is_linked_only_to_a_k3s_that_kairos_installed_and_is_removed_wi
 
 
 @pytest.mark.parametrize("target", [None, "k3s", "/usr/local/bin/k3s", "missing"])
-def test_another_kubectl_is_neither_replaced_nor_removed(disk: Disk, target: str | None) -> None:
+def test_a_preexisting_kubectl_is_neither_replaced_nor_removed(disk: Disk, target: str | None) -> None:
     put_program(drafted(disk), disk)
     kubectl = disk.path(KUBECTL)
     if target is None:

@@ -80,7 +80,7 @@ def test_an_embedded_registry_needs_a_list_of_registries(tmp_path: Path) -> None
     assert findings(tmp_path, launch) == {}
 
 
-def test_overriding_keys_in_config_yaml_are_reported_without_their_values(tmp_path: Path) -> None:
+def test_doctor_reports_overriding_config_yaml_keys_without_their_values(tmp_path: Path) -> None:
     launch = launched(role=Role.MASTER, token="hidden", debug=True)
     found = findings(tmp_path, launch)["k3s' own file"]
     assert "config.yaml sets token, " in found

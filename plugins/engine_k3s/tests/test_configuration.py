@@ -28,7 +28,7 @@ def flags(disk: Disk, **block: object) -> list[str]:
     return [str(argument) for argument in read_configuration(disk, ServiceSettings.checked(block))]
 
 
-def test_config_files_are_merged_key_by_key_in_name_order(disk: Disk) -> None:
+def test_config_files_are_merged_in_the_order_of_their_names(disk: Disk) -> None:
     assert flags(disk) == []
     write(disk, "config.yaml", "d: /data\ntls-san: [a, b]\ndisable: traefik\ncluster-init: true\nempty:\n")
     write(disk, "config.yaml.d/2.yml", "disable+: [servicelb]\n")
@@ -53,7 +53,7 @@ def test_the_config_file_path_can_be_overridden(block: dict[str, object], disk: 
 
 
 @pytest.mark.parametrize("text", ["a: [", "[1, 2]", "only words"])
-def test_an_invalid_config_file_is_an_error_that_hides_its_content(text: str, disk: Disk) -> None:
+def test_the_error_for_an_invalid_config_file_hides_its_content(text: str, disk: Disk) -> None:
     write(disk, "config.yaml", text)
     with pytest.raises(EngineError, match="k3s would not start") as caught:
         flags(disk)

@@ -110,7 +110,7 @@ def test_a_file_that_changed_on_the_server_is_downloaded_from_the_start(releases
 
 
 @pytest.mark.parametrize("tag", [None, 'W/"weak"'])
-def test_without_a_strong_etag_a_checksum_mismatch_restarts_the_download(
+def test_a_checksum_mismatch_restarts_a_download_that_has_no_strong_etag(
     tag: str | None, releases: Releases, part: Path
 ) -> None:
     releases.tag = tag
@@ -128,7 +128,7 @@ def test_a_download_succeeds_from_a_server_that_ignores_range_requests(releases:
     assert part.read_bytes() == CONTENT
 
 
-def test_a_longer_partial_download_of_another_file_is_truncated(releases: Releases, part: Path) -> None:
+def test_a_leftover_partial_download_longer_than_the_file_is_truncated(releases: Releases, part: Path) -> None:
     begun(part, b"x" * 400_000, '"of another file"')
     part.chmod(0o755)
     downloader().file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
@@ -137,9 +137,7 @@ def test_a_longer_partial_download_of_another_file_is_truncated(releases: Releas
 
 
 @pytest.mark.parametrize("answer", [None, "", "bytes 5-9/10", "bytes */10", "bytes 3-9/10, 0-1/10", "lines 3-9/10"])
-def test_a_download_resumes_only_if_the_content_range_starts_at_the_partial_size(
-    answer: str | None, part: Path
-) -> None:
+def test_a_download_resumes_only_if_the_server_continues_at_the_right_offset(answer: str | None, part: Path) -> None:
     begun(part, b"abc")
     with open_partial_download(part) as opened:
         assert not opened.resume(answer)
@@ -162,7 +160,7 @@ def test_an_already_complete_partial_download_is_reused(releases: Releases, part
     assert len(releases.asked_for("/k3s")) == 1
 
 
-def test_a_damaged_file_is_deleted_and_the_error_says_so(releases: Releases, part: Path) -> None:
+def test_a_damaged_download_is_deleted_and_reported(releases: Releases, part: Path) -> None:
     with pytest.raises(InvalidReleaseError, match=rf"/k3s is damaged: .*{DIGEST[:8]}.*says {'0' * 64}.*was deleted"):
         downloader().file(f"{releases.url}/k3s", part, "0" * 64, ADVICE)
     assert left(part) == set()
@@ -182,7 +180,7 @@ def test_a_download_without_content_length_ends_when_the_connection_closes(relea
     assert part.read_bytes() == CONTENT
 
 
-def test_redirects_are_followed_and_their_query_is_never_shown(releases: Releases, part: Path) -> None:
+def test_redirects_are_followed_without_showing_their_query_strings(releases: Releases, part: Path) -> None:
     releases.redirects["/old"] = f"{releases.url}/k3s?key=hidden-word"
     releases.files["/k3s?key=hidden-word"] = CONTENT
     begun(part, CONTENT[:1000], '"one"')
@@ -245,7 +243,7 @@ def test_a_stalled_download_times_out(releases: Releases, part: Path) -> None:
     assert part.stat().st_size >= 1000
 
 
-def test_a_refused_connection_is_an_error_with_advice(part: Path) -> None:
+def test_the_error_for_a_refused_connection_includes_advice(part: Path) -> None:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{probe.getsockname()[1]}/k3s"

@@ -42,7 +42,7 @@ def test_an_explicit_node_ip_needs_no_ipv6_address_on_the_interface() -> None:
     assert argument_value(launch.arguments, "node-ip") == "10.9.9.9,fd09::9"
 
 
-async def test_without_an_ipv6_address_nothing_is_started_but_the_plan_can_be_shown(tmp_path: Path) -> None:
+async def test_k3s_does_not_start_if_a_required_ipv6_address_is_missing(tmp_path: Path) -> None:
     engine = K3sEngine(ServerSettings(args=DUAL), root=tmp_path)
     with pytest.raises(EngineError, match=r"no global IPv6 address\. Set p2p\.vpn\.ipv6: true"):
         await engine.apply(MASTER)
@@ -50,7 +50,7 @@ async def test_without_an_ipv6_address_nothing_is_started_but_the_plan_can_be_sh
     assert "--node-ip=10.1.0.7,<the IPv6 address of kairos0>" in [step.text for step in engine.preview(MASTER).steps]
 
 
-def test_link_local_temporary_deprecated_and_elastic_addresses_are_not_chosen(tmp_path: Path) -> None:
+def test_only_a_stable_global_ipv6_address_is_chosen_for_the_node(tmp_path: Path) -> None:
     rows = [
         ("fe80::1", "40 20 80 eth0"),
         ("fd00::1", "40 00 01 eth0"),

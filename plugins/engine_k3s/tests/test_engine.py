@@ -104,7 +104,7 @@ async def test_a_deleted_node_is_not_ready_until_k3s_restarts(machine: Make) -> 
     await reached(engine, EngineState.READY)
 
 
-async def test_a_conflict_on_the_kubelet_health_port_is_reported_until_the_port_is_free(machine: Make) -> None:
+async def test_a_kubelet_health_port_conflict_is_reported_until_it_ends(machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     engine = other.engine()
@@ -118,7 +118,7 @@ async def test_a_conflict_on_the_kubelet_health_port_is_reported_until_the_port_
     await reached(engine, EngineState.READY)
 
 
-async def test_a_crash_looping_k3s_is_reported_as_failed_continuously(machine: Make) -> None:
+async def test_the_status_stays_failed_while_k3s_is_in_a_crash_loop(machine: Make) -> None:
     a = machine("a")
     engine = a.engine()
     await engine.apply(replace(a.plan(Role.MASTER), attachment=Attachment(interface="nic9", node_ip="127.0.0.1")))
@@ -132,7 +132,7 @@ async def test_a_crash_looping_k3s_is_reported_as_failed_continuously(machine: M
     assert set(seen[seen.index(seen[-1]) :]) == {seen[-1]}
 
 
-async def test_a_k3s_that_is_killed_repeatedly_is_not_reported_ready_between_kills(machine: Make) -> None:
+async def test_k3s_is_not_reported_ready_between_repeated_kills(machine: Make) -> None:
     a = machine("a")
     engine = a.engine(back_off=SEEN)
     await engine.apply(a.plan(Role.MASTER))
@@ -146,7 +146,7 @@ async def test_a_k3s_that_is_killed_repeatedly_is_not_reported_ready_between_kil
     assert status.message.startswith("k3s ends soon after each start")
 
 
-async def test_a_resolved_token_error_is_not_reported_for_a_later_failure(machine: Make) -> None:
+async def test_an_old_token_error_is_not_blamed_for_a_later_failure(machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     engine = other.engine(back_off=SEEN)
@@ -166,7 +166,7 @@ async def test_k3s_is_restarted_when_it_dies(machine: Make) -> None:
     await check_crash_recovery(machine("a"))
 
 
-async def test_an_unchanged_plan_does_not_restart_k3s_and_a_changed_argument_does(machine: Make) -> None:
+async def test_apply_restarts_k3s_only_if_the_plan_has_changed(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a, role=Role.MASTER)
     pid = a.pid()
@@ -179,7 +179,7 @@ async def test_an_unchanged_plan_does_not_restart_k3s_and_a_changed_argument_doe
     assert "--node-label=tier=edge" in a.argv()
 
 
-async def test_secrets_are_not_in_argv_and_their_files_are_owner_only(machine: Make) -> None:
+async def test_secrets_are_passed_in_private_files_instead_of_arguments(machine: Make) -> None:
     a = machine("a")
     await begun(a, "--agent-token=agents-only-secret", role=Role.MASTER)
     for secret in (a.TOKEN, "agents-only-secret"):
@@ -197,11 +197,11 @@ async def test_a_data_directory_set_in_config_yaml_is_used(machine: Make) -> Non
     assert join.token.get_secret_value().endswith("::server:of-the-file")
 
 
-async def test_the_kubeconfig_points_to_the_elastic_ip_or_else_the_node(machine: Make) -> None:
+async def test_the_kubeconfig_prefers_the_elastic_ip_over_the_node_address(machine: Make) -> None:
     await check_kubeconfig(machine("a"))
 
 
-async def test_a_node_that_changes_its_role_runs_one_service_only(machine: Make) -> None:
+async def test_a_node_runs_only_one_k3s_service_after_a_role_change(machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     changing = await joined(other, Role.WORKER, join)
@@ -211,7 +211,7 @@ async def test_a_node_that_changes_its_role_runs_one_service_only(machine: Make)
     assert not (other.root / "etc/rancher/k3s/k3s-agent.env").exists()
 
 
-async def test_a_server_that_becomes_an_agent_and_then_a_server_rejoins(machine: Make) -> None:
+async def test_a_former_k3s_server_can_rejoin_as_a_server(machine: Make) -> None:
     machines, engines, join = await formed(machine)
     changing, engine = machines[1], engines[1]
     await engines[0].expel("b")
@@ -224,21 +224,21 @@ async def test_a_server_that_becomes_an_agent_and_then_a_server_rejoins(machine:
     await reached(engine, EngineState.READY)
 
 
-async def test_removal_deletes_only_the_files_that_kairos_created(machine: Make) -> None:
+async def test_removing_the_engine_deletes_only_files_that_kairos_created(machine: Make) -> None:
     before = {"etc/rancher/k3s/k3s.env": "FROM_BEFORE=1\n"}
     meanwhile = {"etc/rancher/k3s/registries.yaml": "mirrors: {}\n"}
     left = ["usr/local/bin/k3s", "etc/rancher/node/password"]
     await check_removal(machine("a"), before, meanwhile=meanwhile, left=left)
 
 
-async def test_a_missing_k3s_binary_is_an_error_with_install_instructions(tmp_path: Path) -> None:
+async def test_the_error_for_a_missing_k3s_binary_explains_how_to_install_it(tmp_path: Path) -> None:
     engine = K3sEngine(root=tmp_path)
     assert await engine.installed() is None
     with pytest.raises(EngineError, match="Put the k3s binary into /usr/local/bin"):
         await engine.apply(NodePlan(Role.MASTER, "a", Attachment()))
 
 
-async def test_k3s_is_installed_from_a_directory_and_removed_with_the_engine(machine: Make, tmp_path: Path) -> None:
+async def test_the_engine_installs_k3s_from_a_directory_and_later_removes_it(machine: Make, tmp_path: Path) -> None:
     a = machine("a")
     program = a.root / "usr/local/bin/k3s"
     release = tmp_path / "release"

@@ -1,4 +1,4 @@
-"""Removing a node from the cluster, with a scripted k3s and with the fake k3s as processes."""
+"""Tests of removing a node from the cluster. They use a shell script as k3s, or run the fake k3s as processes."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def server(tmp_path: Path) -> Server:
     return Server(tmp_path)
 
 
-async def test_a_node_is_drained_and_deleted_without_a_prior_apply(server: Server) -> None:
+async def test_a_node_can_be_removed_before_any_plan_is_applied(server: Server) -> None:
     await K3sEngine(root=server.root).expel("worker")
     assert server.verbs == [
         "get node worker --ignore-not-found --output=json",
@@ -72,7 +72,7 @@ async def test_a_node_is_drained_and_deleted_without_a_prior_apply(server: Serve
     ]
 
 
-async def test_a_stuck_master_deletion_is_released_only_if_just_the_node_finalizer_remains(server: Server) -> None:
+async def test_a_stuck_masters_node_finalizer_is_removed_only_if_no_other_remains(server: Server) -> None:
     master = NODE | {"metadata": {"name": "a", "labels": {"node-role.kubernetes.io/control-plane": "true"}}}
     released = server.root / "released"
     server.answer(master, delete=f"test -e {released}")  # the patch's test fails: etcd's finalizer is still there
@@ -103,7 +103,7 @@ async def test_a_k3s_agent_cannot_remove_a_node(server: Server) -> None:
 
 
 @pytest.mark.system
-async def test_one_of_three_servers_is_removed_and_rejoins_cleanly(machine: Make) -> None:
+async def test_a_removed_server_can_rejoin_a_three_server_cluster(machine: Make) -> None:
     await check_node_removal(machine)
 
 
@@ -175,7 +175,7 @@ async def test_a_first_master_whose_node_was_deleted_rejoins_automatically(machi
 
 
 @pytest.mark.system
-async def test_a_first_master_without_a_rejoin_address_creates_a_new_cluster_unless_the_engine_refuses(
+async def test_a_deleted_first_master_without_a_rejoin_address_creates_a_second_cluster(
     machine: Make,
 ) -> None:
     """Shows why the first master needs a rejoin address: k3s really behaves like this (k3s#13623)."""

@@ -53,7 +53,7 @@ def test_pod_networks_are_unknown_before_flannel_starts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("backend", ["vxlan", "host-gw"])
-def test_the_vpn_may_route_pods_with_the_vxlan_and_host_gw_backends(tmp_path: Path, backend: str) -> None:
+def test_the_vpn_may_route_pod_traffic_with_vxlan_or_host_gw_backends(tmp_path: Path, backend: str) -> None:
     assert reported(tmp_path, backend=json.dumps({"Backend": {"Type": backend}})) == FOUND
 
 
@@ -72,7 +72,7 @@ def test_an_explicit_host_gw_backend_allows_pod_routing_by_the_vpn(tmp_path: Pat
     assert reported(tmp_path, "--flannel-backend=host-gw") == FOUND
 
 
-def test_an_agent_reads_the_flannel_backend_from_the_file_that_k3s_writes(tmp_path: Path) -> None:
+def test_a_worker_reads_the_flannel_backend_from_the_k3s_file(tmp_path: Path) -> None:
     assert reported(tmp_path, backend='{"Backend": {"Type": "wireguard"}}') == PodNetworks()
 
 

@@ -22,7 +22,9 @@ def test_permissive_selinux_and_a_disabled_nm_cloud_setup_are_not_reported(tmp_p
     assert not list(examine_host(tmp_path, None))
 
 
-def test_enforcing_selinux_needs_the_policy_and_then_the_label(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_checks_the_k3s_policy_and_label_if_selinux_is_enforcing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     program = str(tmp_path / "k3s")
     write(tmp_path, "k3s")
     write(tmp_path, "sys/fs/selinux/enforce", "1")
@@ -35,7 +37,7 @@ def test_enforcing_selinux_needs_the_policy_and_then_the_label(tmp_path: Path, m
     assert [found.verdict for found in examine_host(tmp_path, program)] == [Severity.OK]
 
 
-def test_the_enabled_units_of_nm_cloud_setup_are_named(tmp_path: Path) -> None:
+def test_doctor_lists_the_enabled_nm_cloud_setup_units(tmp_path: Path) -> None:
     for name in ("NetworkManager.service.wants/nm-cloud-setup.service", "timers.target.wants/nm-cloud-setup.timer"):
         write(tmp_path, f"etc/systemd/system/{name}")
     (found,) = examine_host(tmp_path, None)

@@ -66,7 +66,7 @@ def left(disk: Disk) -> set[str]:
     return set(os.listdir(disk.path(PROGRAM).parent))
 
 
-async def test_a_version_is_downloaded_and_can_be_run(disk: Disk, releases: Releases) -> None:
+async def test_the_installer_downloads_a_runnable_k3s_of_the_configured_version(disk: Disk, releases: Releases) -> None:
     installed = await made(disk, releases, version=NEW).provide_program()
     assert Path(installed).read_bytes() == script(NEW)
     assert Path(installed).stat().st_mode & 0o777 == 0o755
@@ -75,14 +75,14 @@ async def test_a_version_is_downloaded_and_can_be_run(disk: Disk, releases: Rele
 
 
 @pytest.mark.parametrize("values", [{"channel": "stable"}, {}])
-async def test_a_channel_selects_the_version_and_defaults_to_stable(
+async def test_the_release_channel_selects_the_k3s_version_to_download(
     values: dict[str, str], disk: Disk, releases: Releases
 ) -> None:
     installed = await made(disk, releases, **values).provide_program()
     assert Path(installed).read_bytes() == script(NEW)
 
 
-async def test_an_installed_k3s_is_never_upgraded_by_a_channel(disk: Disk, releases: Releases) -> None:
+async def test_setting_a_release_channel_never_upgrades_an_installed_k3s(disk: Disk, releases: Releases) -> None:
     there(disk, OLD)
     await made(disk, releases, channel="stable").provide_program()
     assert disk.path(PROGRAM).read_bytes() == script(OLD)
@@ -95,14 +95,14 @@ async def test_a_k3s_of_the_configured_version_is_kept(disk: Disk, releases: Rel
     assert releases.asked == []
 
 
-async def test_a_k3s_of_another_version_in_usr_local_bin_is_replaced(disk: Disk, releases: Releases) -> None:
+async def test_a_wrong_k3s_version_in_usr_local_bin_is_replaced(disk: Disk, releases: Releases) -> None:
     await made(disk, releases, version=OLD).provide_program()
     await made(disk, releases, version=NEW).provide_program()
     assert disk.path(PROGRAM).read_bytes() == script(NEW)
     assert left(disk) == {"k3s"}
 
 
-async def test_a_k3s_of_another_version_outside_usr_local_bin_is_an_error(disk: Disk, releases: Releases) -> None:
+async def test_a_wrong_k3s_version_outside_usr_local_bin_is_an_error(disk: Disk, releases: Releases) -> None:
     there(disk, OLD, "/usr/bin/k3s")
     with pytest.raises(EngineError, match=rf"/usr/bin/k3s is k3s v1\.30.*version is {NEW[:5]}.*not change it"):
         await made(disk, releases, version=NEW).provide_program()
@@ -110,18 +110,18 @@ async def test_a_k3s_of_another_version_outside_usr_local_bin_is_an_error(disk: 
     assert releases.asked == []
 
 
-async def test_without_install_settings_nothing_is_downloaded_and_the_error_lists_them(disk: Disk) -> None:
+async def test_k3s_is_not_downloaded_without_install_settings(disk: Disk) -> None:
     with pytest.raises(EngineError, match=r"Put the k3s binary.*k3s\.install\.version.*channel.*url.*source"):
         await made(disk).provide_program()
 
 
-async def test_an_unknown_version_is_an_error_that_names_it(disk: Disk, releases: Releases) -> None:
+async def test_the_error_for_an_unknown_k3s_version_names_the_version(disk: Disk, releases: Releases) -> None:
     with pytest.raises(EngineError, match=r"404 .*Is there a v9\.9\.9\+k3s1 for this machine \(x86_64\)\?"):
         await made(disk, releases, version="v9.9.9+k3s1").provide_program()
     assert not disk.state().program
 
 
-async def test_without_a_checksum_nothing_is_installed(disk: Disk, releases: Releases) -> None:
+async def test_k3s_is_not_installed_without_a_checksum(disk: Disk, releases: Releases) -> None:
     releases.files["/v1.31.4%2Bk3s1/sha256sum-amd64.txt"] = b"<html>sign in to this network</html>"
     with pytest.raises(EngineError, match="has no checksum of k3s, so it cannot be verified"):
         await made(disk, releases, version=NEW).provide_program()
@@ -187,7 +187,7 @@ async def test_a_binary_that_cannot_run_on_this_machine_is_rejected(disk: Disk, 
     assert left(disk) == set()
 
 
-async def test_a_source_with_the_wrong_version_is_rejected_until_the_file_changes(disk: Disk, tmp_path: Path) -> None:
+async def test_a_local_binary_with_the_wrong_version_is_rejected_until_replaced(disk: Disk, tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()
     (source / "k3s").write_bytes(script(OLD))
@@ -248,7 +248,7 @@ async def test_download_progress_appears_in_the_status_but_not_in_the_log(
     assert [each for each in caplog.messages if "downloading" in each] == []
 
 
-async def test_in_thread_propagates_results_and_exceptions() -> None:
+async def test_the_in_thread_helper_passes_on_results_and_exceptions() -> None:
     with pytest.raises(ZeroDivisionError):
         await in_thread(lambda stopped: 1 // 0)
     assert await in_thread(lambda stopped: stopped.is_set()) is False

@@ -17,7 +17,7 @@ from kairos_core import Attachment, EngineError, Home, Join, Manifest, NodePlan,
         (Role.HA, "Wait for a master"),
     ],
 )
-def test_a_plan_that_cannot_run_is_refused_with_the_reason(role: Role, reason: str) -> None:
+def test_an_invalid_node_plan_is_refused_with_the_reason(role: Role, reason: str) -> None:
     with pytest.raises(EngineError, match=reason):
         launch_of(NodePlan(role, "a", Attachment()), ServerSettings(), AgentSettings())
 
@@ -47,7 +47,7 @@ def test_a_manifest_name_cannot_escape_the_manifest_directory(name: str) -> None
         launch_of(plan, ServerSettings(), AgentSettings())
 
 
-def test_servers_and_agents_are_separate_services_and_only_servers_notify_readiness() -> None:
+def test_k3s_servers_and_agents_run_as_separate_services() -> None:
     join = Join("https://10.1.0.2:6443", SecretStr("t"))
     server, agent = (
         launch_of(NodePlan(role, "a", Attachment(), join=join), ServerSettings(), AgentSettings())
@@ -67,7 +67,7 @@ def test_the_state_and_settings_paths_match_earlier_releases() -> None:
     assert Home("/var/lib/kairos/engine_k3s", "/etc/rancher/k3s") == HOME
 
 
-def test_the_shorter_leader_lease_restarts_no_master_and_can_be_overridden() -> None:
+def test_the_shorter_leader_election_lease_does_not_restart_masters() -> None:
     plan = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("t"))
     launch = launch_of(plan, ServerSettings(), AgentSettings())
     assert "--kube-controller-manager-arg=leader-elect-lease-duration=12s" in launch.arguments
@@ -123,7 +123,7 @@ def test_the_join_port_follows_the_k3s_port_flags(arguments: tuple[str, ...], po
     assert launch_of(plan, ServerSettings(args=arguments), AgentSettings()).port == port
 
 
-def test_a_recreated_interface_restarts_k3s() -> None:
+def test_recreating_the_network_interface_restarts_k3s() -> None:
     plan = NodePlan(Role.MASTER, "a", Attachment("kairos0", "10.1.0.1", made="b00t.3"))
     one, same, other = (
         launch_of(replace(plan, attachment=replace(plan.attachment, made=made)), ServerSettings(), AgentSettings())
@@ -146,19 +146,19 @@ def test_an_invalid_node_name_is_rejected_before_k3s_starts(name: str) -> None:
     assert launch_of(plan, ServerSettings(args=("--node-name=another",)), AgentSettings())
 
 
-def test_the_join_token_is_redacted_from_the_log_and_the_address_of_the_server_is_not() -> None:
+def test_the_log_hides_the_join_token_but_not_the_server_address() -> None:
     plan = NodePlan(Role.WORKER, "a", Attachment(), join=Join("https://10.1.0.2:6443", SecretStr("hush")))
     assert launch_of(plan, ServerSettings(), AgentSettings()).secrets == ["hush"]
 
 
-def test_a_session_token_of_s3_moves_from_the_arguments_to_the_environment() -> None:
+def test_an_s3_session_token_is_moved_to_an_environment_variable() -> None:
     server = ServerSettings.checked({"args": ["--etcd-s3-session-token=hush"]})
     launch = launch_of(NodePlan(Role.MASTER, "a", Attachment()), server, AgentSettings())
     assert launch.environment["AWS_SESSION_TOKEN"].get_secret_value() == "hush"
     assert "hush" not in str(launch.arguments)
 
 
-def test_the_ranges_and_the_domain_of_the_cluster_bypass_the_proxy_unless_the_environment_is_replaced() -> None:
+def test_the_cluster_cidrs_and_domain_bypass_the_http_proxy() -> None:
     server = ServerSettings(args=("--cluster-cidr=198.18.0.0/16", "--cluster-domain=own.example"))
     plan = NodePlan(Role.WORKER, "a", Attachment(), join=Join("https://10.0.0.1:6443", SecretStr("t")))
     assert launch_of(plan, server, AgentSettings()).definition.no_proxy == ("198.18.0.0/16", ".own.example")

@@ -36,7 +36,7 @@ def test_permanent_errors_are_distinguished_from_temporary_ones() -> None:
     assert not slow.is_hopeless
 
 
-def test_the_reason_for_a_failed_join_is_reported_although_its_level_is_info() -> None:
+def test_a_failed_join_is_reported_even_if_logged_at_info_level() -> None:
     reason = "failed to get CA certs: context deadline exceeded"
     line = _line("info", f"Waiting to retrieve agent configuration; server is not ready: {reason}")
     complaint = JOURNAL.last_complaint(f"{START}\n{line}\n{_line('info', 'Waiting for control-plane node a startup')}")
@@ -84,7 +84,7 @@ def test_klog_lines_are_parsed_too() -> None:
         ),
     ],
 )
-def test_join_errors_of_current_k3s_are_permanent_at_any_log_level(message: str, told: str) -> None:
+def test_join_errors_count_as_permanent_at_any_log_level(message: str, told: str) -> None:
     for level in ("info", "error", "fatal"):
         complaint = JOURNAL.last_complaint(f"{START}\n{_line(level, message)}")
         assert complaint
@@ -143,7 +143,7 @@ def test_harmless_k3s_errors_are_not_reported(line: str) -> None:
         '"Error syncing pod, skipping" err="ErrImagePull: unexpected status: 401 Unauthorized" pod="default/db"',
     ],
 )
-def test_pod_errors_are_neither_reported_nor_mistaken_for_a_wrong_join_token(message: str) -> None:
+def test_pod_errors_in_the_log_are_not_reported_as_k3s_errors(message: str) -> None:
     assert (
         JOURNAL.last_complaint(f"{START}\nE1225 18:48:30.945675      68 kuberuntime_manager.go:864] {message}") is None
     )
@@ -156,7 +156,7 @@ def test_pod_errors_are_neither_reported_nor_mistaken_for_a_wrong_join_token(mes
         "Failed to authenticate request from 10.1.0.9:41000: invalid bearer token",
     ],
 )
-def test_a_server_that_refuses_a_client_does_not_blame_its_own_token(message: str) -> None:
+def test_rejecting_a_client_is_not_reported_as_a_server_token_error(message: str) -> None:
     assert JOURNAL.last_complaint(f"{START}\n{_line('error', message)}") is None
 
 

@@ -1,4 +1,4 @@
-"""Deploying the networks' manifests with the fake k3s, which keeps a deleted file's objects as the real one does."""
+"""Tests of deploying network plugins' manifests. Like real k3s, the fake k3s keeps a deleted manifest's objects."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_only_obsolete_manifests_in_the_current_deploy_directory_are_emptied() -
 @pytest.mark.parametrize(
     ("arguments", "port"), [((), 6443), (("--https-listen-port=7443",), 7443), (("--supervisor-port=9345",), 6443)]
 )
-def test_a_manifest_that_names_the_api_server_gets_its_port(arguments: tuple[str, ...], port: int) -> None:
+def test_the_api_server_port_is_filled_into_a_manifest_template(arguments: tuple[str, ...], port: int) -> None:
     naming = Manifest("a.yaml", "port: 6443", template=f"port: {Manifest.PORT}")
     given = NodePlan(Role.MASTER, "a", Attachment(manifests=(naming, VIP)))
     launch = launch_of(given, ServerSettings(args=arguments), AgentSettings())
@@ -48,7 +48,7 @@ def test_a_manifest_that_names_the_api_server_gets_its_port(arguments: tuple[str
         ({"env": {"K3S_KUBECONFIG_OUTPUT": "/etc/admin.yaml"}}, "/etc/admin.yaml"),
     ],
 )
-def test_a_manifest_that_names_the_kubeconfig_gets_its_path(settings: dict[str, Any], path: str) -> None:
+def test_the_kubeconfig_path_is_filled_into_a_manifest_template(settings: dict[str, Any], path: str) -> None:
     pod = Manifest("a.yaml", "", static_pod=True, template=f"path: {Manifest.KUBECONFIG}")
     given = NodePlan(Role.MASTER, "a", Attachment(manifests=(pod,)))
     (file,) = launch_of(given, ServerSettings.checked(settings), AgentSettings()).manifests
@@ -72,7 +72,7 @@ async def become(machine: Any, expected: list[str]) -> None:
 
 
 @pytest.mark.system
-async def test_a_withdrawn_manifest_is_deleted_from_the_cluster_without_a_restart(machine: Make) -> None:
+async def test_a_removed_manifests_objects_are_deleted_without_restarting_k3s(machine: Make) -> None:
     a = machine("a")
     a.write({f"{MANIFESTS}/mine.yaml": "kind: Service\n"})
     engine, _ = await begun(a)
@@ -90,7 +90,7 @@ async def test_a_withdrawn_manifest_is_deleted_from_the_cluster_without_a_restar
 
 
 @pytest.mark.system
-async def test_a_static_pod_replaces_the_deployed_manifest_and_is_deleted_when_withdrawn(machine: Make) -> None:
+async def test_a_static_pod_replaces_the_auto_deployed_manifest(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a)
     await engine.apply(plan(a, VIP))
@@ -103,7 +103,7 @@ async def test_a_static_pod_replaces_the_deployed_manifest_and_is_deleted_when_w
 
 
 @pytest.mark.system
-async def test_a_manifest_is_gone_once_the_last_master_withdraws_it_despite_restarts(machine: Make) -> None:
+async def test_a_manifest_removed_from_all_masters_stays_deleted_after_restarts(machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, join = await begun(first)
     joining = await joined(second, Role.HA, join)

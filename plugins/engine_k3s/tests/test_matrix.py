@@ -77,13 +77,13 @@ def cases() -> Iterator[tuple[str, NodePlan, ServerSettings, AgentSettings]]:
 CASES = {name: (plan, server, agent) for name, plan, server, agent in cases()}
 
 
-def test_all_launches_match_the_golden_file() -> None:
+def test_all_k3s_start_configurations_match_the_golden_file() -> None:
     found = table(CASES, launch_of, described)
     assert found == GOLDEN.read_text(), "regenerate (see the module docstring) and review the diff"
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_no_secret_is_in_the_arguments_or_a_repr(name: str) -> None:
+def test_no_secret_appears_in_the_k3s_arguments_or_in_repr_output(name: str) -> None:
     check_hidden(launch_of(*CASES[name]), SECRETS)
 
 

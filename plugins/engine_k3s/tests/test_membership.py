@@ -12,7 +12,7 @@ WORDS = "k3s says: Failed to test data store connection: this server is a not a 
 
 
 @pytest.mark.parametrize("label", ["data store", "etcd"])
-def test_a_single_master_with_a_new_address_is_advised_to_reset_the_cluster(label: str) -> None:
+def test_a_single_master_with_a_new_address_gets_cluster_reset_advice(label: str) -> None:
     words = WORDS.replace("data store", label)
     found = "Found [edge-1-0a1b2c3d=https://10.0.0.5:2380], expect: edge-1-0a1b2c3d=https://10.0.0.9:2380"
     advice = address_change_advice(words + found, LAUNCH)
@@ -28,7 +28,7 @@ def test_the_reset_command_includes_a_custom_data_directory() -> None:
     assert "--cluster-reset --data-dir=/srv/k3s --node-ip=10.0.0.9;" in address_change_advice(WORDS + found, launch)
 
 
-def test_one_of_several_masters_is_advised_to_rejoin_and_never_to_reset() -> None:
+def test_an_ha_master_with_a_new_address_is_advised_to_rejoin() -> None:
     found = (
         "Found [edge-2-99=https://10.0.0.6:2380 edge-1-0a=https://[fd00::5]:2380 edge-3-77=https://10.0.0.7:2380], "
         "expect: edge-1-0a=https://[fd00::9]:2380"
@@ -40,7 +40,7 @@ def test_one_of_several_masters_is_advised_to_rejoin_and_never_to_reset() -> Non
     assert len(advice) <= 256
 
 
-def test_a_master_missing_from_the_member_list_is_reported_as_no_longer_a_member() -> None:
+def test_a_master_missing_from_the_etcd_member_list_is_reported() -> None:
     found = "Found [edge-2-99=https://10.0.0.6:2380], expect: edge-1-0a=https://10.0.0.9:2380"
     assert "no longer a member" in address_change_advice(WORDS + found, LAUNCH)
 

@@ -39,11 +39,11 @@ def numbers(role: Role, *arguments: str, datastore: str = "") -> list[int]:
         (Role.WORKER, [6444, 10250]),
     ],
 )
-def test_each_role_needs_its_ports(role: Role, expected: list[int]) -> None:
+def test_preflight_checks_the_ports_that_each_role_needs(role: Role, expected: list[int]) -> None:
     assert numbers(role) == expected
 
 
-def test_an_external_database_needs_no_etcd_ports_and_flags_change_the_ports() -> None:
+def test_the_required_ports_depend_on_the_datastore_and_flags() -> None:
     assert numbers(Role.CLUSTER_INIT, datastore="postgres://db/k3s") == [6443, 6444, 10250]
     assert numbers(Role.MASTER, "--https-listen-port=7443", "--kubelet-arg=port=11250") == [7443, 7444, 11250]
     assert numbers(Role.WORKER, "--lb-server-port", "7444") == [7444, 10250]
@@ -64,7 +64,7 @@ def test_separate_supervisor_and_api_server_ports_are_checked() -> None:
         (Role.WORKER, (), ()),
     ],
 )
-def test_masters_are_reached_at_the_ports_of_api_and_supervisor(
+def test_a_masters_inbound_ports_include_the_api_and_supervisor_ports(
     role: Role, arguments: tuple[str, ...], expected: tuple[str, ...]
 ) -> None:
     inbound = inbound_of(launch_of(PLANS[role], ServerSettings(args=arguments), AgentSettings()))
@@ -92,7 +92,7 @@ def test_each_role_lists_its_inbound_ports_and_networks(role: Role, arguments: t
     assert " ".join((*inbound.ports, *inbound.networks)) == expected
 
 
-def test_a_port_conflict_is_an_error_only_for_a_role_that_the_node_may_run(
+def test_a_port_conflict_is_an_error_only_for_the_nodes_possible_roles(
     tmp_path: Path,
 ) -> None:
     with socket.socket() as held:

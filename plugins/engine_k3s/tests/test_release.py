@@ -44,7 +44,7 @@ def test_the_smallest_image_archive_is_preferred() -> None:
 
 
 @pytest.mark.parametrize("base", ["https://mirror.example/k3s", "https://mirror.example/k3s/"])
-def test_a_mirror_has_the_layout_of_the_releases_at_github(base: str) -> None:
+def test_mirror_urls_use_the_same_layout_as_github_releases(base: str) -> None:
     assert asset_url(base, "v1.31.4+k3s1", "k3s") == "https://mirror.example/k3s/v1.31.4%2Bk3s1/k3s"
     assert channel_url(base, "stable") == "https://mirror.example/k3s/stable"
 
@@ -63,7 +63,7 @@ def test_a_sha256sum_file_is_parsed_and_other_lines_are_ignored() -> None:
         "v1.31.4+k3s1\n",
     ],
 )
-def test_a_channel_names_its_version_by_a_url_or_as_text(answer: str) -> None:
+def test_a_channel_response_may_give_the_version_as_url_or_text(answer: str) -> None:
     assert parse_channel(answer) == "v1.31.4+k3s1"
 
 
@@ -90,7 +90,7 @@ def test_an_invalid_version_is_rejected_with_an_example(version: str) -> None:
         checked_version(version)
 
 
-def test_a_channel_is_one_word() -> None:
+def test_a_release_channel_name_must_be_a_single_word() -> None:
     for channel in ("", "stable", "latest", "v1.31", "testing"):
         assert checked_channel(channel) == channel
     for wrong in ("v1.31.4+k3s1", "a/b", "..", " "):
@@ -101,7 +101,7 @@ def test_a_channel_is_one_word() -> None:
 @pytest.mark.parametrize(
     "place", ["https://mirror.example:8443/k3s", "http://10.0.0.1", "file:///mnt/usb/k3s", "file://localhost/mnt", ""]
 )
-def test_a_mirror_is_reached_by_https_http_or_file(place: str) -> None:
+def test_a_mirror_url_may_use_https_http_or_file(place: str) -> None:
     assert checked_mirror_url(place) == place
 
 
@@ -114,7 +114,7 @@ def test_unsupported_mirror_urls_are_rejected(place: str) -> None:
         checked_mirror_url(place)
 
 
-def test_a_login_in_a_url_is_refused_and_not_shown() -> None:
+def test_a_mirror_url_with_credentials_is_refused_without_showing_them() -> None:
     with pytest.raises(ValueError, match="login") as caught:
         checked_mirror_url("https://me:hidden-word@mirror.example")
     assert "hidden-word" not in str(caught.value)

@@ -40,7 +40,7 @@ async def started_again(engine: Engine) -> None:
 
 
 async def knows_the_rotation(machine: Any) -> None:
-    """Wait until the rotation reaches a server's etcd; before that, the new token cannot decrypt its data."""
+    """Wait until a token rotation reaches a server's etcd. Until then, the new token cannot decrypt etcd's data."""
     state = machine.root / "var/lib/rancher/k3s/server/db/state.json"
     async with asyncio.timeout(20):
         while "rotations" not in state.read_text():  # noqa: ASYNC110 - a file has no event
@@ -57,7 +57,7 @@ async def published_join(engine: Engine, secret: str) -> Join:
             await asyncio.sleep(0.05)
 
 
-async def test_a_token_rotation_restarts_nothing_and_the_next_start_uses_the_new_token(machine: Make) -> None:
+async def test_a_token_rotation_does_not_restart_k3s(machine: Make) -> None:
     (first, second, worker), engines, join = await formed(machine)
     pids = first.pid(), second.pid(), worker.pid("k3s-agent")
     rotate(second, "rotated-token")
@@ -110,7 +110,7 @@ async def test_a_k3s_that_dies_after_a_token_rotation_recovers(machine: Make) ->
 
 
 @pytest.mark.parametrize("role", [Role.WORKER, Role.HA])
-async def test_a_node_rejected_with_an_old_token_is_restarted_with_the_new_one(role: Role, machine: Make) -> None:
+async def test_k3s_restarts_with_the_new_token_if_the_old_one_is_rejected(role: Role, machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     joining = other.engine()
@@ -132,7 +132,7 @@ async def test_a_token_from_another_certificate_authority_restarts_k3s(machine: 
     assert worker.pid("k3s-agent") != pid
 
 
-async def test_each_status_rereads_the_token_and_the_kubeconfig(machine: Make) -> None:
+async def test_each_status_call_rereads_the_token_and_the_kubeconfig(machine: Make) -> None:
     a = machine("a")
     engine = a.engine()
     await engine.apply(a.plan(Role.MASTER))
@@ -162,7 +162,7 @@ async def test_a_new_join_address_restarts_a_worker_but_not_a_joined_master(mach
     await reached(engines[2], EngineState.READY)
 
 
-async def test_a_first_master_that_lost_its_data_does_not_create_a_second_cluster(machine: Make) -> None:
+async def test_the_first_master_does_not_create_a_second_cluster_after_data_loss(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a)
     service = await engine.service()
@@ -178,7 +178,7 @@ async def test_a_first_master_that_lost_its_data_does_not_create_a_second_cluste
 
 
 @pytest.mark.parametrize("role", [Role.MASTER, Role.CLUSTER_INIT])
-async def test_a_master_with_a_new_address_keeps_working_or_reports_the_fix(role: Role, machine: Make) -> None:
+async def test_a_master_with_a_new_address_either_works_or_suggests_a_fix(role: Role, machine: Make) -> None:
     a = machine("a")
     engine, plan = a.engine(), a.plan(role)
     await engine.apply(plan)

@@ -26,11 +26,11 @@ def left(tmp_path: Path) -> LeftoverMachine:
     return LeftoverMachine(K3sEngine, HOME, tmp_path)
 
 
-async def test_there_is_no_service_before_the_first_apply(left: LeftoverMachine) -> None:
+async def test_the_engine_has_no_service_until_a_plan_is_applied(left: LeftoverMachine) -> None:
     await check_no_service(left)
 
 
-async def test_the_service_log_hides_tokens_and_logins_but_shows_the_server_address(left: LeftoverMachine) -> None:
+async def test_the_service_log_hides_tokens_and_login_credentials(left: LeftoverMachine) -> None:
     environment = {"K3S_TOKEN": SecretStr(TOKEN), "K3S_URL": SecretStr("https://10.1.0.2:6443")}
     lines = {
         f"joining https://10.1.0.2:6443 with {TOKEN}": "joining https://10.1.0.2:6443 with …",
@@ -40,7 +40,7 @@ async def test_the_service_log_hides_tokens_and_logins_but_shows_the_server_addr
     await check_log(left, Launch("k3s", ("server",), environment).definition, lines)
 
 
-async def test_the_status_is_read_from_disk_without_a_prior_apply(left: LeftoverMachine) -> None:
+async def test_a_new_process_reads_the_engine_status_from_disk(left: LeftoverMachine) -> None:
     launch = Launch("k3s", ("server", "--data-dir=/var/lib/rancher/k3s"), {"K3S_TOKEN": SecretStr("hush-hush")})
     record = {"data_directory": launch.data_directory, "health_port": 10248}
     log = 'level=fatal msg="starting kubernetes: failed with hush-hush"\n'
@@ -53,5 +53,5 @@ async def test_a_manually_stopped_service_is_not_a_failure(left: LeftoverMachine
     await check_stop_is_reported(left, launch.definition, data_directory="/var/lib/k3s", health_port=10248)
 
 
-async def test_a_damaged_state_file_is_a_failure(left: LeftoverMachine) -> None:
+async def test_a_damaged_state_file_gives_a_failed_status(left: LeftoverMachine) -> None:
     await check_damaged_record(left)

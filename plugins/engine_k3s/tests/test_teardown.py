@@ -1,4 +1,4 @@
-"""Cleaning up after k3s; files, a mount and processes simulate its containers."""
+"""Tests of cleaning up after k3s. Plain files, a mount and shell processes simulate its containers."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def test_the_kubelet_directory_is_deleted_if_k3s_ran_the_kubelet(root: Pat
 
 @pytest.fixture
 def shim(root: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A containerd shim with a container, both played by a shell."""
+    """A fake containerd shim with a fake container. Both are shell processes."""
     program = root / DATA / "data/0123/bin/containerd-shim-runc-v2"
     program.parent.mkdir(parents=True)
     shutil.copy("/bin/sh", program)
@@ -84,14 +84,14 @@ def mount(root: Path) -> Iterator[Path]:
 
 
 @pytest.mark.system
-async def test_mounts_of_pods_are_unmounted_first(root: Path, mount: Path) -> None:
+async def test_teardown_unmounts_pod_mounts_before_deleting_directories(root: Path, mount: Path) -> None:
     (root / DATA / "data").mkdir()
     await tear_down(root, f"/{DATA}")
     assert not mount.parent.exists()
 
 
 @pytest.mark.system
-async def test_a_disk_mounted_in_the_data_directory_stays(root: Path) -> None:
+async def test_teardown_keeps_a_disk_mounted_in_the_data_directory(root: Path) -> None:
     disk = root / DATA / "server/db"
     subprocess.run(["mount", "-t", "tmpfs", "none", str(disk)], check=True)
     try:

@@ -37,7 +37,7 @@ def test_a_token_splits_into_a_password_and_an_optional_ca_hash() -> None:
         (full("T0"), "", TokenState("", "", ""), full("T0")),
     ],
 )
-def test_the_most_recently_changed_token_wins(given: str, found: str, memory: TokenState, token: str) -> None:
+def test_the_most_recently_changed_join_token_is_chosen(given: str, found: str, memory: TokenState, token: str) -> None:
     assert next_token(given, found, memory) == token
 
 
@@ -51,11 +51,11 @@ def test_the_most_recently_changed_token_wins(given: str, found: str, memory: To
         (full("T0"), TokenState("T1", full("T0"), "T1"), full("T0")),  # no CA hash, so it cannot be verified
     ],
 )
-def test_other_nodes_get_the_token_of_the_next_start(found: str, memory: TokenState, token: str) -> None:
+def test_other_nodes_get_the_token_that_k3s_will_start_with_next(found: str, memory: TokenState, token: str) -> None:
     assert shared_token(found, memory) == token
 
 
-def test_the_token_state_round_trips_and_a_damaged_one_is_empty() -> None:
+def test_the_token_state_decodes_to_its_saved_value_or_empty_if_damaged() -> None:
     memory = TokenState("a", "b", "c", "d")
     assert TokenState.decode(memory.encode()) == memory
     for damaged in (None, "", "{", "[]", "{}", '{"given": "a"}', "null"):

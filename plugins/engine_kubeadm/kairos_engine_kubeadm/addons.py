@@ -1,4 +1,4 @@
-"""Keeps a master's objects in the cluster: the workers' bootstrap token, and the manifests of networks."""
+"""Applies the Kubernetes objects that a master maintains: the workers' bootstrap token and network plugin manifests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _OWN = "kairos.yaml"
 
 
 def network_manifests(plan: NodePlan) -> tuple[File, ...]:
-    """Return the manifests of networks that go to the API server."""
+    """Return the network plugins' manifests that are applied through the API server."""
     return tuple(
         File(f"{DIRECTORY}/{each.name}", each.content_for(API_PORT, kubeconfig=paths.ADMIN_KUBECONFIG))
         for each in plan.attachment.manifests
@@ -27,7 +27,7 @@ def network_manifests(plan: NodePlan) -> tuple[File, ...]:
 
 
 async def apply_addons(disk: Disk, plan: NodePlan, secrets: JoinSecrets, revocations: int) -> None:
-    """Apply the objects, and delete the bootstrap tokens that revoked machines know. Raises EngineError."""
+    """Apply this master's manifests, and delete the bootstrap tokens that revoked machines know. Raises EngineError."""
     own = File(f"{DIRECTORY}/{_OWN}", cluster_objects(secrets.worker_bootstrap_token(revocations)))
     wanted = {disk.path(file.path): file for file in (own, *network_manifests(plan))}
     if revocations:
@@ -43,7 +43,7 @@ async def apply_addons(disk: Disk, plan: NodePlan, secrets: JoinSecrets, revocat
 
 
 def forget_addons(disk: Disk) -> None:
-    """Delete the copies on this machine; the cluster keeps its objects."""
+    """Delete the local copies of the applied manifests. The objects stay in the cluster."""
     shutil.rmtree(disk.path(DIRECTORY), ignore_errors=True)
 
 

@@ -1,4 +1,4 @@
-"""Runs kubeadm to create a cluster, join one, or leave it, and records how far it got."""
+"""Runs kubeadm to create, join or leave a cluster, and saves its progress on disk."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Bootstrap:
         self._etcd_data = f"{settings.etcd_directory}/member"
 
     def record(self) -> Membership | None:
-        """Return the saved membership record, or None if kubeadm has not run here."""
+        """Return the saved state of this machine's cluster membership, or None if kubeadm has not run here."""
         text = self._disk.read(_RECORD)
         try:
             return None if text is None else Membership.decode(text)
@@ -51,7 +51,7 @@ class Bootstrap:
         return next_action(plan, secrets, self.record(), found)
 
     async def prepare(self, plan: NodePlan, secrets: JoinSecrets) -> None:
-        """Record a new attempt, and clear away the previous one, which kubeadm cannot resume. Stop the kubelet first.
+        """Record a new kubeadm attempt and clean up the previous one, which cannot resume. Stop the kubelet first.
 
         The data and keys of a master are renamed, not deleted.
         """
@@ -88,7 +88,7 @@ class Bootstrap:
         self._finish()
 
     async def upload_certificates(self, plan: NodePlan, secrets: JoinSecrets) -> None:
-        """Put the cluster's keys into a Secret, encrypted, for masters that join. It expires after two hours."""
+        """Upload the cluster's keys, encrypted, to a Secret for joining masters. The Secret expires after two hours."""
         await self._write_init_config(plan, secrets)
         flags = ("--upload-certs", "--skip-certificate-key-print", _CONFIG)
         await run_kubeadm(self._disk, "init", "phase", "upload-certs", *flags)
@@ -101,7 +101,7 @@ class Bootstrap:
             self._disk.remove(name)
 
     async def _remove_own_etcd_member(self, plan: NodePlan) -> None:
-        """Remove the etcd member left by data loss or an interrupted join: kubeadm joins only a healthy etcd."""
+        """Remove this node's stale etcd member (after data loss or a failed join), as kubeadm needs a healthy etcd."""
         for phase in ("download-certs", "certs", "kubeconfig"):
             await run_kubeadm(self._disk, "join", "phase", "control-plane-prepare", phase, _CONFIG)
         cluster = ClusterObjects(self._disk.read(paths.ADMIN_KUBECONFIG) or "", owner="kairos")

@@ -1,4 +1,4 @@
-"""Builds kubeadm's configuration, and the objects that masters keep in the cluster. Pure.
+"""Builds kubeadm's configuration, and the objects that masters keep in the cluster. No I/O.
 
 Source: kubernetes.io, reference/config-api/kubeadm-config.v1beta4 (Kubernetes 1.31 and later).
 """
@@ -20,7 +20,7 @@ _RBAC = "rbac.authorization.k8s.io"
 
 
 def init_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets, version: str) -> str:
-    """Return the configuration for `kubeadm init`. `version` is kubeadm's own, which saves it an online lookup."""
+    """Return the configuration for `kubeadm init`. Passing kubeadm's own `version` avoids an online version lookup."""
     tokens = (secrets.bootstrap_token, secrets.worker_bootstrap_token(plan.revocations))
     init = _node(plan, settings, "InitConfiguration") | _control_plane(plan, secrets)
     init["bootstrapTokens"] = [{"token": token, "ttl": "0s"} for token in tokens]
@@ -57,13 +57,13 @@ def join_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets)
 
 
 def certificate_names(plan: NodePlan) -> tuple[str, ...]:
-    """Return the names in the API servers' certificates, besides those that kubeadm adds."""
+    """Return the extra subject alternative names for the API server certificates, beyond those that kubeadm adds."""
     names = ("localhost", "127.0.0.1", plan.attachment.endpoint, *plan.tls_names)
     return tuple(dict.fromkeys(name for name in names if name))
 
 
 def cluster_objects(worker_token: str) -> str:
-    """Return the workers' bootstrap token, and the permission for nodes to learn each other's pod subnets."""
+    """Return manifests for the workers' bootstrap token, and for the RBAC that lets nodes read all pod subnets."""
     token_id, token_secret = worker_token.split(".")
     secret = {
         "apiVersion": "v1",
@@ -114,7 +114,7 @@ def _control_plane(plan: NodePlan, secrets: JoinSecrets) -> dict[str, Any]:
 
 
 def _merge(ours: Any, theirs: Any) -> Any:
-    """Merge the user's values into ours: mappings are merged key by key, and lists are concatenated."""
+    """Merge the user's values into Kairos' values: mappings are merged key by key, and lists are concatenated."""
     if isinstance(theirs, Mapping):
         base = ours if isinstance(ours, Mapping) else {}
         return {**base, **{key: _merge(base.get(key), value) for key, value in theirs.items()}}

@@ -1,4 +1,4 @@
-"""Maps the control plane endpoint, a local address, to a master that answers.
+"""Redirects the control plane endpoint, which is a local address on each node, to a master that responds.
 
 The kernel does the mapping, so it keeps working while the agent is stopped. On a master that has joined there is no
 rule, and the address reaches its own API server.
@@ -27,7 +27,7 @@ _log = logging.getLogger(__name__)
 
 
 def rules(server: Address | None) -> str:
-    """Return the nftables commands that replace the mapping in one transaction."""
+    """Return the nftables commands that redirect the control plane endpoint, as one transaction."""
     commands = [f"add table {TABLE}", f"delete table {TABLE}"]
     if server is not None:
         local = API_ADDRESS.host
@@ -50,13 +50,13 @@ class ApiEndpoint:
 
     @property
     def current(self) -> Address | None:
-        """The master to which the endpoint leads; None for this machine itself."""
+        """The master to which the control plane endpoint is redirected; None if it is this machine."""
         with suppress(ValueError):
             return Address.parse(self._disk.read(_CURRENT) or "")
         return None
 
     async def point_at(self, server: Address | None) -> None:
-        """Map the endpoint to a master, and close the connections to the previous one."""
+        """Redirect the control plane endpoint to a master, and close the connections to the previous master."""
         await self._ip("replace")
         await run_program(require("nft"), rules(server))
         if server != self.current:
@@ -65,7 +65,7 @@ class ApiEndpoint:
             await asyncio.to_thread(close_connections, API_ADDRESS)
 
     async def choose(self, servers: Sequence[Address]) -> Address | None:
-        """Return the master to use; `servers` are those that are alive.
+        """Return the master for the control plane endpoint. `servers` are the masters that are alive.
 
         The current one stays while it is ready, even if its agent is stopped. If it is alive it may miss one probe:
         switching makes every client list all its objects again, which a busy cluster can least afford.
@@ -83,7 +83,7 @@ class ApiEndpoint:
         return current or next(iter(others), None)
 
     async def remove(self) -> None:
-        """Remove the mapping and the address."""
+        """Remove the control plane endpoint: its redirection and its local address."""
         await run_program(require("nft"), rules(None))
         await self._ip("del", accept=(0, 2))
         self._disk.remove(_CURRENT)

@@ -19,7 +19,7 @@ TIMEOUT = 10.0
 
 
 async def remove_member(disk: Disk, hosts: Sequence[str], name: str, addresses: Collection[str] = ()) -> None:
-    """Remove the member of a node, if there is one, through the first host that can. Raises EngineError.
+    """Remove a node's etcd member, if it has one. The hosts are tried in order until one works. Raises EngineError.
 
     A member has its node's name only after its first start, so it is also found by the node's `addresses`.
     """

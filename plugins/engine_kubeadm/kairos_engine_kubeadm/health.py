@@ -1,4 +1,4 @@
-"""The status of Kubernetes on this machine: ready while its node is ready, else the reason in one sentence."""
+"""Checks the health of Kubernetes on this machine. It is ready if its node is; otherwise a reason is reported."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from kairos_engine_kubeadm.tokens import JoinSecrets
 
 
 class Health:
-    """Reports the status. A message that differs from the last one only in numbers, such as a port, is ignored."""
+    """Reports the engine's status. It keeps the last message if the new one differs only in numbers, such as a port."""
 
     def __init__(self, disk: Disk, supervisor: Supervisor) -> None:
         self._disk, self._supervisor = disk, supervisor
@@ -32,7 +32,7 @@ class Health:
         self._message = ""
 
     async def status(self, record: Membership | None, work: Reconciler | None) -> EngineStatus:
-        """Return the status. Raises EngineError.
+        """Return the status of Kubernetes on this machine. Raises EngineError.
 
         `record` is None while kubeadm has work to do, and `work` is None in a process that has applied no plan.
         """
@@ -61,7 +61,7 @@ class Health:
         return await self._node_status(work, "the kubelet runs as a worker of the cluster")
 
     async def _master_status(self, record: Membership, work: Reconciler | None) -> EngineStatus:
-        """Return a master's status with its secrets, which other nodes may use before this one is ready."""
+        """Return a master's status with its join secrets, which other nodes may use before this master is ready."""
         endpoint = work.plan.attachment.endpoint if work else None
         admin = self._disk.read(paths.ADMIN_KUBECONFIG) or ""
         server = await server_health(admin)

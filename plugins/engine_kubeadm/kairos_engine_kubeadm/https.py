@@ -1,4 +1,4 @@
-"""A minimal HTTPS client for the API server and etcd. It speaks HTTP/1.0, so answers end with their connection."""
+"""A minimal HTTPS client for the API server and etcd. It uses HTTP/1.0, so each response ends with a close."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class TlsFiles:
     key: Path | None = None
 
     def context(self) -> ssl.SSLContext:
-        """Read the files, which Kubernetes may have renewed. Raises OSError."""
+        """Return a TLS context. The files are read each time, since Kubernetes may renew them. Raises OSError."""
         context = ssl.create_default_context(cafile=self.authority)
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Kubernetes' authorities lack extensions that it demands
         if self.certificate is not None:
@@ -36,7 +36,7 @@ class TlsFiles:
 async def request(
     address: Address, files: TlsFiles, line: str, body: str = ""
 ) -> AsyncIterator[tuple[int, asyncio.StreamReader]]:
-    """Send `METHOD PATH`, and yield the status and the body of the answer. Raises OSError; the caller sets timeouts."""
+    """Send an HTTP request, and yield the response's status and body. Raises OSError. The caller sets timeouts."""
     reader, writer = await asyncio.open_connection(address.host, address.port, ssl=files.context(), limit=MAX_LINE)
     try:
         headers = f"Host: {address}\r\nAccept: application/json\r\nContent-Length: {len(body.encode())}\r\n"

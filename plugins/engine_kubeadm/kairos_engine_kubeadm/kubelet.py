@@ -1,4 +1,4 @@
-"""Defines the kubelet's service, and the rules for reading its log. Pure."""
+"""Defines the kubelet's service, and the rules for reading its log. No I/O."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _PACKAGED_DROP_IN = File(
 
 
 def arguments(plan: NodePlan, settings: KubeadmSettings) -> tuple[str, ...]:
-    """Return the kubelet's arguments; the user's come last, so they win."""
+    """Return the kubelet's arguments. The user's arguments come last, so they override those of Kairos."""
     return (
         f"--config={paths.KUBELET_CONFIG}",
         f"--kubeconfig={paths.KUBELET_KUBECONFIG}",

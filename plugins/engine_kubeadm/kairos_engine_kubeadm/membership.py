@@ -1,4 +1,4 @@
-"""Decides whether this machine creates a cluster, joins one, or stays as it is. Pure."""
+"""Decides whether this machine creates a cluster, joins one, or stays as it is. No I/O."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kairos_engine_kubeadm.tokens import JoinSecrets
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Membership:
-    """The record of what kubeadm has set up on this machine, or has started to set up.
+    """The saved state of what kubeadm has set up on this machine, or has started to set up.
 
     `ca_hash` is set once the cluster is known to exist, and then this machine never creates it again. `revocations` is
     the number of the workers' bootstrap token that this master has put into the cluster.
@@ -30,7 +30,7 @@ class Membership:
 
     @classmethod
     def decode(cls, text: str) -> Membership:
-        """Parse the JSON of `encode`; keys of later versions are ignored. Raises ValueError or TypeError."""
+        """Parse the JSON from `encode`, ignoring keys from newer Kairos versions. Raises ValueError or TypeError."""
         return cls(**{key: value for key, value in dict(json.loads(text)).items() if key in cls.__dataclass_fields__})
 
     def is_same_cluster(self, secrets: JoinSecrets) -> bool:
@@ -81,7 +81,7 @@ def next_action(plan: NodePlan, secrets: JoinSecrets, record: Membership | None,
 
 
 def _check_master(plan: NodePlan, record: Membership, found: FoundFiles) -> None:
-    """Refuse to discard etcd data automatically: the same may have happened to every master."""
+    """Raise EngineError if a master lost its files or changed address. Only an administrator may discard etcd data."""
     rejoin = f"if most masters are healthy: mv {found.etcd_directory}/member {found.etcd_directory}/member.old"
     if not found.has_kubeconfig:
         raise EngineError(f"this master has lost its files in /etc/kubernetes. Restore them, or {rejoin}")

@@ -26,14 +26,14 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class PodSubnet:
-    """The subnet of a node's pods, and the node's address; None until its kubelet reports one."""
+    """A node's pod subnet and its address. The address is None until the node's kubelet reports one."""
 
     network: IPv4Network
     gateway: IPv4Address | None
 
 
 def parse_node(node: Mapping[str, Any]) -> PodSubnet | None:
-    """Return the pod subnet of a node; None if it has none yet. A kubelet may report any text as its address."""
+    """Return a Node object's pod subnet, or None if it has none yet. The node's reported address is untrusted."""
     try:
         network = IPv4Network(node["spec"]["podCIDR"])
     except (KeyError, ValueError):
@@ -48,7 +48,7 @@ def parse_node(node: Mapping[str, Any]) -> PodSubnet | None:
 
 
 class NodeWatch:
-    """Keeps `subnets` up to date by node name, and calls `changed` after each change. None until the first list."""
+    """Keeps the nodes' pod subnets in `subnets` (None until first listed), and calls `changed` after each change."""
 
     def __init__(self, disk: Disk, changed: Callable[[], None]) -> None:
         self.subnets: Mapping[str, PodSubnet] | None = None
@@ -56,7 +56,7 @@ class NodeWatch:
         self._changed = changed
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Watch the cluster's nodes until cancelled."""
         delay = RETRY_DELAYS[0]
         while True:
             try:

@@ -66,7 +66,7 @@ class PodNetwork:
         return PodNetworks(interface, (subnet,), (self._range,), has_fallback=False) if subnet else None
 
     async def converge(self, plan: NodePlan, subnets: Mapping[str, PodSubnet] | None) -> None:
-        """Bring NAT, bridge and routes up to date. `subnets` are by node name; None leaves bridge and routes alone."""
+        """Update NAT, the bridge and routes. `subnets` maps node names to pod subnets; if None, only NAT is updated."""
         await run_program(require("nft"), nat_rules(self._range))
         if subnets is None:
             return

@@ -1,4 +1,4 @@
-"""The output of `kairos plan`: the kubelet's arguments and the engine's files, each with its reason. Pure."""
+"""The output of `kairos plan`: the kubelet's arguments and the engine's files, each with its reason. No I/O."""
 
 from __future__ import annotations
 

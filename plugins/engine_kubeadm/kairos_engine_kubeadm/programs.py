@@ -56,7 +56,7 @@ def kubectl_command(disk: Disk) -> tuple[str, ...]:
 
 
 async def run_kubeadm(disk: Disk, *arguments: str) -> None:
-    """Run kubeadm, and kill it if the caller is cancelled. Raises EngineError, and then saves its output.
+    """Run kubeadm, and kill it if the caller is cancelled. If it fails, save its output and raise EngineError.
 
     kubeadm inherits a lock, so that an agent waits for one that a killed agent has left running.
     """
@@ -78,7 +78,7 @@ async def run_kubeadm(disk: Disk, *arguments: str) -> None:
 
 
 def failure_reason(output: str) -> str:
-    """Return why kubeadm failed: its failed preflight checks, else its error, else its last line."""
+    """Return why kubeadm failed: the failed preflight checks if any, otherwise its error or its last output line."""
     checks = [f"{message.strip()} [{name}]" for name, message in _PREFLIGHT.findall(output)]
     reasons = checks or _ERROR.findall(output)[-1:] or output.strip().splitlines()[-1:] or ["no output"]
     reason = "; ".join(reasons).removeprefix("error execution phase ")

@@ -112,7 +112,7 @@ class Reconciler:
                     await waker.wait()
 
     async def _is_paused(self) -> bool:
-        """Return True if another process has removed Kubernetes, or has stopped it for maintenance."""
+        """Return True if another process has removed Kubernetes, or has stopped Kubernetes for maintenance."""
         if not self._disk.state().service:
             return True
         record = self._bootstrap.record()
@@ -154,7 +154,7 @@ class Reconciler:
         await (self._bootstrap.init if is_init else self._bootstrap.join)(self.plan, self.secrets)
 
     def _masters(self) -> list[Address]:
-        """Return the other masters' API servers that are alive, else the plan's. Peers may publish any text."""
+        """Return the API servers of other live masters, or the plan's if none is known. Invalid hosts are skipped."""
         named = urlsplit(self.plan.join.server if self.plan.join else self.plan.rejoin or "")
         masters = []
         for server in self.servers or [Address(named.hostname or "", named.port or API_PORT)]:

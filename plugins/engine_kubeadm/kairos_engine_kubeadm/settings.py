@@ -1,4 +1,4 @@
-"""The configuration section `kubeadm`. Pure."""
+"""The configuration section `kubeadm`. No I/O."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class KubeadmSettings(Settings):
 
     @property
     def address_ranges(self) -> tuple[AddressRange, ...]:
-        """The ranges of pods and services, which the core checks for overlaps."""
+        """The pod and Service CIDRs, which Kairos checks for overlaps with other networks."""
         return tuple(
             AddressRange(purpose=purpose, networks=self._range(purpose), setting=f"networking.{key} in kubeadm.cluster")
             for purpose, (key, _) in _RANGES.items()

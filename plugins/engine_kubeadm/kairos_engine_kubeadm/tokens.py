@@ -1,4 +1,4 @@
-"""The join tokens that masters share, and the kubeadm secrets that are derived from them. Pure.
+"""The join tokens that masters share, and the kubeadm secrets that are derived from them. No I/O.
 
     kubeadm1:master:CA_HASH:SECRET       joins masters; every other secret is derived from SECRET
     kubeadm1:worker:CA_HASH:ID.SECRET    joins workers; the last part is a Kubernetes bootstrap token
@@ -64,7 +64,7 @@ class JoinSecrets:
         return _derive(self.secret, "certificates")
 
     def worker_bootstrap_token(self, revocations: int) -> str:
-        """Return the bootstrap token of workers: the same on every master, and a new one after each revocation."""
+        """Return the workers' bootstrap token. All masters derive the same one, and it changes with each revocation."""
         return _bootstrap_token(self.secret, f"workers {revocations}")
 
     def master_token(self) -> SecretStr:

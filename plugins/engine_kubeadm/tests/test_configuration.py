@@ -28,7 +28,7 @@ def test_user_settings_are_merged_into_the_kubeadm_configuration():
     assert proxy["mode"] == "iptables"
 
 
-def test_a_worker_pins_the_certificate_authority_and_gets_no_certificate_key():
+def test_a_workers_join_configuration_has_the_ca_hash_but_no_certificate_key():
     token = replace(SECRETS, ca_hash="c" * 64).worker_token(0)
     plan = plan_of(Role.WORKER, NETWORKS["vpn"], Join("https://10.1.0.8:6443", token))
     join = yaml.safe_load(join_config(plan, KubeadmSettings(), JoinSecrets.of_plan(plan)))
@@ -50,7 +50,7 @@ def test_settings_that_cannot_work_are_refused(cluster, message):
         KubeadmSettings(cluster=cluster)
 
 
-def test_a_vpn_inside_the_pod_range_is_reported_with_the_setting_to_change():
+def test_the_error_for_overlapping_vpn_and_pod_ranges_names_the_setting():
     text = Network.new(1).cloud_config(plugins={"engine": "kubeadm"}, vpn={"subnet": "10.244.7.0/24"})
     [warning] = overlap_warnings(parse_config([("kairos.yaml", text)], load_plugins().sections()))
     assert "which kubeadm uses for pods" in warning

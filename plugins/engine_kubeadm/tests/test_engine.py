@@ -1,4 +1,4 @@
-"""The engine without a running Kubernetes. tests/system/test_kubernetes.py runs it with a real one."""
+"""Tests of the kubeadm engine without Kubernetes. tests/system/test_kubernetes.py tests it with real Kubernetes."""
 
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
@@ -23,7 +23,7 @@ def left(tmp_path):
     return LeftoverMachine(KubeadmEngine, paths.HOME, tmp_path)
 
 
-async def test_the_status_is_read_from_disk_without_a_prior_apply(left):
+async def test_a_new_process_reads_the_engine_status_from_disk(left):
     await check_no_service(left)
     await check_damaged_record(left)
 
@@ -41,7 +41,7 @@ async def test_the_kubelets_log_is_shown_without_bootstrap_tokens(left):
         (plan_of(Role.WORKER, NETWORKS["vpn"], Join("https://10.1.0.8:6443", SecretStr("K10::x"))), "not for kubeadm"),
     ],
 )
-async def test_a_plan_that_cannot_run_changes_nothing(left, plan, message):
+async def test_applying_an_invalid_node_plan_changes_nothing(left, plan, message):
     with pytest.raises(EngineError, match=message):
         await left.engine().apply(plan)
     assert list(left.root.iterdir()) == []
@@ -54,7 +54,7 @@ def test_doctor_lists_every_missing_requirement(left):
     assert wrong["CNI plugins"].remedy
 
 
-def test_plan_shows_files_and_ports_and_no_secret(left):
+def test_kairos_plan_shows_files_and_ports_but_no_secrets(left):
     preview = left.engine().preview(plan_of(Role.MASTER, NETWORKS["vpn+eip"]))
     assert preview.inbound.ports == ("6443/tcp", "2379-2380/tcp", "10250/tcp")
     assert "kubevip.yaml" in repr(preview)
@@ -81,12 +81,12 @@ def test_a_static_pod_gets_kubeadms_kubeconfig():
         ("", "no output"),
     ],
 )
-def test_the_reason_is_found_in_kubeadms_output(output, reason):
+def test_the_failure_reason_is_extracted_from_kubeadms_output(output, reason):
     assert failure_reason(output) == reason
 
 
 @pytest.mark.parametrize(("reported", "gateway"), [("10.1.0.8", IPv4Address("10.1.0.8")), ("1.2.3.4 dev lo", None)])
-def test_only_a_valid_address_of_a_node_becomes_a_gateway(reported, gateway):
+def test_only_a_valid_node_address_is_used_as_a_pod_route_gateway(reported, gateway):
     addresses = [{"type": "InternalIP", "address": "fd00::8"}, {"type": "InternalIP", "address": reported}]
     node = {"spec": {"podCIDR": "10.244.1.0/24"}, "status": {"addresses": addresses}}
     assert parse_node(node) == PodSubnet(IPv4Network("10.244.1.0/24"), gateway)

@@ -52,7 +52,7 @@ REFUSALS = {
 
 
 @pytest.mark.parametrize(("plan", "record", "found", "action"), ACTIONS.values(), ids=ACTIONS)
-def test_the_action_follows_from_the_plan_and_the_disk(plan, record, found, action):
+def test_the_kubeadm_action_depends_on_the_plan_and_existing_files(plan, record, found, action):
     assert next_action(plan, JoinSecrets.of_plan(plan), record, found) is action
 
 
@@ -62,9 +62,9 @@ def test_a_plan_that_could_lose_data_or_split_the_cluster_is_refused(plan, recor
         next_action(plan, JoinSecrets.of_plan(plan), record, found)
 
 
-def test_a_master_that_moved_joins_again_once_its_data_is_moved_aside_as_advised():
+def test_a_master_with_a_new_address_rejoins_once_its_etcd_data_is_moved():
     assert next_action(FURTHER, SECRETS, replace(AS_MASTER, address="10.1.0.9"), KUBECONFIG) is Action.JOIN
 
 
-def test_a_membership_record_with_unknown_keys_is_parsed():
+def test_unknown_keys_in_the_saved_membership_state_are_ignored():
     assert Membership.decode(AS_MASTER.encode().replace("{", '{"later": 1,')) == AS_MASTER

@@ -19,7 +19,7 @@ def test_a_master_that_joins_gets_all_secrets():
     assert JoinSecrets.parse(MASTER.master_token().get_secret_value()) == MASTER
 
 
-def test_a_reported_token_may_come_back_as_the_cluster_token():
+def test_a_masters_join_token_is_accepted_as_the_cluster_token():
     assert JoinSecrets.of_plan(replace(PLAN, cluster_token=MASTER.master_token())) == MASTER
 
 
@@ -29,11 +29,11 @@ def test_the_worker_token_contains_no_master_secret():
     assert not [each for each in (MASTER.secret, MASTER.certificate_key, MASTER.bootstrap_token) if each in text]
 
 
-def test_each_revocation_changes_the_id_of_the_workers_token():
+def test_each_revocation_changes_the_worker_bootstrap_token_id():
     assert len({MASTER.worker_bootstrap_token(number)[:6] for number in range(50)}) == 50
 
 
-def test_the_derivation_is_fixed_so_that_masters_of_all_versions_agree():
+def test_derived_secrets_stay_the_same_across_kairos_versions():
     assert (MASTER.bootstrap_token, MASTER.worker_bootstrap_token(1), MASTER.certificate_key[:16]) == (
         "00d59a.23e3fc00735dd9e4",
         "bd22aa.3776e6afd51618f5",
@@ -56,6 +56,6 @@ def test_logs_and_reprs_show_no_secret():
     assert not [each for each in secrets if each in shown]
 
 
-def test_a_damaged_ca_certificate_is_an_engine_error():
+def test_a_damaged_ca_certificate_raises_an_engine_error():
     with pytest.raises(EngineError, match="missing or damaged"):
         ca_hash_of("")

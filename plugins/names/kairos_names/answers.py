@@ -1,4 +1,4 @@
-"""Answers one DNS query from the zone, the patterns, or the upstream server. Sources: RFC 1035, RFC 6891."""
+"""Answers a DNS query from the .kairos zone, regex records, or the upstream server. Sources: RFC 1035, RFC 6891."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _ORIGIN = name.from_text(DOMAIN)
 
 @dataclass(frozen=True, slots=True)
 class Resolver:
-    """Answers DNS queries from the zone first, then the patterns, then the upstream server."""
+    """Answers DNS queries from the .kairos zone first, then from regex records, then from the upstream server."""
 
     zone: Zone
     patterns: Patterns
@@ -63,7 +63,7 @@ class Resolver:
         return rcode.SERVFAIL
 
     def _find(self, owner: name.Name) -> dict[str, list[str]]:
-        """Return the data of a name by record type. Raises TimeoutError."""
+        """Return the DNS data of a name, keyed by record type. Raises TimeoutError."""
         text = owner.to_text(omit_final_dot=True).lower()
         if owner.is_subdomain(_ORIGIN) and (found := self.zone.find(owner.relativize(_ORIGIN).to_text().lower())):
             return {"A": [each for each in found if ":" not in each], "AAAA": [each for each in found if ":" in each]}

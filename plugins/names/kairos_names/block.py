@@ -1,4 +1,4 @@
-"""Maintains a block of lines in a file that Kairos does not own, such as /etc/hosts or a Corefile. Pure.
+"""Maintains a block of lines in a file that Kairos does not own, such as /etc/hosts or a Corefile. No I/O.
 
 Every line is marked. With only start and end markers, a deleted marker would make us remove other lines too.
 """

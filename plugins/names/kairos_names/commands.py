@@ -1,4 +1,4 @@
-"""The command `kairos name`: lists the names of the network, and writes records into the ledger."""
+"""The command `kairos name`: lists the network's DNS names, and writes DNS records into the ledger."""
 
 from __future__ import annotations
 

@@ -25,14 +25,14 @@ MAX_SERVERS = 5
 
 
 def server_block(zone: Zone, servers: Sequence[Address]) -> list[str]:
-    """Return a CoreDNS block that lists the names, so they resolve without an agent, and forwards the rest."""
+    """Return a CoreDNS server block that resolves the known names without a Kairos agent, and forwards other names."""
     hosts = (*zone.host_lines(), f"ttl {TTL}", *(["fallthrough"] if servers else []))
     forward = [f"    forward . {' '.join(map(str, servers[:MAX_SERVERS]))}"] if servers else []
     return [f"{DOMAIN}:53 {{", "    hosts /dev/null {", *(f"        {line}" for line in hosts), "    }", *forward, "}"]
 
 
 async def configure(cluster: ClusterObjects, block: Sequence[str]) -> None:
-    """Put a block into CoreDNS' configuration; an empty one removes it. Raises EngineError."""
+    """Write a server block into CoreDNS' configuration, or remove it if the block is empty. Raises EngineError."""
     main, custom = [await cluster.get("ConfigMap", _NAMESPACE, name) for name in ("coredns", _CUSTOM)]
     corefile, files = _files(main).get("Corefile", ""), _files(custom)
     if main is None or not corefile:
@@ -50,7 +50,7 @@ async def configure(cluster: ClusterObjects, block: Sequence[str]) -> None:
 
 
 async def _set_custom(cluster: ClusterObjects, custom: Mapping[str, Any] | None, text: str | None) -> None:
-    """Set or remove this plugin's key of `coredns-custom`; keys that others have added stay."""
+    """Set or remove this plugin's key in the ConfigMap `coredns-custom`. Other keys are not changed."""
     files = _files(custom)
     if files.get(_KEY) == text:
         return

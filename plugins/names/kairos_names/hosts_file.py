@@ -17,14 +17,14 @@ _ENCODING = "latin-1"  # maps every byte to a character and back
 
 
 class HostsFile:
-    """/etc/hosts below `root`. The first agent or bridge that writes it holds a lock until `release`."""
+    """Edits /etc/hosts below `root`. The first Kairos process that writes the file holds a lock until `release`."""
 
     def __init__(self, root: Path) -> None:
         self.path, self._lock_path = root / "etc/hosts", root / "run/kairos-names.lock"
         self._lock: int | None = None
 
     def write(self, lines: Sequence[str]) -> None:
-        """Write `lines` as the Kairos block, unless the file already has them. Raises NetworkError."""
+        """Write `lines` into Kairos' section of the hosts file, unless they are already there. Raises NetworkError."""
         try:
             if not self._acquire():
                 raise NetworkError(f"another agent or bridge of this machine keeps its names in {self.path}")
@@ -33,7 +33,7 @@ class HostsFile:
             raise NetworkError(f"cannot write the names into {self.path}: {error.strerror}") from None
 
     def clear(self) -> bool:
-        """Remove the block unless another process holds the lock; return True if removed. Raises NetworkError."""
+        """Remove Kairos' lines from the hosts file unless it is locked; return True if removed. Raises NetworkError."""
         try:
             is_ours = self.path.exists() and MARK.encode() in self.path.read_bytes() and self._acquire()
             return is_ours and self._rewrite(())

@@ -1,4 +1,4 @@
-"""Matches names against EdgeVPN's records, whose keys are regular expressions, in bounded time.
+"""Matches DNS names against EdgeVPN's DNS records, whose keys are regular expressions. Matching has a time limit.
 
 Any member can write `(a+)+b`, which takes years to match one name. `re` handles signals while it matches, so a CPU
 timer interrupts the search. That works only in the main thread, where the agent's event loop runs.
@@ -42,13 +42,13 @@ class Patterns:
         return [too_many, *found] if self._count > MAX_PATTERNS else found
 
     def update(self, stored: Mapping[str, object]) -> None:
-        """Load the records from the ledger; only new patterns are compiled."""
+        """Load the DNS records from the ledger. Only new regular expressions are compiled."""
         records = {text: value for text, value in stored.items() if isinstance(value, Mapping)}
         self._records, self._count = {text: records[text] for text in sorted(records)[:MAX_PATTERNS]}, len(records)
         self._compiled = {text: self._compiled.get(text) or _compile(text) for text in self._records}
 
     def find(self, name: str) -> dict[str, str]:
-        """Return record data by type from the patterns that match the whole name, with or without its final dot.
+        """Return the DNS data, by record type, of each regex that matches the whole name (final dot optional).
 
         Raises TimeoutError after SEARCH_TIME; the slowest pattern is then disabled.
         """

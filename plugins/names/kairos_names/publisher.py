@@ -1,4 +1,4 @@
-"""Watches the ledger and publishes its names to three targets, which fail independently.
+"""Publishes the ledger's DNS names to /etc/hosts, a DNS server and CoreDNS. Each of these can fail independently.
 
 ledger ──> Zone ──┬──> /etc/hosts     for this machine
                   ├──> DNS server     for wildcards, patterns and phones
@@ -37,7 +37,7 @@ MAX_FAULTS = 3
 
 
 class Publisher:
-    """Publishes the names during one run of the job, and updates `findings` (keyed by check name)."""
+    """Publishes the DNS names while the job runs, and keeps its `kairos doctor` results in `findings` by check name."""
 
     def __init__(self, host: JobHost, settings: NamesSettings, root: Path, findings: dict[str, Finding]) -> None:
         self._host, self._settings, self._root, self._findings = host, settings, root, findings
@@ -70,7 +70,7 @@ class Publisher:
                 self._hosts.clear()
 
     async def withdraw(self) -> None:
-        """Remove the names that an earlier agent has published; a master waits for Kubernetes. Raises KairosError."""
+        """Remove the DNS names of an earlier agent run. A master first waits for Kubernetes. Raises KairosError."""
         self._hosts.clear()
         self._host.publish(TOPIC, None)
         async for _ in self._host.changes():
@@ -100,7 +100,7 @@ class Publisher:
                 self._changed = asyncio.Event()
 
     async def _maintain(self, check: str, update: Callable[[], Awaitable[None]], remedy: str) -> None:
-        """Update one target on every change and periodically; report a failure as a finding."""
+        """Update one destination of the DNS names on each change and periodically. Report a failure as a finding."""
         while True:
             changed = self._changed
             try:
@@ -132,7 +132,7 @@ class Publisher:
             await asyncio.gather(writing, return_exceptions=True)
 
     async def _listen(self) -> None:
-        """Bind the DNS server to this node's VPN address, again if the address or the interface is replaced."""
+        """Bind the DNS server to this node's VPN address, and rebind it when the address or interface is replaced."""
         me, port = self._host.me, self._settings.port
         interface = next((each.interface for each in interface_addresses() if str(each.own.ip) == me.address), "")
         index = next((index for index, name in socket.if_nameindex() if name == interface), 0)

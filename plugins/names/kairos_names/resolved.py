@@ -18,7 +18,7 @@ RESOLVECTL_TIMEOUT = 5.0
 
 @asynccontextmanager
 async def routing_domain(root: Path, interface: str, server: Address) -> AsyncIterator[None]:
-    """Route .kairos queries to `server` inside the context. Does nothing without systemd-resolved."""
+    """Route .kairos queries to `server` while the context is open. Does nothing without systemd-resolved."""
     if not (root / "run/systemd/resolve").is_dir():
         yield
         return

@@ -37,7 +37,7 @@ class DnsServer:
 
     @asynccontextmanager
     async def listening(self, address: Address) -> AsyncIterator[None]:
-        """Serve DNS on an IPv4 address inside the context. Raises NetworkError on entry."""
+        """Serve DNS on an IPv4 address while the context is open. Entering the context may raise NetworkError."""
         with ExitStack() as sockets:
             try:
                 udp = sockets.enter_context(socket.socket(type=socket.SOCK_DGRAM))

@@ -1,4 +1,4 @@
-"""Builds the DNS zone `kairos` from members and records. Pure.
+"""Builds the DNS zone `kairos` from the network's machines and the DNS records in the ledger. No I/O.
 
 A zone contains only validated host names and IP addresses, so files and manifests can use them without escaping.
 """
@@ -31,13 +31,13 @@ _LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")  # RFC 1123, 2.1
 
 @dataclass(slots=True)
 class Zone:
-    """Addresses by name (without the domain), machines first. `faults` has a warning for each ignored name."""
+    """Maps DNS names (without .kairos) to addresses, machines first. `faults` has a warning for each ignored name."""
 
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)
     faults: list[str] = field(default_factory=list)
 
     def find(self, name: str) -> tuple[str, ...]:
-        """Return the addresses of a name, else those of the nearest wildcard above it."""
+        """Return the addresses of a DNS name. If it has none, return those of the closest matching wildcard."""
         labels = name.split(".")
         wildcards = (".".join(("*", *labels[depth:])) for depth in range(1, len(labels) + 1))
         return next((self.names[each] for each in (name, *wildcards) if each in self.names), ())
@@ -55,7 +55,7 @@ def make_zone(
     *,
     signed: Mapping[str, object] | None = None,
 ) -> Zone:
-    """Return the zone for a cluster. Precedence: `signed` records, then machines, then unsigned records."""
+    """Return a cluster's DNS zone. `signed` DNS records override machine names, which override unsigned records."""
     zone, signed = Zone(), signed or {}
     _add_machines(zone, members, cluster)
     _add_records(zone, {name: record for name, record in records.items() if name not in signed})
@@ -81,7 +81,7 @@ def _add_records(zone: Zone, records: Mapping[str, object]) -> None:
 
 
 def parse_record(name: str, addresses: object) -> tuple[str, ...]:
-    """Check a record and return its addresses. Raises ValueError."""
+    """Validate a DNS record and return its addresses. Raises ValueError."""
     if not _is_host_name(name.removeprefix("*.")):
         raise ValueError(f"a name has up to {MAX_NAME} letters, digits, hyphens and dots, like db or *.apps")
     if not isinstance(addresses, list | tuple) or not 0 < len(addresses) <= MAX_ADDRESSES:
@@ -120,7 +120,7 @@ def _add_machines(zone: Zone, members: Iterable[Member], cluster: str) -> None:
 
 
 def _holder(claimants: Sequence[Member], cluster: str) -> Member | None:
-    """Choose which machine gets a duplicate name: prefer this cluster, then a live machine. None on a tie."""
+    """Choose which machine gets a duplicate name: prefer one in this cluster, then a live one. Return None on a tie."""
     ranks = [(each.cluster == cluster, each.alive) for each in claimants]
     best = max(ranks)
     return claimants[ranks.index(best)] if ranks.count(best) == 1 else None

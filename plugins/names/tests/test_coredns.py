@@ -39,7 +39,7 @@ async def files(cluster: ClusterObjects) -> dict[str, dict[str, str]]:
         pytest.param(IMPORTING, "lan kairos.:53 {\n}\n", [], id="the operator's block"),
     ],
 )
-async def test_the_coredns_block_is_stored_in_one_place_and_removed_completely(
+async def test_the_coredns_server_block_can_be_added_and_completely_removed(
     kubeconfig: str, corefile: str, custom: str | None, places: list[str]
 ) -> None:
     ours, theirs = ClusterObjects(kubeconfig, OWNER), ClusterObjects(kubeconfig, "them")
@@ -53,6 +53,6 @@ async def test_the_coredns_block_is_stored_in_one_place_and_removed_completely(
     assert await files(ours) == before
 
 
-async def test_a_cluster_without_coredns_is_an_error(kubeconfig: str) -> None:
+async def test_configuring_coredns_fails_if_the_cluster_has_no_coredns(kubeconfig: str) -> None:
     with pytest.raises(EngineError, match="no ConfigMap kube-system/coredns"):
         await configure(ClusterObjects(kubeconfig, OWNER), block("10.1.0.5"))

@@ -48,18 +48,18 @@ async def until(holds: Callable[[], bool]) -> None:
 
 @settings(derandomize=True, max_examples=60, deadline=None)
 @given(st.text("a #\n\r\x85"))
-def test_removing_the_block_restores_any_original_text(text: str) -> None:
+def test_removing_the_kairos_block_restores_the_original_hosts_file(text: str) -> None:
     written = with_block(with_block(text, ["one"]), ["two"])
     assert written == with_block(text, ["two"])
     assert with_block(written, ()) == text
 
 
-def test_lines_added_inside_or_after_the_block_are_kept() -> None:
+def test_user_lines_inside_or_after_the_kairos_block_are_kept() -> None:
     edited = with_block("first", ["one", "two"]).replace("two", "inside\ntwo") + "last\n"
     assert with_block(with_block(edited, ["three"]), ()) == "first\ninside\nlast\n"
 
 
-def test_the_symlink_and_mode_are_kept_and_a_second_writer_is_locked_out(tmp_path: Path, hosts: Path) -> None:
+def test_writing_the_hosts_file_preserves_its_symlink_and_mode(tmp_path: Path, hosts: Path) -> None:
     hosts.chmod(0o664)
     first, second = HostsFile(tmp_path), HostsFile(tmp_path)
     first.write(["10.1.0.1 a.kairos"])

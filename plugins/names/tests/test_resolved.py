@@ -44,7 +44,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
 
 
 @pytest.mark.parametrize(("port", "written"), [(53, "10.1.0.2"), (5353, "10.1.0.2:5353")])
-async def test_the_routing_domain_is_set_before_the_server_and_both_are_reverted(
+async def test_the_routing_domain_is_configured_before_the_dns_server(
     machine: Machine, port: int, written: str
 ) -> None:
     async with routing_domain(machine.root, "kairos0", Address(SERVER.host, port)):
@@ -52,7 +52,7 @@ async def test_the_routing_domain_is_set_before_the_server_and_both_are_reverted
     assert machine.calls[2:] == [REVERT]
 
 
-async def test_without_systemd_resolved_nothing_is_called(machine: Machine) -> None:
+async def test_resolvectl_is_not_called_without_systemd_resolved(machine: Machine) -> None:
     (machine.root / "run/systemd/resolve").rmdir()
     async with routing_domain(machine.root, "kairos0", SERVER):
         pass
@@ -74,7 +74,7 @@ async def test_a_missing_resolvectl_is_a_warning(machine: Machine, caplog: pytes
         assert "wildcards do not resolve on this machine" in caplog.text
 
 
-async def test_a_job_that_is_cancelled_reverts_the_interface(machine: Machine) -> None:
+async def test_cancelling_the_job_reverts_the_dns_settings_of_the_interface(machine: Machine) -> None:
     routed = asyncio.Event()
 
     async def job() -> None:

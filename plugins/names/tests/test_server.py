@@ -1,4 +1,4 @@
-"""The DNS server on loopback: records, EdgeVPN's patterns, and other names."""
+"""Tests of the DNS server on loopback: plain records, EdgeVPN's regex records, and forwarded queries."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def test_udp_and_tcp_queries_get_the_expected_answer(question: str, expect
         assert await ask(server, question) == await ask(server, question, asyncquery.tcp) == expected
 
 
-async def test_other_names_go_upstream_and_a_long_answer_needs_tcp() -> None:
+async def test_queries_outside_the_kairos_domain_are_forwarded_upstream() -> None:
     far = resolver({".*": STORED["long.kairos"]})
     async with serving(far) as upstream, serving(resolver({}, upstream)) as server:
         assert await ask(server, "far.test TXT") == "NOERROR truncated"
@@ -76,7 +76,7 @@ async def test_other_names_go_upstream_and_a_long_answer_needs_tcp() -> None:
 
 
 @pytest.mark.parametrize("pattern", ["(a+)+b", ".*" * 40 + "b", "((a?){9999}){99999}b"])
-async def test_a_catastrophic_regex_fails_one_query_and_is_then_disabled(pattern: str) -> None:
+async def test_a_regex_record_is_disabled_after_it_times_out_once(pattern: str) -> None:
     source, question = resolver({pattern: {"A": "10.0.0.6"}, "a+.kairos": {"A": "10.1.0.1"}}), "a" * 60 + ".kairos A"
     async with serving(source) as server:
         began = time.thread_time()
@@ -87,12 +87,12 @@ async def test_a_catastrophic_regex_fails_one_query_and_is_then_disabled(pattern
 
 
 @pytest.mark.parametrize("pattern", ["(\x1b", "[[:alpha:]]", "a{99999999999}", "(?u)a"])
-def test_an_invalid_pattern_is_reported(pattern: str) -> None:
+def test_an_invalid_regex_record_is_reported(pattern: str) -> None:
     (fault,) = resolver({pattern: {"A": "10.0.0.6"}}).patterns.faults
     assert fault.isprintable()
 
 
-async def test_malformed_queries_raise_nothing_and_responses_are_not_answered() -> None:
+async def test_the_dns_server_tolerates_malformed_queries_and_ignores_responses() -> None:
     source, chance = resolver(), random.Random(1)
     for _ in range(300):
         wire = bytearray(message.make_query("www.kairos", "A", use_edns=True, id=1).to_wire())
@@ -101,7 +101,7 @@ async def test_malformed_queries_raise_nothing_and_responses_are_not_answered() 
             assert await source.answer(answer, is_datagram=True) is None
 
 
-async def test_the_server_binds_its_port_exclusively_and_releases_query_slots() -> None:
+async def test_the_dns_server_keeps_answering_after_more_queries_than_it_has_slots() -> None:
     async with serving(resolver()) as server:
         with pytest.raises(NetworkError, match="in use"):
             await serving(resolver(), server).__aenter__()

@@ -1,4 +1,4 @@
-"""The DNS zone: which machine or record gets a name, and validation of untrusted text."""
+"""Tests of the DNS zone: how name conflicts are resolved, and how untrusted text is validated."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def member(number: int, name: str, cluster: str = "home", *, alive: bool = True)
     return Member(PeerId(number.to_bytes(32)), name, cluster, f"10.1.{number >> 8}.{number & 255}", alive=alive)
 
 
-def test_a_name_with_dots_stays_below_the_domain() -> None:
+def test_a_machine_name_with_dots_still_gets_the_kairos_suffix() -> None:
     assert make_zone([member(1, "Bank.example.com")], {}, "home").host_lines() == ["10.1.0.1 bank.example.com.kairos"]
 
 
@@ -32,7 +32,7 @@ def test_a_live_machine_of_this_cluster_wins_a_name_conflict(rival: Member) -> N
     assert make_zone([rival, member(2, "pi")], {}, "home").find("pi") == ("10.1.0.2",)
 
 
-def test_a_machine_overrides_a_record_and_the_nearest_wildcard_wins() -> None:
+def test_a_lookup_prefers_machine_names_and_then_the_closest_wildcard() -> None:
     zone = make_zone([member(1, "a")], {"a": ["10.0.0.1"], "*.a": ["10.0.0.2"], "*.b.a": ["10.0.0.3"]}, "home")
     assert [zone.find(name) for name in ("a", "b.a", "y.x.b.a", "b")] == [
         ("10.1.0.1",),
@@ -43,7 +43,7 @@ def test_a_machine_overrides_a_record_and_the_nearest_wildcard_wins() -> None:
     assert zone.host_lines() == ["10.1.0.1 a.kairos"]
 
 
-def test_ten_thousand_records_push_out_none_of_300_machines() -> None:
+def test_ten_thousand_dns_records_do_not_displace_any_machine_name() -> None:
     zone = make_zone([member(n, f"node-{n}") for n in range(300)], {f"a{n}": ["::1"] for n in range(10_000)}, "home")
     assert len(zone.names) == 300 + MAX_RECORDS
     assert zone.faults == ["only the first 1000 of 10000 records are used"]
@@ -59,7 +59,7 @@ def test_hosts_lines_contain_only_valid_addresses_and_host_names(name: str, addr
     assert all(fault.isprintable() for fault in zone.faults)
 
 
-def test_no_machine_or_record_replaces_a_signed_record() -> None:
+def test_a_signed_dns_record_overrides_machine_names_and_unsigned_records() -> None:
     signed = {"db": ["10.1.0.50"], "*.apps": ["10.1.0.7"]}
     records = {name: ["192.0.2.66"] for name in ("db", "*.apps", "shop.apps", "*.eu.apps", "free")}
     zone = make_zone([member(1, "db"), member(2, "web.apps")], records, "home", signed=signed)

@@ -1,4 +1,4 @@
-"""Reads the Services that other clusters share from the ledger. Pure; the entries are untrusted.
+"""Reads from the ledger which Services other clusters share. The ledger entries are untrusted. No I/O.
 
 Each master publishes `{"services": {NAME: [[port name, protocol, port, node port], …]}, "current": bool}`. An entry
 contains no address: the reader uses the VPN leases of the author's cluster, so no share can point outside the VPN.
@@ -59,7 +59,7 @@ def is_namespace(cluster: str) -> bool:
 def read_shares(
     entries: Mapping[PeerId, Mapping[str, Any]], members: Sequence[Member], own: str, pool: IPv4Network
 ) -> list[Share]:
-    """Return the well-formed shares of all clusters but `own`, the same on every master."""
+    """Return the valid shared Services of all clusters except `own`. Every master gets the same result."""
     authors = [each for each in members if each.peer in entries and each.cluster != own and is_namespace(each.cluster)]
     # For each cluster, the author that sorts last wins. It may be a dead master, since its workers still serve.
     authors.sort(key=lambda each: (each.alive, entries[each.peer].get("current") is True, each.peer))

@@ -1,4 +1,4 @@
-"""Reconciles the cluster with the shares: creates the desired objects, and deletes this plugin's obsolete ones."""
+"""Creates the Kubernetes objects for shared Services, and deletes this plugin's objects that are obsolete."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ cluster `com` and shares `example` would receive their connections to example.co
 
 
 class Convergence:
-    """One reconciliation pass. A share that fails is reported as a finding and does not affect the others."""
+    """One reconciliation pass. A shared Service that fails is reported as a finding and does not affect the others."""
 
     def __init__(self, cluster: ClusterObjects) -> None:
         self.exported: dict[str, list[list[Any]]] = {}
@@ -33,7 +33,7 @@ class Convergence:
         self._kept: set[Key] = set()
 
     async def run(self, labelled: Sequence[Object], shares: Sequence[Share]) -> None:
-        """Export the labelled Services and import the shares. Raises EngineError when the cluster cannot be read."""
+        """Export labelled Services and import those of other clusters. Raises EngineError if the API is unreadable."""
         for kind in ("EndpointSlice", "Service", "Namespace"):
             self._owned |= {Key.of(each): each for each in await self._cluster.owned(kind) if manifests.is_ours(each)}
         for service in sorted(labelled, key=lambda each: (each["metadata"].get("creationTimestamp", ""), Key.of(each))):
@@ -81,7 +81,7 @@ class Convergence:
         self.imported += 1
 
     def _namespace_obstacle(self, cluster: str) -> str | None:
-        """Return why a cluster's namespace must be created by an administrator, or None if we may create it."""
+        """Return why an administrator must create the namespace for another cluster, or None if Kairos may do it."""
         namespaces = {key.name for key in self._owned if key.kind == "Namespace"}
         if cluster in namespaces:
             return None
@@ -90,7 +90,7 @@ class Convergence:
         return f"the limit of {MAX_CLUSTERS} namespaces is reached" if len(namespaces) >= MAX_CLUSTERS else None
 
     async def _ensure(self, wanted: Object) -> Object | None:
-        """Create or update an object and return the stored version; None if we own no object of that name."""
+        """Create or update a Kubernetes object and return it as stored; None if Kairos owns no object of that name."""
         key = Key.of(wanted)
         self._kept.add(key)
         if has_fields(self._owned.get(key), wanted):

@@ -1,4 +1,4 @@
-"""Builds the Kubernetes objects for shared Services. Pure.
+"""Builds the Kubernetes objects for shared Services. No I/O.
 
 Source: kubernetes.io, concepts/services-networking/service (services without selectors) and endpoint-slices.
 """
@@ -68,12 +68,12 @@ def node_port_service(service: Object) -> Object:
 
 
 def namespace(share: Share) -> Object:
-    """Return the namespace by which pods reach a share as NAME.CLUSTER."""
+    """Return the Namespace object that lets pods reach another cluster's Service as NAME.CLUSTER."""
     return {"kind": "Namespace", "metadata": {"name": share.cluster}}
 
 
 def imported_service(share: Share) -> Object:
-    """Return the selectorless Service that represents a share in the importing cluster."""
+    """Return the Service without a selector that represents another cluster's Service in this cluster."""
     ports = [{"name": each.name or None, "protocol": each.protocol, "port": each.port} for each in share.ports]
     return {"kind": "Service", "metadata": {"namespace": share.cluster, "name": share.name}, "spec": {"ports": ports}}
 

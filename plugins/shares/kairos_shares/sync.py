@@ -1,4 +1,4 @@
-"""Reconciles the cluster when labelled Services or ledger entries change, and publishes the cluster's shares."""
+"""Reconciles the cluster when labelled Services or ledger entries change, and publishes its shared Services."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class ShareSync:
         self._due = 0.0
 
     async def run(self) -> Sequence[Finding]:
-        """Sync once and return the findings. Raises NetworkError when the ledger is full."""
+        """Sync the shared Services once and return the findings. Raises NetworkError when the ledger is full."""
         kubeconfig = self._host.kubeconfig
         if kubeconfig is None or self._host.me.address is None:
             self._mark_outdated()
@@ -61,7 +61,7 @@ class ShareSync:
         self._host.publish(TOPIC, {"services": services, "current": True} if is_needed else None)
 
     def _mark_outdated(self) -> None:
-        """Mark our entry as outdated, so that other masters take precedence; delete it if we are no longer a master.
+        """Mark this node's ledger entry as outdated, so that other masters' entries win. A former master deletes it.
 
         Keeping the entry lets shares survive a restart of the only master.
         """

@@ -1,4 +1,4 @@
-"""Reading the shares of other clusters, including malformed entries."""
+"""Tests of reading other clusters' shared Services from the ledger, including malformed entries."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def read(services: object, *members: Member) -> list[Share]:
     return read_shares({each.peer: {"services": services} for each in members}, members, "shop", POOL)
 
 
-def test_a_share_points_only_to_live_nodes_of_its_cluster_inside_the_vpn():
+def test_a_shared_service_points_only_to_live_vpn_addresses_of_its_cluster():
     unfit = [{"address": "192.0.2.1"}, {"address": "::1"}, {"address": None}, {"is_in_vpn": False}, {"alive": False}]
     unfit += [{"role": Role.NONE}, {"role": None}, {"cluster": "shop"}]
     others = [node(number, **changes) for number, changes in enumerate(unfit, 3)]
@@ -39,14 +39,14 @@ def test_a_name_that_is_not_a_dns_label_is_ignored(name):
 
 
 @pytest.mark.parametrize("cluster", ["kube-system", "default", "svc", "shop"])
-def test_nothing_is_imported_under_a_reserved_name_or_our_own(cluster):
+def test_no_service_is_imported_from_a_reserved_or_the_local_cluster_name(cluster):
     assert read({"db": [PORT]}, node(1, cluster=cluster)) == []
 
 
 @pytest.mark.parametrize(
     "ports", [[], [PORT, PORT], [PORT, ["b", "TCP", 1, 1]], [["", "TCP", True, 1]], [["", "TCP", 1, 65536]], [PORT[:3]]]
 )
-def test_invalid_ports_exclude_only_their_own_service(ports):
+def test_a_service_with_invalid_ports_does_not_hide_other_services(ports):
     assert [share.name for share in read({"bad": ports, "db": [PORT]}, node(1))] == ["db"]
 
 
@@ -59,12 +59,12 @@ _VALUES = st.recursive(
 
 @seed(1)
 @given(_VALUES)
-def test_a_malformed_value_raises_nothing_and_hides_no_valid_share(value):
+def test_a_malformed_ledger_entry_does_not_hide_valid_shared_services(value):
     assert all(share.ports for share in read(value, node(1)))
     assert read({"odd": value, "db": [PORT]}, node(1))[-1].name == "db"
 
 
-def test_clusters_services_and_endpoints_are_bounded():
+def test_the_numbers_of_imported_clusters_services_and_endpoints_are_limited():
     many = {f"s{number}": [PORT] for number in range(500)}
     assert len(read(many, *(node(n, cluster=f"c{n}") for n in range(300)))) == MAX_CLUSTERS * MAX_SERVICES
     assert len(read(many, *map(node, range(300)))[0].addresses) == MAX_ENDPOINTS

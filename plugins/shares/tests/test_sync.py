@@ -18,7 +18,7 @@ POOL = IPv4Network("10.1.0.0/24")
 
 
 class Master(FakeJobHost):
-    """A ready master, and a user of its cluster."""
+    """A fake ready master, with helpers that act as a user of its cluster."""
 
     def __init__(self, directory, number: int, cluster: str, kubeconfig: str) -> None:
         super().__init__(directory)
@@ -56,7 +56,7 @@ def shop(tmp_path, home):
         yield made
 
 
-async def test_a_share_is_created_updated_and_deleted_with_its_labelled_service(home, shop, monkeypatch):
+async def test_an_imported_service_follows_changes_to_the_original_service(home, shop, monkeypatch):
     monkeypatch.setattr(sync, "RESYNC", 0)
     await home.service()
     assert not await settle(home, shop)
@@ -80,7 +80,7 @@ async def test_a_share_is_created_updated_and_deleted_with_its_labelled_service(
     assert await shop.user.get("Namespace", "", "home")
 
 
-async def test_the_endpoint_slice_that_kubernetes_creates_for_the_node_port_service_is_kept(home, monkeypatch):
+async def test_sync_keeps_the_endpoint_slices_that_kubernetes_creates(home, monkeypatch):
     monkeypatch.setattr(sync, "RESYNC", 0)
     await home.service()
     await settle(home)
@@ -99,7 +99,7 @@ async def test_the_endpoint_slice_that_kubernetes_creates_for_the_node_port_serv
 
 
 @pytest.mark.parametrize("obstacle", ["Namespace home", "Service home/db"])
-async def test_an_object_not_managed_by_kairos_is_never_changed_deleted_or_given_endpoints(home, shop, obstacle):
+async def test_sync_never_touches_objects_that_kairos_does_not_manage(home, shop, obstacle):
     maker = shop.user if obstacle == "Namespace home" else shop.job
     await maker.apply({"kind": "Namespace", "metadata": {"name": "home"}})
     await shop.service(namespace="home", share=None)
@@ -113,7 +113,7 @@ async def test_an_object_not_managed_by_kairos_is_never_changed_deleted_or_given
 
 
 @pytest.mark.parametrize(("name", "limit"), [("com", 32), ("io", 32), ("home", 0)])
-async def test_a_namespace_like_a_domain_or_over_the_limit_needs_an_administrator(home, shop, monkeypatch, name, limit):
+async def test_an_administrator_must_create_domain_like_or_excess_namespaces(home, shop, monkeypatch, name, limit):
     monkeypatch.setattr(sync, "RESYNC", 0)
     monkeypatch.setattr(convergence, "MAX_CLUSTERS", limit)
     home.me = shop.others[0] = replace(home.me, cluster=name)
@@ -125,7 +125,7 @@ async def test_a_namespace_like_a_domain_or_over_the_limit_needs_an_administrato
     assert await shop.made()
 
 
-async def test_services_that_cannot_be_shared_are_reported_and_do_not_block_others(home, shop, monkeypatch):
+async def test_a_service_that_cannot_be_shared_does_not_block_others(home, shop, monkeypatch):
     monkeypatch.setattr(convergence, "MAX_SERVICES", 1)
     await home.service("bare", selector=None)
     await home.service("closed", ports=None)
@@ -138,14 +138,14 @@ async def test_services_that_cannot_be_shared_are_reported_and_do_not_block_othe
 
 
 @pytest.mark.parametrize(("change", "why"), [({"is_in_vpn": False}, "no VPN"), ({"cluster": "a.b"}, "'a.b' cannot")])
-async def test_a_cluster_that_cannot_share_reports_why_and_opens_no_port(home, change, why):
+async def test_a_cluster_that_cannot_share_services_reports_the_reason(home, change, why):
     home.me = replace(home.me, **change)
     await home.service()
     assert why in await settle(home)
     assert not await home.made()
 
 
-async def test_a_share_survives_its_masters_outage_and_another_master_can_withdraw_it(home, shop, tmp_path):
+async def test_a_shared_service_stays_imported_while_its_master_is_down(home, shop, tmp_path):
     second = Master(tmp_path, 1, "home", home.kubeconfig.get_secret_value())
     second.topics, second.others = home.topics, [home.me]
     await home.service()
@@ -159,7 +159,7 @@ async def test_a_share_survives_its_masters_outage_and_another_master_can_withdr
     assert not await shop.made()
 
 
-async def test_the_job_is_idle_without_another_cluster_unless_it_must_clean_up(home, shop, monkeypatch):
+async def test_the_shares_job_only_cleans_up_when_no_other_cluster_exists(home, shop, monkeypatch):
     monkeypatch.setattr(job, "INTERVAL", 0.01)
 
     async def first_sync(shares: Shares) -> None:

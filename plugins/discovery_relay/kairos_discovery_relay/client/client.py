@@ -40,10 +40,10 @@ _ATTEMPTS = 32  # ports to try until one is free for UDP and TCP
 
 
 class RelayClient:
-    """Provides relayed addresses to this node's services, and runs the relay connections behind them."""
+    """Connects to the relays, and gives this node's services local addresses that are forwarded to peers."""
 
     def __init__(self, relays: Sequence[str], beacon: DiscoveryHost, *, is_configured: bool = True) -> None:
-        """Raises NetworkError if the discovery host provides no secret or no peer ID."""
+        """Create the relay client. Raises NetworkError if the discovery host provides no secret or no peer ID."""
         if beacon.me is None:
             raise NetworkError("the discovery host provides no peer ID; the relay client needs a running node")
         self._host = beacon
@@ -112,7 +112,7 @@ class RelayClient:
             self._host.dropped(error.drop)
 
     def _find_link(self, host: str) -> tuple[RelayLink, bytes]:
-        """Return the relay link and the member ID for a loopback address. Raises ProtocolError (relay_absent)."""
+        """Return the relay connection and peer behind a loopback address. Raises ProtocolError (relay_absent)."""
         member = self._hosts.member_at(host)
         links = [link for link in self._links if member in link.members]
         if member is None or not links:
@@ -154,7 +154,7 @@ class RelayClient:
             self._host.dropped(error.drop)
 
     async def _report_unknown_members(self) -> None:
-        """Report members that are not yet peers to the node, until cancelled."""
+        """Pass the addresses of relay clients that are not yet peers to the local node, until cancelled."""
         while True:
             self._has_new.clear()
             here = set[bytes]().union(*(link.members for link in self._links))
@@ -174,7 +174,7 @@ def _send_probe(link: RelayLink, member: bytes, echo: bytes) -> None:
 
 
 def _service_number(service: str) -> int:
-    """Return the number that identifies a service in frames. It is the same on every node."""
+    """Return the number that identifies a service in relay frames. It is the same on every node."""
     return 0 if service == GOSSIP else 1 + hashlib.blake2b(service.encode(), digest_size=4).digest()[0] % 255
 
 

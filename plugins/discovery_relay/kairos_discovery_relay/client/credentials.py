@@ -1,4 +1,4 @@
-"""Derives the room key and the member IDs from the network token. No I/O."""
+"""Derives the relay credentials from the network token: the key of the network's room, and member IDs. No I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ MAX_CACHED = 4096
 
 
 class Credentials:
-    """The room key and the member IDs that a client presents to a relay. They reveal nothing without the token."""
+    """The keys and IDs with which a client joins its network on a relay. They reveal nothing without the token."""
 
     def __init__(self, secret: Callable[[str], bytes], me: PeerId) -> None:
         self._key = Ed25519PrivateKey.from_private_bytes(secret("relay room"))
@@ -25,7 +25,7 @@ class Credentials:
         self.me = self.number_of(me)
 
     def number_of(self, peer: PeerId) -> bytes:
-        """Return the member ID of a peer."""
+        """Return the ID under which a peer is known on a relay."""
         number = self._numbers.get(peer)
         if number is None:
             number = hashlib.blake2b(peer.public_key, digest_size=8, key=self._numbering).digest()
@@ -34,5 +34,5 @@ class Credentials:
         return number
 
     def hello(self, nonce: bytes, purpose: Purpose, receiver: bytes, call: bytes) -> bytes:
-        """Return the hello that answers a relay's challenge."""
+        """Return the hello message that answers a relay's challenge."""
         return encode_hello(Hello(purpose, self._room, self.me, receiver, call), nonce, self._key)

@@ -1,4 +1,4 @@
-"""The local UDP socket through which one service reaches all members. Each member has its own loopback address.
+"""Forwards a service's UDP datagrams through relays. One local socket serves all peers, each at a loopback address.
 
 One socket serves all these addresses: it is bound to the whole loopback interface, and IP_PKTINFO reports each
 datagram's destination. So the number of file descriptors does not grow with the number of members.
@@ -40,7 +40,7 @@ _ANCILLARY = socket.CMSG_SPACE(_INFO.size) + socket.CMSG_SPACE(4)
 
 
 def bind_to_loopback(kind: socket.SocketKind, port: int) -> socket.socket:
-    """Return a socket bound to a port (0: any) of all addresses of the loopback interface. Raises OSError."""
+    """Return a socket bound to `port` on all loopback addresses. Port 0 picks a free port. Raises OSError."""
     opened = socket.socket(socket.AF_INET, kind)
     try:
         opened.setblocking(False)
@@ -54,7 +54,7 @@ def bind_to_loopback(kind: socket.SocketKind, port: int) -> socket.socket:
 
 
 class DatagramForwarder:
-    """The relay socket for one service. The service itself listens on the local port `home`."""
+    """Forwards one service's datagrams to and from the relays. The service listens on the local port `home`."""
 
     def __init__(self, udp: socket.socket, home: int, forward: Forward) -> None:
         self.port: int = udp.getsockname()[1]
@@ -94,7 +94,7 @@ class DatagramForwarder:
                 self._forward(host, bytes(memoryview(self._buffer)[:length]), size)
 
     def deliver(self, host: str, data: bytes, size: int) -> None:
-        """Deliver a member's datagrams to the service, from `host`. Raises ProtocolError (relay_malformed)."""
+        """Pass a peer's datagrams to the local service with source `host`. Raises ProtocolError (relay_malformed)."""
         if len(data) > size * MAX_DATAGRAMS or min(size, len(data)) > _MAX_PAYLOAD:
             raise ProtocolError(RelayDrop.MALFORMED, "size")
         information = (socket.IPPROTO_IP, _IP_PKTINFO, _INFO.pack(0, socket.inet_aton(host), bytes(4)))

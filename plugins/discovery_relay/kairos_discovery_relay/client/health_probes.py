@@ -18,7 +18,7 @@ relays for bad ones. A round costs 2 x 22 bytes per relay."""
 
 
 class HealthProbes:
-    """The state of the health probes to one member."""
+    """Tracks the probes that test whether each relay delivers datagrams to one peer."""
 
     def __init__(self) -> None:
         self.silent: set[str] = set()

@@ -1,4 +1,4 @@
-"""Assigns each member of the room a loopback address in 127.77.0.0/16. No I/O."""
+"""Assigns a loopback address in 127.77.0.0/16 to each peer that is reached through a relay. No I/O."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ _HOSTS = (1 << 16) - 2  # without the network and broadcast addresses
 
 
 class LoopbackAddresses:
-    """Maps members to loopback addresses. An address does not change while the agent runs."""
+    """Maps relayed peers to loopback addresses. An address does not change while the agent runs."""
 
     def __init__(self) -> None:
         self._hosts: dict[bytes, str] = {}
         self._members: dict[str, bytes] = {}
 
     def host_of(self, member: bytes) -> str:
-        """Return a member's loopback address. Raises ProtocolError (relay_crowded) above MAX_MEMBERS."""
+        """Return a relayed peer's loopback address. Raises ProtocolError (relay_crowded) beyond MAX_MEMBERS peers."""
         if member in self._hosts:
             return self._hosts[member]
         if len(self._hosts) >= MAX_MEMBERS:

@@ -55,7 +55,7 @@ CHUNK = 1 << 18
 
 
 class RelayLink:
-    """The connection to one relay. `receive` is called with its frames, and may raise ProtocolError.
+    """The connection to one relay. It passes each frame to the callback `receive`, which may raise ProtocolError.
 
     Only a relay that `is_configured` on this machine may resolve to a local address.
     """
@@ -94,7 +94,7 @@ class RelayLink:
         self._transport.write(encode_frame(frame))
 
     async def run(self, dropped: Callable[[str], None]) -> None:
-        """Stay connected until cancelled."""
+        """Stay connected to the relay until cancelled."""
         up_at = time.monotonic()
         while True:
             try:

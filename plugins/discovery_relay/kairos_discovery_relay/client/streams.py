@@ -1,4 +1,4 @@
-"""Relayed TCP streams. Each joins a connection to the relay with a connection to the local transport."""
+"""Relayed TCP streams. Each stream copies bytes between a connection to the relay and a local gossip connection."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ CHUNK = 1 << 16
 
 
 class StreamForwarder:
-    """Forwards the transport's connections to members, and members' connections to the transport."""
+    """Forwards TCP connections in both directions between the local gossip transport and relayed peers."""
 
     def __init__(self, find_link: Callable[[str], tuple[RelayLink, bytes]], dropped: Callable[[str], None]) -> None:
-        """`find_link` returns the relay link and the member ID for a loopback address, or raises ProtocolError."""
+        """`find_link` maps a loopback address to its relay connection and peer, or raises ProtocolError."""
         self._find_link, self._dropped = find_link, dropped
         self._tasks: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
@@ -45,7 +45,7 @@ class StreamForwarder:
         self._begin(self._call(reader, writer), writer)
 
     def answer(self, link: RelayLink, call: bytes, home: tuple[str, int], host: str) -> None:
-        """Accept a member's stream, and connect it to the transport at `home` from the loopback address `host`."""
+        """Accept a peer's relayed stream, and connect it to the local address `home` with source address `host`."""
         self._begin(self._answer(link, call, home, host), None)
 
     def _begin(self, work: Coroutine[Any, Any, None], writer: asyncio.StreamWriter | None) -> None:
@@ -84,7 +84,7 @@ class StreamForwarder:
 
 
 async def _join(one: Streams, other: Streams) -> None:
-    """Copy between two connections until both directions have ended. Raises OSError."""
+    """Copy bytes between two connections until both directions have ended. Raises OSError."""
     with _closing(one[1]), _closing(other[1]):
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -106,7 +106,7 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 @contextlib.contextmanager
 def _closing(writer: asyncio.StreamWriter) -> Any:
-    """Close a connection on exit: abort it after an error, otherwise flush it first."""
+    """Close a connection when the context exits: abort it after an error, otherwise flush it first."""
     try:
         yield
     except BaseException:

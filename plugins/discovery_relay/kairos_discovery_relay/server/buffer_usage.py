@@ -1,4 +1,4 @@
-"""Counts the relay's buffered bytes by room and connection, and chooses which connection to evict. No I/O."""
+"""Counts the relay's buffered bytes per network (room) and connection, and picks the connection to evict. No I/O."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ Holder = TypeVar("Holder")
 
 
 class BufferUsage(Generic[Holder]):
-    """Buffered bytes per room. A room may use all free memory; at the limit it is guaranteed an equal share."""
+    """Counts buffered bytes per room (one network's clients). When memory is full, each room gets an equal share."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -17,7 +17,7 @@ class BufferUsage(Generic[Holder]):
         self._holders: dict[bytes, dict[Holder, int]] = {}
 
     def record(self, room: bytes, holder: Holder, size: int) -> None:
-        """Set the bytes that one connection holds."""
+        """Record how many bytes are buffered for one connection."""
         holders = self._holders.setdefault(room, {})
         change = size - holders.pop(holder, 0)
         self.total += change
@@ -28,7 +28,7 @@ class BufferUsage(Generic[Holder]):
             del self._holders[room], self._rooms[room]
 
     def to_evict(self, room: bytes) -> Holder | None:
-        """Return the largest connection of the largest room; None if `room` itself holds an equal share or more."""
+        """Return the connection to evict: the largest of the largest room. None if `room` already has its share."""
         if self._rooms[room] * len(self._rooms) >= self.total:
             return None
         holders = self._holders[max(self._rooms, key=self._rooms.__getitem__)]

@@ -68,7 +68,7 @@ class Connection(asyncio.BufferedProtocol):
             loop.call_later(delay, self._end_throttling)
 
     def hold(self, is_held: bool) -> None:
-        """Pause or resume reading, for backpressure from the receiver."""
+        """Pause or resume reading from this connection, depending on whether the receiver can accept more data."""
         self._is_held = is_held
         if is_held:
             self.transport.pause_reading()

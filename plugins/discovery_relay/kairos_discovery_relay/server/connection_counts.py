@@ -30,7 +30,7 @@ class ConnectionCounts:
         self.connections = 0
 
     def arrive(self, host: str) -> None:
-        """Count a new connection. Over a limit, raise ProtocolError (relay_crowded) instead."""
+        """Count a new connection. Raises ProtocolError (relay_crowded) if it would exceed a connection limit."""
         limits = self._limits
         is_crowded = self._in_handshake[host] >= limits.greeting or self._all[host] >= limits.host
         if is_crowded or self.connections >= limits.connections:

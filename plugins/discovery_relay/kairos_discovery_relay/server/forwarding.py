@@ -1,4 +1,4 @@
-"""Splits a member's bytes into runs of frames for one receiver, without copying. No I/O."""
+"""Splits a client's bytes into batches of consecutive frames for the same receiver, without copying. No I/O."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Run(NamedTuple):
 
 
 def runs(data: memoryview, sender: bytes) -> Iterator[Run]:
-    """Yield the runs of complete frames, replacing the receiver's ID with the sender's in place.
+    """Yield batches of complete frames. In each frame, the sender's ID overwrites the receiver's ID in place.
 
     An incomplete frame at the end is left unchanged. For an invalid frame, raises ProtocolError (relay_malformed) after
     yielding the runs before it.

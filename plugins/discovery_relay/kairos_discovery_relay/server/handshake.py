@@ -14,7 +14,7 @@ from kairos_discovery_relay.server.state import RelayState
 
 
 class Handshake(asyncio.BufferedProtocol):
-    """Reads exactly the hello, and leaves any later bytes for the protocol that takes over."""
+    """Reads only the client's hello message, and leaves later bytes for the connection's next protocol handler."""
 
     transport: asyncio.Transport
     _host: str
@@ -49,7 +49,7 @@ class Handshake(asyncio.BufferedProtocol):
             relay.start(self._secure())
 
     async def _secure(self) -> None:
-        """Do the TLS handshake. If asyncio's server did it, connections would be counted only afterwards."""
+        """Do the TLS handshake here, not in asyncio's server, so that the connection is counted before it."""
         relay = self._relay
         assert relay.tls is not None
         try:
@@ -74,7 +74,7 @@ class Handshake(asyncio.BufferedProtocol):
         return memoryview(self._hello)[self._size :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Check the hello when it is complete, and hand the connection over."""
+        """Verify the hello message once it is complete, and pass the connection to its next protocol handler."""
         self._size += nbytes
         if self._size < HELLO_SIZE:
             return

@@ -35,7 +35,7 @@ KEEPALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 15, socket.TCP_KEEPC
 
 @dataclass(frozen=True, slots=True)
 class Listen:
-    """The relay's listen addresses and TLS context. With no addresses, it listens on all."""
+    """The relay's listen addresses and TLS context. If no address is given, the relay listens on all addresses."""
 
     port: int
     addresses: Sequence[Address] = ()
@@ -45,7 +45,7 @@ class Listen:
 
 
 def load_certificate(certificate: str, key: str) -> ssl.SSLContext:
-    """Return the TLS context for a certificate and its key, PEM files. Raises ConfigError."""
+    """Return the TLS context for a certificate file and a key file in PEM format. Raises ConfigError."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:

@@ -1,4 +1,4 @@
-"""Counts each room's streams, and tracks those that are not yet accepted. No I/O."""
+"""Counts the relayed streams of each network (room), and tracks those that are not yet accepted. No I/O."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ End = TypeVar("End")
 
 
 class PendingStreams(Generic[End]):
-    """Matches the caller of a stream with the member that accepts it."""
+    """Matches the client that opens a relayed stream with the client that accepts it."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -25,7 +25,7 @@ class PendingStreams(Generic[End]):
         return self._streams.total()
 
     def open(self, hello: Hello, caller: End) -> None:
-        """Add a pending stream. Raises ProtocolError (relay_busy) at the room's limit, or for a duplicate `call`."""
+        """Add a pending stream. Raises ProtocolError (relay_busy) if there are too many or its ID is a duplicate."""
         key = (hello.room, hello.receiver, hello.call)
         if self._streams[hello.room] >= self._limits.calls or key in self._waiting:
             raise ProtocolError(RelayDrop.BUSY)
@@ -33,14 +33,14 @@ class PendingStreams(Generic[End]):
         self._streams[hello.room] += 1
 
     def answer(self, hello: Hello) -> End:
-        """Return the caller of the accepted stream. Raises ProtocolError (relay_unanswered) if none is pending."""
+        """Accept a pending stream and return the end that opened it. Raises ProtocolError (relay_unanswered)."""
         caller = self._waiting.pop((hello.room, hello.member, hello.call), None)
         if caller is None:
             raise ProtocolError(RelayDrop.UNANSWERED)
         return caller
 
     def close(self, hello: Hello) -> bool:
-        """Remove a stream, identified by its caller's hello. Return True if it was still pending."""
+        """Remove the stream that this hello message opened. Return True if the stream was still pending."""
         self._streams[hello.room] -= 1
         if not self._streams[hello.room]:
             del self._streams[hello.room]

@@ -17,14 +17,14 @@ from kairos_discovery_relay.server.stream import Stream
 
 
 class Relay(RelayState):
-    """A relay without its sockets. It is bound to the event loop in which it was created."""
+    """The relay server's logic, without listening sockets. It is bound to the event loop in which it was created."""
 
     rooms: RoomTable[Session]
     calls: PendingStreams[Stream]
     connections: set[Handshake | Connection]
 
     def accept(self) -> Handshake:
-        """Return the protocol of a new connection."""
+        """Return the asyncio protocol object that handles a new connection."""
         return Handshake(self)
 
     def admit(self, hello: Hello, transport: asyncio.Transport, host: str) -> None:

@@ -12,7 +12,7 @@ Link = TypeVar("Link")
 
 
 class RoomTable(Generic[Link]):
-    """Maps each room's member IDs to their connections. A room exists while it has members."""
+    """Maps the member IDs in each room (one network's clients) to connections. An empty room is deleted."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -23,7 +23,7 @@ class RoomTable(Generic[Link]):
         return len(self._rooms)
 
     def enter(self, room: bytes, member: bytes, link: Link) -> tuple[dict[bytes, Link], Link | None]:
-        """Add a member. Return a live view of its room, and the member's previous connection, if any.
+        """Add a client to its network's room. Return a live view of the room, and the client's old connection if any.
 
         The old connection is replaced immediately, since detecting that it is dead would take a minute. This requires
         the room's key. Raises ProtocolError (relay_no_room, relay_room_full).
@@ -41,7 +41,7 @@ class RoomTable(Generic[Link]):
         return links, replaced
 
     def leave(self, room: bytes, member: bytes, link: Link) -> bool:
-        """Remove a member. Return False if it has reconnected, and so stays in the room."""
+        """Remove a client from its network's room. Return False, and keep the client, if it has reconnected."""
         links = self._rooms.get(room)
         if links is None or links.get(member) is not link:
             return False

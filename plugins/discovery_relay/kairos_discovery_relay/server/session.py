@@ -1,4 +1,4 @@
-"""A member's connection: forwards datagrams to and from the other members of its room."""
+"""A client's connection to the relay: forwards datagrams to and from the other clients of the same network."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ _PING = encode_frame(Frame(Kind.PING))
 
 
 class Session(Connection):
-    """A member's connection. A slow reader loses datagrams, and does not delay other members."""
+    """A client's connection to the relay. A client that reads slowly loses datagrams, and does not delay others."""
 
     def __init__(self, relay: RelayState, transport: asyncio.Transport, host: str, hello: Hello) -> None:
-        """Join the room. Raises ProtocolError (relay_no_room, relay_room_full)."""
+        """Add the client to its network's room. Raises ProtocolError (relay_no_room, relay_room_full)."""
         self._hello = hello
         self.heard = relay.loop.time()
         self._others: dict[bytes, Session]
@@ -29,7 +29,7 @@ class Session(Connection):
         self._introduce(is_new=replaced is None)
 
     def _introduce(self, *, is_new: bool) -> None:
-        """Send this member the member list, and announce it to the others unless it only reconnected."""
+        """Send the member list to this client. Unless this is a reconnect, also announce the client to the others."""
         others = [(member, link) for member, link in self._others.items() if link is not self]
         self.tell(b"".join(encode_frame(Frame(Kind.HERE, member)) for member, _ in others))
         if is_new:
@@ -101,7 +101,7 @@ class Session(Connection):
             self.transport.write(data)
 
     def check(self, now: float) -> None:
-        """PING a member that has been idle for half the timeout, and disconnect it after the full timeout."""
+        """Send a PING to a client that is idle for half the timeout, and disconnect it after the full timeout."""
         silence, idle = now - self.heard, self.relay.limits.idle
         if silence > idle:
             self.end(RelayDrop.SILENT)
@@ -109,7 +109,7 @@ class Session(Connection):
             self.tell(_PING)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Leave the room and notify the other members, unless this member has reconnected."""
+        """Remove the client from its network's room and notify the other clients, unless it has reconnected."""
         if self.relay.rooms.leave(self._hello.room, self._hello.member, self):
             gone = encode_frame(Frame(Kind.GONE, self._hello.member))
             for link in list(self._others.values()):

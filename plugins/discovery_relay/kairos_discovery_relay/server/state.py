@@ -22,7 +22,7 @@ BUFFER = 1 << 18
 
 
 class RelayState(ABC):
-    """The part of `Relay` that connections use. They import this class, and `Relay` imports them."""
+    """The part of `Relay` that connections use. It is a separate class to avoid a circular import."""
 
     def __init__(self, limits: Limits, tls: ssl.SSLContext | None = None) -> None:
         self.limits, self.tls = limits, tls
@@ -44,7 +44,7 @@ class RelayState(ABC):
         return self.buffered.total
 
     def reclaim_memory(self, room: bytes) -> bool:
-        """Return True if a room may buffer more. At the limit, close connections of rooms that exceed their share."""
+        """Return True if a network's room may buffer more. If memory is full, evict from rooms above their share."""
         while self.memory >= self.limits.memory:
             if (largest := self.buffered.to_evict(room)) is None:
                 return False
@@ -59,4 +59,4 @@ class RelayState(ABC):
 
     @abstractmethod
     def admit(self, hello: Hello, transport: asyncio.Transport, host: str) -> None:
-        """Switch a connection to the protocol that its hello requests. Raises ProtocolError if it is refused."""
+        """Pass a connection to the handler that its hello message requests. Raises ProtocolError if it is refused."""

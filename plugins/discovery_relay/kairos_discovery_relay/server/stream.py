@@ -15,12 +15,12 @@ CHUNK = 1 << 16
 
 
 class Stream(Connection):
-    """One end of a stream. It starts reading once joined to the other end, and follows that end's backpressure."""
+    """One end of a relayed stream. It reads once both ends are joined, and only as fast as the other end can send."""
 
     def __init__(
         self, relay: RelayState, transport: asyncio.Transport, host: str, room: bytes, call: Hello | None = None
     ) -> None:
-        """`call` is the hello if this is the caller's end. Raises ProtocolError (relay_busy)."""
+        """`call` is the hello message if this end opened the stream. Raises ProtocolError (relay_busy)."""
         if call is not None:
             relay.calls.open(call, self)
         super().__init__(relay, transport, host, room)
@@ -36,7 +36,7 @@ class Stream(Connection):
             end.hold(False)
 
     def give_up(self) -> None:
-        """Close the caller's end if the stream has not been accepted."""
+        """Close the connection that opened the stream if no peer has accepted the stream."""
         if self._other is None and not self.transport.is_closing():
             self.end(RelayDrop.UNANSWERED)
 
@@ -52,7 +52,7 @@ class Stream(Connection):
             self.pace(nbytes)
 
     def send(self, data: bytes) -> None:
-        """Send bytes from the other end."""
+        """Send this client the bytes that arrived at the other end of the stream."""
         self.transport.write(data)
         if self.is_behind:
             self.weigh(self.transport.get_write_buffer_size())
