@@ -21,6 +21,7 @@ from kairos_core.ledger.entry import Entry
 from kairos_core.model import Address, PeerId
 from kairos_core.node.dialer import Dial
 from kairos_core.node.ready import Ready
+from kairos_core.node.reconciler import SMALL_NETWORK
 from kairos_core.node.replica import HOUSEKEEPING, Replica
 from kairos_core.runtime.clock import SystemClock
 
@@ -29,9 +30,13 @@ logger = logging.getLogger(__name__)
 SAVE_AGAIN = 5.0
 """Seconds until a failed save (a full disk) is tried again; unsaved entries stay in memory."""
 
-REST, MAX_REST = 20, 3.0
+REST, MAX_REST = 20, 4.0
 """After handling a change, a reader pauses for REST times the sum of its CPU time and the event loop's lag, MAX_REST
 seconds at most. So an overloaded node prioritises gossip and the election, and readers catch up in one run."""
+
+BATCH_TIME_PER_PEER = 0.04
+"""Seconds for each peer beyond SMALL_NETWORK during which changes are collected before they are read or saved. Both the
+number of changes and the cost of a read grow with the network."""
 
 
 class Streams(Protocol):
@@ -174,6 +179,11 @@ class GossipDriver:
         for listener in self._listeners:
             listener.set()
 
+    @property
+    def batch_time(self) -> float:
+        """The minimum seconds between two runs of work that can wait; 0 in a small network."""
+        return min(MAX_REST, BATCH_TIME_PER_PEER * max(0, len(self.gossip.membership.members) - SMALL_NETWORK))
+
     async def changes(self, *, urgent: bool = False) -> AsyncIterator[None]:
         """Yield immediately, and then whenever something may have changed. Several changes may cause a single yield.
 
@@ -184,7 +194,8 @@ class GossipDriver:
                 listener.clear()
                 began = time.thread_time()
                 yield
-                rest_until = time.monotonic() + min(MAX_REST, REST * (time.thread_time() - began + self._lag))
+                cost = time.thread_time() - began + self._lag
+                rest_until = time.monotonic() + min(MAX_REST, self.batch_time + REST * cost)
                 await listener.wait()
                 if not urgent and (rest := rest_until - time.monotonic()) > 0.0:
                     await asyncio.sleep(rest)
@@ -292,6 +303,7 @@ class GossipDriver:
             await self._dirty.wait()
             try:
                 await self.saved()
+                await asyncio.sleep(self.batch_time)
             except StoreError:  # logged by `saved`
                 await asyncio.sleep(SAVE_AGAIN)
 

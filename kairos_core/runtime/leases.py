@@ -19,6 +19,7 @@ from kairos_core.errors import AddressTakenError, NetworkError
 from kairos_core.gossip.wire import Life
 from kairos_core.host.files import write_whole
 from kairos_core.ledger.buckets import HOLDERS, LEASES, PEERS
+from kairos_core.ledger.entry import Entry
 from kairos_core.model import Finding, PeerId
 from kairos_core.runtime.gossip_driver import GossipDriver
 
@@ -66,19 +67,29 @@ class Leases:
         self._remembered = dict.fromkeys(self._saved, False)  # earliest first; the value is True for a bridge
         self._new_since: dict[Holding, float] = {}
         self._disputed_since: dict[IPv4Address, float] = {}
+        self._entries: list[Entry] = []
+        self._claims: list[Claim] = []  # parsed from `_entries`
+        self._undisputed: dict[IPv4Network, dict[IPv4Address, PeerId]] = {}  # the holders, if `_claims` has no dispute
         self._in_grace: set[IPv4Address] = set()
         self._outweighed: set[Holding] = set()
 
     def claims(self) -> list[Claim]:
         """Return all claims to VPN addresses in the ledger."""
-        return leases.read_claims(self._driver.entries(LEASES))
+        entries = list(self._driver.entries(LEASES))
+        if entries != self._entries:  # readers ask after every change of the ledger, and few changes are leases
+            self._entries, self._claims, self._undisputed = entries, leases.read_claims(entries), {}
+        return list(self._claims)
 
     def holders(self, pool: IPv4Network = _EVERYWHERE) -> dict[IPv4Address, PeerId]:
         """Return the holder of each claimed address of the pool."""
         claims = self.claims()
+        if pool in self._undisputed:
+            return dict(self._undisputed[pool])
         disputes = leases.disputes(claims)
         standings = self._standings(disputes)
         held = leases.holders(claims, pool, standings)
+        if not disputes:
+            self._undisputed[pool] = dict(held)
         for address in self._grace_periods(disputes) & held.keys():
             held[address] = self._holder_during_grace(held[address], disputes[address], standings)
         return held
@@ -173,7 +184,7 @@ class Leases:
                     logger.debug("%s", error)
                     is_pending = False
                 await self._save()
-                await asyncio.sleep(UPDATE_PAUSE)
+                await asyncio.sleep(UPDATE_PAUSE + self._driver.batch_time)
 
     # -- disputes -------------------------------------------------------------------------------------------------
 

@@ -78,7 +78,8 @@ class ReconcilerDriver:
     async def run(self) -> None:
         took = 0.0
         async for _ in self._driver.changes(urgent=True):
-            await asyncio.sleep(pause_after(took))
+            is_urgent = self.is_waiting or (self.actions.role is not None and self.actions.role.is_master)
+            await asyncio.sleep(pause_after(took) + self._driver.batch_time * (0.2 if is_urgent else 1.0))
             began = time.thread_time()
             try:
                 await self._once()
