@@ -195,7 +195,7 @@ def test_the_docs_contain_commands_to_check() -> None:
     assert {"start", "bridge", "status", "get-kubeconfig", "generate-token", "role", "ledger", "plugins"} <= called
 
 
-def test_the_check_of_commands_finds_mistakes() -> None:
+def test_the_documentation_command_checker_detects_mistakes() -> None:
     for wrong in ("kairos statsu", "kairos status --wacth", "kairos role set node-1 boss", "kairos role set node-1"):
         (words,) = command_lines(f"sudo {wrong}\n")
         with pytest.raises((click.UsageError, AssertionError)):
@@ -228,7 +228,7 @@ def test_every_python_example_compiles_and_its_imports_exist(fence: Fence) -> No
 
 
 @pytest.mark.parametrize("fence", YAML, ids=str)
-def test_every_configuration_is_valid_and_gives_no_warning(fence: Fence) -> None:
+def test_every_documented_configuration_is_valid_and_gives_no_warning(fence: Fence) -> None:
     text = re.sub(r"network_token:.*", f"network_token: {TOKEN}", fence.text)
     document = yaml.safe_load(text)
     assert isinstance(document, dict), f"{fence} is no configuration"
@@ -352,7 +352,7 @@ def test_every_dependency_is_explained() -> None:
             assert name == "kairos-core" or f"`{name}`" in text, f"{name_of(project)}: {name}"
 
 
-def test_every_decision_is_in_the_index() -> None:
+def test_every_design_decision_is_listed_in_the_index() -> None:
     index = rows_of_links(DOCS / "decisions" / "README.md")
     assert {page.name for page in (DOCS / "decisions").glob("*.md")} - {"README.md"} == index
 

@@ -28,7 +28,7 @@ def test_a_guest_rule_is_unchanged_after_a_round_trip_through_the_ledger(written
 @pytest.mark.parametrize(
     "rule", ["", "node", "nodes:", "nodes:65536", "nodes:9-1", "nodes:1/icmp", "10.0.0.1/8", "fe80::%eth0/64", 22]
 )
-def test_an_invalid_guest_rule_is_rejected_as_input_and_allows_nothing_in_the_ledger(rule: object) -> None:
+def test_an_invalid_guest_access_rule_is_rejected_and_grants_no_access(rule: object) -> None:
     with pytest.raises(ValueError, match="rule"):
         GuestAccess.parse([rule, "all"])
     assert GuestAccess.of({"allow": [rule, "nodes:22"]}).texts == ["nodes:22"]

@@ -30,12 +30,12 @@ BUILT_IN = {
 }
 
 
-def test_there_is_one_hook_for_each_kind() -> None:
+def test_there_is_one_hook_for_each_plugin_kind() -> None:
     assert set(HOOKS) == {kind.hook for kind in Kind}
 
 
 @pytest.mark.parametrize("name", HOOKS)
-def test_each_hook_has_a_docstring_and_only_the_argument_register(name: str) -> None:
+def test_each_hook_has_a_docstring_and_takes_only_the_register_argument(name: str) -> None:
     assert inspect.getdoc(HOOKS[name])
     assert list(inspect.signature(HOOKS[name]).parameters) == ["register"]
     assert not inspect.iscoroutinefunction(HOOKS[name])
@@ -47,5 +47,5 @@ def test_a_built_in_plugin_uses_each_hook(kind: Kind, name: str) -> None:
     assert name in plugins.offers(kind), [record for record in plugins.records if record.state != "loaded"]
 
 
-def test_every_kind_has_a_built_in_plugin() -> None:
+def test_every_plugin_kind_has_a_built_in_plugin() -> None:
     assert set(Kind) == set(BUILT_IN)

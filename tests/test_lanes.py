@@ -26,7 +26,7 @@ def run(directory: Path, source: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_each_test_runs_once_and_in_its_lane(tmp_path: Path) -> None:
+def test_each_test_runs_once_in_its_own_worker_group(tmp_path: Path) -> None:
     done = run(
         tmp_path,
         """
@@ -42,7 +42,7 @@ def test_unit(n, request): assert request.config.workerinput["lane"] == "cpu"
     assert done.returncode == 0
 
 
-def test_a_lane_without_tests_does_not_fail_the_run(tmp_path: Path) -> None:
+def test_a_worker_group_without_tests_does_not_fail_the_run(tmp_path: Path) -> None:
     done = run(tmp_path, "def test_unit(): pass")
     assert "1 passed" in done.stdout, done.stdout
     assert done.returncode == 0

@@ -122,7 +122,7 @@ def test_a_core_package_imports_only_lower_layers(path: Path) -> None:
 
 
 @pytest.mark.parametrize("layer", VPN_LAYERS)
-def test_a_package_of_the_vpn_imports_only_those_before_it(layer: str) -> None:
+def test_a_vpn_package_imports_only_lower_vpn_layers(layer: str) -> None:
     assert {path.name for path in VPN.iterdir() if path.is_dir() and path.name != "__pycache__"} == set(VPN_LAYERS)
     allowed = {*VPN_LAYERS[: VPN_LAYERS.index(layer) + 1]}
     for path in (VPN / layer).glob("*.py"):
@@ -132,7 +132,7 @@ def test_a_package_of_the_vpn_imports_only_those_before_it(layer: str) -> None:
                 assert parts[1] in allowed, f"{relative(path)}:{line}: {layer} must not import {name}"
 
 
-def test_the_simulator_reaches_the_controller_and_the_reconciliation_only_through_the_pure_node() -> None:
+def test_the_simulator_uses_the_controller_only_through_the_io_free_node() -> None:
     barred = ("kairos_core.runtime", "kairos_core.cluster.controller", "kairos_core.gossip.stream_sync")
     names = {name for path in KIT if path.parent.name == "simulator" for name, _ in imports(path)}
     assert "kairos_core.node.state_machine.PureNode" in names
@@ -150,7 +150,7 @@ def test_the_api_reaches_the_agent_only_through_its_control_interface() -> None:
 @pytest.mark.parametrize(
     "path", [path for path in CORE if layer_of(path) in PURE or any(map(path.match, PURE_MODULES))], ids=relative
 )
-def test_pure_code_reads_no_clock_file_or_socket(path: Path) -> None:
+def test_io_free_modules_use_no_clock_file_or_socket(path: Path) -> None:
     for name, line in imports(path):
         is_pure = name.split(".")[0] not in IMPURE or name.startswith(PURE_PARTS)
         assert is_pure, f"{relative(path)}:{line}: pure code must not import {name}"
@@ -172,7 +172,7 @@ def test_the_core_and_the_test_kit_import_no_plugin(path: Path) -> None:
         assert name.split(".")[0] not in packages, f"{relative(path)}:{line}: {name} belongs to a plugin"
 
 
-def test_of_the_core_only_the_demo_imports_the_test_kit() -> None:
+def test_the_demo_is_the_only_core_module_that_imports_the_test_kit() -> None:
     """Cluster nodes do not have the test kit installed."""
     users = {
         relative(path)
@@ -217,7 +217,7 @@ def test_every_module_has_a_docstring(path: Path) -> None:
     assert ast.get_docstring(ast.parse(path.read_text())), f"{relative(path)} has no docstring"
 
 
-def test_no_package_of_the_core_but_the_command_line_has_more_than_30_modules() -> None:
+def test_core_packages_except_the_cli_have_at_most_30_modules() -> None:
     sizes = Counter(relative(path.parent) for path in CORE if path.stem != "__init__")
     assert {package for package, size in sizes.items() if size > 30} <= {"kairos_core/cli"}
 
@@ -236,7 +236,7 @@ def module_name(path: Path, package: Path) -> str:
     return ".".join(path.relative_to(package.parent).with_suffix("").parts).removesuffix(".__init__")
 
 
-def test_the_stub_declares_exactly_the_public_names() -> None:
+def test_the_type_stub_declares_exactly_the_public_names() -> None:
     stub = ast.parse((ROOT / "kairos_core/__init__.pyi").read_text()).body
     declared = {alias.name: node.module for node in stub if isinstance(node, ast.ImportFrom) for alias in node.names}
     aliases = {node.targets[0].id: node.value.id for node in stub if isinstance(node, ast.Assign)}

@@ -36,7 +36,7 @@ def dotted_names(source: str) -> set[str]:
     return names
 
 
-def test_only_one_module_uses_calls_that_some_pythons_lack() -> None:
+def test_only_one_module_uses_system_calls_that_some_python_builds_lack() -> None:
     users = {
         str(path.relative_to(ROOT))
         for pattern in SOURCES
@@ -84,7 +84,7 @@ def test_a_memory_file_has_no_name_and_is_not_inherited() -> None:
     check_memory_file()
 
 
-def test_a_memory_file_needs_no_wrapper_in_the_c_library(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_creating_a_memfd_works_without_a_libc_wrapper(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(os, "memfd_create", raising=False)
     monkeypatch.setattr(linux, "_libc", object)
     check_memory_file()

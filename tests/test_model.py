@@ -10,7 +10,7 @@ PLAN = NodePlan(Role.MASTER, "a", Attachment())
 JOIN = Join("https://10.1.0.2:6443", SecretStr("hidden"))
 
 
-def test_a_plan_that_no_engine_can_run_is_refused_with_the_reason() -> None:
+def test_plan_validation_rejects_a_plan_that_no_engine_can_run() -> None:
     with pytest.raises(EngineError, match="nothing to apply"):
         replace(PLAN, role=Role.NONE).check()
     with pytest.raises(EngineError, match=r"and joins https://10\.1\.0\.2:6443") as caught:
@@ -25,7 +25,7 @@ def test_plan_check_accepts_any_plan_that_some_engine_could_run(role: Role) -> N
         replace(PLAN, role=role, join=JOIN).check()
 
 
-def test_an_engine_status_accepts_both_released_argument_orders():
+def test_engine_status_accepts_the_argument_orders_of_earlier_releases():
     join, worker, admin = SecretStr("join"), SecretStr("worker"), SecretStr("clusters: []")
     ready, starting = EngineState.READY, EngineState.STARTING
     first = EngineStatus(ready, "up", join_token=join, kubeconfig=admin, nodes=("a",))

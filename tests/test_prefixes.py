@@ -38,6 +38,6 @@ def test_a_prefix_lookup_with_arbitrary_bytes_does_not_raise(table: dict[Prefix,
 
 
 @given(_ipv4 | _ipv6, _ipv4 | _ipv6)
-def test_a_prefix_is_within_another_when_all_of_its_addresses_are(one: Prefix, other: Prefix) -> None:
+def test_a_prefix_is_within_another_if_the_other_contains_all_its_addresses(one: Prefix, other: Prefix) -> None:
     ends = (one[0] in other and one[-1] in other) if one.version == other.version else False
     assert is_within(one, other) is ends

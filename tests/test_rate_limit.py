@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from kairos_core import RateLimiter
 
 
-def test_each_key_gets_a_burst_and_then_the_rate() -> None:
+def test_the_rate_limiter_allows_each_key_a_burst_and_then_a_steady_rate() -> None:
     limiter = RateLimiter(rate=4, burst=5)
     assert [limiter.allow("a", 1.0) for _ in range(7)] == [True] * 5 + [False] * 2
     assert limiter.allow("b", 1.0)
@@ -22,7 +22,7 @@ def test_a_refused_request_takes_no_tokens() -> None:
     assert limiter.allow(None, 0.0, amount=10)
 
 
-def test_spend_returns_the_seconds_until_the_debt_is_repaid() -> None:
+def test_spending_too_many_tokens_returns_the_seconds_to_wait() -> None:
     limiter = RateLimiter(rate=100, burst=25)
     assert [limiter.spend(None, 25, 0.0) for _ in range(3)] == [0.0, 0.25, 0.5]
     assert limiter.spend(None, 0, 0.5) == 0.0

@@ -71,11 +71,11 @@ def test_the_released_plugin_api_gives_no_warning():
     assert run_python(f"from kairos_core import {', '.join(names)}") == ""
 
 
-def test_an_old_path_warns_at_the_importing_line_and_names_the_replacement():
+def test_importing_an_old_module_path_warns_and_names_the_replacement():
     warnings = run_python("from kairos_core.node.gate import Gate")
     assert "<string>:1: DeprecationWarning: kairos_core.node.gate is deprecated; use kairos_core.node.enrol" in warnings
     assert "kairos_core.node.gate.Gate is deprecated; use kairos_core.node.enrollment.Enrollment" in warnings
 
 
-def test_an_old_path_of_a_plugin_works_as_the_first_import():
+def test_an_old_plugin_module_path_works_as_the_first_import():
     assert "use kairos_net_vpn.host.prefixes" in run_python("import kairos_net_vpn.machine.prefixes")

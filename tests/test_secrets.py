@@ -60,7 +60,9 @@ CARRIERS: list[tuple[Any, list[str]]] = [
 
 
 @pytest.mark.parametrize(("carrier", "secrets"), CARRIERS, ids=lambda value: type(value).__name__)
-def test_no_way_of_printing_shows_a_secret(carrier: Any, secrets: list[str], caplog: pytest.LogCaptureFixture) -> None:
+def test_secrets_are_hidden_in_every_printed_form(
+    carrier: Any, secrets: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
     with caplog.at_level(logging.DEBUG):
         logging.getLogger("test").debug("%s %r %s", carrier, carrier, [carrier])
     printed = [repr(carrier), str(carrier), f"{carrier}", repr([carrier]), repr({"x": carrier}), caplog.text]
@@ -78,7 +80,7 @@ def test_secrets_are_available_on_explicit_request() -> None:
     assert len(KEYS) == 4
 
 
-def test_a_redacted_value_still_shows_what_it_is() -> None:
+def test_a_redacted_value_still_shows_what_kind_of_value_it_is() -> None:
     assert "role=<Role.WORKER" in repr(PLAN)
     assert "n1" in repr(PLAN)
     assert "interval=3600" in repr(TOKEN)

@@ -9,13 +9,13 @@ from pydantic import TypeAdapter, ValidationError
 from kairos_core import DEFAULT_ROUTES, VpnSettings
 
 
-def test_by_default_any_address_of_the_default_pool_is_leased() -> None:
+def test_by_default_a_node_leases_any_address_from_the_default_pool() -> None:
     settings = VpnSettings()
     assert (settings.wanted, settings.leases, settings.pool) == (None, True, IPv4Network("10.1.0.0/24"))
     assert (settings.create, settings.use, settings.interface) == (True, True, "kairos0")
 
 
-def test_the_network_of_a_static_address_becomes_the_pool() -> None:
+def test_the_subnet_of_a_static_address_becomes_the_address_pool() -> None:
     settings = VpnSettings(env={"ADDRESS": "10.9.8.7/16", "DHCP": "false"})
     assert settings.wanted == IPv4Address("10.9.8.7")
     assert settings.pool == IPv4Network("10.9.0.0/16")
@@ -93,7 +93,7 @@ def test_networks_also_parse_from_strict_json() -> None:
     assert settings.accept_routes == DEFAULT_ROUTES
 
 
-def test_env_router_is_accepted_with_or_without_a_prefix_length() -> None:
+def test_the_router_variable_is_accepted_with_or_without_a_prefix_length() -> None:
     for text in ("10.1.0.1", "10.1.0.1/24"):
         assert VpnSettings.checked({"env": {"ROUTER": text}}).router == IPv4Address("10.1.0.1")
 

@@ -74,7 +74,7 @@ def test_an_error_in_the_configuration_names_the_line(text: str, error: str) -> 
         compose("a.yaml", text)
 
 
-def test_validate_works_when_the_c_module_cannot_be_imported(tmp_path: Path) -> None:
+def test_the_validate_command_works_without_the_libyaml_extension(tmp_path: Path) -> None:
     file = tmp_path / "a.yaml"
     file.write_text(f"#cloud-config\np2p:\n  network_token: {format_token(new_token(random.Random(1).choice))}\n")
     code = (

@@ -40,7 +40,7 @@ def test_a_full_installation_has_all_providers_and_no_warnings(tmp_path):
         (("net-vpn",), "  vpn: {create: false}\n", ()),
     ],
 )
-def test_kernel_wireguard_is_used_only_if_selected_or_the_only_vpn(tmp_path, missing, more, networks):
+def test_kernel_wireguard_is_used_only_if_selected_or_no_other_vpn_exists(tmp_path, missing, more, networks):
     made = parts(tmp_path, without(*missing), more=more)
     assert made.chosen["network"] == networks
     assert made.warnings == []
@@ -122,7 +122,7 @@ def test_a_bridge_runs_no_kubernetes_and_announces_no_elastic_ip(tmp_path):
     assert made.warnings == []
 
 
-def test_a_vpn_that_kubernetes_does_not_use_is_created_and_marked_unused(tmp_path):
+def test_a_vpn_is_created_even_if_kubernetes_does_not_use_it(tmp_path):
     [(_, is_used)] = parts(tmp_path, load_plugins(), "  vpn:\n    use: false\n").networks
     assert is_used is False
 
@@ -132,12 +132,12 @@ def test_an_unknown_engine_name_is_refused(tmp_path):
         parts(tmp_path, load_plugins(), "  plugins:\n    engine: k8s\n")
 
 
-def test_of_two_engines_k3s_is_used_unless_the_other_is_named(tmp_path):
+def test_k3s_is_the_default_when_two_engines_are_installed(tmp_path):
     assert parts(tmp_path, load_plugins(), "").chosen["engine"] == ("k3s",)
     assert parts(tmp_path, load_plugins(), "  plugins:\n    engine: k0s\n").chosen["engine"] == ("k0s",)
 
 
-def test_an_enabled_section_of_an_unused_engine_is_a_warning(tmp_path):
+def test_enabling_the_section_of_an_unused_engine_gives_a_warning(tmp_path):
     [warning] = parts(tmp_path, load_plugins(), more="k0s:\n  enabled: true\n").warnings
     named = "  plugins:\n    engine: k0s\n"
     assert warning == "k0s.enabled is true, but the engine is k3s. Set p2p.plugins.engine: k0s"
@@ -184,6 +184,6 @@ def test_the_forced_role_survives_pickling_the_configuration():
     assert assembly.forced_role(config, assembly.engine_offer(config, plugins)) is Role.WORKER
 
 
-def test_a_machine_without_a_p2p_block_is_told_how_to_get_one(tmp_path):
+def test_a_config_without_a_p2p_block_gets_advice_on_creating_one(tmp_path):
     with pytest.raises(ConfigError, match="kairos create-config"):
         assembly.make_parts(parse_config([("test", "#cloud-config\n")], {}), load_plugins(), tmp_path, "node")

@@ -64,7 +64,7 @@ async def test_a_cloned_machine_gives_up_its_identity_and_the_original_keeps_it(
     assert "twin" not in original.marks, "a clone that gives up its identity is not reported"
 
 
-async def test_a_clone_with_kubernetes_keeps_its_identity_and_both_machines_report_the_conflict(
+async def test_a_clone_that_runs_kubernetes_keeps_its_identity_and_the_conflict_is_reported(
     start: Any, world: Any
 ) -> None:
     one, original = await start(ORIGINAL)
@@ -76,7 +76,7 @@ async def test_a_clone_with_kubernetes_keeps_its_identity_and_both_machines_repo
     assert not copy.is_copy.is_set()
 
 
-async def test_entries_that_a_clone_overwrote_are_restored_after_it_goes_silent(
+async def test_overwritten_ledger_entries_are_restored_after_the_clone_goes_offline(
     start: Any, world: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(clone_detection, "CLONE_LIFETIME", 0.2)

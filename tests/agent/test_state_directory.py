@@ -22,7 +22,7 @@ def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
 
-def test_the_identity_is_stable_and_readable_only_by_its_owner(tmp_path: Path) -> None:
+def test_the_identity_file_is_persistent_and_private(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "state")
     first = state.identity()
     assert state.identity().peer_id == first.peer_id
@@ -41,7 +41,7 @@ def test_election_promises_survive_a_restart(tmp_path: Path) -> None:
     assert [mode(file) for file in tmp_path.glob("election-*")] == [0o600]
 
 
-def test_a_fresh_disk_has_a_new_incarnation_and_keeps_it(tmp_path: Path) -> None:
+def test_a_new_state_directory_gets_a_persistent_incarnation_number(tmp_path: Path) -> None:
     one = StateDirectory(tmp_path / "one").election(NETWORK, "kairos")
     other = StateDirectory(tmp_path / "other").election(NETWORK, "kairos")
     assert one.load().incarnation == one.load().incarnation != other.load().incarnation
@@ -70,7 +70,7 @@ DAMAGED = (
 
 
 @pytest.mark.parametrize("content", DAMAGED)
-def test_a_damaged_election_file_is_an_error_so_that_the_node_cannot_vote_twice(tmp_path: Path, content: str) -> None:
+def test_loading_a_damaged_election_file_raises_an_error(tmp_path: Path, content: str) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     election.load()
     file = next(tmp_path.glob("election-*"))
@@ -108,7 +108,7 @@ def test_an_older_incarnation_in_the_ledger_starts_recovery_only_with_a_fresh_el
     assert forgotten(used, "old") == used
 
 
-def test_voter_recovery_creates_a_new_incarnation_unless_the_node_has_initialised_a_cluster() -> None:
+def test_voter_recovery_changes_the_incarnation_unless_the_node_initialised_a_cluster() -> None:
     before = DurableState("old")
     lost = replace(before, ballots=Ballots(recovery=Recovery()))
     assert fenced_off(before, lost, lambda: 0.5).incarnation != "old"
@@ -201,7 +201,7 @@ def test_a_full_or_read_only_disk_raises_an_error_with_advice(
             StateDirectory(tmp_path)
 
 
-def test_leaving_deletes_the_state_and_the_machine_returns_with_a_new_identity(tmp_path: Path) -> None:
+def test_a_machine_gets_a_new_identity_after_it_leaves(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "state")
     before = state.identity().peer_id
     election = state.election(NETWORK, "kairos")

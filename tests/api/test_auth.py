@@ -63,7 +63,7 @@ WRITES = [(each.method, each.path) for each in app.route_table(load_plugins()) i
 
 
 @pytest.mark.parametrize(("method", "path"), [*WRITES, ("GET", "/api/v1/kubeconfig"), ("HEAD", "/api/v1/kubeconfig")])
-def test_a_write_or_a_secret_needs_the_token_over_tcp(agent: ServedNode, method: str, path: str) -> None:
+def test_writing_or_reading_secrets_over_tcp_requires_the_api_token(agent: ServedNode, method: str, path: str) -> None:
     agent.control.config = "secret"
     before = json.dumps(agent.control.buckets)
     for authorization in (None, "", "Bearer", "Bearer x", f"Basic {agent.token}", f"Bearer {agent.token}x", "Bearer é"):
@@ -85,7 +85,7 @@ def test_a_write_with_the_token_succeeds_over_tcp(agent: ServedNode) -> None:
 
 @pytest.mark.parametrize(("user", "prefix"), [(0, "sudo "), (1000, "")])
 @pytest.mark.parametrize("directory", ["own", "it's $HOME; *", "-n"])
-def test_the_refusal_has_a_command_that_prints_the_token_from_any_directory(
+def test_an_authentication_error_suggests_a_command_that_prints_the_api_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, directory: str, user: int, prefix: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -102,14 +102,14 @@ def test_proxy_headers_do_not_bypass_the_token_check(shared_agent: ServedNode) -
         assert shared_agent.ask("GET", "/api/v1/kubeconfig", headers={name: "127.0.0.1"}, tcp=True).status == 401
 
 
-def test_the_token_is_new_at_each_start_and_hidden_in_repr(tmp_path: Path) -> None:
+def test_each_server_start_generates_a_new_api_token(tmp_path: Path) -> None:
     first, second = make_guard(tmp_path, "127.0.0.1", ()), make_guard(tmp_path, "127.0.0.1", ())
     assert first.token != second.token
     assert len(first.token) >= 43
     assert first.token not in repr(first)
 
 
-def test_beyond_loopback_reading_needs_the_token_too() -> None:
+def test_reading_requires_the_api_token_on_a_non_loopback_listener() -> None:
     operation = Route("GET", "/x", None, "")  # type: ignore[arg-type]
     for address, is_open in (("127.0.0.1", True), ("::1", True), ("0.0.0.0", False), ("192.0.2.1", False)):
         guard = make_guard(Path("t"), address, ())
@@ -128,7 +128,7 @@ def test_configured_names_and_the_bound_address_are_accepted_as_hosts() -> None:
 
 
 @pytest.mark.parametrize("bound_to", ["0.0.0.0", "::"])
-def test_a_wildcard_listener_accepts_any_ip_address_as_host_but_no_foreign_name(bound_to: str) -> None:
+def test_a_wildcard_listener_accepts_any_ip_address_in_the_host_header(bound_to: str) -> None:
     guard = make_guard(Path("t"), bound_to, ())
     for host in ("192.0.2.1:8080", "[fd00::1]:8080", "localhost"):
         guard.check_origin(Headers({"host": host}))
@@ -141,7 +141,7 @@ def test_a_wildcard_listener_accepts_any_ip_address_as_host_but_no_foreign_name(
     ("header", "name"),
     [("a:80", "a"), ("A", "a"), ("[::1]:80", "[::1]"), ("[::1]", "[::1]"), ("a:", "a"), ("a:b", "a:b"), ("", "")],
 )
-def test_host_name_strips_the_port_from_a_host_header(header: str, name: str) -> None:
+def test_the_port_is_stripped_from_a_host_header(header: str, name: str) -> None:
     assert host_name(header) == name
 
 

@@ -38,12 +38,12 @@ def test_each_endpoint_format_is_parsed(text: str, shown: str) -> None:
     "text",
     ["", "unix://", "unix://x", "https://a:1", "ftp://a", "http://", "a:b", "a:70000", "http://a/api", "http://u@a"],
 )
-def test_an_invalid_endpoint_is_refused_with_the_valid_formats(text: str) -> None:
+def test_the_error_for_an_invalid_endpoint_lists_the_valid_formats(text: str) -> None:
     with pytest.raises(ConfigError, match="write unix:///PATH or http://HOST:PORT"):
         Endpoint.parse(text)
 
 
-def test_the_api_flag_overrides_the_environment_which_overrides_the_defaults() -> None:
+def test_the_api_flag_takes_precedence_over_the_environment_and_the_defaults() -> None:
     environment = {"KAIROS_API": "a:1", "EDGEVPN_API": "b:2"}
     assert [str(each) for each in find_endpoints("c:3", environment)] == ["http://c:3"]
     assert [str(each) for each in find_endpoints(None, environment)] == ["http://a:1"]
@@ -77,7 +77,7 @@ def test_the_client_falls_back_to_tcp_with_the_token_if_the_socket_is_missing(de
     assert "b" not in defaults.control.buckets
 
 
-def test_without_the_token_file_the_refusal_says_where_the_token_is(
+def test_an_authentication_error_says_where_to_find_the_api_token(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_module, "TOKEN_FILE", "/nonexistent")

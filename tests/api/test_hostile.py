@@ -44,7 +44,7 @@ def test_no_request_causes_an_internal_server_error(
 
 @SETTINGS
 @given(st.binary(max_size=400))
-def test_any_bytes_leave_the_server_alive(shared_agent: ServedNode, data: bytes) -> None:
+def test_the_api_server_survives_arbitrary_bytes_from_a_client(shared_agent: ServedNode, data: bytes) -> None:
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(shared_agent.listen.socket))
         client.sendall(data)
@@ -53,7 +53,7 @@ def test_any_bytes_leave_the_server_alive(shared_agent: ServedNode, data: bytes)
 
 @SETTINGS
 @given(st.binary(max_size=60))
-def test_a_valid_request_followed_by_any_bytes_is_answered(shared_agent: ServedNode, data: bytes) -> None:
+def test_a_valid_request_is_answered_even_if_garbage_follows_it(shared_agent: ServedNode, data: bytes) -> None:
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(shared_agent.listen.socket))
         client.sendall(b"GET /api/summary HTTP/1.1\r\nHost: x\r\n\r\n" + data)
@@ -70,7 +70,7 @@ def test_parsed_json_survives_a_round_trip(value: Any) -> None:
 
 
 @given(st.text() | st.binary())
-def test_parse_json_raises_only_value_error(text: str | bytes) -> None:
+def test_parsing_invalid_json_raises_only_value_error(text: str | bytes) -> None:
     with contextlib.suppress(ValueError):  # the only allowed exception
         format_json(parse_json(text)).encode("ascii")
 

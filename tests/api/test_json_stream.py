@@ -54,7 +54,7 @@ def test_streamed_tables_are_valid_json_for_any_keys_and_values() -> None:
 
 
 @pytest.mark.parametrize("tcp", [False, True])
-def test_a_large_ledger_arrives_whole(agent: ServedNode, tcp: bool) -> None:
+def test_the_api_returns_a_large_ledger_completely(agent: ServedNode, tcp: bool) -> None:
     buckets = fill(agent, 1)
     answer = agent.ask("GET", "/api/v1/ledger", tcp=tcp)
     assert answer.json == buckets
@@ -118,7 +118,9 @@ def test_the_event_stream_limit_leaves_connections_for_other_requests(agent: Ser
         assert agent.ask("GET", "/api/v1/status", tcp=True).status == 200
 
 
-def test_a_busy_response_closes_the_connection(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_server_closes_the_connection_after_a_busy_response(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(concurrency, "STREAMS", 0)
     with ExitStack() as stack:
         (client,) = readers(agent, stack, 1, EVENTS)

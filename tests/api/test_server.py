@@ -35,13 +35,13 @@ async def test_the_socket_and_token_file_have_mode_0600_under_any_umask(tmp_path
     assert list((tmp_path / "run").iterdir()) == []
 
 
-async def test_without_tcp_there_is_no_token_and_no_port(tmp_path: Path) -> None:
+async def test_a_server_without_a_tcp_listener_creates_no_api_token(tmp_path: Path) -> None:
     async with serving(FakeControl(), _listen(tmp_path, tcp=False)) as served:
         assert served.port is None
         assert not (tmp_path / "run" / "api.token").exists()
 
 
-async def test_a_stale_socket_is_replaced_and_a_live_one_is_not(tmp_path: Path) -> None:
+async def test_the_server_replaces_a_socket_file_only_if_it_is_stale(tmp_path: Path) -> None:
     path = tmp_path / "run" / "api.sock"
     path.parent.mkdir()
     with socket.socket(socket.AF_UNIX) as stale:
@@ -61,7 +61,7 @@ async def test_a_regular_file_at_the_socket_path_is_not_replaced(tmp_path: Path)
     assert path.read_text() == "mine"
 
 
-async def test_a_port_in_use_is_an_error_that_leaves_no_socket(tmp_path: Path) -> None:
+async def test_a_port_conflict_fails_the_start_and_leaves_no_socket_file(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         listen = Listen(tmp_path / "api.sock", ("127.0.0.1", port), tmp_path / "token")
@@ -92,7 +92,7 @@ async def test_shutdown_does_not_remove_the_socket_of_another_agent(tmp_path: Pa
     other.close()
 
 
-async def test_the_agent_keeps_its_signal_handlers(tmp_path: Path) -> None:
+async def test_the_api_server_does_not_replace_the_agents_signal_handlers(tmp_path: Path) -> None:
     seen = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGTERM, seen.set)
@@ -132,7 +132,7 @@ async def test_shutdown_closes_streams_and_idle_connections_and_leaves_no_task(
         writer.close()
 
 
-async def test_an_error_inside_the_context_stops_the_server_and_propagates(tmp_path: Path) -> None:
+async def test_an_exception_in_the_with_block_stops_the_server_and_propagates(tmp_path: Path) -> None:
     with pytest.raises(LookupError):
         async with serving(FakeControl(), _listen(tmp_path)):
             raise LookupError

@@ -13,7 +13,7 @@ from kairos_testing.control import FakeControl
 from kairos_testing.served import ServedNode
 
 
-def test_the_event_stream_has_every_later_change_in_order(agent: ServedNode) -> None:
+def test_the_event_stream_delivers_new_ledger_changes_in_order(agent: ServedNode) -> None:
     changes = ApiClient(agent.unix, {}).changes()
     _await_watchers(agent, 0)
     first = _next_after(agent, changes, b'{"a":"x\\n\\ndata: forged"}')
@@ -26,7 +26,7 @@ def test_the_event_stream_has_every_later_change_in_order(agent: ServedNode) -> 
     _await_watchers(agent, 0)
 
 
-def test_a_stream_of_one_bucket_has_only_its_changes(agent: ServedNode) -> None:
+def test_an_event_stream_can_be_filtered_to_one_bucket(agent: ServedNode) -> None:
     changes = ApiClient(agent.tcp, {}).changes("a/ b")
     reader = _start(changes)
     _await_watchers(agent, 1)

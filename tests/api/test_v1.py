@@ -28,7 +28,7 @@ def names(described: Any) -> set[str]:
     return {each.name for each in dataclasses.fields(described)}
 
 
-def test_the_status_has_each_field_of_a_node_status(agent: ServedNode) -> None:
+def test_the_status_response_contains_every_node_status_field(agent: ServedNode) -> None:
     status = agent.get("/api/v1/status")
     assert set(status) == names(StatusShape) == names(NodeStatus)
     assert set(status["me"]) == names(MachineShape) == names(MachineStatus)
@@ -43,7 +43,7 @@ def test_the_machines_and_plugins_routes_match_the_status(agent: ServedNode) -> 
     assert agent.get("/api/v1/plugins") == status["plugins"] != []
 
 
-def test_an_entry_is_written_read_and_deleted_with_its_type(agent: ServedNode) -> None:
+def test_the_api_writes_reads_and_deletes_a_typed_ledger_entry(agent: ServedNode) -> None:
     value = {"a": [1, 2.5, None, True, "é"], "b": {}}
     put = agent.ask("PUT", "/api/v1/ledger/b/k%2F1", json.dumps(value).encode())
     assert (put.status, put.json) == (200, {"bucket": "b", "key": "k/1", "value": value})
@@ -55,7 +55,7 @@ def test_an_entry_is_written_read_and_deleted_with_its_type(agent: ServedNode) -
     assert agent.ask("GET", "/api/v1/ledger/b/k%2F1").code == "no_entry"
 
 
-def test_a_missing_resource_is_a_typed_404(agent: ServedNode) -> None:
+def test_a_missing_resource_returns_404_with_an_error_code(agent: ServedNode) -> None:
     for path, code in (
         ("/api/v1/ledger/none", "no_bucket"),
         ("/api/v1/ledger/none/key", "no_entry"),
@@ -90,7 +90,7 @@ def test_an_unsupported_method_gets_405_with_the_allowed_methods(agent: ServedNo
         b"[" * (MAX_DEPTH + 2) + b"]" * (MAX_DEPTH + 2),
     ],
 )
-def test_a_body_that_the_ledger_cannot_hold_is_a_bad_request(agent: ServedNode, body: bytes) -> None:
+def test_writing_a_value_that_the_ledger_cannot_store_returns_400(agent: ServedNode, body: bytes) -> None:
     answer = agent.ask("PUT", "/api/v1/ledger/b/k", body)
     assert (answer.status, answer.code) == (400, "bad_body")
     assert "b" not in agent.control.buckets
@@ -161,7 +161,7 @@ def test_an_invalid_role_is_a_bad_request_that_lists_the_roles(agent: ServedNode
     assert "master/clusterinit" in answer.json["error"]["message"]
 
 
-def test_the_kubeconfig_is_yaml_and_its_absence_a_404_with_the_reason(agent: ServedNode) -> None:
+def test_the_kubeconfig_route_returns_yaml_or_404_with_the_reason(agent: ServedNode) -> None:
     missing = agent.ask("GET", "/api/v1/kubeconfig")
     assert (missing.status, missing.code) == (404, "no_kubeconfig")
     assert "no master is ready" in missing.json["error"]["message"]
@@ -195,7 +195,7 @@ def test_the_kubeconfig_parameter_direct_must_be_true_or_false(shared_agent: Ser
     assert shared_agent.ask("GET", "/api/v1/kubeconfig?direct=yes").code == "bad_query"
 
 
-def test_the_openapi_document_has_each_route_and_its_references_resolve(agent: ServedNode) -> None:
+def test_the_openapi_document_describes_every_route(agent: ServedNode) -> None:
     document = agent.get("/api/v1/openapi.json")
     routes = {(method.upper(), path) for path, methods in document["paths"].items() for method in methods}
     assert routes == {(operation.method, operation.path) for operation in OPERATIONS}
@@ -219,7 +219,7 @@ def test_every_response_has_a_date_header_and_is_not_cached(agent: ServedNode) -
         assert headers["date"].endswith("GMT")
 
 
-def test_head_has_the_headers_of_get_and_no_body(agent: ServedNode) -> None:
+def test_a_head_request_returns_the_get_headers_without_a_body(agent: ServedNode) -> None:
     for path in ("/api/v1/status", "/api/v1/events"):
         answer = agent.ask("HEAD", path)
         assert (answer.status, answer.body) == (200, b"")
@@ -250,7 +250,7 @@ def test_the_doctor_route_returns_each_finding(agent: ServedNode) -> None:
     ]
 
 
-def test_a_new_generation_is_refused_with_the_reason_unless_forced(agent: ServedNode) -> None:
+def test_the_api_refuses_an_unsafe_new_cluster_generation_unless_forced(agent: ServedNode) -> None:
     path = "/api/v1/cluster/new-generation"
     agent.control.refusal = ControlError("the cluster lives")
     refused = agent.ask("POST", path, b'{"force": false}')
@@ -260,7 +260,7 @@ def test_a_new_generation_is_refused_with_the_reason_unless_forced(agent: Served
         assert agent.ask("POST", path, body).code == "bad_body"
 
 
-def test_a_cluster_is_adopted_by_its_name(agent: ServedNode) -> None:
+def test_the_adopt_route_selects_a_cluster_by_name(agent: ServedNode) -> None:
     assert agent.ask("POST", "/api/v1/cluster/adopt", b'{"cluster_id": "k-2"}').json == {"cluster_id": "k-2"}
     assert agent.control.adopted == ["k-2"]
     assert agent.ask("POST", "/api/v1/cluster/adopt", b"{}").code == "bad_body"
@@ -277,7 +277,7 @@ def test_the_leave_route_is_graceful_unless_forced(agent: ServedNode) -> None:
     assert agent.ask("POST", "/api/v1/leave", b"{}").status == 409
 
 
-def test_a_network_reports_its_state_and_accepts_requests(agent: ServedNode) -> None:
+def test_the_network_routes_return_plugin_state_and_pass_on_requests(agent: ServedNode) -> None:
     assert agent.get("/api/v1/networks/vpn") == {"peers": 2, "interface": "kairos0"}
     assert agent.ask("GET", "/api/v1/networks/none").code == "no_network"
     agent.control.answer = {"done": True}
@@ -294,7 +294,7 @@ def test_a_network_request_must_be_a_json_object(agent: ServedNode, body: bytes)
     assert not agent.control.orders
 
 
-def test_a_request_that_a_network_refuses_gets_409(agent: ServedNode) -> None:
+def test_the_api_returns_409_when_a_network_plugin_refuses_a_request(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("the name is taken")
     answer = agent.ask("POST", "/api/v1/networks/vpn", b"{}")
     assert (answer.status, answer.code) == (409, "refused")

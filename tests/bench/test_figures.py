@@ -35,13 +35,13 @@ def sample(bench: Any, scale: float) -> Any:
     )
 
 
-def test_a_quantile_is_one_of_the_values_and_infinite_when_there_are_none(bench: Any) -> None:
+def test_quantile_returns_an_input_value_or_infinity_for_empty_input(bench: Any) -> None:
     assert bench.figures.quantile([3.0, 1.0, 2.0], 0.5) == 2.0
     assert bench.figures.quantile([1.0], 0.99) == 1.0
     assert bench.figures.quantile([], 0.5) == float("inf")
 
 
-def test_results_are_medians_over_rounds_and_the_worst_case_is_reported_too(bench: Any) -> None:
+def test_the_report_has_the_median_and_the_worst_case_of_all_rounds(bench: Any) -> None:
     rounds = [sample(bench, scale) for scale in (1.0, 2.0, 30.0)]
     assert bench.figures.figures_of(rounds)["join"] == 2.0
     assert bench.figures.figures_of(rounds)["delivery_p99"] == 200.0

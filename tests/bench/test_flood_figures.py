@@ -92,7 +92,7 @@ def test_ratios_compare_the_flood_with_each_condition_of_the_same_round(bench: A
 
 
 @pytest.mark.parametrize(("flood", "met"), [(2.8, True), (2.79, False)])
-def test_the_throughput_limit_is_checked_against_the_quiet_run_and_not_the_control(
+def test_flood_throughput_is_compared_with_the_run_without_any_flood_traffic(
     bench: Any, flood: float, met: bool
 ) -> None:
     found = verdicts(document(bench, one_round(bench, quiet=4.0, control=1.0, flood=flood)))
@@ -106,7 +106,7 @@ def test_the_throughput_limit_is_checked_against_the_quiet_run_and_not_the_contr
 @pytest.mark.parametrize(
     ("oldest", "renewal", "met"), [(121.0, True, True), (141.0, True, False), (None, True, False), (None, False, None)]
 )
-def test_a_session_renewal_is_judged_by_the_sessions_age(
+def test_the_session_renewal_check_uses_the_age_of_the_session(
     bench: Any, oldest: float | None, renewal: bool, met: bool | None
 ) -> None:
     found = document(bench, one_round(bench, quiet=1.0, control=1.0, flood=1.0), oldest=oldest, renewal=renewal)

@@ -19,7 +19,7 @@ def mesh(monkeypatch: pytest.MonkeyPatch) -> Any:
     return mesh
 
 
-def test_memory_per_peer_is_the_growth_of_the_first_agents_divided_by_the_new_peers(mesh: Any) -> None:
+def test_memory_per_peer_is_memory_growth_divided_by_added_peers(mesh: Any) -> None:
     few = [mesh.Memory(50_000_000, 28_000_000, 20_000_000, 9_000_000)] * 2
     many = [mesh.Memory(54_000_000, 28_400_000, 24_000_000, 9_160_000)] * 2
     others = [mesh.Memory(99_000_000, 99_000_000, 99_000_000, 99_000_000)]

@@ -51,7 +51,7 @@ def test_each_soak_limit_can_fail_independently(soak: Any, change: dict[str, Any
     assert bound in found
 
 
-def test_only_long_gaps_are_recorded_with_their_start_time(soak: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_long_traffic_gaps_are_recorded_with_their_start_time(soak: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(now=100.0)
     fake = SimpleNamespace(monotonic=lambda: clock.now, time=lambda: 5000.0 + clock.now)
     monkeypatch.setattr(soak.pulse, "time", fake)

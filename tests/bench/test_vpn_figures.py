@@ -104,7 +104,7 @@ def test_ratios_are_computed_per_round_before_the_median_is_taken(bench: Any) ->
     assert bench.figures.ratios(found) == {"bare": {"tcp1": 0.5}}
 
 
-def test_round_trip_values_exclude_the_bare_link_but_their_ratios_include_it(bench: Any) -> None:
+def test_the_link_latency_is_subtracted_from_round_trip_times_but_not_from_ratios(bench: Any) -> None:
     found = rounds(bench, {"ours": {"rtt": 80.0}, "bare": {"rtt": 10.0}, "wireguard-go": {"rtt": 100.0}})
     assert bench.figures.values(found) == {"ours": {"rtt": 70.0}, "bare": {"rtt": 10.0}, "wireguard-go": {"rtt": 90.0}}
     assert bench.figures.ratios(found)["wireguard-go"] == {"rtt": 0.8}
@@ -141,7 +141,7 @@ def test_an_unmeasured_target_is_neither_met_nor_missed(bench: Any) -> None:
     assert set(verdicts(bench, {"nebula": {"tcp1": 99.0}}).values()) == {None}
 
 
-def test_the_wire_profile_has_its_own_target(bench: Any) -> None:
+def test_the_wire_profile_has_its_own_performance_target(bench: Any) -> None:
     assert verdicts(bench, {"bare": {"tcp1": 0.45}}, "wire")["tcp1 >= 0.45 x bare"] is True
     assert verdicts(bench, {"bare": {"tcp1": 0.44}}, "wire")["tcp1 >= 0.45 x bare"] is False
 
@@ -156,7 +156,7 @@ def test_with_packet_loss_meeting_one_of_two_targets_is_enough(
     assert list(verdicts(bench, found, "wire", 1.0).values()) == [met]
 
 
-def test_other_loss_rates_have_no_target(bench: Any) -> None:
+def test_unlisted_loss_rates_have_no_performance_target(bench: Any) -> None:
     assert verdicts(bench, {"bare": {"tcp1": 1.0}}, "wire", 0.1) == {}
 
 
@@ -197,7 +197,7 @@ def test_an_unknown_test_name_is_rejected_with_the_valid_names(bench: Any) -> No
         bench.vpn.words(list(bench.trials.TESTS))(None, None, "tcp1,tcp9")
 
 
-def test_a_version_is_better_with_higher_throughput_or_lower_round_trip_time(bench: Any) -> None:
+def test_version_comparison_prefers_higher_throughput_and_lower_round_trip_time(bench: Any) -> None:
     import vpn_pairs
 
     found = rounds(

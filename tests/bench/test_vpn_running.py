@@ -40,7 +40,7 @@ def test_one_round_reports_results_for_the_vpn_and_the_bare_link(tmp_path: Path)
 
 
 @pytest.mark.thorough
-def test_a_benchmark_that_is_interrupted_leaves_nothing_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_benchmark_cleans_up_after_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(BENCH))
     from tunnels.tunnel import descendants
 
@@ -93,7 +93,7 @@ def test_a_short_soak_with_packet_loss_completes_and_reports_its_counters(tmp_pa
 
 
 @pytest.mark.thorough
-def test_a_short_flood_reaches_the_target_and_the_control_does_not(tmp_path: Path) -> None:
+def test_flood_packets_reach_the_vpn_and_control_packets_do_not(tmp_path: Path) -> None:
     file = tmp_path / "flood.json"
     words = ("--rounds", "1", "--seconds", "1", "--rate", "1000", "--no-renewal", "--json", str(file))
     done = subprocess.run(

@@ -77,7 +77,7 @@ async def test_the_wire_profile_segments_large_buffers(bench: Any) -> None:
         assert found["generic-receive-offload"] == "on"
 
 
-async def test_a_machine_that_roams_is_reached_at_its_new_address_only(bench: Any) -> None:
+async def test_a_machine_is_reachable_only_at_its_new_address_after_roaming(bench: Any) -> None:
     bed = await bench.testbed.lay(bench.lab, "wire", lossy=True)
     await bench.testbed.roam(bed.two, 2, 102)
     assert (await bed.one.run("ping", "-n", "-c1", "-W1", "192.168.77.102")).code == 0

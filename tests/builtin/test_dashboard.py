@@ -25,7 +25,7 @@ def test_the_dashboard_has_a_strict_content_security_policy(agent: ServedNode) -
 
 
 @pytest.mark.parametrize("file", sorted(WEB.iterdir()), ids=lambda file: file.name)
-def test_each_file_is_served_and_refers_only_to_existing_local_files(agent: ServedNode, file: Path) -> None:
+def test_every_dashboard_file_refers_only_to_existing_local_files(agent: ServedNode, file: Path) -> None:
     text = file.read_text()
     named = re.findall(r"""(?:from|src=|href=) ?"(?:\./)?([a-z]+\.(?:js|css))\"""", text)
     assert all((WEB / name).is_file() for name in named)

@@ -29,7 +29,7 @@ def test_the_summary_counts_machines_services_and_entries(agent: ServedNode) -> 
     }
 
 
-def test_a_machine_has_edgevpns_fields_and_its_real_connection_state(agent: ServedNode) -> None:
+def test_the_machines_route_returns_edgevpn_fields_and_the_real_connection_state(agent: ServedNode) -> None:
     machines = agent.get("/api/machines")
     assert machines[1] == {
         "PeerID": TWO,
@@ -51,7 +51,7 @@ def test_architectures_are_reported_with_their_go_names(agent: ServedNode, ours:
     assert agent.get("/api/machines")[0]["Arch"] == theirs
 
 
-def test_nodes_lists_live_nodes_and_peerstore_lists_all(agent: ServedNode) -> None:
+def test_the_nodes_route_lists_live_nodes_and_the_peerstore_route_lists_all(agent: ServedNode) -> None:
     assert agent.get("/api/nodes") == [{"ID": ONE, "Online": True}, {"ID": TWO, "Online": True}]
     assert agent.get("/api/peerstore")[2] == {"ID": THREE, "Online": False}
 
@@ -63,13 +63,13 @@ def test_the_ledger_gives_each_value_as_json_text(agent: ServedNode) -> None:
     assert agent.get("/api/ledger/role/node-2") == '"worker"'
 
 
-def test_an_unknown_bucket_is_null_and_an_unknown_key_is_empty_both_with_200(agent: ServedNode) -> None:
+def test_reading_an_unknown_bucket_or_key_returns_200_with_an_empty_result(agent: ServedNode) -> None:
     assert agent.get("/api/ledger/none") is None
     assert agent.get("/api/ledger/none/key") == ""
     assert agent.get("/api/ledger/role/none") == ""
 
 
-def test_a_put_takes_the_value_from_the_path_and_a_delete_removes_it(agent: ServedNode) -> None:
+def test_put_and_delete_requests_set_and_remove_a_ledger_value(agent: ServedNode) -> None:
     assert agent.ask("PUT", "/api/ledger/b/k/InYi").json == {"State": "Announcing"}
     assert agent.control.buckets["values"] == {"buckets/b/k": "InYi"}, (
         "a real node lets clients write to no other bucket"
@@ -79,7 +79,7 @@ def test_a_put_takes_the_value_from_the_path_and_a_delete_removes_it(agent: Serv
     assert "values" not in agent.control.buckets
 
 
-def test_a_slash_inside_a_segment_is_not_a_separator(agent: ServedNode) -> None:
+def test_a_slash_inside_a_url_path_segment_is_not_a_separator(agent: ServedNode) -> None:
     assert agent.ask("PUT", "/api/ledger/a%2Fb/c%2Fd/e%2Ff%20g").status == 200
     assert agent.get("/api/ledger")["a/b"] == {"c/d": '"e/f g"'}
     assert agent.get("/api/ledger/a") is None
@@ -153,7 +153,7 @@ def test_an_invalid_dns_record_is_a_bad_request(agent: ServedNode, body: bytes) 
     assert (answer.status, answer.code) == (400, "bad_body")
 
 
-def test_the_block_holds_the_ledger_and_its_hash(agent: ServedNode) -> None:
+def test_the_block_response_contains_the_ledger_and_its_hash(agent: ServedNode) -> None:
     block = agent.get("/api/blockchain")
     assert list(block) == ["Index", "Timestamp", "Storage", "Hash", "PrevHash"]
     assert block["Storage"] == {"role": {"node-2": '"worker"'}}

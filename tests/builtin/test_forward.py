@@ -122,11 +122,11 @@ async def expect_refusal(rig: Rig, reason: str) -> None:
 
 @pytest.mark.parametrize("size", [0, 1, 2 * MAX_WINDOW + 1])
 @pytest.mark.parametrize("order", [1, -1])
-async def test_either_end_may_close_its_half_and_still_gets_the_whole_answer(rig, size, order):
+async def test_a_half_closed_connection_still_receives_the_whole_response(rig, size, order):
     await exchange(*(await rig.pair())[::order], random.Random(1).randbytes(size))
 
 
-async def test_only_the_listed_ports_are_forwarded_and_both_outcomes_are_logged_once(rig, caplog):
+async def test_only_the_allowed_ports_are_forwarded(rig, caplog):
     caplog.set_level("INFO", access_log.logger.name)
     rig.target._ports = PortRanges.parse([f"1-{rig.port - 1}"])
     await expect_reset(rig.connect(), rig.connect())
@@ -156,7 +156,7 @@ async def test_an_older_caller_treats_unknown_refusal_reasons_as_refusals(rig, m
     await expect_refusal(rig, "the machine refuses to forward")
 
 
-def test_the_log_of_forwards_is_bounded_for_each_caller_and_for_all(caplog):
+def test_forward_logging_is_limited_per_caller_and_in_total(caplog):
     log = access_log.AccessLog()
     for number in range(30):
         for port in range(1, 50):
@@ -168,7 +168,7 @@ def test_the_log_of_forwards_is_bounded_for_each_caller_and_for_all(caplog):
     assert caplog.messages[-1] == f"forward from 'laptop' ({NODE.peer}) to port 22: refused (busy)"
 
 
-async def test_a_forward_stays_with_its_machine_when_another_takes_the_name(rig):
+async def test_a_forward_keeps_its_target_when_another_machine_takes_the_same_name(rig):
     (original,) = rig.members
     for absent in ([replace(original, alive=False)], []):
         rig.members = [*absent, NAMESAKE]
@@ -225,7 +225,7 @@ async def test_a_connection_over_the_limit_is_refused_until_a_slot_is_free(rig, 
     await exchange(*await rig.pair())
 
 
-async def test_forwards_have_their_own_limit_and_use_no_session_slot(rig, monkeypatch):
+async def test_forwarded_connections_do_not_count_against_the_gossip_session_limit(rig, monkeypatch):
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 1)
     monkeypatch.setattr(server, "MAX_CALLERS", 1)
     await expect_refusal(rig, "too many forwarded")
@@ -237,7 +237,7 @@ async def test_a_peer_without_forwarding_support_is_reported_as_too_old(rig, mon
     assert rig.node.drops["unknown_kind"]
 
 
-async def test_a_node_without_the_plugin_refuses_with_the_released_frame(rig):
+async def test_a_node_without_the_forward_plugin_sends_a_backward_compatible_refusal(rig):
     rig.node.sessions._serve = PeerServices({}, RigHost(rig.node, rig)).serve
     await expect_refusal(rig, "accepts no forwards.*enable its plugin")
     stream = await rig.laptop.sessions.open(rig.node.id)
@@ -280,11 +280,11 @@ async def test_an_invalid_frame_closes_only_its_stream_and_is_counted(rig, world
 
 
 @pytest.mark.parametrize("name", ["node", "NODE.kairos", VPN, str(NODE.peer)])
-def test_a_live_machine_is_found_by_name_address_or_peer_id_despite_a_dead_namesake(name):
+def test_target_lookup_finds_a_live_machine_even_if_a_dead_one_has_its_name(name):
     assert find_machine(name, [replace(NAMESAKE, alive=False), NODE]) == NODE.peer
 
 
-def test_an_address_or_peer_id_wins_over_a_machine_that_uses_it_as_its_name():
+def test_target_lookup_prefers_addresses_and_peer_ids_over_machine_names():
     for name in (VPN, str(NODE.peer)):
         assert find_machine(name, [replace(NAMESAKE, name=name), NODE]) == NODE.peer
 
@@ -300,6 +300,6 @@ def test_an_address_or_peer_id_wins_over_a_machine_that_uses_it_as_its_name():
         ([replace(NODE, name="x")] * 300, "one of ('x', ){8}…$"),
     ],
 )
-def test_the_error_explains_why_a_machine_cannot_be_used(members, message):
+def test_the_error_explains_why_a_machine_cannot_be_a_forward_target(members, message):
     with pytest.raises(TransportError, match=message):
         find_machine("node", members)

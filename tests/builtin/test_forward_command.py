@@ -46,7 +46,7 @@ def test_a_missing_token_or_a_used_port_is_reported_before_joining() -> None:
         assert "Address already in use. Choose a free port" in run(f"db:{taken.getsockname()[1]}").stderr
 
 
-def test_the_manifest_runs_the_same_forward_and_has_the_token_only_in_its_secret(tmp_path: Path) -> None:
+def test_the_generated_manifest_contains_the_token_only_in_its_secret(tmp_path: Path) -> None:
     file, node = tmp_path / "kairos.yaml", "-a\n---\n{b} #"
     file.write_text(f"p2p: {{network_token: {TOKEN}, relays: ['192.0.2.2:443']}}\nk3s: {{env: {{A: hidden}}}}\n")
     flags = f"-c {file} --manifest --image x:1 --name db --listen 80 --peer 192.0.2.1:7373 --bootstrap 192.0.2.3:1"

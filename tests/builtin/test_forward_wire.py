@@ -11,7 +11,7 @@ from kairos_core.errors import ProtocolError
 
 @seed(1)
 @given(st.integers(0, 7), st.binary(max_size=12) | st.binary(min_size=8, max_size=8))
-def test_any_bytes_are_either_refused_or_survive_a_round_trip_as_a_frame(kind: int, rest: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_or_decode_to_a_valid_frame(kind: int, rest: bytes) -> None:
     message = bytes([kind]) + rest
     try:
         frame = decode_frame(message)
@@ -23,5 +23,5 @@ def test_any_bytes_are_either_refused_or_survive_a_round_trip_as_a_frame(kind: i
         assert encode_control(frame.kind, frame.channel, frame.number) == message
 
 
-def test_512_channels_that_stall_one_after_the_other_hold_under_100_mib() -> None:
+def test_buffers_for_512_stalled_channels_stay_under_100_mib() -> None:
     assert sum(window_among(count) for count in range(1, 513)) < 100 << 20

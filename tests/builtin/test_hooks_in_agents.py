@@ -72,7 +72,7 @@ def start(stack, directory, name, p2p, api):
 
 
 @pytest.mark.system
-def test_built_in_plugins_can_be_disabled_and_an_outside_plugin_adds_a_route_and_a_service(install, tmp_path):
+def test_an_agent_runs_a_third_party_plugin_with_built_in_plugins_disabled(install, tmp_path):
     install("acme-greeter", PLUGIN)
     port, api = free_port(), f"127.0.0.1:{free_port()}"
     with ExitStack() as stack:
@@ -119,6 +119,6 @@ def test_a_plugin_cannot_replace_a_route_of_the_core_or_of_another_plugin(caplog
 
 
 @pytest.mark.parametrize("route", ["/text", Route("GET", "relative", print, "")])
-def test_an_invalid_route_is_an_error_that_names_its_plugin(route):
+def test_the_error_for_an_invalid_route_names_the_plugin(route):
     with pytest.raises(PluginError, match="the route list 'acme' contains"):
         route_table(registry(acme=[route]))

@@ -37,7 +37,7 @@ def test_the_headline_is_the_first_part_of_the_health_summary(headline: str, bet
     assert judged(headline + between + detail)["verdict"] == {"mood": "wrong", "headline": headline, "detail": detail}
 
 
-def test_a_remedy_is_shown_once_and_errors_come_before_notes() -> None:
+def test_the_overview_lists_errors_first_and_each_remedy_once() -> None:
     full = Finding("disk", Severity.WRONG, "the disk is full", "make room")
     note, clock = Finding("n", Severity.NOTE, "slow"), Finding("clock", Severity.WRONG, "late", "on b: kairos doctor")
     steps = judged(full.message, full.remedy, note, full, clock)["todo"]
@@ -53,7 +53,7 @@ def test_text_with_shell_metacharacters_is_not_shown_as_a_command(name: str) -> 
     assert judged("two clusters", f"kairos cluster adopt {name}")["todo"][0]["command"] == ""
 
 
-def test_only_live_machines_count_as_tunnels_and_duplicate_names_get_distinct_labels() -> None:
+def test_the_overview_counts_tunnels_only_to_live_machines() -> None:
     control = FakeControl()
     control.change(machines=tuple(replace(each, name="same") for each in control.node.machines))
     members = [{"peer": TWO, "state": "up", "path": "relay b"}, {"peer": THREE, "state": "waiting"}, "odd"]
@@ -64,7 +64,7 @@ def test_only_live_machines_count_as_tunnels_and_duplicate_names_get_distinct_la
     assert len({each["label"] for each in shown["machines"].values()}) == 3
 
 
-async def test_the_stream_sends_the_whole_overview_then_changes_then_heartbeats(
+async def test_the_stream_sends_the_full_overview_first_and_then_only_updates(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for name in ("SAMPLE_INTERVAL", "SAMPLE_RESTS", "HEARTBEAT"):
@@ -80,7 +80,9 @@ async def test_the_stream_sends_the_whole_overview_then_changes_then_heartbeats(
         assert await anext(events) == b"event: overview\ndata: {}\n\n"
 
 
-async def test_clients_share_one_sample_until_the_last_disconnects(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dashboard_clients_share_one_status_sample_while_any_is_connected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(overview_feed, "SAMPLE_INTERVAL", 3600)
     control, feed = FakeControl(), overview_feed.overview_events
     async with aclosing(feed(control)) as one, aclosing(feed(control)) as other:
@@ -91,7 +93,7 @@ async def test_clients_share_one_sample_until_the_last_disconnects(monkeypatch: 
         assert await anext(later) != first
 
 
-def test_another_site_can_neither_read_the_overview_nor_remove_a_machine(agent: ServedNode) -> None:
+def test_another_website_cannot_read_the_overview_or_remove_a_machine(agent: ServedNode) -> None:
     leave, foreign = "/api/v1/machines/node-2/leave", {"Origin": "http://other.example"}
     assert agent.ask("GET", "/api/v1/overview", headers=foreign, tcp=True).code == "cross_site"
     assert agent.ask("POST", leave, tcp=True).code == "token_needed"

@@ -74,7 +74,7 @@ def test_status_shows_phase_guarantee_machines_drops_and_warnings(agent: ServedN
     assert lines[-1].split()[-4:] == ["no", "does", "not", "answer"]
 
 
-def test_status_marks_the_message_of_an_unresponsive_machine_as_its_last() -> None:
+def test_status_labels_the_message_of_an_unresponsive_machine_as_last_known() -> None:
     said = {"name": "n1", "peer": TWO, "role": "master", "kind": "node", "address": "10.1.0.1", "engine": "ready"}
     view = {"me": {"peer": "other"}, "machines": [said | {"alive": False, "message": "k3s serves the cluster"}]}
     row = status.format_machines(view).splitlines()[-1]
@@ -106,7 +106,7 @@ def test_status_escapes_control_characters_in_peer_names(agent: ServedNode) -> N
     assert "\x1b" not in output
 
 
-def test_status_watch_prints_again_when_something_changed_until_ctrl_c(
+def test_status_watch_prints_the_status_again_after_each_change(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     phases = iter(["ready", "failed"])
@@ -128,11 +128,11 @@ def test_get_kubeconfig_prints_the_kubeconfig_unchanged(agent: ServedNode) -> No
     assert _run(agent, kubeconfig_command.get_kubeconfig, "--network-id", "kairos").stdout == KUBECONFIG
 
 
-def test_without_a_kubeconfig_the_command_fails_with_the_reason(agent: ServedNode) -> None:
+def test_get_kubeconfig_fails_with_the_reason_if_no_kubeconfig_exists(agent: ServedNode) -> None:
     assert "no master is ready yet" in _fail(agent, kubeconfig_command.get_kubeconfig)
 
 
-def test_a_failure_is_one_line_on_stderr_and_exit_code_1(agent: ServedNode) -> None:
+def test_a_failed_command_prints_one_error_line_and_exits_with_1(agent: ServedNode) -> None:
     for command in (["get-kubeconfig"], ["ledger", "get", "none"], ["role", "set", "x", "worker"]):
         result = CliRunner().invoke(kairos, [*command, "--api", agent.unix])
         assert (result.exit_code, result.stdout) == (1, "")
@@ -165,7 +165,7 @@ def test_role_list_omits_bridges(agent: ServedNode) -> None:
     assert table[2].split() == ["node-2", TWO, "worker", "10.1.0.2", "yes"]
 
 
-def test_a_role_is_set_by_name(agent: ServedNode) -> None:
+def test_role_set_accepts_a_machine_name(agent: ServedNode) -> None:
     assert _run(agent, role_command.role, "set", "node-2", "master").stdout == f"{TWO}: role set to master\n"
     assert list(agent.control.roles.values()) == [Role.MASTER]
     _run(agent, role_command.role, "set", TWO[-8:], "auto")
@@ -184,12 +184,12 @@ def test_a_role_that_does_not_exist_is_a_usage_error(agent: ServedNode) -> None:
     assert "master/clusterinit" in result.stderr
 
 
-def test_uuid_is_the_peer_id_of_the_agent(agent: ServedNode) -> None:
+def test_the_uuid_command_prints_the_peer_id_of_the_agent(agent: ServedNode) -> None:
     assert _run(agent, status.uuid).stdout.strip() == str(agent.control.node.me.peer)
     assert json.loads(_run(agent, status.uuid, "--json").stdout) == {"peer": str(agent.control.node.me.peer)}
 
 
-def test_uuid_is_read_from_the_state_directory_where_no_agent_runs(
+def test_the_uuid_command_reads_the_state_directory_if_no_agent_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "identity").write_bytes(bytes(range(32)))
@@ -229,7 +229,7 @@ def test_a_ledger_entry_is_set_read_and_deleted(agent: ServedNode) -> None:
     assert "has no entry 'k'" in _fail(agent, ledger_command.ledger, "get", "b", "k")
 
 
-def test_the_ledger_is_shown_whole_or_by_bucket(agent: ServedNode) -> None:
+def test_the_ledger_command_shows_all_buckets_or_one_bucket(agent: ServedNode) -> None:
     agent.control.buckets["z"] = {"k": [1]}
     assert _run(agent, ledger_command.ledger, "get").stdout.splitlines()[2].split() == ["z", "k", "[1]"]
     assert _run(agent, ledger_command.ledger, "get", "role").stdout.splitlines()[1].split() == [
@@ -289,7 +289,7 @@ def test_doctor_prints_a_problem_once_even_if_the_summary_repeats_it(agent: Serv
     assert len(json.loads(CliRunner().invoke(doctor_command.doctor, ["--json", "--api", agent.unix]).stdout)) == 2
 
 
-def test_new_generation_explains_the_consequences_and_asks_for_confirmation(agent: ServedNode) -> None:
+def test_the_new_generation_command_asks_for_confirmation(agent: ServedNode) -> None:
     arguments = ["new-generation", "--api", agent.unix]
     no = CliRunner().invoke(cluster_command.cluster, arguments, input="n\n")
     assert isinstance(no.exception, ControlError)
@@ -321,7 +321,7 @@ def _exit_after_leaving(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(agent.control, "leave", end)
 
 
-def test_leave_returns_when_the_agent_has_exited(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_leave_command_waits_until_the_agent_has_exited(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     _exit_after_leaving(agent, monkeypatch)
     result = _run(agent, leave)
     assert "This machine has left." in result.stdout
@@ -353,7 +353,7 @@ def test_leave_prints_its_progress_and_reports_a_timeout(agent: ServedNode, monk
     assert result.stderr.count("the drain is blocked") == 1
 
 
-def test_join_succeeds_after_leave_and_fails_otherwise(tmp_path: Path) -> None:
+def test_the_join_command_succeeds_only_after_a_leave(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path)
     state.forget()
     state.release()

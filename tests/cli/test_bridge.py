@@ -103,7 +103,7 @@ def test_the_dht_flag_accepts_go_style_values(tmp_path: Path, run: Run) -> None:
         assert run.config.p2p.disable_dht is expected
 
 
-def test_a_bridge_keeps_its_identity_only_with_lease_dir(tmp_path: Path, run: Run) -> None:
+def test_a_bridge_keeps_its_identity_only_with_the_lease_dir_option(tmp_path: Path, run: Run) -> None:
     bridge(tmp_path, KAIROS_TOKEN=TOKEN)
     assert not run.state.exists()
     bridge(tmp_path, "--lease-dir", str(tmp_path / "leases"), KAIROS_TOKEN=TOKEN)

@@ -38,7 +38,7 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_each_setting_comes_with_its_file_and_line(directory: Path) -> None:
+def test_the_config_command_shows_the_file_and_line_of_each_setting(directory: Path) -> None:
     result = CliRunner().invoke(config, [str(directory), "--json"])
     shown = {
         each["setting"]: (each["value"], Path(each["file"]).name, each["line"]) for each in json.loads(result.stdout)
@@ -54,7 +54,7 @@ def test_each_setting_comes_with_its_file_and_line(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("options", [(), ("--json",), ("--all",), ("--all", "--json")])
-def test_config_shows_no_secret(directory: Path, options: tuple[str, ...]) -> None:
+def test_the_config_command_prints_no_secrets(directory: Path, options: tuple[str, ...]) -> None:
     result = CliRunner().invoke(config, [str(directory), *options])
     assert result.exit_code == 0
     assert "hush-hush" not in result.output

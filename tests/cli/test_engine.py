@@ -85,7 +85,9 @@ def test_engine_logs_escapes_control_characters(service: FakeService, config: st
 
 
 @pytest.mark.parametrize("order", ["status", "logs", "start", "stop", "restart"])
-def test_every_engine_command_fails_without_a_service(order: str, service: FakeService, tmp_path: Path) -> None:
+def test_every_engine_command_fails_if_no_kubernetes_service_exists(
+    order: str, service: FakeService, tmp_path: Path
+) -> None:
     result = run(order, "--config", write_config(tmp_path, "bare"))
     assert result.exit_code == 1
     assert "there is no Kubernetes on this machine" in result.stderr
@@ -97,7 +99,9 @@ def test_the_error_names_an_engine_that_is_not_installed(service: FakeService, t
     assert "no engine is called 'microk8s'" in result.stderr
 
 
-def test_a_broken_configuration_falls_back_to_the_default_engine(service: FakeService, tmp_path: Path) -> None:
+def test_engine_commands_use_the_default_engine_if_the_configuration_is_broken(
+    service: FakeService, tmp_path: Path
+) -> None:
     file = tmp_path / "broken.yaml"
     file.write_text("p2p:\n  peer: 1\n")
     result = run("status", "--config", str(file))

@@ -143,7 +143,7 @@ def test_a_broken_plugin_command_does_not_break_help(install: Any) -> None:
     assert run("scan").exit_code == 1
 
 
-def test_a_plugin_that_declares_its_commands_is_not_imported_for_help(install: Any) -> None:
+def test_help_does_not_import_a_plugin_that_declares_its_commands(install: Any) -> None:
     install("acme-scan", COMMAND.format(name="scan"), command="scan - Scan the sky.")
     install("acme-lazy", 'raise SystemExit("imported")  # register_commands', command="look - Look up.")
     install("acme-rude", COMMAND.format(name="version"), command="version - Not ours.")
@@ -154,7 +154,7 @@ def test_a_plugin_that_declares_its_commands_is_not_imported_for_help(install: A
     assert run("scan").output == "scanned\n"
 
 
-def test_a_released_plugin_with_only_a_commands_constant_still_works(install: Any) -> None:
+def test_an_older_plugin_with_only_a_commands_constant_still_works(install: Any) -> None:
     install("acme-scan", 'COMMANDS = {"scan": "Scan the sky."}\n' + dedent(COMMAND.format(name="scan")))
     assert re.search(r"  scan +Scan the sky\.", run("--help").output)
     assert run("scan").output == "scanned\n"

@@ -79,14 +79,14 @@ def test_a_second_install_changes_nothing_unless_the_options_differ(image: Path)
     assert (agent.configs, agent.state, agent.api) == (("/etc/kairos/kairos.yaml",), "/srv/kairos", "127.0.0.1:8080")
 
 
-def test_no_service_file_contains_the_token_and_only_the_unit_is_world_readable(image: Path) -> None:
+def test_service_files_do_not_contain_the_token(image: Path) -> None:
     run("install", "--root", str(image), "--config", "/etc/kairos/kairos.yaml")
     for path, file in service_files(image).items():
         assert TOKEN not in file.read_text() if not file.is_symlink() else True
         assert file.is_symlink() or path == UNIT or file.stat().st_mode & 0o077 == 0
 
 
-def test_install_rejects_a_broken_configuration_with_the_errors_of_validate(image: Path) -> None:
+def test_install_rejects_a_broken_configuration_with_the_same_errors_as_validate(image: Path) -> None:
     file = image / "etc/kairos/kairos.yaml"
     file.write_text("p2p:\n  peer: 1\n  minimum_nodes: x\n")
     result = run("install", "--root", str(image))
@@ -203,7 +203,7 @@ def test_without_an_init_system_the_error_suggests_kairos_start(image: Path) -> 
     assert "make `kairos start` the entrypoint" in result.stderr
 
 
-def test_uninstall_leaves_the_image_as_it_was(image: Path) -> None:
+def test_uninstall_restores_the_image_to_its_original_state(image: Path) -> None:
     before = {str(path) for path in image.rglob("*") if path.is_file()}
     run("install", "--root", str(image))
     result = run("uninstall", "--root", str(image))
@@ -215,7 +215,7 @@ def test_uninstall_leaves_the_image_as_it_was(image: Path) -> None:
 RELAY = "etc/systemd/system/kairos-relay.service"
 
 
-def test_a_relay_is_a_service_of_its_own_and_needs_no_configuration(image: Path) -> None:
+def test_a_relay_is_installed_as_a_separate_service_without_a_configuration(image: Path) -> None:
     (image / "etc/kairos/kairos.yaml").unlink()
     result = run("install", "--relay", "--root", str(image), "--", "--listen", "0.0.0.0:8443")
     assert (result.exit_code, result.stderr) == (0, ""), result.output
@@ -252,7 +252,7 @@ def test_install_rejects_invalid_relay_options(image: Path, arguments: tuple[str
     assert service_files(image) == {}
 
 
-def test_an_image_cannot_be_purged(image: Path) -> None:
+def test_purge_is_refused_for_an_image_directory(image: Path) -> None:
     assert run("uninstall", "--purge", "--root", str(image)).exit_code == 2
 
 

@@ -39,7 +39,7 @@ def refused(agent: ServedNode, file: Path) -> str:
     return str(result.exception)
 
 
-def test_the_kubeconfig_is_merged_into_the_file_of_kubectl(agent: ServedNode, tmp_path: Path) -> None:
+def test_the_merge_option_adds_the_cluster_to_the_kubectl_config_file(agent: ServedNode, tmp_path: Path) -> None:
     real, link = tmp_path / "dotfiles" / "config", tmp_path / "config"
     link.symlink_to(real)
     result = get(agent, "--merge", "--file", str(link))
@@ -52,14 +52,14 @@ def test_the_kubeconfig_is_merged_into_the_file_of_kubectl(agent: ServedNode, tm
     assert [each.name for each in real.parent.iterdir()] == ["config"], "no lock or temporary file remains"
 
 
-def test_a_load_balancer_kubeconfig_comes_with_a_hint_to_use_direct(agent: ServedNode) -> None:
+def test_a_load_balancer_kubeconfig_prints_a_hint_about_the_direct_option(agent: ServedNode) -> None:
     agent.control.config, agent.control.direct_config = "server: https://127.0.0.1:61234\n", KUBECONFIG
     local, direct = get(agent), get(agent, "--direct")
     assert (local.stdout, "--direct" in local.stderr) == (agent.control.config, True)
     assert (direct.stdout, direct.stderr) == (KUBECONFIG, "")
 
 
-def test_a_file_that_cannot_be_merged_into_is_left_as_it_is(agent: ServedNode, tmp_path: Path) -> None:
+def test_a_failed_merge_leaves_the_existing_kubeconfig_file_unchanged(agent: ServedNode, tmp_path: Path) -> None:
     file = tmp_path / "config"
     file.write_text("my notes")
     assert "is not a kubeconfig" in refused(agent, file)
@@ -72,7 +72,9 @@ def test_a_file_that_cannot_be_merged_into_is_left_as_it_is(agent: ServedNode, t
     assert "cannot merge into" in refused(agent, Path("/proc/version/config"))
 
 
-def test_the_kubeconfig_variable_selects_the_default_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_kubeconfig_environment_variable_selects_the_default_file(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/one:{tmp_path}/two")
     assert default_file() == tmp_path / "one"
     monkeypatch.setenv("KUBECONFIG", "")
@@ -80,6 +82,6 @@ def test_the_kubeconfig_variable_selects_the_default_file(monkeypatch: pytest.Mo
     assert default_file() == tmp_path / ".kube" / "config"
 
 
-def test_the_context_option_requires_merge(agent: ServedNode) -> None:
+def test_the_context_option_requires_the_merge_option(agent: ServedNode) -> None:
     result = get(agent, "--context", "x")
     assert (result.exit_code, "require --merge" in result.stderr) == (2, True)

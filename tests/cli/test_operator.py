@@ -22,7 +22,7 @@ def named(*texts):
     return operator_of(parse_config([(f"file-{number}", text) for number, text in enumerate(texts)]).p2p)
 
 
-def test_create_config_creates_the_operator_key_once_and_shows_its_phrase_once(operator_key_file):
+def test_create_config_creates_the_operator_key_only_once(operator_key_file):
     first, second = run("create-config"), run("create-config")
     phrase = operator_key_file.read_text().strip()
     assert operator_key_file.stat().st_mode & 0o777 == 0o600
@@ -38,7 +38,7 @@ def test_the_recovery_phrase_never_gets_into_the_cloud_config(operator_key_file)
     assert named(merged) is not None
 
 
-def test_a_key_that_cannot_be_saved_is_recovered_from_its_phrase(operator_key_file, monkeypatch, tmp_path):
+def test_an_unsaved_operator_key_can_be_restored_from_its_recovery_phrase(operator_key_file, monkeypatch, tmp_path):
     (tmp_path / "home").touch()
     with monkeypatch.context() as patch:
         patch.setenv("KAIROS_OPERATOR_KEY", str(tmp_path / "home" / "key"))
@@ -49,14 +49,14 @@ def test_a_key_that_cannot_be_saved_is_recovered_from_its_phrase(operator_key_fi
 
 
 @pytest.mark.parametrize("command", ["create-config", "operator create", "operator recover"])
-def test_no_command_overwrites_even_a_damaged_key(command, operator_key_file):
+def test_no_command_overwrites_an_operator_key_file_even_if_it_is_damaged(command, operator_key_file):
     operator_key_file.write_text("damaged")
     result = run(*command.split(), typed=format_phrase(bytes(32)))
     assert (result.exit_code, result.stdout, operator_key_file.read_text()) == (1, "", "damaged")
     assert str(operator_key_file) in result.stderr
 
 
-def test_operator_create_prints_the_lines_that_add_a_key_to_a_network(operator_key_file):
+def test_operator_create_prints_how_to_add_the_key_to_a_network(operator_key_file):
     file = run("create-config", "--no-operator-key").stdout
     assert (named(file), operator_key_file.exists()) == (None, False)
     lines = run("operator", "create").stdout

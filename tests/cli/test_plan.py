@@ -66,7 +66,7 @@ def test_the_plan_of_each_example_matches_its_golden_file(name: str, tmp_path: P
     assert result.stdout == (PLANS / f"{name}.txt").read_text(), "regenerate as the head of this file says"
 
 
-def test_the_firewall_is_shown_where_it_has_an_effect(tmp_path: Path) -> None:
+def test_plan_shows_the_firewall_rules_only_when_they_take_effect(tmp_path: Path) -> None:
     text = f"{P2P}  vpn:\n    firewall: true\n"
     closed = "6443/tcp, 10250/tcp, 8472/udp accept only kairos0, this machine and its pods"
     assert planned(tmp_path, text).stdout.endswith(f"Firewall (p2p.vpn.firewall): {closed}\n")
@@ -121,7 +121,7 @@ def test_a_worker_uses_the_flannel_backend_that_is_set_for_masters(tmp_path: Pat
     assert "pod traffic is routed by flannel" in said
 
 
-def test_a_forced_role_is_the_only_one_that_is_shown(tmp_path: Path) -> None:
+def test_plan_shows_only_the_forced_role_if_one_is_configured(tmp_path: Path) -> None:
     documents = json.loads(planned(tmp_path, f"{P2P}  role: worker\n", "--json").stdout)
     assert [document["role"] for document in documents] == ["worker"]
 
@@ -130,7 +130,7 @@ def test_the_plan_for_role_none_reports_no_kubernetes(tmp_path: Path) -> None:
     assert "does not run Kubernetes" in planned(tmp_path, f"{P2P}  role: none\n").stdout
 
 
-def test_a_plan_that_cannot_run_is_refused_with_its_reason(tmp_path: Path) -> None:
+def test_the_plan_command_explains_why_a_plan_cannot_run(tmp_path: Path) -> None:
     result = planned(tmp_path, f"{P2P}  auto: {{enable: false}}\n  role: worker\n")
     assert result.exit_code == 1
     assert "needs a server to join" in str(result.exception)

@@ -49,7 +49,7 @@ def config(directory: Path, block: str) -> str:
     return str(file)
 
 
-def test_the_built_in_store_and_transport_are_listed_and_chosen() -> None:
+def test_the_plugin_list_shows_the_built_in_store_and_transport_as_selected() -> None:
     listed = rows()
     assert listed["sqlite"] == {
         "kind": "ledger_store",
@@ -65,7 +65,7 @@ def test_the_built_in_store_and_transport_are_listed_and_chosen() -> None:
     assert list(listed) == list(rows()), "the order is the same each time"
 
 
-def test_the_table_shows_the_same_as_json() -> None:
+def test_the_plugin_table_and_the_json_output_show_the_same_data() -> None:
     lines = run("plugins", "list").stdout.splitlines()
     assert lines[0].split()[:6] == ["KIND", "NAME", "DISTRIBUTION", "VERSION", "STATE", "CHOSEN"]
     assert any(
@@ -81,7 +81,7 @@ def test_the_list_reflects_the_providers_selected_in_the_configuration(install: 
     assert (listed["store_sqlite"]["state"], listed["store_sqlite"]["chosen"]) == ("disabled", False)
 
 
-def test_an_unknown_provider_in_the_configuration_is_only_a_warning_in_the_list(tmp_path: Path) -> None:
+def test_the_plugin_list_warns_about_an_unknown_provider_in_the_configuration(tmp_path: Path) -> None:
     result = run("plugins", "list", "--json", "--config", config(tmp_path, "{transport: owl, disabled: [typo]}"))
     assert result.exit_code == 0
     assert "Warning: no transport is called 'owl'; installed: tls." in result.stderr
@@ -103,7 +103,7 @@ def test_a_missing_configuration_file_is_an_error() -> None:
     assert "/nowhere.yaml" in result.stderr
 
 
-def test_plugins_new_has_a_template_for_each_kind_except_routes_and_peer_services() -> None:
+def test_plugins_new_has_templates_for_all_plugin_kinds_except_routes_and_peer_services() -> None:
     assert set(KINDS) == set(Kind) - {Kind.PEER_SERVICE, Kind.ROUTES} == {*PATTERNS, "commands"}
 
 
@@ -129,14 +129,14 @@ def test_a_generated_plugin_loads_without_changes(kind: str, tmp_path: Path, mon
 
 
 @pytest.mark.parametrize("kind", PATTERNS)
-def test_each_template_names_an_existing_check_and_awaits_it_only_if_async(kind: str) -> None:
+def test_each_plugin_template_calls_an_existing_conformance_check_correctly(kind: str) -> None:
     module, _, function = PATTERNS[kind].check.partition(".")
     check = getattr(import_module(f"kairos_testing.{module}"), function)
     assert inspect.iscoroutinefunction(check) is PATTERNS[kind].is_async
 
 
 @pytest.mark.system
-def test_the_test_of_a_generated_plugin_passes_only_once_it_is_implemented(tmp_path: Path) -> None:
+def test_the_generated_test_passes_only_after_the_plugin_is_implemented(tmp_path: Path) -> None:
     run("plugins", "new", "ledger_store", "folder", str(tmp_path / "folder"))
     argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", ".", "-c", "pyproject.toml"]
     environment = {"PYTHONPATH": ".", "PATH": "/usr/bin:/bin"}
@@ -153,7 +153,7 @@ def test_the_test_of_a_generated_plugin_passes_only_once_it_is_implemented(tmp_p
 
 
 @pytest.mark.parametrize("name", ["9lives", "Owl", "a-b", "../up", "", "a" * 40])
-def test_a_name_that_python_could_not_import_is_refused(name: str, tmp_path: Path) -> None:
+def test_plugins_new_refuses_a_name_that_python_cannot_import(name: str, tmp_path: Path) -> None:
     result = run("plugins", "new", "engine", name, str(tmp_path / "new"))
     assert result.exit_code == 1
     assert "is not a valid plugin name" in result.stderr

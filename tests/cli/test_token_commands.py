@@ -33,7 +33,7 @@ def test_each_generated_token_is_different() -> None:
 
 
 @pytest.mark.parametrize(("nodes", "quorum"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (1999, 1000)])
-def test_the_expected_number_of_nodes_puts_a_majority_into_the_token(nodes: int, quorum: int) -> None:
+def test_the_nodes_option_stores_a_majority_quorum_in_the_token(nodes: int, quorum: int) -> None:
     token = parse_token(run("generate-token", "600", "--nodes", str(nodes)).output)
     assert token.otp.crypto.interval == 600
     assert token.kairos is not None
@@ -43,7 +43,7 @@ def test_the_expected_number_of_nodes_puts_a_majority_into_the_token(nodes: int,
     assert nodes <= 2 * quorum - 1 or nodes == 2 * quorum - 2, "at most 2q-1 nodes vote"
 
 
-def test_json_output_has_the_token_its_interval_and_its_quorum() -> None:
+def test_json_output_contains_the_token_the_rotation_interval_and_the_quorum() -> None:
     data = json.loads(run("generate-token", "--nodes", "3", "--json").output)
     assert set(data) == {"token", "interval", "quorum"}
     assert (data["interval"], data["quorum"]) == (3600, 2)
@@ -62,7 +62,7 @@ def test_a_wrong_argument_is_an_error_with_exit_code_2(arguments: tuple[str, ...
     assert (result.exit_code, result.stdout) == (2, "")
 
 
-def test_create_config_prints_a_configuration_that_is_valid_as_it_is() -> None:
+def test_create_config_prints_a_configuration_that_is_valid_without_edits() -> None:
     text = run("create-config", "--nodes", "5").stdout
     assert text.startswith("#cloud-config\n")
     config = parse_config([("created", text)])
@@ -83,7 +83,9 @@ def test_create_config_prints_a_configuration_that_is_valid_as_it_is() -> None:
         (1999, "10.1.0.0/20", "10.48.0.0/12"),
     ],
 )
-def test_create_config_chooses_networks_that_fit_the_nodes(nodes: int, subnet: str, pods: str) -> None:
+def test_create_config_chooses_address_ranges_large_enough_for_the_node_count(
+    nodes: int, subnet: str, pods: str
+) -> None:
     config = parse_config([("created", run("create-config", "--nodes", str(nodes)).stdout)])
     assert config.p2p is not None
     assert str(config.p2p.vpn.subnet) == subnet

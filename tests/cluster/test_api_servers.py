@@ -39,16 +39,16 @@ def test_the_load_balancer_port_of_a_cluster_never_changes() -> None:
     assert [balancer_port(name) for name in ("kairos-1", "kairos-2")] == [61162, 61573]
 
 
-def test_a_master_prefers_itself_and_other_nodes_the_first_master() -> None:
+def test_a_master_prefers_its_own_api_server_and_other_nodes_prefer_the_first_master() -> None:
     assert (order(view(B)), order(view())) == ([B, C, A], [C, A, B])
 
 
-def test_ready_masters_come_before_starting_ones_and_dead_ones_last() -> None:
+def test_api_servers_are_ordered_ready_then_starting_then_dead() -> None:
     state = view(WORKER, C)
     assert order(replace(state, reports={**state.reports, A: Report(engine="starting")})) == [B, A, C]
 
 
-def test_a_cluster_of_several_masters_needs_a_balancer_as_soon_as_the_first_is_up() -> None:
+def test_an_ha_cluster_needs_a_load_balancer_once_its_first_master_is_up() -> None:
     assert needs_balancer(replace(view(), servers=view().servers[2:3]), DECISION)
     assert not needs_balancer(replace(view(), servers=()), DECISION)
     assert not needs_balancer(view(), Decision("kairos-1", C, "disk"))
@@ -61,11 +61,11 @@ def test_a_cluster_with_an_elastic_ip_needs_no_balancer() -> None:
     assert not needs_balancer(replace(state, servers=of_older_masters), DECISION)
 
 
-def test_the_address_of_a_dead_master_is_dead_but_not_its_elastic_ip() -> None:
+def test_a_dead_master_does_not_make_the_elastic_ip_count_as_dead() -> None:
     for elastic in ("", ELASTIC):
         addresses = api_addresses(view(WORKER, C, elastic=elastic), DECISION)
         assert (addresses.dead, addresses.remote) == ({at(C)}, (at(A), at(B)))
 
 
-def test_a_master_that_is_cut_off_knows_no_remote_server() -> None:
+def test_a_disconnected_master_lists_no_remote_api_servers() -> None:
     assert api_addresses(view(A, B, C, WORKER), DECISION).remote == ()

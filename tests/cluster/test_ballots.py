@@ -10,7 +10,7 @@ from kairos_core.model import PeerId
 PEERS = [PeerId(bytes([n]) * 32) for n in range(1, 8)]
 
 
-def test_an_outdated_disk_is_detected_by_the_voters_own_register_in_the_ledger() -> None:
+def test_a_voter_detects_an_outdated_disk_from_its_own_vote_in_the_ledger() -> None:
     ballot, value = Ballot(3, PEERS[1]), Decision("kairos-1", PEERS[1], "i")
     old, new = Ballots(VoterRegister(Ballot(2, PEERS[1]))), VoterRegister(ballot, ballot, value)
     assert voter_recovery.is_outranked(old, new)
@@ -40,6 +40,6 @@ def test_ballots_decisions_and_registers_round_trip_through_their_encoding() -> 
         assert VoterRegister.decode(*register.encode()) == register
 
 
-def test_ballots_sort_as_their_bytes_do() -> None:
+def test_ballots_sort_in_the_same_order_as_their_encoded_bytes() -> None:
     ballots = [Ballot(n, peer) for n in (0, 1, 255, 256) for peer in PEERS]
     assert sorted(ballots) == sorted(ballots, key=Ballot.encode)

@@ -48,7 +48,7 @@ def spec(**changes: object) -> Spec:
 DECISION = Decision("kairos-1", A, "1")
 
 
-def test_the_initialiser_saves_its_intent_with_the_plan_that_initialises() -> None:
+def test_the_first_master_saves_its_intent_when_it_plans_to_create_the_cluster() -> None:
     actions = reconcile(view(A), spec(), local(DECISION), MOMENT)
     assert actions.role is Role.MASTER
     assert actions.local.durable.intent == "kairos-1"
@@ -64,7 +64,7 @@ def test_reconciling_the_same_state_twice_changes_nothing() -> None:
         assert reconcile(view(A), each, first.local, MOMENT) == first
 
 
-def test_a_new_cluster_gets_random_join_tokens_and_an_existing_one_keeps_its_own() -> None:
+def test_join_tokens_are_generated_only_for_a_new_cluster() -> None:
     drawing = spec(make_token=iter([SecretStr("random"), SecretStr("for workers")]).__next__)
     actions = reconcile(view(A), drawing, local(DECISION), MOMENT)
     assert actions.local.durable.tokens == ClusterTokens("kairos-1", SecretStr("random"), SecretStr("for workers"))
@@ -100,7 +100,7 @@ def test_a_worker_reports_that_it_waits_for_the_master_and_then_for_the_join_tok
     assert actions.plan.role is Role.WORKER
 
 
-def test_workers_join_with_the_worker_token_and_masters_with_the_masters_token() -> None:
+def test_workers_and_masters_join_with_different_tokens() -> None:
     tokens = {"join_token": JoinToken(SecretStr("masters")), "worker_token": SecretStr("workers")}
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"),)
     for decision, expected in ((DECISION, "workers"), (Decision("kairos-1", A, "1", (B,), 1), "masters")):
@@ -110,7 +110,7 @@ def test_workers_join_with_the_worker_token_and_masters_with_the_masters_token()
         assert plan.join.token.get_secret_value() == expected
 
 
-def test_the_worker_token_is_shared_while_it_exists_and_once_more_to_withdraw_it() -> None:
+def test_the_worker_token_is_published_until_it_has_been_withdrawn() -> None:
     token = SecretStr("workers")
     apart = replace(serving(DECISION), engine=EngineStatus(EngineState.READY, worker_token=token))
     for state, is_shared in (
@@ -121,7 +121,7 @@ def test_the_worker_token_is_shared_while_it_exists_and_once_more_to_withdraw_it
         assert ("worker-token" in reconcile(view(A), spec(), state, MOMENT).share) is is_shared
 
 
-def test_a_worker_stays_with_the_server_it_joined_through() -> None:
+def test_a_worker_keeps_using_the_api_server_that_it_joined_through() -> None:
     decision = Decision("kairos-1", A, "1", (C,), 1)
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"), ApiServer(C, "kairos-1", "10.1.0.6"))
     state = local(decision, join_token=JoinToken(SecretStr("K10")))
@@ -143,11 +143,11 @@ def joined_through(server: str, *servers: ApiServer) -> str:
     return reconcile(view(B, servers=servers), spec(), first.local, MOMENT).plan.join.server
 
 
-def test_a_worker_follows_its_only_server_to_another_address() -> None:
+def test_a_worker_switches_to_the_new_address_of_its_only_api_server() -> None:
     assert joined_through("10.1.0.5", ApiServer(A, "kairos-1", "10.1.0.9")) == "https://10.1.0.9:6443"
 
 
-def test_a_worker_keeps_its_join_server_while_any_known_server_keeps_its_address() -> None:
+def test_a_worker_keeps_its_join_url_while_any_known_server_address_is_unchanged() -> None:
     decision = Decision("kairos-1", A, "1", (C,), 1)
     a, c = ApiServer(A, "kairos-1", "10.1.0.5"), ApiServer(C, "kairos-1", "10.1.0.6")
     state = local(decision, join_token=JoinToken(SecretStr("K10")))
@@ -167,7 +167,7 @@ def test_the_first_master_starts_with_the_rotated_join_token() -> None:
         assert (plan.join, plan.cluster_token.get_secret_value()) == (None, token)
 
 
-def test_the_first_ha_master_plans_a_live_master_to_rejoin() -> None:
+def test_the_first_ha_master_plans_to_rejoin_through_another_live_master() -> None:
     decision = Decision("kairos-1", A, "1", (B, C), 1)
     b, c = ApiServer(B, "kairos-1", "10.1.0.5"), ApiServer(C, "kairos-1", "10.1.0.6")
     alone = reconcile(view(A), spec(), local(decision), MOMENT)
@@ -195,7 +195,7 @@ def test_an_api_server_published_by_a_non_master_is_ignored() -> None:
     assert reconcile(view(B, servers=servers), spec(), state, MOMENT).plan is None
 
 
-def test_a_wiped_initialiser_does_not_initialise_again() -> None:
+def test_a_first_master_with_a_wiped_disk_does_not_create_the_cluster_again() -> None:
     wiped = view(A, nodes={**view(A).nodes, A: NodeEntry(A, "n0", incarnation="2")})
     actions = reconcile(wiped, spec(), local(DECISION), MOMENT)
     assert actions.plan is None
@@ -209,7 +209,7 @@ def test_a_second_forced_master_without_ha_does_not_create_a_second_cluster() ->
     assert "needs p2p.auto.ha" in actions.message
 
 
-def test_ha_masters_join_as_servers_and_a_new_node_fills_a_vacancy() -> None:
+def test_a_new_node_fills_a_vacant_ha_master_position() -> None:
     decision = Decision("kairos-1", A, "1", (B,), 2)
     reports = {C: Report(role="worker")}
     nodes = {**view(A).nodes, D: NodeEntry(D, "n3")}
@@ -246,7 +246,7 @@ def test_additional_masters_join_one_at_a_time_with_a_timeout() -> None:
     assert look(C, replace(serving(decision, intent=None), join_token=state.join_token), b="starting").plan is not None
 
 
-def test_a_ready_master_shares_the_token_with_nodes_and_the_kubeconfig_with_masters_and_bridges() -> None:
+def test_a_ready_master_shares_the_kubeconfig_only_with_masters_and_bridges() -> None:
     nodes = {**view(A).nodes, D: NodeEntry(D, "laptop", kind="operator")}
     ready = serving(DECISION)
     actions = reconcile(view(A, nodes=nodes), spec(), ready, MOMENT)
@@ -256,7 +256,7 @@ def test_a_ready_master_shares_the_token_with_nodes_and_the_kubeconfig_with_mast
     )
 
 
-def test_workers_may_join_the_first_master_before_it_is_ready_and_masters_wait_for_it() -> None:
+def test_only_workers_may_join_before_the_first_master_is_ready() -> None:
     token = SecretStr("K10")
     starting = replace(serving(DECISION), engine=EngineStatus(EngineState.STARTING, join_token=token))
     early = reconcile(view(A), spec(), starting, MOMENT)
@@ -294,7 +294,7 @@ def test_a_promoted_worker_does_not_publish_an_api_server_before_it_restarts() -
     assert actions.local.durable.serves
 
 
-def test_a_master_of_an_earlier_generation_keeps_its_data_and_waits() -> None:
+def test_a_master_from_an_earlier_cluster_generation_keeps_its_data_and_waits() -> None:
     state = view(A, generation=2)
     moved = reconcile(state, spec(), serving(DECISION), MOMENT)
     assert (moved.role, moved.decision, moved.plan) == (None, None, None)
@@ -307,7 +307,7 @@ def test_a_master_of_an_earlier_generation_keeps_its_data_and_waits() -> None:
     assert "kairos cluster adopt kairos-2" in held.message
 
 
-def test_of_two_clusters_the_larger_wins_then_the_earlier_round_then_the_lower_id() -> None:
+def test_competing_clusters_are_ranked_by_size_then_election_round_then_id() -> None:
     stays = Decision("kairos-9", A, "1", seen=3, round=7)
     for other in (
         Decision("kairos-1", B, "1", seen=2, round=1),
@@ -321,7 +321,7 @@ def test_of_two_clusters_the_larger_wins_then_the_earlier_round_then_the_lower_i
         assert stronger(only_decided, other, has_begun=True) is None, "a cluster that has not started fences no other"
 
 
-def test_an_initialiser_joins_another_cluster_that_it_sees_before_it_starts() -> None:
+def test_an_elected_first_master_joins_an_existing_cluster_instead_of_creating_one() -> None:
     other = Decision("kairos-2", B, "1")
     actions = reconcile(view(A, claims={B: other}), spec(), local(DECISION), MOMENT)
     assert actions.decision == other
@@ -355,7 +355,7 @@ def test_without_automatic_roles_the_configured_role_is_used() -> None:
     assert (actions.role, actions.plan.join, actions.plan.cluster_token) == (Role.MASTER, None, None)
 
 
-def test_two_machines_of_one_host_name_get_two_node_names() -> None:
+def test_two_machines_with_the_same_host_name_get_different_node_names() -> None:
     same_name = {peer: NodeEntry(peer, "edge", incarnation="1") for peer in (A, B)}
     names = {
         reconcile(view(me, nodes=same_name), spec(name="edge", automatic=False, wish=Role.MASTER), local(), MOMENT)

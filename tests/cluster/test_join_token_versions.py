@@ -26,7 +26,7 @@ def test_a_join_token_round_trips_through_its_encoding(text: str, rotation: int)
         assert read == token(text, rotation)
 
 
-def test_a_token_that_was_never_rotated_is_encoded_without_a_number() -> None:
+def test_a_join_token_that_was_never_rotated_has_no_rotation_number() -> None:
     assert token("K10ab::server:pw").encode() == "K10ab::server:pw"
     assert JoinToken.decode('{"controller": "a"}') == token('{"controller": "a"}')
 
@@ -51,20 +51,22 @@ def test_text_without_a_valid_rotation_number_is_decoded_as_a_plain_token(sealed
         (None, [token("T0", 4)], 0),  # an old disk numbers nothing
     ],
 )
-def test_a_master_numbers_its_own_token(before: JoinToken | None, others: list[JoinToken], number: int) -> None:
+def test_a_master_assigns_a_rotation_number_to_its_own_join_token(
+    before: JoinToken | None, others: list[JoinToken], number: int
+) -> None:
     assert own_token(SecretStr("T1"), before, others) == token("T1", number)
 
 
-def test_the_latest_rotation_wins_whichever_master_shares_it() -> None:
+def test_the_join_token_with_the_latest_rotation_number_wins() -> None:
     assert newest({}, A, A) is None
     assert newest({A: token("a"), B: token("b", 1), C: token("c")}, A, A) == token("b", 1)
     assert newest({A: token("a", 1), B: token("b")}, A, A) == token("a", 1)
 
 
-def test_among_equal_rotations_a_peers_token_is_preferred_and_the_initialisers_first() -> None:
+def test_among_equally_new_join_tokens_the_first_masters_token_is_preferred() -> None:
     assert newest({A: token("a"), B: token("b"), C: token("c")}, A, C) == token("c")
     assert newest({A: token("a"), B: token("b"), C: token("c")}, B, B) == token("a")
 
 
-def test_no_token_is_in_a_repr() -> None:
+def test_a_join_token_does_not_appear_in_any_repr() -> None:
     assert "secret" not in repr(token("secret", 1))

@@ -28,7 +28,7 @@ CLAIMS = st.builds(
 
 
 @given(st.lists(CLAIMS, max_size=8), st.randoms())
-def test_the_holder_does_not_depend_on_the_order_of_the_claims(claims: list[Claim], random: object) -> None:
+def test_the_address_holder_does_not_depend_on_the_order_of_the_claims(claims: list[Claim], random: object) -> None:
     before = holders(claims, POOL)
     random.shuffle(claims)
     assert holders(claims, POOL) == before
@@ -39,7 +39,7 @@ def test_the_claim_with_more_renewals_wins_an_address() -> None:
     assert holders([Claim(address, PEERS[0], 0, 5), Claim(address, PEERS[1], 0, 4)], POOL) == {address: PEERS[0]}
 
 
-def test_a_pool_is_filled_to_its_last_address_without_duplicates() -> None:
+def test_an_address_pool_can_be_fully_leased_without_duplicates() -> None:
     held: dict[IPv4Address, PeerId] = {}
     for peer in PEERS[:6]:
         address = free_address(POOL, peer, held)
@@ -56,7 +56,7 @@ def test_a_released_address_is_reused() -> None:
     assert free_address(POOL, PEERS[1], held) == IPv4Address("10.1.0.4")
 
 
-def test_the_address_of_a_node_is_the_lowest_it_holds() -> None:
+def test_a_node_with_several_leases_uses_the_lowest_address() -> None:
     held = {IPv4Address("10.1.0.5"): PEERS[0], IPv4Address("10.1.0.2"): PEERS[0], IPv4Address("10.1.0.1"): PEERS[1]}
     assert held_by(PEERS[0], held) == IPv4Address("10.1.0.2")
     assert held_by(PEERS[2], held) is None
@@ -73,14 +73,14 @@ def test_malformed_claims_are_ignored() -> None:
     assert read_claims([*bad, good]) == [Claim(IPv4Address("10.1.0.1"), PEERS[0], 0, 1)]
 
 
-def test_renewing_increments_the_count_of_a_claim_and_leaves_other_entries_unchanged() -> None:
+def test_renewing_a_lease_increments_only_its_own_renewal_count() -> None:
     claim = Entry("leases", f"10.1.0.1/{PEERS[0]}", pack({"renewals": 3}), PEERS[0], 1)
     assert renewed(claim).content == {"renewals": 4}
     other = Entry("peers", str(PEERS[0]), pack({"name": "x"}), PEERS[0], 1)
     assert renewed(other) == other
 
 
-def test_a_renewed_claim_remembers_its_guest() -> None:
+def test_a_renewed_lease_claim_keeps_its_guest() -> None:
     entry = Entry("leases", f"10.1.0.1/{PEERS[0]}", pack({"renewals": 1, "guest": "phone"}), PEERS[0], 1)
     assert renewed(entry).content == {"renewals": 2, "guest": "phone"}
     (claim,) = read_claims([renewed(entry)])
@@ -94,7 +94,7 @@ def test_an_address_leased_for_a_guest_is_not_the_nodes_own_address() -> None:
     assert without_guests({guest: PEERS[1]}, claims) == {guest: PEERS[1]}
 
 
-def test_a_master_outranks_other_witnesses_only_within_its_cluster() -> None:
+def test_a_masters_testimony_about_a_lease_has_priority_only_in_its_own_cluster() -> None:
     address = IPv4Address("10.1.0.1")
     one, two, master, *others = (PeerId(bytes([number]) * 32) for number in range(5))
     rivals = [Claim(address, one, 0, 0), Claim(address, two, 0, 0)]
@@ -103,7 +103,7 @@ def test_a_master_outranks_other_witnesses_only_within_its_cluster() -> None:
     assert holders(rivals, POOL, standings(rivals, lists, {master}, is_within_cluster=False)) == {address: two}
 
 
-def test_a_claimant_is_not_its_own_witness_and_a_bridge_yields_to_a_node() -> None:
+def test_a_node_cannot_confirm_its_own_address_claim() -> None:
     address = IPv4Address("10.1.0.1")
     light, heavy = rivals = [Claim(address, PEERS[0], 0, 0), Claim(address, PEERS[1], 9, 9)]
     assert holders(rivals, POOL, standings(rivals, {light.peer: [light.holding]}, ())) == {address: heavy.peer}

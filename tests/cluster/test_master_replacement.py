@@ -71,7 +71,7 @@ def test_a_lost_master_is_removed_before_a_worker_replaces_it(lost: PeerId, name
     assert masters & {D.public_key, E.public_key}
 
 
-def test_only_the_assigner_removes_a_lost_master() -> None:
+def test_only_the_node_that_assigns_roles_removes_a_lost_master() -> None:
     assert after_timeout(view(C, A)).expel == (), "B comes before C"
 
 
@@ -100,7 +100,7 @@ def test_a_lost_master_is_not_removed_if_another_machine_has_its_node_name() -> 
     assert after_timeout(replace(state, nodes=same_name)).expel == ()
 
 
-def test_a_first_master_without_its_disk_is_replaced_without_waiting() -> None:
+def test_a_first_master_that_lost_its_disk_is_replaced_immediately() -> None:
     state = view(B)
     wiped = replace(state, nodes={**state.nodes, A: NodeEntry(A, "a", incarnation="2")})
     assert actions_for(wiped, local(B)).expel == (NodeRemoval(ID, A, "a"),)
@@ -114,7 +114,7 @@ def replaced(me: PeerId, lost: PeerId, **changes: object) -> View:
 
 
 @pytest.mark.parametrize("lost", [A, C])
-def test_a_replaced_master_that_returns_stops_its_server_requests_removal_and_becomes_a_worker(lost: PeerId) -> None:
+def test_a_replaced_master_that_returns_becomes_a_worker(lost: PeerId) -> None:
     state = replaced(lost, lost)
     back = actions_for(state, local(lost))
     assert (back.stop, back.phase, back.plan) == (True, "waiting", None)
@@ -160,7 +160,7 @@ def test_a_replaced_master_can_be_promoted_again_once_its_old_data_is_gone() -> 
     assert assigned(actions_for(held, local(A)))["ha"] == [B.public_key]
 
 
-def test_removed_masters_are_remembered_when_older_versions_repeat_the_assignment_without_them() -> None:
+def test_removed_masters_are_remembered_when_an_older_release_republishes_the_role_assignment() -> None:
     state = replaced(C, A)
     places = {(ID, B): (B, C, D), (ID, D): (B, C, D)}
     for by in places:
@@ -168,7 +168,7 @@ def test_removed_masters_are_remembered_when_older_versions_repeat_the_assignmen
         assert assigned(actions_for(both, local(C)))["expelled"] == [A.public_key]
 
 
-def test_a_master_that_leaves_is_listed_as_removed_and_its_removal_status_is_then_deleted() -> None:
+def test_a_master_that_leaves_is_recorded_as_removed() -> None:
     done = {(ID, C, A): RemovalStatus(is_done=True, stopped=True)}
     leaving = view(A, farewells=done, departures={(ID, C): Departure("c", stopped=True)})
     assert assigned(actions_for(leaving, local(A)))["expelled"] == [C.public_key]
@@ -177,7 +177,7 @@ def test_a_master_that_leaves_is_listed_as_removed_and_its_removal_status_is_the
 
 
 @pytest.mark.parametrize("again", [A, C])
-def test_a_replaced_master_is_promoted_again_if_there_is_no_other_candidate(again: PeerId) -> None:
+def test_a_replaced_master_is_promoted_again_if_no_other_node_is_eligible(again: PeerId) -> None:
     ha = (B, C, D) if again == A else (B, D)
     places = {(ID, peer): ha for peer in {A, *ha} - {again}}
     said = {"assignments": places, "epochs": dict.fromkeys(places, 1), "expelled": dict.fromkeys(places, (again,))}

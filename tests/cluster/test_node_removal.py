@@ -50,7 +50,7 @@ def published(actions: Actions, bucket: str) -> dict[str, object]:
     return {p.key: p.value for p in actions.publish if p.bucket == bucket}
 
 
-def test_a_leaving_master_publishes_its_departure_withdraws_its_api_server_and_waits() -> None:
+def test_a_leaving_master_withdraws_its_api_server_and_waits_for_removal() -> None:
     actions = actions_for(view(C), running(C, leaving=Leaving.ORDERLY))
     assert (actions.role, actions.phase, actions.plan, actions.dismiss) == (Role.NONE, "leaving", None, False)
     assert published(actions, "departures") == {f"{ID}/{C}": {"node": "c"}}
@@ -78,7 +78,7 @@ def test_a_leaving_master_removes_no_nodes() -> None:
     assert [each.peer for each in actions_for(view(C, departures=departures), running(C)).expel] == [A, B]
 
 
-def test_a_node_cannot_get_another_node_removed_by_giving_its_name() -> None:
+def test_a_node_cannot_get_another_node_removed_by_claiming_its_name() -> None:
     state = view(B, departures={(ID, E): Departure("d")})
     assert actions_for(state, running(B)).expel == ()
     same_name = {**state.nodes, E: replace(state.nodes[E], node="d")}
@@ -128,7 +128,7 @@ def test_a_leaving_node_is_not_promoted_to_master() -> None:
     assert published(actions_for(without, running(A)), "assignments")[f"{ID}/{A}"]["ha"] == [C.public_key]
 
 
-def test_a_removed_node_without_kubernetes_has_left_and_forgets_the_cluster() -> None:
+def test_a_removed_node_forgets_the_cluster_once_kubernetes_is_uninstalled() -> None:
     out = view(B, departures={(ID, B): Departure("b", stopped=True)}, farewells=OUT)
     removed = actions_for(out, running(B, leaving=Leaving.ORDERLY, is_dismissed=True))
     assert removed.phase == "left"
@@ -142,7 +142,7 @@ def test_a_forced_leave_does_not_wait_for_a_master() -> None:
     assert (actions.dismiss, actions.phase) == (True, "leaving")
 
 
-def test_the_only_master_waits_because_no_other_can_remove_it() -> None:
+def test_the_only_master_cannot_leave_because_no_other_master_can_remove_it() -> None:
     actions = actions_for(view(A, departures={(ID, A): Departure("a")}), running(A, ONE, Leaving.ORDERLY))
     assert not actions.dismiss
     assert "no other master is ready" in actions.message
@@ -155,7 +155,7 @@ def test_a_node_that_never_ran_kubernetes_leaves_immediately() -> None:
 
 
 @pytest.mark.parametrize("has_engine", [True, False])
-def test_without_automatic_roles_kubernetes_is_removed_and_the_node_has_left(has_engine: bool) -> None:
+def test_without_automatic_roles_a_leaving_node_uninstalls_kubernetes_and_leaves(has_engine: bool) -> None:
     local = LocalState(DurableState("1", leaving=Leaving.ORDERLY), attachment=Attachment("eth0", "10.0.0.1"))
     first = actions_for(view(D), local, automatic=False, wish=Role.WORKER, has_engine=has_engine)
     assert (first.dismiss, first.phase) == ((True, "leaving") if has_engine else (False, "left"))
@@ -163,7 +163,7 @@ def test_without_automatic_roles_kubernetes_is_removed_and_the_node_has_left(has
     assert (after.dismiss, after.phase) == (False, "left")
 
 
-def test_a_node_with_role_none_is_removed_from_the_cluster_and_stays_in_the_network() -> None:
+def test_a_node_with_role_none_leaves_kubernetes_but_stays_in_the_network() -> None:
     none = {"overrides": {D: Role.NONE}}
     asking = actions_for(view(D, **none), running(D))
     assert (asking.phase, asking.dismiss) == ("leaving", False)
@@ -207,7 +207,7 @@ def test_the_removal_status_of_a_node_that_has_left_is_deleted() -> None:
     assert actions.expel == ()
 
 
-def test_a_leaving_master_is_not_a_candidate_and_is_replaced() -> None:
+def test_a_leaving_master_is_replaced_by_another_node() -> None:
     state = view(A, departures={(ID, C): Departure("c")})
     assert C not in state.candidates()
     actions = actions_for(state, running(A))
@@ -232,13 +232,13 @@ def test_a_first_master_that_leaves_is_replaced_immediately() -> None:
     assert len(value["ha"]) == 3
 
 
-def test_masters_repeat_the_assignment_so_that_it_outlives_its_author() -> None:
+def test_every_master_republishes_the_role_assignment() -> None:
     state = view(C, assignments={(ID, A): (B, C, D)}, epochs={(ID, A): 4})
     [value] = published(actions_for(state, running(C)), "assignments").values()
     assert value == {"ha": [B.public_key, C.public_key, D.public_key], "generation": 1, "epoch": 4}
 
 
-def test_the_latest_assignment_by_a_master_wins_and_those_by_other_nodes_are_ignored() -> None:
+def test_only_the_latest_role_assignment_by_a_master_counts() -> None:
     def of(assignments: dict[PeerId, tuple[tuple[PeerId, ...], int]]) -> tuple[PeerId, ...]:
         state = view(
             E,

@@ -34,7 +34,7 @@ def view_of(ha=(), epoch=0, **ordered):
     return screen.view(replace(view, assignments={("kairos-1", A): ha}, epochs={("kairos-1", A): epoch}))
 
 
-def test_the_ordered_state_has_the_latest_cluster_of_its_network_id_and_omits_withdrawn_orders():
+def test_the_state_from_signed_orders_names_the_latest_cluster_of_its_network_id():
     second = replace(DECISION, generation=2)
     book = book_of(
         (GENERATION, "kairos/2", second.encode()),
@@ -59,7 +59,7 @@ def test_a_vacated_master_position_goes_only_to_a_designated_spare():
     assert roles.assignment(view_of((B,), 3, spares={D}), DECISION) == (B, D)
 
 
-def test_a_new_generation_starts_on_a_spare_and_ignores_requested_master_roles():
+def test_a_new_cluster_generation_starts_on_a_designated_spare_node():
     view = view_of()
     for peer in PEERS:
         requesting = replace(view, nodes={**view.nodes, peer: NodeEntry(peer, wish=Role.MASTER)})
@@ -72,14 +72,14 @@ def test_a_revoked_node_is_removed_unless_it_claimed_the_name_of_another_node():
     assert [(each.node_name, each.is_revoked) for each in expelled] == [("c", True)]
 
 
-def test_a_removal_status_keeps_the_listed_secrets_and_fits_into_one_entry():
+def test_a_removal_status_with_a_list_of_secrets_fits_into_one_ledger_entry():
     earlier = RemovalStatus(False, secrets=tuple(f"default/secret-{number:04}" for number in range(2000)))
     kept = node_removal.with_secrets_of(RemovalStatus(True, secrets=()), earlier)
     assert (kept.is_done, kept.secrets[0], kept.secrets[-1]) == (True, "default/secret-0000", node_removal.MORE)
     assert len(pack(kept.content)) < MAX_VALUE
 
 
-def test_a_node_cannot_give_a_guest_more_than_the_order_allows():
+def test_a_node_cannot_give_a_guest_more_access_than_the_signed_order_allows():
     key = bytes(32)
     book = book_of((GUEST, b64encode(key).decode(), {"name": "phone", "allow": ["nodes:443"]}))
     entries = {
@@ -91,7 +91,7 @@ def test_a_node_cannot_give_a_guest_more_than_the_order_allows():
     assert Approvals(book).filter("vpn-peers", entries) == {A: ordered, B: ordered, C: {"peers": {}}}
 
 
-def test_networks_see_approved_guests_and_routes_only():
+def test_network_plugins_see_only_approved_guests_and_routes():
     key, good = bytes(32), ["192.168.5.0/24"]
     offered = {"routes": [*good, "10.0.0.0/8"]}
     book = book_of((GUEST, b64encode(key).decode(), {"name": "phone", "routes": good}), (ROUTES, A, {"routes": good}))

@@ -195,7 +195,9 @@ def test_at_most_one_value_is_ever_decided(voters: int, quorum: int, share: Shar
 
 @pytest.mark.simulation
 @pytest.mark.parametrize(("voters", "quorum"), [(3, 2), (5, 3), (7, 4)])
-def test_a_voter_that_claims_the_last_rounds_cannot_block_the_election(voters: int, quorum: int, share: Share) -> None:
+def test_a_voter_that_claims_the_highest_rounds_cannot_block_the_election(
+    voters: int, quorum: int, share: Share
+) -> None:
     outcomes = [play_with_a_liar(seed, voters, quorum) for seed in share(200)]
     assert all(len(learnt) <= 1 for learnt in outcomes)
     assert not any(value.cluster_id.startswith("lie") for learnt in outcomes for value in learnt)
@@ -203,13 +205,13 @@ def test_a_voter_that_claims_the_last_rounds_cannot_block_the_election(voters: i
 
 
 @pytest.mark.simulation
-def test_without_the_round_leap_limit_a_malicious_voter_exhausts_the_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_malicious_voter_exhausts_the_rounds_if_round_jumps_are_unlimited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paxos, "MAX_ROUND_LEAP", 1 << 70)
     with pytest.raises(OverflowError):  # a round above the last one cannot be written
         [play_with_a_liar(seed, 3, 2) for seed in range(20)]
 
 
-def test_a_ballot_beyond_the_round_leap_limit_is_ignored() -> None:
+def test_a_ballot_that_skips_too_many_rounds_is_ignored() -> None:
     near, far = Ballot(paxos.MAX_ROUND_LEAP, PEERS[0]), Ballot(paxos.MAX_ROUND_LEAP + 1, PEERS[1])
     value = Decision("kairos-1", PEERS[0], "1")
     assert paxos.vote(Ballots(), [far], [(far, value)]) == Ballots()
@@ -230,7 +232,7 @@ def test_votes_for_another_value_under_the_same_ballot_do_not_count_together() -
     assert paxos.decided(registers, 2) == one
 
 
-def test_a_recovering_voter_does_not_vote_when_the_last_rounds_are_claimed() -> None:
+def test_a_recovering_voter_does_not_vote_when_the_highest_rounds_are_claimed() -> None:
     claimed = {PEERS[1]: VoterRegister(Ballot(paxos.LAST_ROUND, PEERS[1]))}
     state = Ballots(recovery=Recovery())
     assert voter_recovery.recover(PEERS[0], state, claimed, [], 1) == state
@@ -267,7 +269,7 @@ MUTANTS = {
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("mutant", sorted(MUTANTS))
-def test_random_schedules_catch_each_paxos_mutant(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_schedules_detect_each_injected_paxos_bug(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
     name, broken = MUTANTS[mutant]
     monkeypatch.setattr(paxos, name, broken)
     assert any(len(decisions(seed, 5, 3)) > 1 for seed in range(400))
@@ -279,7 +281,7 @@ WIPE = 0.15
 
 @pytest.mark.simulation
 @pytest.mark.parametrize(("voters", "seeds"), [(3, 600), (5, 300), (7, 200)])
-def test_lost_disks_never_lead_to_a_second_decision_or_a_second_initialiser(voters: int, seeds: int) -> None:
+def test_lost_disks_never_cause_a_second_decision_or_a_second_first_master(voters: int, seeds: int) -> None:
     learnt = wipes = recovered = 0
     for seed in range(seeds):
         outcome = play(seed, voters, voters // 2 + 1, WIPE)
@@ -292,7 +294,7 @@ def test_lost_disks_never_lead_to_a_second_decision_or_a_second_initialiser(vote
 
 @pytest.mark.simulation
 @pytest.mark.parametrize(("voters", "quorum"), [(3, 2), (5, 3)])
-def test_a_partition_cannot_cause_two_decisions_with_up_to_2q_minus_1_voters(
+def test_a_partition_cannot_cause_two_decisions_if_the_quorum_is_a_majority(
     voters: int, quorum: int, share: Share
 ) -> None:
     outcomes = [play(seed, voters, quorum, is_ignorant=True) for seed in share(200)]
@@ -301,7 +303,7 @@ def test_a_partition_cannot_cause_two_decisions_with_up_to_2q_minus_1_voters(
 
 
 @pytest.mark.parametrize(("voters", "quorum"), [(4, 2), (7, 3)])
-def test_a_partition_can_cause_two_decisions_with_more_than_2q_minus_1_voters(voters: int, quorum: int) -> None:
+def test_a_partition_can_cause_two_decisions_if_the_quorum_is_not_a_majority(voters: int, quorum: int) -> None:
     assert any(play(seed, voters, quorum, is_ignorant=True).is_violated for seed in range(100))
 
 
@@ -329,7 +331,7 @@ WIPED_MUTANTS = {
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("mutant", sorted(WIPED_MUTANTS))
-def test_random_schedules_with_lost_disks_catch_each_recovery_mutant(
+def test_random_schedules_with_lost_disks_detect_each_injected_recovery_bug(
     mutant: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     module, name, broken = WIPED_MUTANTS[mutant]
@@ -377,6 +379,6 @@ def test_recovery_keeps_a_lost_promise_that_only_its_proposer_has_seen() -> None
     assert len(hidden_promise()) == 1
 
 
-def test_without_the_recovery_gap_a_lost_promise_allows_two_decisions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lost_promise_allows_two_decisions_if_recovery_skips_no_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_recovery, "RECOVERY_GAP", 1)
     assert len(hidden_promise()) == 2

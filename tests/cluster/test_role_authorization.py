@@ -26,7 +26,7 @@ def test_masters_bridges_and_departed_nodes_may_set_any_role(setter: PeerId) -> 
     assert may_set(VIEW, MASTERS, setter, SECOND, Role.NONE)
 
 
-def test_a_worker_sets_the_roles_of_workers_only() -> None:
+def test_a_worker_can_change_the_roles_of_workers_only() -> None:
     assert may_set(VIEW, MASTERS, WORKER, OTHER, Role.NONE)
     assert not may_set(VIEW, MASTERS, WORKER, WORKER, Role.HA)
     assert not may_set(VIEW, MASTERS, WORKER, SECOND, Role.WORKER)
@@ -48,11 +48,11 @@ def test_a_configured_master_role_counts_only_for_an_elected_master() -> None:
     assert authorized_view(replace(VIEW, nodes=nodes), alone).wish_of(WORKER) is Role.HA, "it waits, and says why"
 
 
-def test_a_view_without_unauthorized_requests_is_returned_unchanged() -> None:
+def test_filtering_leaves_a_view_without_unauthorized_role_requests_unchanged() -> None:
     assert authorized_view(VIEW, DECISION) is VIEW
 
 
-def test_a_cluster_is_served_while_one_of_its_masters_is_alive_and_ready() -> None:
+def test_a_cluster_counts_as_available_while_one_master_is_alive_and_ready() -> None:
     ready = replace(VIEW, reports={SECOND: Report("master/ha", "ready"), WORKER: Report("worker", "ready")})
     assert is_served(ready, DECISION)
     assert is_served(ready, None)
@@ -64,11 +64,11 @@ def test_a_cluster_is_served_while_one_of_its_masters_is_alive_and_ready() -> No
     ("decision", "unserved", "number"),
     [(DECISION, None, 1), (DECISION, 299.0, 1), (DECISION, 300.0, 2), (None, SETTLE - 1, 1), (None, SETTLE, 2)],
 )
-def test_a_node_supports_a_new_generation_after_a_long_time_without_a_ready_master(
+def test_a_node_votes_for_a_new_cluster_generation_after_a_long_master_outage(
     decision: Decision | None, unserved: float | None, number: int
 ) -> None:
     assert generation_to_support(replace(VIEW, asked=2), decision, unserved, 300.0) == number
 
 
-def test_a_node_never_withdraws_its_support_for_a_generation() -> None:
+def test_a_node_never_withdraws_its_vote_for_a_new_cluster_generation() -> None:
     assert generation_to_support(replace(VIEW, asked=2, supported=2), DECISION, None, 300.0) == 2

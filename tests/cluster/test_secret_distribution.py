@@ -41,7 +41,7 @@ def shares(engine: EngineStatus, *older: PeerId) -> tuple[Share, dict[str, str |
     return found, {name: text_to_share(name, found, engine, MASTERS, "of masters") for name in found}
 
 
-def test_the_masters_token_is_shared_only_with_masters() -> None:
+def test_the_join_token_for_masters_is_shared_only_with_masters() -> None:
     to, text = shares(APART)
     assert to == {SERVER_TOKEN: (SECOND,), WORKER_TOKEN: (SECOND, WORKER), JOIN_TOKEN: ()}
     assert text == {SERVER_TOKEN: "of masters", WORKER_TOKEN: "of workers", JOIN_TOKEN: ""}
@@ -55,7 +55,7 @@ def test_the_masters_token_is_shared_only_with_masters() -> None:
         ((SECOND, WORKER), (SECOND,), "of masters"),
     ],
 )
-def test_older_versions_get_their_token_under_the_old_secret_name(
+def test_older_releases_get_their_join_token_under_the_old_secret_name(
     older: tuple[PeerId, ...], to: tuple[PeerId, ...], token: str
 ) -> None:
     recipients, text = shares(APART, *older)

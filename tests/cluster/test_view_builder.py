@@ -92,7 +92,7 @@ STEPS = st.lists(
 
 
 @given(STEPS, st.lists(st.sampled_from([0, 1, 3]), min_size=25, max_size=25))
-def test_the_incremental_view_equals_a_fresh_one_after_any_changes(
+def test_an_incrementally_updated_cluster_view_equals_a_rebuilt_one(
     steps: list[Entry | int | float], least: list[int]
 ) -> None:
     assert is_exchange_key(KEY)
@@ -116,7 +116,7 @@ def test_the_incremental_view_equals_a_fresh_one_after_any_changes(
         assert read_view(reversed(visible), PEERS[0], alive, "net", generation) == fresh, "no order of arrival counts"
 
 
-def test_an_unchanged_view_is_reused_and_older_views_are_not_modified() -> None:
+def test_the_view_builder_reuses_the_cluster_view_if_nothing_changed() -> None:
     identity = Identity(bytes(32))
     ledger, reading = Ledger(bytes(16)), ViewBuilder("net")
     ledger.write(identity, draft(identity.peer_id, buckets.REPORTS, str(identity.peer_id), {"phase": "waiting"}), NOW)
@@ -135,7 +135,7 @@ def test_an_unchanged_view_is_reused_and_older_views_are_not_modified() -> None:
     assert look().reports == {}
 
 
-def test_a_second_key_of_the_same_author_is_not_read() -> None:
+def test_the_view_builder_ignores_a_second_ledger_key_of_the_same_author() -> None:
     author = PEERS[0]
     true = Entry(buckets.PEERS, str(author), pack(NODE), author, stamp(NOW))
     false = replace(true, key=f"else/{author}", value=pack({**NODE, "incarnation": "another"}))
@@ -143,14 +143,14 @@ def test_a_second_key_of_the_same_author_is_not_read() -> None:
         assert read_view(entries, author, frozenset(), "net").nodes[author].incarnation == "1"
 
 
-def test_a_role_from_role_set_overrides_the_configured_role() -> None:
+def test_the_role_set_command_overrides_the_configured_role() -> None:
     node = Entry(buckets.PEERS, str(PEERS[0]), pack({**NODE, "wish": "worker"}), PEERS[0], stamp(NOW))
     role = Entry(buckets.ROLES, str(PEERS[0]), pack({"role": "none"}), PEERS[1], stamp(NOW))
     view = read_view([node, role], PEERS[0], frozenset(), "net")
     assert (view.wish_of(PEERS[0]), view.candidates(), view.voters()) == (Role.NONE, (), frozenset())
 
 
-def test_a_master_or_a_quorum_can_start_a_new_generation() -> None:
+def test_a_master_or_a_quorum_can_start_a_new_cluster_generation() -> None:
     def asks(author: PeerId, number: int) -> Entry:
         return Entry(buckets.GENERATIONS, f"net/{author}", pack([number.to_bytes(4), None]), author, stamp(NOW))
 

@@ -14,7 +14,7 @@ def read(text: str, sections: dict[str, Any] | None = None) -> Config:
     return parse_config([("a.yaml", text)], sections)
 
 
-def test_enable_and_enabled_are_interchangeable(token: str) -> None:
+def test_the_keys_enable_and_enabled_are_interchangeable(token: str) -> None:
     config = read(f"""
 p2p: {{network_token: {token}, auto: {{enabled: true, ha: {{enabled: true, master_nodes: 2}}}}}}
 kubevip: {{enabled: false, eip: 192.0.2.7}}
@@ -26,7 +26,7 @@ k3s-agent: {{enable: false}}
     assert (config.k3s.enabled, config.k3s_agent.enabled, config.warnings) == (True, False, ())
 
 
-def test_enabled_that_contradicts_enable_is_an_error(token: str) -> None:
+def test_conflicting_values_for_enable_and_enabled_are_an_error(token: str) -> None:
     with pytest.raises(ConfigError, match=r"p2p\.auto\.enabled contradicts p2p\.auto\.enable \(a\.yaml, line 1\)"):
         read(f"p2p: {{network_token: {token}, auto: {{enable: true, enabled: false}}}}")
 
@@ -73,7 +73,7 @@ def test_an_invalid_list_of_elastic_ips_is_rejected(text: str) -> None:
         read(f"kubevip: {{eip: '{text}'}}")
 
 
-def test_any_network_id_text_gives_a_valid_unique_id(token: str) -> None:
+def test_any_network_id_string_is_converted_to_a_valid_unique_id(token: str) -> None:
     names = ["dev", "My Cluster", "my cluster", "Zürich", "a" * 33, "🚀", "a/b", "", "x" * 1000]
     ids = [read(f"p2p: {{network_token: {token}, network_id: '{name}'}}").p2p.network_id for name in names]  # type: ignore[union-attr]
     assert ids[0] == "dev"
@@ -83,7 +83,7 @@ def test_any_network_id_text_gives_a_valid_unique_id(token: str) -> None:
     assert all(len(each) <= 32 and each.replace("-", "").isalnum() and each.isascii() for each in ids)
 
 
-def test_minimum_nodes_zero_means_the_default(token: str) -> None:
+def test_setting_minimum_nodes_to_zero_selects_the_default(token: str) -> None:
     settings = read(f"p2p: {{network_token: {token}, minimum_nodes: 0}}").p2p
     assert settings is not None
     assert settings.nodes_to_start == 2

@@ -96,7 +96,7 @@ def test_the_error_for_a_missing_token_explains_how_to_generate_one() -> None:
 @pytest.mark.parametrize(
     "damage", [lambda t: t[:-7], lambda t: "YOUR_TOKEN_GOES_HERE", lambda t: '""', lambda t: "AAAA"]
 )
-def test_the_error_for_an_invalid_token_names_its_path_but_hides_its_value(
+def test_the_error_for_an_invalid_token_names_the_setting_but_hides_the_value(
     token: str, damage: Callable[[str], str]
 ) -> None:
     broken = damage(token)
@@ -109,7 +109,7 @@ def test_an_error_names_the_file_that_contains_the_mistake(token: str) -> None:
     assert error(f"p2p: {{network_token: {token}}}", "\np2p: {prot: 1}").startswith("b.yaml, line 2: p2p.prot ")
 
 
-def test_up_to_five_problems_are_listed_by_position(token: str) -> None:
+def test_up_to_five_configuration_errors_are_listed_in_file_order(token: str) -> None:
     lines = error("\n".join(["p2p:", f"  network_token: {token}", *(f"  x{n}: 1" for n in range(7))])).splitlines()
     assert [line.partition(" is")[0] for line in lines] == [
         *(f"a.yaml, line {n + 3}: p2p.x{n}" for n in range(5)),
@@ -117,7 +117,7 @@ def test_up_to_five_problems_are_listed_by_position(token: str) -> None:
     ]
 
 
-def test_contradicting_spellings_are_an_error_and_secrets_stay_hidden(token: str) -> None:
+def test_conflicting_spellings_of_a_key_give_an_error_without_secret_values(token: str) -> None:
     message = error(f"p2p: {{network_token: {token}}}", f"kairos: {{network_token: {token[:-4]}AAAA}}")
     assert message == (
         "b.yaml, line 1: kairos.network_token contradicts p2p.network_token (a.yaml, line 1), which replaces it. "
@@ -169,7 +169,7 @@ def test_an_invalid_file_gives_an_error_with_position_and_cause(text: str, sente
     assert error(text).startswith(sentence)
 
 
-def test_exponential_alias_expansion_is_rejected() -> None:
+def test_exponential_yaml_alias_expansion_is_rejected() -> None:
     laughs = ["a0: &a0 [ha, ha]"] + [f"a{n}: &a{n} [*a{n - 1}, *a{n - 1}]" for n in range(1, 40)]
     assert "more than 100000 values" in error("\n".join(laughs))
     deep = ["a0: &a0 [ha]"] + [f"a{n}: &a{n} [*a{n - 1}]" for n in range(1, 40)]

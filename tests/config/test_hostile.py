@@ -69,23 +69,23 @@ def outcome(*texts: str) -> Config | str:
 
 
 @given(st.lists(st.text(max_size=200), max_size=3))
-def test_any_text_gives_a_config_or_a_config_error(texts: list[str]) -> None:
+def test_parsing_arbitrary_text_raises_only_config_errors(texts: list[str]) -> None:
     outcome(*texts)
 
 
 @given(st.lists(st.text("ab:-[]{}&*!|>'\"#%@ \n\t,?<~0.1eyno", max_size=120), min_size=1, max_size=2))
-def test_any_text_of_yaml_syntax_characters_gives_a_config_or_a_config_error(texts: list[str]) -> None:
+def test_parsing_random_yaml_syntax_characters_raises_only_config_errors(texts: list[str]) -> None:
     outcome(*texts)
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_read_as_text_give_a_config_or_a_config_error(data: bytes) -> None:
+def test_parsing_arbitrary_bytes_raises_only_config_errors(data: bytes) -> None:
     outcome(data.decode("utf-8", "replace"))
     outcome(data.decode("latin-1"))
 
 
 @given(st.lists(st.dictionaries(st.sampled_from(KEYS), values, max_size=5), min_size=1, max_size=3))
-def test_any_tree_of_our_keys_gives_a_config_or_a_config_error(trees: list[dict[str, Any]]) -> None:
+def test_parsing_a_random_tree_of_known_keys_raises_only_config_errors(trees: list[dict[str, Any]]) -> None:
     outcome(*(yaml.safe_dump(tree) for tree in trees))
 
 
@@ -137,7 +137,7 @@ def test_no_secret_is_ever_in_an_error_a_warning_or_a_repr(example: dict[str, An
 
 @given(data=st.data())
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_damaged_text_gives_a_config_or_a_config_error_without_the_token(
+def test_errors_for_a_damaged_configuration_never_contain_the_token(
     full_example: str, token: str, data: st.DataObject
 ) -> None:
     text = full_example

@@ -80,7 +80,7 @@ def test_the_error_for_an_unsupported_template_lists_the_supported_features(temp
 
 
 @pytest.mark.parametrize("template", ["a{{ .MachineID", "a}}", "{{{{ .MachineID }}", "{{ .MachineID }}}}"])
-def test_braces_must_be_closed(template: str) -> None:
+def test_a_host_name_template_with_unclosed_braces_is_rejected(template: str) -> None:
     with pytest.raises(ConfigError):
         render(template)
 
@@ -108,7 +108,7 @@ def test_a_template_must_render_to_a_valid_host_name(template: str, why: str) ->
 
 
 @given(st.text('{}.|- "trunc4upperMachineIDRandom\n', max_size=60) | st.text(max_size=60))
-def test_any_template_gives_a_host_name_or_a_config_error(template: str) -> None:
+def test_rendering_an_arbitrary_template_raises_only_config_errors(template: str) -> None:
     try:
         name = render(template)
     except ConfigError:

@@ -25,7 +25,7 @@ def read(*texts: str) -> Config:
 @pytest.mark.parametrize(
     ("written", "ports"), [("", "1-65535"), ("all", "1-65535"), ("none", ""), ("[5432, 80-90]", "80-90,5432")]
 )
-def test_incoming_forwards_are_all_none_or_a_list_of_ports(token: str, written: str, ports: str) -> None:
+def test_the_incoming_forwards_setting_accepts_all_none_or_a_port_list(token: str, written: str, ports: str) -> None:
     assert str(p2p(token, f"incoming_forwards: {written}").forwarded_ports) == ports
 
 
@@ -47,7 +47,7 @@ def test_an_empty_file_sets_nothing(text: str) -> None:
     assert read(text).p2p is None
 
 
-def test_across_files_mappings_merge_lists_combine_and_later_scalars_win(token: str) -> None:
+def test_several_files_are_merged_and_later_scalar_values_win(token: str) -> None:
     config = read(
         f"p2p: {{network_token: {token}, role: worker, peers: ['a:1', 'b:2'], vpn: {{use: false}}}}",
         "p2p: {role: master, peers: ['c:3'], vpn: {create: false}}\nk3s: {args: [--one]}",
@@ -114,7 +114,7 @@ def test_unquoted_yes_is_true_for_a_boolean_setting(token: str) -> None:
     assert (settings.dns, settings.disable_dht, settings.vpn.create) == (True, True, False)
 
 
-def test_whole_numbers_may_be_written_as_yaml_allows(token: str) -> None:
+def test_integer_settings_accept_the_yaml_number_formats(token: str) -> None:
     assert p2p(token, "minimum_nodes: 0x10").minimum_nodes == 16
     assert p2p(token, "minimum_nodes: 1_6").minimum_nodes == 16
     assert p2p(token, "minimum_nodes: 020").minimum_nodes == 16
@@ -163,7 +163,7 @@ def test_kubevip_config_takes_any_fields_with_their_types() -> None:
         (("auto: {enable: false, ha: {enable: true, master_nodes: 2}}",), False, 0),
     ],
 )
-def test_ha_is_on_if_enabled_or_if_only_master_nodes_is_set(
+def test_ha_is_enabled_explicitly_or_by_setting_the_master_count(
     token: str, lines: tuple[str, ...], is_ha: bool, masters: int
 ) -> None:
     auto = p2p(token, *lines).auto
@@ -201,7 +201,7 @@ vpn:
     assert "kairos.hybrid is deprecated; use p2p.vpn.create: false and p2p.vpn.use: false." in old
 
 
-def test_hybrid_with_hybrid_vpn_keeps_the_vpn(token: str) -> None:
+def test_the_hybrid_setting_keeps_the_vpn_if_hybrid_vpn_is_set(token: str) -> None:
     config = read(f"kairos: {{network_token: {token}, hybrid: true, hybrid_vpn: true}}")
     assert config.p2p is not None
     assert config.p2p.vpn.used
@@ -267,7 +267,7 @@ def test_kubevip_enabled_without_an_elastic_ip_gives_a_warning(token: str) -> No
     assert "kube-vip stays off" in warning
 
 
-def test_the_configuration_is_frozen(token: str) -> None:
+def test_the_parsed_configuration_is_immutable(token: str) -> None:
     with pytest.raises(FrozenInstanceError):
         p2p(token).role = Role.WORKER
 
@@ -308,7 +308,7 @@ def sections(token: str, *lines: str) -> Config:
     return parse_config([("a.yaml", text)], SECTIONS)
 
 
-def test_a_section_is_read_by_the_core_and_by_the_plugin(token: str) -> None:
+def test_the_core_and_a_plugin_can_read_the_same_section(token: str) -> None:
     config = sections(token, "vpn: {create: false, use: false, subnet: 10.2.0.0/24, mtu: 1300, env: {DHCP: false}}")
     assert config.p2p is not None
     assert (config.p2p.vpn.create, config.p2p.vpn.use) == (False, False)
@@ -318,7 +318,7 @@ def test_a_section_is_read_by_the_core_and_by_the_plugin(token: str) -> None:
     assert settings.env == {"DHCP": "false"}
 
 
-def test_an_absent_section_has_the_defaults_of_its_model_or_is_left_out(token: str) -> None:
+def test_a_missing_plugin_section_gets_default_values_or_is_omitted(token: str) -> None:
     config = sections(token)
     assert config.settings == {"p2p.vpn": VpnSettings()}
 
@@ -354,7 +354,7 @@ def test_an_error_in_a_plugin_section_is_reported_once(token: str, line: str, se
     assert str(caught.value) == f"a.yaml, line 3: {sentence}"
 
 
-def test_a_model_that_allows_more_keys_gets_them_all(token: str) -> None:
+def test_a_plugin_model_that_allows_extra_keys_receives_all_of_them(token: str) -> None:
     config = parse_config([("a.yaml", "kubevip: {eip: 10.0.0.1, leader: {a: 1}}")], {"kubevip": Open})
     assert config.settings["kubevip"].model_extra == {"eip": "10.0.0.1", "leader": {"a": 1}}
     assert config.kubevip.enabled

@@ -117,7 +117,7 @@ def test_an_unindented_or_line_wrapped_token_is_read_correctly(token: str, layou
     assert meant(text).p2p == meant(f"p2p: {{role: worker, network_token: {token}}}").p2p
 
 
-def test_prose_around_one_code_block_is_left_out(token: str) -> None:
+def test_text_around_a_pasted_code_block_is_ignored(token: str) -> None:
     text = f"Sure! Save this:\n\n```yaml\n{clean(token)}```\n\nNote: then run `kairos start`.\n"
     assert meant(text) == meant(clean(token))
     assert read(text).warnings[0].startswith("a.yaml, line 3 and 1 more: found a Markdown code fence")
@@ -176,7 +176,7 @@ def test_valid_yaml_with_unusual_characters_is_not_changed(text: str) -> None:
     assert (document.root.plain(), document.warnings) == (yaml.safe_load(text), ())
 
 
-def test_a_file_that_cannot_be_repaired_shows_no_secret(token: str) -> None:
+def test_the_error_for_an_unrepairable_file_contains_no_secret(token: str) -> None:
     text = clean(token).replace("\n  ", "\n\u00a0\u00a0").replace("role: worker", "role: [worker")
     with pytest.raises(ConfigError, match="is not YAML") as caught:
         read(text)

@@ -26,7 +26,7 @@ SCHEMA = config_schema()
 KEYS = dict(keys(SCHEMA, SCHEMA))
 
 
-def test_the_schema_has_an_id_and_allows_other_tools_blocks() -> None:
+def test_the_schema_allows_blocks_that_belong_to_other_tools() -> None:
     assert SCHEMA["$schema"] == "https://json-schema.org/draft/2020-12/schema"
     assert SCHEMA["$id"] == "urn:kairos:cloud-config:1"
     assert SCHEMA["title"] == "Kairos cloud-config"
@@ -46,7 +46,7 @@ def test_every_key_has_a_description() -> None:
     assert missing == []
 
 
-def test_secrets_are_marked() -> None:
+def test_the_schema_marks_secret_settings() -> None:
     assert KEYS["p2p.network_token"]["format"] == "password"
     assert KEYS["p2p.auto.ha.external_db"]["format"] == "password"
 

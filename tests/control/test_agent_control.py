@@ -54,7 +54,7 @@ def decide(node, init: PeerId) -> Decision:
     return decision
 
 
-def test_as_json_converts_bytes_and_keys_to_text():
+def test_json_conversion_turns_bytes_and_keys_into_text():
     assert as_json({b"k": [b"\x00\xff", 1, None, {"n": {"deep": b""}}]}) == {
         "b'k'": ["AP8=", 1, None, {"n": {"deep": ""}}]
     }
@@ -86,7 +86,7 @@ async def test_clock_store_and_discovery_errors_appear_as_status_warnings(contro
     assert others == ["cannot save", "the disk is full", "the ledger was set aside", "no socket"]
 
 
-async def test_dns_records_can_be_written_as_clients_of_edgevpn_do(control):
+async def test_dns_records_can_be_written_in_the_edgevpn_format(control):
     call = Call(control, {}, {}, b'{"Regex": "web", "Records": {"A": "10.1.0.9"}}', asyncio.Event())
     [post] = [each for each in OPERATIONS if (each.method, each.path) == ("POST", "/api/dns")]
     await post.handler(call)
@@ -188,21 +188,21 @@ async def test_the_status_and_the_ledger_view_contain_no_secret(control, node):
     assert "hush" not in repr(control.status()) + json.dumps(control.ledger())
 
 
-async def test_a_network_that_is_not_up_has_an_empty_state_and_refuses_requests(control):
+async def test_a_network_plugin_that_is_not_running_refuses_requests(control):
     assert control.network("vpn") == {}
     assert control.status().networks["vpn"] == {}
     with pytest.raises(ControlError, match="the VPN is not up on this node"):
         await control.order("vpn", {"peer_show": {"name": "phone"}})
 
 
-async def test_an_unknown_network_name_gets_the_list_of_networks(control):
+async def test_the_error_for_an_unknown_network_plugin_lists_the_known_ones(control):
     with pytest.raises(ControlError, match=r"no network 'wan'; it has: .*vpn"):
         control.network("wan")
     with pytest.raises(ControlError, match="no network 'wan'"):
         await control.order("wan", {})
 
 
-async def test_an_exception_in_a_networks_state_does_not_break_the_status(control, monkeypatch, caplog):
+async def test_a_network_plugin_that_raises_an_exception_does_not_break_the_status(control, monkeypatch, caplog):
     def fail(_self):
         raise RuntimeError("broken")
 
@@ -214,11 +214,11 @@ async def test_an_exception_in_a_networks_state_does_not_break_the_status(contro
     assert "the network vpn failed to report its state" in caplog.text
 
 
-def test_only_numbers_in_a_networks_state_become_metrics():
+def test_only_numeric_values_in_a_network_plugins_state_become_metrics():
     assert figures({"peers": 2, "rate": 0.5, "up": True, "name": "x", "list": [1]}) == {"peers": 2, "rate": 0.5}
 
 
-async def test_doctor_includes_network_findings_and_survives_a_failing_check(control, node, monkeypatch):
+async def test_doctor_continues_when_a_network_plugins_check_fails(control, node, monkeypatch):
     [(network, _)] = node.parts.networks
     found = Finding("VPN peers", Severity.WRONG, "node-2 cannot be reached", "let UDP in")
     monkeypatch.setattr(network, "examine", lambda: [found])

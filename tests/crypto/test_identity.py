@@ -35,14 +35,16 @@ LIBP2P_ID = "12D3KooWM6CgA9iBFZmcYAHA6A2qvbAxqfkmrYiRQuz3XEsk4Ksv"
 
 
 @pytest.mark.parametrize(("seed", "public", "message", "signature"), RFC_8032)
-def test_keys_and_signatures_are_those_of_rfc_8032(seed: str, public: str, message: str, signature: str) -> None:
+def test_keys_and_signatures_match_the_rfc_8032_test_vectors(
+    seed: str, public: str, message: str, signature: str
+) -> None:
     identity = Identity(bytes.fromhex(seed))
     assert identity.peer_id.public_key.hex() == public
     assert identity.sign(bytes.fromhex(message)).hex() == signature
     assert is_signed_by(identity.peer_id, bytes.fromhex(message), bytes.fromhex(signature))
 
 
-def test_a_peer_id_is_written_as_libp2p_writes_it() -> None:
+def test_a_peer_id_uses_the_libp2p_text_format() -> None:
     peer = PeerId(bytes.fromhex(LIBP2P_KEY))
     assert str(peer) == LIBP2P_ID
     assert PeerId.parse(LIBP2P_ID) == peer
@@ -50,7 +52,7 @@ def test_a_peer_id_is_written_as_libp2p_writes_it() -> None:
     assert repr(peer) == f"PeerId({LIBP2P_ID})"
 
 
-def test_the_peer_id_of_the_specification_is_read_and_written_back() -> None:
+def test_the_example_peer_id_from_the_libp2p_specification_round_trips() -> None:
     example_of_spec = "12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"  # libp2p peer-ids.md
     assert str(PeerId.parse(example_of_spec)) == example_of_spec
 
@@ -83,7 +85,7 @@ def test_only_the_canonical_text_of_a_peer_id_is_accepted(text: str) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 31, 33])
-def test_a_key_of_another_size_is_refused(size: int) -> None:
+def test_a_key_of_the_wrong_size_is_refused(size: int) -> None:
     with pytest.raises(ValueError, match=f"a peer id has 32 bytes, not {size}"):
         PeerId(bytes(size))
 
@@ -100,17 +102,17 @@ def test_an_altered_signature_or_message_fails_verification(message: bytes, bit:
 
 @given(st.binary(min_size=32, max_size=32), st.binary(max_size=80))
 @example(b"\xff" * 32, b"")
-def test_hostile_keys_and_signatures_are_refused_without_an_error(key: bytes, signature: bytes) -> None:
+def test_malformed_keys_and_signatures_fail_verification_without_an_exception(key: bytes, signature: bytes) -> None:
     assert is_signed_by(PeerId(key), b"message", signature) is False
 
 
-def test_exchange_keys_are_the_same_at_every_start_and_one_per_purpose() -> None:
+def test_key_exchange_keys_are_deterministic_and_differ_by_purpose() -> None:
     seed = os.urandom(32)
     seal = Identity(seed).exchange_key("seal").public_key().public_bytes_raw()
     assert Identity(seed).exchange_key("seal").public_key().public_bytes_raw() == seal
     assert Identity(seed).exchange_key("vpn").public_key().public_bytes_raw() != seal
 
 
-def test_a_seed_of_another_size_is_refused() -> None:
+def test_a_seed_of_the_wrong_size_is_refused() -> None:
     with pytest.raises(ValueError, match="32"):
         Identity(b"short")

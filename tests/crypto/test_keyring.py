@@ -25,7 +25,7 @@ def keyring(seed: int = 1, interval: int = 3600) -> Keyring:
     return Keyring(new_token(random.Random(seed).choice, interval))
 
 
-def test_the_library_computes_hotp_as_rfc_4226() -> None:
+def test_hotp_matches_the_rfc_4226_test_vectors() -> None:
     codes = [755224, 287082, 359152, 969429, 338314, 254676, 287922, 162583, 399871, 520489]  # appendix D
     library = pyotp.HOTP(base64.b32encode(RFC_KEY.encode()).decode())
     assert [library.at(counter) for counter in range(10)] == [str(code) for code in codes]
@@ -42,7 +42,7 @@ def test_the_library_computes_hotp_as_rfc_4226() -> None:
         (20000000000, "77737706"),
     ],
 )
-def test_our_passwords_end_in_the_digits_of_rfc_6238(unix_time: int, code: str) -> None:
+def test_one_time_passwords_end_in_the_rfc_6238_test_digits(unix_time: int, code: str) -> None:
     ours = one_time_password("12345678901234567890123456789012", unix_time // 30)
     assert len(ours) == 10
     assert ours.endswith(code), "eight digits are the last eight of ten"
@@ -57,7 +57,7 @@ def test_edgevpn_passwords_are_base64_of_an_hmac() -> None:
     assert edgevpn_password(key, 32, counter) == base64.b64encode(mac).decode()[:32]
 
 
-def test_hkdf_is_rfc_5869_with_our_label() -> None:
+def test_key_derivation_is_rfc_5869_hkdf_with_the_kairos_label() -> None:
     # Written out from section 2 of the RFC, to check the library's use and the label.
     secret, salt = b"secret", b"salt"
     extracted = hmac.digest(salt, secret, "sha256")
@@ -75,7 +75,7 @@ def test_an_epoch_is_the_number_of_intervals_since_1970() -> None:
     assert ring.epoch_ends(1_800_003_600) == 1_800_007_200
 
 
-def test_the_current_key_is_first_and_neighbours_and_join_follow() -> None:
+def test_the_keyring_lists_the_current_key_before_adjacent_epoch_and_join_keys() -> None:
     assert [key.label for key in keyring().accepted(NOON)] == ["e500000", "e500001", "e499999", JOIN]
 
 
@@ -94,7 +94,7 @@ def test_nodes_with_clocks_further_apart_still_share_the_join_key(skew: int) -> 
     assert mine[-1].label == JOIN
 
 
-def test_rendezvous_names_follow_the_epochs_and_join() -> None:
+def test_rendezvous_names_are_derived_for_the_epochs_and_for_joining() -> None:
     ring = keyring()
     now, later, far = ring.rendezvous(NOON), ring.rendezvous(NOON + 3600), ring.rendezvous(NOON + 10**7)
     assert set(now.announce) <= later.accept
@@ -111,7 +111,7 @@ def test_rendezvous_names_are_26_lower_case_base32_characters() -> None:
         assert set(name) <= set("abcdefghijklmnopqrstuvwxyz234567")
 
 
-def test_a_token_that_never_rotates_works() -> None:
+def test_a_token_without_key_rotation_still_gives_keys() -> None:
     ring = keyring(interval=2**63 - 1)
     assert [key.label for key in ring.accepted(NOON)] == ["e0", "e1", JOIN]
     assert ring.rendezvous(NOON).announce == ring.rendezvous(NOON + 10**9).announce
@@ -152,7 +152,7 @@ def test_keys_differ_by_epoch_and_by_purpose() -> None:
 
 
 @given(st.integers(0, 2**63 - 1), st.text(min_size=16, max_size=256))
-def test_any_key_and_counter_give_ten_digits(counter: int, key: str) -> None:
+def test_a_one_time_password_always_has_ten_digits(counter: int, key: str) -> None:
     code = one_time_password(key, counter)
     assert len(code) == 10
     assert code.isdigit()

@@ -60,7 +60,7 @@ def test_a_datagram_with_another_token_is_dropped_as_unknown_key() -> None:
     assert drop_of(seal_at(NOON), seal_at(NOON, seed=2).seal(b"hello", NONCE)) == Drop.UNKNOWN_KEY
 
 
-def test_datagram_encryption_follows_the_key_epochs() -> None:
+def test_datagram_encryption_switches_keys_with_each_epoch() -> None:
     ring = Keyring(new_token(random.Random(1).choice))
     seal = DatagramSeal()
     seal.use(ring.accepted(NOON))
@@ -113,7 +113,7 @@ def sealed(plaintext: bytes = b"join token") -> dict[str, object]:
 
 
 @given(st.binary(max_size=4096))
-def test_each_recipient_opens_a_sealed_secret(plaintext: bytes) -> None:
+def test_each_recipient_can_decrypt_a_sealed_secret(plaintext: bytes) -> None:
     for name, identity in (("alice", ALICE), ("bob", BOB)):
         key = identity.exchange_key("seal")
         assert open_sealed(name, key, sealed(plaintext), b"secret/join") == plaintext
@@ -123,7 +123,7 @@ def test_a_non_recipient_cannot_decrypt_a_secret() -> None:
     assert open_sealed("eve", EVE.exchange_key("seal"), sealed(), b"secret/join") is None
 
 
-def test_a_sealed_secret_shows_nothing_of_its_contents() -> None:
+def test_a_sealed_secret_does_not_reveal_its_plaintext() -> None:
     text = sealed(b"K10 the join token")["text"]
     assert isinstance(text, bytes)
     assert b"join" not in text
@@ -174,7 +174,7 @@ def test_hostile_sealed_secrets_raise_only_protocol_errors(hostile: dict[str, ob
 
 
 @given(part=st.sampled_from(["to", "by", "text"]), bit=st.integers(0, 10_000))
-def test_one_flipped_bit_of_a_sealed_secret_is_refused(part: str, bit: int) -> None:
+def test_a_sealed_secret_with_one_flipped_bit_is_rejected(part: str, bit: int) -> None:
     altered = sealed()
     where = altered["to"]["alice"] if part == "to" else altered[part]  # type: ignore[index]
     assert isinstance(where, bytes)

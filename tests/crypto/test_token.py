@@ -45,7 +45,7 @@ def predictable(seed: int = 1, **terms: int) -> Token:
     return new_token(random.Random(seed).choice, **terms)
 
 
-def test_a_token_of_edgevpn_is_read() -> None:
+def test_an_edgevpn_token_is_parsed() -> None:
     token = parse_token(edgevpn_token())
     assert token.otp.dht.interval == token.otp.crypto.interval == 9000
     assert token.otp.dht.key == KEY_ALPHABET[:43]
@@ -59,7 +59,7 @@ def test_a_token_of_edgevpn_is_read() -> None:
 
 @pytest.mark.parametrize("key_length", [32, 43, 52])
 @pytest.mark.parametrize("length", [32, 43, 44])
-def test_keys_of_older_releases_are_read(key_length: int, length: int) -> None:
+def test_token_fields_from_older_releases_are_parsed(key_length: int, length: int) -> None:
     token = parse_token(edgevpn_token(NEVER, length, key_length))
     assert (len(token.otp.dht.key), token.otp.dht.length, token.otp.dht.interval) == (
         key_length,
@@ -68,7 +68,7 @@ def test_keys_of_older_releases_are_read(key_length: int, length: int) -> None:
     )
 
 
-def test_unknown_keys_of_a_newer_release_are_ignored() -> None:
+def test_unknown_token_fields_from_a_newer_release_are_ignored() -> None:
     assert parse_token(edgevpn_token(novelty="[1, 2]")).otp.dht.interval == 9000
 
 
@@ -84,7 +84,7 @@ def test_white_space_in_a_token_is_ignored() -> None:
     assert parse_token(broken) == parse_token(text)
 
 
-def test_a_token_has_the_kairos_section_first_and_then_edgevpns_key_order() -> None:
+def test_a_token_lists_the_kairos_section_before_the_edgevpn_fields() -> None:
     text = format_token(predictable(interval=360, quorum=3))
     assert "\n" not in text
     document = yaml.safe_load(base64.b64decode(text))
@@ -158,14 +158,14 @@ def damaged(change: dict[str, object]) -> str:
         (damaged({"kairos": {"quorum": 0}}), r"kairos\.quorum"),
     ],
 )
-def test_a_damaged_token_says_what_is_wrong_and_what_to_do(text: str, sentence: str) -> None:
+def test_the_error_for_a_damaged_token_explains_the_cause_and_the_fix(text: str, sentence: str) -> None:
     with pytest.raises(ConfigError, match=sentence) as caught:
         parse_token(text)
     assert "kairos generate-token" in str(caught.value)
 
 
 @pytest.mark.parametrize("missing", [1, 2, 3, 4, 40])
-def test_a_token_with_characters_missing_in_the_middle_is_rejected_or_unchanged(missing: int) -> None:
+def test_a_token_with_missing_characters_never_parses_to_different_values(missing: int) -> None:
     text = format_token(new_token(random.Random(1).choice, quorum=2))
     for start in range(0, len(text) - missing, 3):
         cut = text[:start] + text[start + missing :]
@@ -192,7 +192,7 @@ def test_a_token_is_read_through_line_breaks_and_invisible_characters() -> None:
     assert parse_token(f"\ufeff{text[:80]}\u200b\r\n\u00a0{text[80:]}\n") == parse_token(text)
 
 
-def test_no_error_shows_any_of_the_token() -> None:
+def test_error_messages_contain_no_part_of_the_token() -> None:
     for change in (
         {"otp.dht.interval": "S3CRET"},
         {"otp.crypto.length": "S3CRET"},
@@ -221,7 +221,7 @@ def test_random_base64_is_rejected_with_a_config_error(raw: bytes) -> None:
 
 
 @given(position=st.integers(0, 10_000), byte=st.integers(0, 255))
-def test_an_edgevpn_token_with_one_wrong_byte_parses_or_raises_a_config_error(position: int, byte: int) -> None:
+def test_a_corrupted_edgevpn_token_raises_only_config_errors(position: int, byte: int) -> None:
     raw = bytearray(base64.b64decode(edgevpn_token()))
     raw[position % len(raw)] = byte
     try:
@@ -249,7 +249,7 @@ def test_a_truncated_edgevpn_token_keeps_all_its_keys_or_is_rejected() -> None:
 
 
 @given(position=st.integers(0, 10_000), byte=st.integers(0, 255))
-def test_one_wrong_byte_in_our_token_is_detected_or_harmless(position: int, byte: int) -> None:
+def test_one_wrong_byte_in_a_kairos_token_is_detected_or_harmless(position: int, byte: int) -> None:
     token = predictable(quorum=15)
     raw = bytearray(base64.b64decode(format_token(token)))
     head = len("kairos:")  # without it, it would be a token of EdgeVPN

@@ -41,7 +41,7 @@ def test_a_world_readable_file_is_reported_only_if_it_contains_a_secret() -> Non
     assert secrecy([("/oem/c.yaml", "p2p: {role: worker}\n")], read()).verdict is Severity.OK
 
 
-def test_a_token_over_several_lines_is_found() -> None:
+def test_a_token_split_over_several_lines_is_detected() -> None:
     folded = f'token: "{TOKEN[:9]}\n   {TOKEN[9:]}"'
     assert secrecy([("a", folded)], read()).verdict is Severity.WRONG
 

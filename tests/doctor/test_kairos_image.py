@@ -47,7 +47,7 @@ def test_only_a_file_in_the_memory_overlay_is_reported_as_lost_at_boot(root: Pat
     assert checks([root / "oem/kairos.yaml", built_in], root) == {}
 
 
-def test_the_image_provider_is_reported_until_the_fix_disables_it(root: Path) -> None:
+def test_doctor_reports_the_upstream_provider_of_the_image_until_it_is_disabled(root: Path) -> None:
     files = write(root, "oem/90_custom.yaml")
     remedies = checks(files, root)
     assert list(remedies) == ["provider"]
@@ -57,7 +57,7 @@ def test_the_image_provider_is_reported_until_the_fix_disables_it(root: Path) ->
     assert checks(files, root) == {}
 
 
-def test_without_systemd_the_fix_for_the_provider_is_another_image(root: Path) -> None:
+def test_without_systemd_doctor_suggests_an_image_without_the_upstream_provider(root: Path) -> None:
     (root / "usr/lib/systemd/systemd").unlink()
     assert "variant core" in checks(write(root, "oem/90_custom.yaml"), root)["provider"]
 
@@ -66,7 +66,7 @@ def test_a_configuration_that_the_provider_does_not_read_is_no_conflict(root: Pa
     assert checks(write(root, "opt/kairos.yaml"), root) == {}
 
 
-def test_only_a_drop_in_that_overrides_exec_start_is_reported(root: Path) -> None:
+def test_doctor_reports_a_systemd_drop_in_only_if_it_overrides_execstart(root: Path) -> None:
     write(root, "etc/systemd/system/k3s.service.d/limits.conf", text="[Service]\nLimitCORE=0\n#ExecStart=x\n")
     assert examine_drop_ins(["k3s", "k3s-agent"], root) is None
     [file] = write(root, "etc/systemd/system/k3s-agent.service.d/override.conf", text=OVERRIDE)

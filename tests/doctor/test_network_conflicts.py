@@ -92,7 +92,7 @@ def test_no_conflict_is_reported_without_kubernetes(found: Found) -> None:
     assert found("10.42.1.7/24", p2p=", role: none") == []
 
 
-def test_a_missing_default_route_is_reported_with_a_route_for_services(found: Found) -> None:
+def test_doctor_suggests_a_service_route_if_the_default_route_is_missing(found: Found) -> None:
     [finding] = found("192.168.1.7/24", is_routed=False)
     assert finding.verdict is Severity.NOTE
     assert "cannot reach the cluster's Services (10.43.0.0/16)" in finding.message

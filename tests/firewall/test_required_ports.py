@@ -22,7 +22,7 @@ def openings(interface: str, endpoint: str | None = None) -> RequiredPorts:
     return openings_of(PEERS, [(plan, Preview("k3s", "k3s server", (), INBOUND))])
 
 
-def test_kubernetes_needs_open_ports_on_a_lan_and_a_trusted_interface_on_the_vpn() -> None:
+def test_kubernetes_requires_open_lan_ports_or_a_trusted_vpn_interface() -> None:
     assert openings("eth0") == RequiredPorts((*PEERS, *INBOUND.ports), networks=INBOUND.networks)
     through = RequiredPorts(PEERS, "kairos0", INBOUND.ports, INBOUND.networks)
     assert openings("kairos0") == through

@@ -63,7 +63,7 @@ def meet(one: Gossip, other: Gossip, now: float) -> list[Datagram]:
     return heard
 
 
-def test_a_node_starts_no_comparison_during_a_large_sync(filled: tuple[Gossip, Gossip]) -> None:
+def test_a_node_starts_no_ledger_comparison_during_a_large_sync(filled: tuple[Gossip, Gossip]) -> None:
     newcomer, other = filled
     assert not [each for each in meet(newcomer, other, 10.0 + FILL_TIMEOUT - 0.5) if isinstance(each, Compare)]
     assert [each for each in meet(newcomer, other, 10.0 + FILL_TIMEOUT + 1.0) if isinstance(each, Compare)]

@@ -41,7 +41,7 @@ def entry(value: object, bucket: str = "peers", key: str = "") -> Entry:
 
 
 @given(anything | descriptions, st.sampled_from(["peers", "reports", "clusters", "assignments", "registers", "leases"]))
-def test_arbitrary_entry_values_crash_no_reader(value: object, bucket: str) -> None:
+def test_readers_of_ledger_entries_do_not_crash_on_arbitrary_values(value: object, bucket: str) -> None:
     gossip = machine()
     gossip.take_entries([entry(value, bucket).raw], 0.0, NOW, sender=MEMBER.peer_id)
     gossip.handle_timer(0.0, NOW)
@@ -87,7 +87,7 @@ def test_a_peer_that_is_silent_and_no_longer_in_the_ledger_is_forgotten() -> Non
     assert MEMBER.peer_id not in gossip.membership.members
 
 
-def test_a_live_peer_is_kept_after_its_entry_expires() -> None:
+def test_a_live_peer_is_kept_after_its_ledger_entry_expires() -> None:
     gossip = machine()
     gossip.take_entries([entry({"addresses": ["10.0.0.1:1"]}).raw], 0.0, NOW, sender=MEMBER.peer_id)
     gossip.met(MEMBER.peer_id, Address("10.0.0.1", 1), 0.0)

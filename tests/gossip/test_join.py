@@ -58,7 +58,7 @@ def said_by(machine: Gossip, message: object, sender: Identity, source: Address 
     machine.receive_datagram(data, source, 1.0, UNIX)
 
 
-def test_two_unknown_nodes_meet_after_one_sends_a_hello(pair: tuple[Machine, Machine]) -> None:
+def test_two_nodes_discover_each_other_after_one_sends_a_hello(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.hail(THERE, UNIX)
     said = exchange(one, other)
@@ -70,7 +70,7 @@ def test_two_unknown_nodes_meet_after_one_sends_a_hello(pair: tuple[Machine, Mac
     assert not other.drops
 
 
-def test_a_ping_from_an_unknown_node_is_answered_with_a_request_for_its_entry(pair: tuple[Machine, Machine]) -> None:
+def test_a_node_asks_an_unknown_sender_of_a_ping_for_its_peer_entry(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.take_entries([entry.raw for entry in other.ledger.read(UNIX)], 1.0, UNIX, sender=other.identity.peer_id)
     list(one.datagrams_to_send())
@@ -89,7 +89,7 @@ def test_the_source_address_of_a_hello_is_tried_first(pair: tuple[Machine, Machi
     assert one.membership.members[bob.peer_id].candidates == [elsewhere, THERE]
 
 
-def test_two_nodes_behind_nat_meet_at_the_source_addresses_of_their_datagrams(alice: Identity, bob: Identity) -> None:
+def test_two_nodes_behind_nat_connect_through_their_observed_source_addresses(alice: Identity, bob: Identity) -> None:
     inside = Address("192.168.1.2", 7373)  # the address that both publish, each behind a NAT
     one, other = Machine(alice, inside), Machine(bob, inside)
     for machine, peer in ((one, other), (other, one)):
@@ -107,7 +107,7 @@ def test_two_nodes_behind_nat_meet_at_the_source_addresses_of_their_datagrams(al
     assert other.membership.members[alice.peer_id].address == HERE
 
 
-def test_an_unknown_node_may_push_only_its_own_peers_entry(pair: tuple[Machine, Machine], bob: Identity) -> None:
+def test_an_unknown_node_may_push_only_its_own_membership_entry(pair: tuple[Machine, Machine], bob: Identity) -> None:
     one, other = pair
     third = Identity(b"c" * 32)
     of_third = sign_entry(draft(third.peer_id, "peers", str(third.peer_id), {}), third, KEYRING.network)
@@ -119,7 +119,7 @@ def test_an_unknown_node_may_push_only_its_own_peers_entry(pair: tuple[Machine, 
     assert not one.membership.members
 
 
-def test_a_forged_peers_entry_adds_no_member(pair: tuple[Machine, Machine], bob: Identity) -> None:
+def test_a_forged_membership_entry_adds_no_member(pair: tuple[Machine, Machine], bob: Identity) -> None:
     one, other = pair
     raw = next(iter(other.ledger.read(UNIX))).raw
     said_by(one, Push((raw[:-64] + bytes(64),)), bob)
@@ -140,7 +140,7 @@ def test_the_answer_to_an_unknown_nodes_ping_is_no_longer_than_the_ping(
     assert len(seal.open(answer)) == len(ping)
 
 
-def test_an_unsolicited_who_message_gets_no_answer(pair: tuple[Machine, Machine]) -> None:
+def test_a_who_message_that_answers_no_ping_is_dropped(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.met(other.identity.peer_id, THERE, 0.0)
     list(one.datagrams_to_send())

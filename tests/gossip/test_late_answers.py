@@ -20,5 +20,5 @@ def test_three_slow_peers_lengthen_all_timeouts():
     assert scales_after([2.0, 3.0, 100.0], now=1.0) == [5.0, 7.5, MAX_SCALE, 5.0]
 
 
-def test_timeouts_return_to_normal():
+def test_timeouts_return_to_normal_after_a_slow_period():
     assert scales_after([2.0, 4.0, 100.0], now=MEMORY) == [1.0] * 4

@@ -27,7 +27,7 @@ def table(*tags: int) -> tuple[Membership, list[MemberState]]:
     return membership, members
 
 
-def test_the_higher_incarnation_wins_and_within_one_incarnation_the_worse_state() -> None:
+def test_a_membership_update_wins_by_higher_incarnation_and_then_by_worse_state() -> None:
     membership, (member,) = table(1)
     assert membership.believe(member, MembershipUpdate(Life.SUSPECT, 5, member.tag), NOW)
     assert not membership.believe(member, MembershipUpdate(Life.ALIVE, 5, member.tag), NOW), (
@@ -50,7 +50,7 @@ def test_a_peer_that_has_just_answered_is_suspected_instead_of_declared_dead() -
     assert member.life is Life.SUSPECT, "it is asked again, by ourselves"
 
 
-def test_a_forged_update_cannot_exhaust_a_peers_incarnations() -> None:
+def test_a_forged_update_cannot_exhaust_a_peers_incarnation_numbers() -> None:
     membership, (member,) = table(1)
     with pytest.raises(ProtocolError, match="bad_news"):
         membership.believe(member, MembershipUpdate(Life.DEAD, 5 + MAX_LEAP + 1, member.tag), NOW)
@@ -93,7 +93,9 @@ def seeing(us: bytes, alive: Iterable[int]) -> Membership:
 
 
 @given(st.sets(st.integers(2, 38)), st.integers(2, 38), st.integers(0, (1 << 32) - 1))
-def test_two_censuses_reveal_the_one_peer_about_which_the_nodes_disagree(alive: set[int], odd: int, nonce: int) -> None:
+def test_comparing_two_membership_summaries_reveals_the_one_differing_peer(
+    alive: set[int], odd: int, nonce: int
+) -> None:
     one, other = seeing(TAGS[0], alive | {0, 1}), seeing(TAGS[1], (alive | {0, 1}) ^ {odd})
     assert one.odd_one(nonce, seeing(TAGS[1], alive | {0, 1}).census(nonce)) is None, "they see the same"
     for each, census in ((one, other.census(nonce)), (other, one.census(nonce))):
@@ -103,7 +105,9 @@ def test_two_censuses_reveal_the_one_peer_about_which_the_nodes_disagree(alive: 
 
 
 @given(st.sets(st.integers(2, 38)), st.sets(st.integers(2, 38)), st.integers(0, 1 << 32))
-def test_repeated_censuses_find_every_difference_in_liveness(ours: set[int], theirs: set[int], seed: int) -> None:
+def test_repeated_membership_summaries_find_every_difference_in_liveness(
+    ours: set[int], theirs: set[int], seed: int
+) -> None:
     one, other = seeing(TAGS[0], ours | {1}), seeing(TAGS[1], theirs | {0})
     random = Random(seed)
     for pings in count(1):
@@ -118,14 +122,14 @@ def test_repeated_censuses_find_every_difference_in_liveness(ours: set[int], the
             one.become(found, Life.DEAD if found.alive else Life.ALIVE)
 
 
-def test_suspects_have_more_time_in_larger_networks() -> None:
+def test_the_suspicion_timeout_grows_with_the_network_size() -> None:
     small, _ = table(1)
     large, _ = table(*range(1, 0x50), *range(0x51, 0xFF))
     assert small.suspicion == 1.5
     assert 2.5 < large.suspicion < 3.0
 
 
-def test_only_the_newest_update_per_peer_is_piggybacked_a_bounded_number_of_times() -> None:
+def test_the_newest_update_per_peer_is_piggybacked_a_limited_number_of_times() -> None:
     queue = UpdateQueue()
     queue.add(MembershipUpdate(Life.SUSPECT, 1, b"a" * 8), members=50, now=NOW)
     queue.add(MembershipUpdate(Life.DEAD, 1, b"a" * 8), members=50, now=NOW)
@@ -136,7 +140,7 @@ def test_only_the_newest_update_per_peer_is_piggybacked_a_bounded_number_of_time
     assert list(queue.to_push(NOW + 2)) == []
 
 
-def test_a_suspect_gets_its_own_update_first_and_datagrams_stay_within_their_limits() -> None:
+def test_a_datagram_to_a_suspected_peer_carries_the_suspicion_first() -> None:
     queue = UpdateQueue()
     for n in range(100):
         queue.add(MembershipUpdate(Life.DEAD, 1, bytes([n]) * 8), members=200, now=NOW)

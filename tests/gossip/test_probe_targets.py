@@ -11,7 +11,7 @@ from kairos_core.model import PeerId
 
 
 @pytest.mark.parametrize("peers", [1, 2, 5, 64])
-def test_a_probe_round_has_each_distance_once_and_each_turn_lists_all_as_fallbacks(peers: int) -> None:
+def test_a_probe_round_targets_each_peer_exactly_once(peers: int) -> None:
     turns = range(1000 * peers, 1001 * peers)
     assert sorted(distances(turn, peers)[0] for turn in turns) == list(range(peers))
     assert all(sorted(distances(turn, peers)) == list(range(peers)) for turn in turns)
@@ -22,7 +22,7 @@ def test_the_probe_order_differs_between_rounds() -> None:
 
 
 @pytest.mark.parametrize("distance", range(4))
-def test_at_one_distance_every_node_is_probed_by_exactly_one(distance: int) -> None:
+def test_every_node_is_probed_by_exactly_one_peer_in_each_turn(distance: int) -> None:
     tags = [bytes([number]) * TAG for number in (9, 200, 1, 77, 30)]
     probed = []
     for ours in tags:

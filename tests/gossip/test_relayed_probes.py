@@ -78,13 +78,13 @@ def pair(alice: Identity, bob: Identity) -> Pair:
 BY_RELAY, DIRECT = [RELAYED[1], RELAYED[0]], [LANS[1], LANS[0]]
 
 
-def test_two_nodes_meet_by_a_relay_and_stay_with_it_while_nothing_else_works(pair: Pair) -> None:
+def test_two_nodes_keep_using_a_relay_while_no_direct_path_works(pair: Pair) -> None:
     assert pair.paths == BY_RELAY
     pair.run(30)
     assert pair.paths == BY_RELAY
 
 
-def test_a_direct_path_is_taken_within_seconds_and_kept_though_the_relay_answers_too(pair: Pair) -> None:
+def test_nodes_switch_from_a_relay_to_a_direct_path_within_seconds(pair: Pair) -> None:
     pair.is_direct = True
     pair.run(3)
     assert pair.paths == DIRECT
@@ -112,7 +112,7 @@ def test_dead_peers_become_alive_again_when_the_relay_returns(pair: Pair) -> Non
     assert pair.paths == BY_RELAY
 
 
-def test_a_relayed_address_in_a_peers_entry_is_ignored(alice: Identity) -> None:
+def test_a_relayed_address_in_a_membership_entry_is_ignored(alice: Identity) -> None:
     entry = draft(alice.peer_id, PEERS, str(alice.peer_id), {"addresses": [str(RELAYED[0]), str(LANS[0])]})
     assert addresses_of(entry) == [LANS[0]]
 

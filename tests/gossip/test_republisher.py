@@ -63,7 +63,7 @@ def test_an_entry_is_not_republished_while_its_author_can_still_renew_it(members
     assert not any(member.republish(members, NOW + LEASE / 2) for member in members)
 
 
-def test_an_expiring_entry_is_republished_once_and_a_new_node_reads_it(members: list[Member]) -> None:
+def test_an_expiring_ledger_entry_is_republished_for_new_nodes_to_read(members: list[Member]) -> None:
     write(members, {"site": "north", "colour": "blue"})
     assert sum(member.republish(members, LATE) for member in members) in (1, 2)
     assert sum(member.republish(members, LATE + 60) for member in members) == 0
@@ -73,7 +73,7 @@ def test_an_expiring_entry_is_republished_once_and_a_new_node_reads_it(members: 
     assert (newcomer.reads("site", LATE + LEASE / 2), newcomer.reads("colour", LATE)) == ("north", "blue")
 
 
-def test_another_member_takes_over_when_the_republisher_is_gone(members: list[Member]) -> None:
+def test_another_member_republishes_an_entry_when_its_republisher_goes_offline(members: list[Member]) -> None:
     write(members, {"site": "north"})
     (first,) = [member for member in members if member.republish(members, LATE)]
     rest = [member for member in members if member is not first]
@@ -81,7 +81,7 @@ def test_another_member_takes_over_when_the_republisher_is_gone(members: list[Me
     assert sum(member.republish(rest, LATE + 0.8 * LEASE) for member in rest) == 1
 
 
-def test_candidates_that_do_not_republish_are_skipped(members: list[Member]) -> None:
+def test_a_member_that_fails_to_republish_an_entry_is_skipped(members: list[Member]) -> None:
     crowd = [*members, *(Member(f"bridge {number}") for number in range(40))]
     write(members, {"site": "north"})
     rounds = 0
@@ -99,7 +99,7 @@ def test_republishing_stops_when_the_key_is_overwritten(members: list[Member]) -
     assert {member.reads("site", LATE + 60) for member in members} == {"south"}
 
 
-def test_of_two_republishers_of_the_same_entry_one_stops(members: list[Member]) -> None:
+def test_one_of_two_members_stops_republishing_the_same_entry(members: list[Member]) -> None:
     one, other = members[:2]
     write([one, other], {"site": "north"})
     for alone in (one, other):
@@ -111,7 +111,7 @@ def test_of_two_republishers_of_the_same_entry_one_stops(members: list[Member]) 
     assert len(one.batches(LATE + 60)) + len(other.batches(LATE + 60)) == 1
 
 
-def test_small_values_are_batched_and_the_largest_is_split_in_two(members: list[Member]) -> None:
+def test_republishing_batches_small_values_and_splits_the_largest_in_two(members: list[Member]) -> None:
     one, *_ = members
     largest = "".join(hashlib.sha256(bytes([n & 255, n >> 8])).hexdigest() for n in range(256))[: MAX_VALUE - 3]
     write([one], {f"k{n}": "x" * 50 for n in range(200)} | {"largest": largest})

@@ -31,7 +31,7 @@ def events(gossip: Gossip) -> list[object]:
     return found
 
 
-def test_a_replayed_datagram_is_counted_and_does_nothing(pair: tuple[Gossip, Gossip]) -> None:
+def test_a_replayed_datagram_is_counted_and_ignored(pair: tuple[Gossip, Gossip]) -> None:
     one, other = pair
     one.handle_timer(1.0, UNIX)
     (datagram, destination), *_ = list(one.datagrams_to_send())
@@ -122,7 +122,7 @@ def test_replacing_an_entry_faster_than_the_rate_limit_is_rejected(alice: Identi
     assert refused == 300 - 256 - 1, "the first one replaced nothing"
 
 
-def test_a_joining_node_accepts_all_new_keys_of_one_author_without_rate_limit(alice: Identity) -> None:
+def test_a_joining_node_does_not_rate_limit_new_ledger_keys_of_one_author(alice: Identity) -> None:
     writer, reader = Ledger(KEYRING.network), Ledger(KEYRING.network)
     for n in range(600):
         reader.take(writer.write(alice, draft(alice.peer_id, "values", f"{n}", n), UNIX).entry.raw, UNIX)
@@ -136,7 +136,7 @@ def test_a_peers_tag_differs_between_networks(alice: Identity) -> None:
     assert here._tag != there._tag
 
 
-def test_in_two_sites_with_the_same_inner_address_no_node_probes_itself(
+def test_a_node_does_not_probe_itself_when_two_sites_share_a_private_address(
     pair: tuple[Gossip, Gossip], alice: Identity, bob: Identity
 ) -> None:
     one, other = pair

@@ -84,7 +84,7 @@ def test_random_bytes_are_rejected_with_a_drop_reason(raw: bytes) -> None:
 
 
 @given(st.binary(min_size=8, max_size=8), DATAGRAMS, st.integers(1, 20))
-def test_a_truncated_datagram_is_refused_or_a_shorter_list(tag: bytes, message: object, cut: int) -> None:
+def test_a_truncated_datagram_is_rejected_or_decodes_to_fewer_items(tag: bytes, message: object, cut: int) -> None:
     raw = encode_datagram(tag, message)[:-cut]
     try:
         _, decoded = decode_datagram(raw)

@@ -37,7 +37,7 @@ def test_a_worker_configured_as_a_master_gets_the_command_to_promote_it() -> Non
     assert "role" not in findings(replace(it, actions=replace(it.actions, role=Role.HA)))
 
 
-def test_too_many_voters_for_the_quorum_is_a_note_only_before_the_election() -> None:
+def test_too_many_voters_for_the_quorum_are_noted_only_before_the_election() -> None:
     four = replace(VIEW, nodes={**NODES, D: NodeEntry(D, "d")})
     undecided = findings(replace(HEALTHY, view=four, actions=replace(HEALTHY.actions, decision=None)))["guarantee"]
     assert (undecided.verdict, undecided.remedy) == (Severity.NOTE, "kairos generate-token --nodes 4")
@@ -51,7 +51,7 @@ def test_a_machine_that_rejoined_with_a_new_identity_counts_as_one_voter() -> No
     assert "3 nodes may vote" in finding.message
 
 
-def test_an_unresponsive_first_master_is_an_error_only_without_other_masters() -> None:
+def test_an_unresponsive_first_master_is_an_error_only_if_it_is_the_only_master() -> None:
     alone = look(alive=frozenset((B, C)))["first master"]
     assert alone.verdict is Severity.WRONG
     assert "kairos cluster new-generation" in alone.remedy
@@ -106,7 +106,7 @@ def test_a_node_whose_kubernetes_has_failed_is_reported_on_all_other_nodes() -> 
     assert "other nodes" not in look(reports=reports, me=C)
 
 
-def test_a_disconnected_machine_reports_no_problems_of_other_machines() -> None:
+def test_a_disconnected_machine_does_not_report_problems_of_other_machines() -> None:
     ha = replace(DECISION, ha=(C,), masters=1)
     alone = replace(VIEW, alive=frozenset((B,)), claims={})
     found = findings(replace(HEALTHY, view=alone, actions=replace(HEALTHY.actions, decision=ha)))
@@ -121,7 +121,7 @@ def test_with_two_machines_a_lost_master_does_not_suggest_a_new_generation() -> 
     assert "this machine's cable" in finding.remedy
 
 
-def test_a_second_cluster_is_reported_on_both_sides_and_for_manually_set_masters() -> None:
+def test_a_second_cluster_is_reported_on_both_sides() -> None:
     other = Decision("kairos-2", C, "1")
     winner = look(claims={A: DECISION, C: other})["one cluster"]
     assert (winner.verdict, winner.remedy) == (Severity.WRONG, "on those nodes: kairos cluster adopt kairos-1")
@@ -136,7 +136,7 @@ def test_a_second_cluster_is_reported_on_both_sides_and_for_manually_set_masters
     assert "a, c" in findings(by_hand)["one cluster"].message
 
 
-def test_a_first_machine_that_waits_for_a_quorum_is_only_a_note() -> None:
+def test_waiting_for_a_quorum_on_the_first_machine_is_not_an_error() -> None:
     alone = replace(VIEW, nodes={B: NODES[B]}, alive=frozenset((B,)), claims={})
     found = findings(replace(HEALTHY, view=alone, actions=replace(HEALTHY.actions, decision=None)))["quorum"]
     assert found.verdict is Severity.NOTE
@@ -151,14 +151,14 @@ def test_too_few_voters_and_lost_election_state_are_errors_before_the_election()
     assert {found[name].verdict for name in ("quorum", "memory")} == {Severity.WRONG}
 
 
-def test_unrecoverable_election_state_suggests_a_new_generation() -> None:
+def test_doctor_suggests_a_new_cluster_generation_if_election_state_is_unrecoverable() -> None:
     lost = Actions(LocalState(DurableState("1", Ballots(recovery=Recovery()), generation=0)))
     two = replace(VIEW, nodes={peer: VIEW.nodes[peer] for peer in (A, B)}, alive=frozenset((A, B)), claims={})
     assert findings(replace(HEALTHY, view=two, actions=lost))["memory"].remedy.endswith("kairos cluster new-generation")
     assert "kairos start" in findings(replace(HEALTHY, actions=lost))["memory"].remedy, "with three, two others can"
 
 
-def test_a_wrong_clock_a_broken_plugin_and_warnings_are_errors() -> None:
+def test_clock_errors_broken_plugins_and_warnings_are_reported_as_errors() -> None:
     rows = ({"name": "dht", "state": "failed", "reason": "no module"},)
     found = findings(replace(HEALTHY, clock="it is a day off", plugins=rows, warnings=("the disk is full",)))
     assert {found[name].verdict for name in ("clock", "plugins", "warnings")} == {Severity.WRONG}
@@ -169,7 +169,7 @@ def test_configuration_advice_is_only_a_note() -> None:
     assert findings(replace(HEALTHY, advice=("p2p.ha has moved",)))["advice"].verdict is Severity.NOTE
 
 
-def test_a_disk_with_an_old_control_plane_suggests_cluster_adopt() -> None:
+def test_doctor_suggests_cluster_adopt_for_a_disk_with_an_old_control_plane() -> None:
     durable = DurableState("1", runs="kairos-0", serves=True)
     it = replace(HEALTHY, actions=replace(HEALTHY.actions, local=LocalState(durable), phase="waiting", message="held"))
     assert findings(it)["this disk"].remedy == "kairos cluster adopt kairos-1"

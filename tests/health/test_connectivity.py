@@ -12,7 +12,7 @@ A, B, C, *MANY = (PeerId(bytes([number]) * 32) for number in range(30))
 ITEMS = st.none() | st.integers() | st.text() | st.binary() | st.sampled_from([str(peer) for peer in MANY])
 
 
-def test_only_unreached_and_relayed_peers_are_published() -> None:
+def test_a_node_publishes_only_its_unreachable_and_relayed_peers() -> None:
     direct = {"peer": str(A), "state": "idle", "path": "direct"}
     assert Connectivity.of_members([direct, {"peer": None, "state": "waiting"}]).encode() is None
     reach = Connectivity.of_members([direct, {"peer": str(B), "state": "waiting"}, {"peer": str(C), "path": "relay a"}])
@@ -27,7 +27,7 @@ def test_any_connectivity_entry_decodes_to_a_value_that_round_trips(content: obj
     assert Connectivity.decode(reach.encode()) == reach
 
 
-def test_a_missing_tunnel_between_two_other_machines_is_a_finding() -> None:
+def test_a_missing_tunnel_between_two_other_machines_is_reported() -> None:
     situation = Situation(View(A, nodes={B: NodeEntry(B, "b"), C: NodeEntry(C, "c")}))
     (finding,) = examine_reach(situation, {B: Connectivity(frozenset((A, C)))})
     assert (finding.message, finding.remedy) == ("b has no tunnel to c", "on b: kairos doctor")

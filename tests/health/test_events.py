@@ -34,7 +34,7 @@ def test_the_events_of_a_machine_are_recorded_in_order() -> None:
     ]
 
 
-def test_silent_since_is_set_only_for_an_observed_outage_and_cleared_afterwards() -> None:
+def test_the_outage_start_time_is_set_only_during_an_observed_outage() -> None:
     assert after(WELL, SILENT, SILENT).silent_since == {B: 1}
     for story in ((ALONE, SILENT), (WELL, SILENT, WELL), (WELL, SILENT, ALONE)):
         assert after(*story).silent_since == {}

@@ -34,15 +34,13 @@ def test_a_path_counts_as_hole_punched_only_between_two_nats(host: str, ours: st
         ("cone", "of a later version", "a firewall drops it"),
     ],
 )
-def test_the_reason_for_a_relayed_path_names_the_main_obstacle_and_its_side(
-    ours: str, theirs: str, reason: str
-) -> None:
+def test_the_reason_for_a_relayed_path_says_what_blocks_a_direct_one(ours: str, theirs: str, reason: str) -> None:
     path = explain_path(PathFacts(relay="hub", ours=ours, theirs=theirs))
     assert (path.kind, path.relay) == ("relayed", "hub")
     assert reason in path.reason
 
 
-def test_doctor_groups_peers_with_the_same_path_and_suggests_a_fix_for_relayed_ones() -> None:
+def test_doctor_suggests_a_fix_for_peers_that_use_a_relay() -> None:
     near, far = explain_path(PathFacts(Address.parse(INSIDE), is_near=True)), explain_path(PathFacts(relay="hub"))
     direct, relayed = examine_paths([("ship", far), ("new", PeerPath()), *((f"n{n}", near) for n in range(10))])
     assert direct.message.endswith("n7 and 2 more: direct; in the same network")

@@ -43,7 +43,7 @@ def test_the_summary_reports_a_cluster_without_a_live_master() -> None:
     assert "a does not answer, so the cluster has no master" in seen(B, C, D, E).message
 
 
-def test_many_unresponsive_machines_suggest_checking_shared_infrastructure() -> None:
+def test_the_summary_suggests_checking_shared_infrastructure_if_many_machines_are_down() -> None:
     finding = seen(A)
     assert finding.message.startswith("b, c, d and e do not answer")
     assert "power, a switch" in finding.remedy
@@ -56,7 +56,7 @@ def test_a_machine_that_reaches_no_peer_reports_itself_as_cut_off() -> None:
     assert seen(B, LAPTOP).check == "network", "it still reaches a bridge"
 
 
-def test_with_two_machines_the_link_state_decides_which_is_cut_off() -> None:
+def test_with_two_machines_the_link_state_shows_which_one_is_disconnected() -> None:
     two = replace(VIEW, nodes={A: NODES[A], B: NODES[B]}, alive=frozenset((B,)))
     assert judge(replace(HEALTHY, view=two), ()).message.startswith("a does not answer")
     unplugged = judge(replace(HEALTHY, view=two, is_linked=False), ())
@@ -68,7 +68,7 @@ def test_a_machine_that_has_just_started_reports_no_peer_as_unresponsive() -> No
     assert judge(started, ()).verdict is not Severity.WRONG
 
 
-def test_the_summary_shows_another_failed_check_with_its_fix() -> None:
+def test_the_summary_shows_any_other_failed_check_with_its_fix() -> None:
     full = Finding("warnings", Severity.WRONG, "the disk is full", "make room")
     assert judge(HEALTHY, (full,)) == Finding("network", Severity.WRONG, "the disk is full", "make room")
     assert "(and 1 more: kairos doctor)" in judge(HEALTHY, (full, full)).message
@@ -80,17 +80,17 @@ def test_the_summary_prefers_a_root_cause_to_a_kubernetes_failure() -> None:
     assert judge(HEALTHY, (engine, tunnel)).message.startswith(tunnel.message)
 
 
-def test_a_manually_stopped_kubernetes_is_a_note() -> None:
+def test_a_manually_stopped_kubernetes_is_reported_as_a_note() -> None:
     finding = seen(*NODES, reports={**READY, C: Report(engine="stopped", phase="stopped")})
     assert (finding.verdict, finding.remedy) == (Severity.NOTE, "on c: kairos engine start")
 
 
-def test_a_machine_that_is_not_ready_yet_is_a_note() -> None:
+def test_a_machine_that_is_still_starting_is_reported_as_a_note() -> None:
     finding = seen(*NODES, reports={**READY, C: Report(phase="starting"), D: Report(phase="waiting")})
     assert (finding.verdict, finding.message) == (Severity.NOTE, "c and d are not ready yet")
 
 
-def test_each_machine_has_a_state_which_is_unknown_to_a_disconnected_observer() -> None:
+def test_a_disconnected_node_reports_the_state_of_other_machines_as_unknown() -> None:
     reports = {**READY, B: Report(phase="ready"), C: Report(engine="ready", phase="fenced")}
     view = replace(VIEW, alive=frozenset((A, B, C)), reports=reports)
     states = machine_states(replace(HEALTHY, view=view, arriving=frozenset((D,))))
@@ -98,7 +98,7 @@ def test_each_machine_has_a_state_which_is_unknown_to_a_disconnected_observer() 
     assert machine_states(Situation(replace(VIEW, alive=frozenset((B,)))))[E] == "unknown"
 
 
-def test_deleting_an_unresponsive_worker_is_suggested_only_for_a_safe_unique_name() -> None:
+def test_deleting_a_dead_worker_is_suggested_only_if_its_name_is_safe_and_unique() -> None:
     def named(name: str) -> Finding:
         nodes = {**NODES, A: NodeEntry(A, "a", node="a"), E: NodeEntry(E, name, node=name)}
         return seen(A, B, C, D, nodes=nodes, reports={**READY, E: Report(role="worker")})

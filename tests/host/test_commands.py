@@ -71,7 +71,7 @@ def test_the_agent_and_the_relay_are_controlled_under_their_own_service_names(
     assert calls.read_text() == expected
 
 
-async def test_an_accepted_exit_code_is_returned_with_the_output() -> None:
+async def test_a_command_with_an_allowed_exit_code_returns_its_output() -> None:
     command = Command(("sh", "-c", "echo stopped; exit 3"), accept=(0, 3))
     assert await command.run() == command.run_blocking() == (3, "stopped\n")
 

@@ -16,7 +16,7 @@ from kairos_core import Address, close_connections
 @pytest.mark.parametrize(
     ("host", "dialed"), [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")]
 )
-def test_only_the_connections_to_that_host_and_port_are_closed(host: str, dialed: str) -> None:
+def test_only_connections_to_the_given_host_and_port_are_closed(host: str, dialed: str) -> None:
     with ExitStack() as stack:
         server, other_server = (
             stack.enter_context(socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=True))
@@ -33,7 +33,7 @@ def test_only_the_connections_to_that_host_and_port_are_closed(host: str, dialed
         assert close_connections(Address(host, port)) == 0
 
 
-def test_without_privileges_nothing_is_closed_and_the_reason_is_logged_once() -> None:
+def test_closing_connections_without_privileges_only_logs_the_reason_once() -> None:
     script = """
 import os, socket
 from kairos_core import Address, close_connections
@@ -48,6 +48,6 @@ print([close_connections(Address(*server.getsockname())) for _ in range(2)], cli
     assert result.stderr.count("cannot close stale TCP connections") == 1
 
 
-def test_a_host_name_is_not_resolved(caplog: pytest.LogCaptureFixture) -> None:
+def test_closing_connections_does_not_resolve_host_names(caplog: pytest.LogCaptureFixture) -> None:
     assert close_connections(Address("master.example", 6443)) == 0
     assert "'master.example' is not an IP address" in caplog.text

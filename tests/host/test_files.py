@@ -23,7 +23,7 @@ def test_explicit_paths_are_read_in_the_given_order(tmp_path: Path) -> None:
     assert [text for _, text in read_documents([tmp_path / "b", tmp_path / "a"])] == ["1", "2"]
 
 
-def test_default_directories_may_be_missing(tmp_path: Path) -> None:
+def test_missing_default_configuration_directories_are_ignored(tmp_path: Path) -> None:
     there = tmp_path / "there"
     there.mkdir()
     (there / "x.yaml").write_text("a: 1")

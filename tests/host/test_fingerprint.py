@@ -21,7 +21,7 @@ HERE = Fingerprint("a system", frozenset({"02:00:00:00:00:01", "02:00:00:00:00:0
         (Fingerprint("a system", frozenset()), False),  # no NIC detected yet
     ],
 )
-def test_a_changed_fingerprint_is_reported_until_it_is_saved(
+def test_a_changed_machine_fingerprint_is_reported_until_it_is_saved(
     marks: Fingerprint, is_elsewhere: bool, tmp_path: Path
 ) -> None:
     assert not FingerprintFile(tmp_path, HERE).is_elsewhere, "a new identity belongs to the machine that created it"

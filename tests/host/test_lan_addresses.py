@@ -48,12 +48,12 @@ def test_an_ipv6_only_machine_uses_its_ipv6_address(monkeypatch: pytest.MonkeyPa
     assert lan_attachment([Address("fd00::8", 7373)]) == Attachment("eth0", "fd00::7")
 
 
-def test_a_machine_without_a_lan_address_gets_an_empty_attachment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_machine_without_a_lan_address_gets_no_node_ip(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lan_addresses, "lan_addresses", list)
     assert lan_attachment([Address("192.168.1.8", 7373)]) == Attachment()
 
 
-def test_a_carrier_on_one_lan_interface_is_enough_and_container_interfaces_are_ignored(tmp_path: Path) -> None:
+def test_the_link_counts_as_up_if_one_lan_interface_has_a_carrier(tmp_path: Path) -> None:
     for name, carrier in {"eth0": "0", "wlan0": "0", "docker0": "1"}.items():
         (tmp_path / name).mkdir()
         (tmp_path / name / "carrier").write_text(f"{carrier}\n")

@@ -81,7 +81,7 @@ def test_a_port_used_by_our_own_process_is_not_a_conflict(proc: Proc, command: s
     assert examined(proc).verdict is Severity.OK
 
 
-def test_children_of_our_processes_count_as_ours_except_those_of_pid_1(proc: Proc) -> None:
+def test_ports_of_child_processes_count_as_ours_unless_the_parent_is_pid_1(proc: Proc) -> None:
     proc.process(1, "k3s server", parent=0)
     proc.process(7, "k3s server")
     proc.process(8, "sh -c x", parent=7)
@@ -103,7 +103,7 @@ def test_a_socket_shared_with_our_process_is_not_a_conflict(proc: Proc) -> None:
 
 
 @pytest.mark.parametrize(("user", "verdict"), [(0, Severity.WRONG), (1000, Severity.NOTE)])
-def test_a_port_used_by_an_unidentified_process_is_an_error_only_for_root(
+def test_an_unidentified_process_on_a_port_is_an_error_only_when_run_as_root(
     proc: Proc, user: int, verdict: Severity, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: user)
@@ -111,7 +111,7 @@ def test_a_port_used_by_an_unidentified_process_is_an_error_only_for_root(
     assert (examined(proc).verdict, "cannot be seen" in examined(proc).message) == (verdict, True)
 
 
-def test_port_conflicts_form_one_finding_which_is_a_note_for_optional_ports(proc: Proc) -> None:
+def test_all_port_conflicts_are_reported_in_one_finding(proc: Proc) -> None:
     proc.process(7, "nginx")
     proc.socket("tcp", 6443, 7)
     proc.socket("udp", 51820, 7)

@@ -27,7 +27,9 @@ def test_the_first_executable_location_is_returned(tmp_path: Path) -> None:
     assert locate_program("example", PLACES, tmp_path) == first
 
 
-def test_path_is_searched_first_but_not_under_another_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_path_variable_is_searched_first_unless_another_root_is_given(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     in_path = _program(tmp_path, "/somewhere/example")
     monkeypatch.setenv("PATH", str(Path(in_path).parent))
     elsewhere = _program(tmp_path, "/usr/local/bin/example")

@@ -42,7 +42,7 @@ def test_the_loopback_address_is_listed_with_its_prefix_length():
     assert InterfaceAddress("lo", ip_interface("127.0.0.1/8")) in interface_addresses()
 
 
-def test_only_a_full_length_prefix_is_a_lone_address():
+def test_only_an_address_with_a_full_length_prefix_counts_as_a_single_host():
     assert InterfaceAddress("eth0", ip_interface("192.168.56.5/32")).is_lone
     assert InterfaceAddress("eth0", ip_interface("fd00::5/128")).is_lone
     assert not InterfaceAddress("eth0", ip_interface("192.168.56.5/24")).is_lone
@@ -56,12 +56,12 @@ def test_no_addresses_are_listed_if_netlink_is_forbidden(monkeypatch):
     assert interface_addresses() == ()
 
 
-def test_importing_the_layer_does_not_import_pyroute2():
+def test_importing_the_netlink_module_does_not_import_pyroute2():
     code = "import sys; from kairos_core import netlink; assert 'pyroute2' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-async def test_reads_work_inside_the_event_loop_and_leave_no_socket_or_thread():
+async def test_netlink_reads_in_the_event_loop_leak_no_socket_or_thread():
     before = set(os.listdir("/proc/self/fd")), set(threading.enumerate())
     assert netlink.find_interface("lo").is_up
     assert netlink.routes(255)
@@ -87,7 +87,7 @@ class TestInNamespace:
         with pytest.raises(OSError, match=os.strerror(errno.ENODEV)):
             netlink.add_address("br0", ip_interface("10.1.0.2/24"))
 
-    def test_secondary_and_point_to_point_addresses_are_stable_but_deprecated_ones_are_not(self):
+    def test_deprecated_addresses_do_not_count_as_stable(self):
         ip("address add 192.0.2.2/24 dev eth0", "address add 10.0.0.1 peer 10.0.0.2 dev eth0")
         ip("address add fd00::1/64 dev eth0 nodad", "address add fd00::2/64 dev eth0 nodad preferred_lft 0")
         stable = {str(each.own.ip) for each in interface_addresses() if each.has_global_scope and each.is_stable}
@@ -107,7 +107,7 @@ class TestInNamespace:
         assert netlink.find_interface("lo") == before
         assert before.index not in decoded
 
-    def test_default_routes_are_sorted_by_metric_and_exclude_unreachable_ones_and_other_tables(self):
+    def test_default_routes_of_the_main_table_are_sorted_by_metric(self):
         ip(
             "route add default via 192.0.2.7 metric 700",
             "route add default metric 50 nexthop via 192.0.2.5 nexthop via 192.0.2.6",
@@ -120,7 +120,7 @@ class TestInNamespace:
         assert [each.gateway for each in netlink.routes(1000)] == [ip_address("192.0.2.9")]
         assert netlink.default_routes(6) == []
 
-    def test_syncing_routes_repairs_ours_and_never_changes_those_of_other_software(self):
+    def test_syncing_routes_never_changes_routes_of_other_software(self):
         ours, kept, foreign, ipv6 = map(ip_network, ("10.1.0.0/24", "10.2.0.0/24", "10.3.0.0/24", "fd01::/48"))
         ip(f"route add {foreign} dev eth0")
         failed = netlink.sync_routes("eth0", dict.fromkeys((ours, kept, foreign, ipv6)))

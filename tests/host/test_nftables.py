@@ -70,7 +70,7 @@ def test_each_kind_of_rule_gives_the_expected_verdict(name: str) -> None:
     assert passage(ruleset, PEERS) is expected
 
 
-def test_the_strictest_chain_decides_and_is_named() -> None:
+def test_the_strictest_nftables_chain_decides_the_verdict() -> None:
     other = {**INPUT, "table": "guard", "policy": "drop"}
     ruleset = [*rules("accept"), {"chain": other}]
     assert passage(ruleset, PEERS) is SHUT

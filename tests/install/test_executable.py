@@ -22,7 +22,7 @@ def venv(tmp_path: Path) -> Path:
     return programs
 
 
-def test_a_link_is_followed_to_the_script_in_its_venv(venv: Path, tmp_path: Path) -> None:
+def test_a_symlink_to_the_executable_resolves_to_the_script_in_its_venv(venv: Path, tmp_path: Path) -> None:
     link = tmp_path / "kairos"
     link.symlink_to(venv / "kairos")
     assert running_program(str(link), "/usr/bin/python3") == (str(venv / "kairos"),)

@@ -34,7 +34,9 @@ def files(root: Path) -> dict[str, tuple[int, str]]:
     }
 
 
-def test_the_first_installation_writes_enables_and_starts(live: Installation, tmp_path: Path, init: Any) -> None:
+def test_the_first_installation_writes_enables_and_starts_the_service(
+    live: Installation, tmp_path: Path, init: Any
+) -> None:
     outcome = live.install(SERVICE, now=True)
     assert (outcome.started, outcome.owed) == ("started", False)
     assert [str(Path(path).relative_to(tmp_path)) for path in outcome.written] == [ENVIRONMENT, UNIT, WANTED]
@@ -63,7 +65,7 @@ def test_new_options_change_only_the_unit_and_restart_the_agent(live: Installati
     assert not (tmp_path / OWED.format("kairos")[1:]).exists()
 
 
-def test_a_change_without_now_leaves_a_pending_restart_for_the_next_install(live: Installation, init: Any) -> None:
+def test_a_change_without_the_now_option_leaves_the_service_restart_pending(live: Installation, init: Any) -> None:
     live.install(SERVICE, now=True)
     assert live.install(OTHER, now=False).owed
     init.told.clear()
@@ -72,7 +74,7 @@ def test_a_change_without_now_leaves_a_pending_restart_for_the_next_install(live
     assert init.told == ["restart"]
 
 
-def test_a_failed_restart_stays_pending(live: Installation, init: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_service_restart_stays_pending(live: Installation, init: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*, afresh: bool) -> None:
         raise ServiceError("'systemctl restart kairos.service' failed")
 
@@ -103,7 +105,7 @@ def test_a_relative_boot_link_from_systemctl_counts_as_up_to_date(live: Installa
     assert not (tmp_path / WANTED).is_symlink()
 
 
-def test_the_environment_file_is_private_and_keeps_the_users_content(live: Installation, tmp_path: Path) -> None:
+def test_the_environment_file_is_private_and_keeps_user_edits(live: Installation, tmp_path: Path) -> None:
     live.install(SERVICE, now=True)
     file = tmp_path / ENVIRONMENT
     assert file.stat().st_mode & 0o7777 == 0o600
@@ -135,9 +137,7 @@ def test_a_user_written_unit_is_backed_up_and_restored(live: Installation, tmp_p
     assert unit.exists()
 
 
-def test_uninstall_stops_the_agent_removes_all_files_and_is_idempotent(
-    live: Installation, tmp_path: Path, init: Any
-) -> None:
+def test_uninstall_stops_the_agent_and_removes_all_its_files(live: Installation, tmp_path: Path, init: Any) -> None:
     live.install(OTHER, now=True)
     init.told.clear()
     done = live.uninstall(purge=False)
@@ -148,7 +148,7 @@ def test_uninstall_stops_the_agent_removes_all_files_and_is_idempotent(
     assert init.told == ["stop", "reload"]
 
 
-def test_an_image_gets_files_and_nothing_is_started(tmp_path: Path, init: Any) -> None:
+def test_installing_into_an_image_writes_files_but_starts_no_service(tmp_path: Path, init: Any) -> None:
     image = Installation(init, tmp_path, is_live=False)
     assert image.install(SERVICE, now=True).started == ""
     assert (tmp_path / WANTED).is_symlink()
@@ -157,7 +157,7 @@ def test_an_image_gets_files_and_nothing_is_started(tmp_path: Path, init: Any) -
     assert init.told == []
 
 
-def test_an_inaccessible_path_is_an_error_that_names_the_file(tmp_path: Path, init: Any) -> None:
+def test_the_error_for_an_inaccessible_path_names_the_file(tmp_path: Path, init: Any) -> None:
     (tmp_path / "etc").write_text("no directory")
     with pytest.raises(ServiceError, match=r"cannot read .*kairos.agent.env: Not a directory"):
         Installation(init, tmp_path, is_live=True).install(SERVICE, now=True)

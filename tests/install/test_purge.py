@@ -45,7 +45,7 @@ def test_purge_deletes_and_lists_all_files_of_the_agent(state: Path, tmp_path: P
     assert purge(state, run, (log,)) == []
 
 
-def test_purge_deletes_order_temporary_and_plugin_files_but_keeps_similar_names(state: Path, tmp_path: Path) -> None:
+def test_purge_keeps_files_whose_names_only_resemble_agent_files(state: Path, tmp_path: Path) -> None:
     assert OrderFile(state, bytes(range(32)), PeerId(bytes(32))).save([b"an order"])
     ours = ("roll-00010203", ".orders-00010203.x1", "left", "firewall", "dht-nodes", "kubevip-manifest-ab.yaml")
     theirs = ["orders-2025.csv", "roll-call"]
@@ -87,7 +87,9 @@ class _Stuck(FakeEngine):
         await super().remove()
 
 
-async def test_remove_all_removes_the_service_kubernetes_and_the_state(state: Path, tmp_path: Path, init: Any) -> None:
+async def test_a_full_removal_deletes_the_service_kubernetes_and_the_state(
+    state: Path, tmp_path: Path, init: Any
+) -> None:
     root, run = tmp_path / "root", tmp_path / "run"
     installation, engine = Installation(init, root, is_live=True), FakeEngine()
     installation.install(AgentService(("/opt/kairos/bin/kairos",)), now=True)
@@ -115,7 +117,7 @@ class _Remembering(Network):
         self.removed = (state_directory / "vpn-kairos0.sock").exists()
 
 
-async def test_networks_are_removed_before_the_state_directory(state: Path, tmp_path: Path) -> None:
+async def test_purge_removes_network_interfaces_before_the_state_directory(state: Path, tmp_path: Path) -> None:
     network = _Remembering()
     await remove_all(Leftovers(None, None, state, tmp_path / "run", networks=(network,)))
     assert network.removed

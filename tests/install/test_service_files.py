@@ -123,7 +123,7 @@ def test_a_service_file_records_its_installation_options(service: AgentService, 
 
 
 @pytest.mark.parametrize("text", ["", "[Unit]", "# Installed as: {", "# Installed as: {}", "# Installed as: [1]"])
-def test_a_foreign_or_damaged_service_file_has_no_record(text: str) -> None:
+def test_no_installation_options_are_read_from_a_foreign_or_damaged_service_file(text: str) -> None:
     assert read_record(text) is None
 
 

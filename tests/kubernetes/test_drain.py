@@ -101,7 +101,7 @@ async def test_an_unreachable_cluster_is_an_error_with_the_kubectl_message(progr
         await kubectl.node("a")
 
 
-async def test_pods_are_evicted_and_budgets_respected(program: FakeKubectl) -> None:
+async def test_a_drain_evicts_pods_and_respects_disruption_budgets(program: FakeKubectl) -> None:
     await program.answers().drain(ClusterNode("a"))
     assert program.runs == [
         "--kubeconfig=admin drain a --ignore-daemonsets --delete-emptydir-data --force --timeout=120s"
@@ -135,7 +135,7 @@ async def test_a_blocked_drain_reports_the_obstacle_and_the_fix(program: FakeKub
     )
 
 
-async def test_the_fix_for_a_blocked_drain_fits_into_a_removal_status(program: FakeKubectl) -> None:
+async def test_the_advice_for_a_blocked_drain_fits_into_the_removal_status_message(program: FakeKubectl) -> None:
     with pytest.raises(EngineError) as caught:
         await program.answers(errors=BUDGET.replace("web-1", "w" * 63), code=1).drain(ClusterNode("n" * 40))
     assert str(caught.value)[:MAX_SENTENCE].endswith("kairos leave --force")
@@ -145,7 +145,7 @@ async def test_draining_an_already_deleted_node_succeeds(program: FakeKubectl) -
     await program.answers(errors='Error from server (NotFound): nodes "a" not found\n', code=1).drain(ClusterNode("a"))
 
 
-async def test_a_deletion_waits_and_ignores_a_missing_object(program: FakeKubectl) -> None:
+async def test_deleting_an_object_waits_for_completion_and_ignores_a_missing_object(program: FakeKubectl) -> None:
     await program.answers().delete("a")
     assert program.runs == ["--kubeconfig=admin delete node a --ignore-not-found --wait=true --timeout=60s"]
 

@@ -11,7 +11,7 @@ from kairos_core.kubernetes.health import ServerHealth
 KUBECONFIG = "clusters: [{cluster: {server: 'https://127.0.0.1:7443'}}]"
 
 
-async def test_an_unreachable_elastic_ip_is_reported_unless_it_answered_within_the_grace_period(
+async def test_an_unreachable_elastic_ip_is_reported_after_the_grace_period(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now, answer, asked = 0.0, "the API server is unreachable (no route)", []

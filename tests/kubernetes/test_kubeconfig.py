@@ -39,7 +39,7 @@ def test_a_k3s_kubeconfig_gets_the_new_server_and_names() -> None:
     assert rewrite_kubeconfig(K3S, SERVER, "home") == expected
 
 
-def test_the_current_context_its_cluster_and_its_user_are_renamed_whatever_they_were_called() -> None:
+def test_rewriting_renames_the_current_context_with_its_cluster_and_user() -> None:
     text = """
 kind: Config
 clusters: [{name: other, cluster: {server: 'https://other:1'}}, {name: kubernetes, cluster: {server: 'https://[::1]'}}]
@@ -58,7 +58,7 @@ current-context: kubernetes-admin@kubernetes
     ]
 
 
-def test_the_address_of_a_master_is_replaced_too() -> None:
+def test_rewriting_also_replaces_the_address_of_a_master() -> None:
     text = K3S.replace("127.0.0.1:6443", "10.1.0.8:6443")
     assert _server(rewrite_kubeconfig(text, SERVER, "home", masters=["10.1.0.8"])) == SERVER
 
@@ -69,7 +69,7 @@ def test_rewriting_a_kubeconfig_is_idempotent() -> None:
     assert rewrite_kubeconfig(once, "https://192.0.2.1:6443", "home") == once
 
 
-def test_rewriting_with_the_name_default_changes_only_the_server() -> None:
+def test_rewriting_to_the_context_name_default_changes_only_the_server() -> None:
     assert rewrite_kubeconfig(K3S, SERVER, "default") == K3S.replace("https://127.0.0.1:6443", SERVER)
 
 
@@ -91,7 +91,7 @@ def test_only_a_loopback_server_is_replaced(server: str, is_replaced: bool) -> N
     assert _server(rewrite_kubeconfig(text, SERVER, "home")) == (SERVER if is_replaced else server)
 
 
-def test_without_a_port_in_the_address_the_port_of_the_kubeconfig_stays() -> None:
+def test_rewriting_keeps_the_port_if_the_new_address_has_none() -> None:
     text = K3S.replace(":6443", ":7443")
     assert _server(rewrite_kubeconfig(text, "https://[fd00::1]", "home")) == "https://[fd00::1]:7443"
     assert _server(rewrite_kubeconfig(text, SERVER, "home")) == SERVER
@@ -180,7 +180,7 @@ def test_any_name_and_address_survive_the_rewriting(name: str, address: object) 
 
 
 @given(st.text(max_size=300) | st.text(alphabet="kind: Cofglustersnamerv[]{}-\n&*!'\"|>", max_size=200))
-def test_any_text_is_rewritten_or_refused(text: str) -> None:
+def test_rewriting_arbitrary_text_succeeds_or_is_refused_cleanly(text: str) -> None:
     for candidate in (text, "kind: Config\n" + text, K3S + text):
         with contextlib.suppress(EngineError):  # the only permitted exception
             assert SERVER in rewrite_kubeconfig(candidate, SERVER, "home") or "127.0.0.1" not in candidate

@@ -72,7 +72,7 @@ def test_merging_the_same_cluster_again_updates_its_address() -> None:
     assert "10.1.0.7" not in moved
 
 
-def test_a_different_cluster_of_the_same_name_is_overwritten_only_with_replace() -> None:
+def test_overwriting_a_different_cluster_of_the_same_name_requires_replace() -> None:
     with pytest.raises(ConfigError, match=r"another cluster is called 'work'.*--context NAME.*--replace"):
         merge_kubeconfig(THEIRS, OURS, "work")
     assert names(merge_kubeconfig(THEIRS, OURS, "work", replace=True), "clusters") == ["work"]
@@ -94,7 +94,7 @@ def test_an_invalid_kubeconfig_from_the_engine_is_an_engine_error() -> None:
 
 @example(name="\x85", replace=False)
 @given(st.text(min_size=1).filter(lambda name: name not in ("work", "me")), st.booleans())
-def test_any_context_name_survives_the_merge_and_nothing_else_changes(name: str, replace: bool) -> None:
+def test_merging_works_with_any_context_name(name: str, replace: bool) -> None:
     merged = yaml.safe_load(merge_kubeconfig(THEIRS, OURS, name, replace=replace))
     assert merged["current-context"] == name
     before = yaml.safe_load(THEIRS)

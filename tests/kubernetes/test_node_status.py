@@ -88,7 +88,7 @@ def test_a_certificate_without_a_node_name_is_rejected(tmp_path: Path) -> None:
         node_name(read_kubeconfig(tmp_path / "agent/kubelet.kubeconfig"))
 
 
-async def test_a_ready_node_is_cached_and_an_unready_one_is_polled(watched: Watched) -> None:
+async def test_the_node_status_is_cached_when_ready_and_polled_otherwise(watched: Watched) -> None:
     watched.answer = _answer("False", "no network yet")
     assert (await watched.after(0)).trouble == f"the node {NAME} is not Ready in Kubernetes: no network yet"
     watched.answer = _answer("True")

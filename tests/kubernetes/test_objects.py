@@ -25,7 +25,7 @@ def kubeconfig(tmp_path: Path) -> Iterator[str]:
         yield text
 
 
-async def test_an_object_is_created_written_only_when_it_differs_and_deleted(kubeconfig: str) -> None:
+async def test_a_kubernetes_object_is_written_only_when_it_differs(kubeconfig: str) -> None:
     ours = ClusterObjects(kubeconfig, "us")
     for wanted in (config_map(x="1", y="2"), config_map(x="1", y="2"), config_map(x="ä", y=None)):
         assert await ours.apply(wanted)
@@ -36,7 +36,7 @@ async def test_an_object_is_created_written_only_when_it_differs_and_deleted(kub
     assert not await ours.delete(*KEY)
 
 
-async def test_the_object_of_another_owner_is_left_alone(kubeconfig: str) -> None:
+async def test_a_kubernetes_object_managed_by_someone_else_is_not_changed(kubeconfig: str) -> None:
     ours, theirs = ClusterObjects(kubeconfig, "us"), ClusterObjects(kubeconfig, "them")
     await theirs.apply(config_map(x="theirs"))
     before = await theirs.get(*KEY)

@@ -67,13 +67,13 @@ async def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return cluster
 
 
-async def test_a_working_kube_proxy_is_asked_once_for_each_new_service(cluster: Cluster) -> None:
+async def test_kube_proxy_is_checked_once_for_each_new_service(cluster: Cluster) -> None:
     cluster.change()
     assert await cluster.checks(6, INTERVAL / 2) == [False] * 6
     assert cluster.requests == ["list", "list", "watch", "list", "metrics", "list"]
 
 
-async def test_a_missed_service_is_reported_after_a_grace_period_until_kube_proxy_catches_up(cluster: Cluster) -> None:
+async def test_a_service_that_kube_proxy_missed_is_reported_after_a_grace_period(cluster: Cluster) -> None:
     cluster.hears = False
     cluster.change()
     assert await cluster.checks(3) == [False, True, True]
@@ -83,7 +83,7 @@ async def test_a_missed_service_is_reported_after_a_grace_period_until_kube_prox
     assert await cluster.checks(1, RECHECK) == [False]
 
 
-async def test_a_missed_service_that_is_deleted_no_longer_counts(cluster: Cluster) -> None:
+async def test_a_deleted_service_is_no_longer_reported_as_missed_by_kube_proxy(cluster: Cluster) -> None:
     cluster.hears = False
     cluster.change()
     assert await cluster.checks(2) == [False, True]
@@ -92,7 +92,7 @@ async def test_a_missed_service_that_is_deleted_no_longer_counts(cluster: Cluste
 
 
 @pytest.mark.parametrize(("kind", "address"), [("ADDED", "None"), ("ADDED", ""), ("MODIFIED", "10.43.0.9")])
-async def test_changes_that_need_no_rules_are_ignored(cluster: Cluster, kind: str, address: str) -> None:
+async def test_service_changes_that_need_no_proxy_rules_are_ignored(cluster: Cluster, kind: str, address: str) -> None:
     cluster.hears = False
     cluster.change(kind, address)
     assert await cluster.checks(3) == [False] * 3

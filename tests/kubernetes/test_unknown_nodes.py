@@ -9,7 +9,7 @@ from kairos_testing.k3s.store import Heartbeat, Store
 MEMBERS = {"member": "10.1.0.1", "planned-name": "10.1.0.2"}
 
 
-async def test_only_a_new_worker_that_is_unknown_in_two_sweeps_is_deleted(tmp_path, monkeypatch):
+async def test_a_new_unknown_worker_is_deleted_only_after_two_consecutive_checks(tmp_path, monkeypatch):
     monkeypatch.setattr(node_pods, "SETTLE", 0)
     store = Store(tmp_path / "state.json", shared=False)
     for beat in (

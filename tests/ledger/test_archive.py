@@ -58,7 +58,7 @@ def reads(ledger: Ledger, now: float, place: tuple[str, str] = SITE) -> object:
     return entry.content if entry else None
 
 
-def test_a_value_outlives_its_lease_and_a_peers_entry_does_not() -> None:
+def test_stored_values_persist_after_expiry_but_membership_entries_do_not() -> None:
     ledger = Ledger(NETWORK)
     wrote(ledger, "north", NOW)
     transient = wrote(ledger, {"name": "a"}, NOW, place=("peers", str(ALICE.peer_id)))
@@ -77,7 +77,7 @@ def test_expired_persistent_entries_are_loaded_from_disk(place: tuple[str, str])
     assert reads(after, LATER, place) == {"role": "worker"}
 
 
-def test_persistent_entries_saved_by_a_version_without_an_archive_are_loaded() -> None:
+def test_persistent_entries_saved_by_a_release_without_an_archive_are_loaded() -> None:
     ledger = Ledger(NETWORK)
     for saved in SAVED_BEFORE[:-1]:
         ledger.take(b85decode(saved), LATER, is_ours=True)
@@ -181,7 +181,7 @@ def test_a_node_that_starts_with_a_wrong_clock_keeps_the_write_times_of_its_valu
     assert reads(board, LATER + LEASE) == "south"
 
 
-def test_a_guests_lease_and_its_release_are_persistent() -> None:
+def test_a_guests_address_lease_and_its_release_persist_after_expiry() -> None:
     ledger, place = Ledger(NETWORK), ("leases", f"10.1.0.9/{ALICE.peer_id}")
     own = wrote(ledger, {"renewals": 0}, NOW, place=("leases", f"10.1.0.8/{ALICE.peer_id}"))
     held = wrote(ledger, {"renewals": 0, "guest": "phone"}, NOW, place=place)
@@ -236,7 +236,7 @@ def test_a_value_of_the_maximum_size_is_archived() -> None:
     st.lists(st.tuples(st.booleans(), st.integers(0, 2), st.integers(0, 4), st.floats(0, 90_000)), max_size=14),
     st.randoms(),
 )
-def test_archives_agree_whatever_the_order_of_the_originals(
+def test_archives_converge_regardless_of_the_order_in_which_entries_arrive(
     writes: list[tuple[bool, int, int, float]], random: object
 ) -> None:
     sources = {True: Ledger(NETWORK), False: Ledger(NETWORK)}

@@ -58,7 +58,7 @@ def test_only_shared_buckets_let_a_node_write_another_nodes_key() -> None:
     assert is_writer("values", "anything", bob)
 
 
-def test_the_first_claim_wins_and_its_holder_may_renew_it() -> None:
+def test_the_first_claim_of_a_key_wins_and_its_author_may_renew_it() -> None:
     def claim(who: Identity, since: int, hlc: int) -> Entry:
         return sign_entry(Entry("claims", "k", pack(None), who.peer_id, hlc, epoch=since), who, NETWORK)
 

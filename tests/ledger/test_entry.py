@@ -35,12 +35,12 @@ def test_an_entry_round_trips_with_its_id_and_signature() -> None:
     assert is_authentic(again, NETWORK)
 
 
-def test_the_signature_covers_the_network() -> None:
+def test_an_entry_signature_is_valid_only_for_its_own_network() -> None:
     assert not is_authentic(decode_entry(signed().raw, b"m" * 16), b"m" * 16)
 
 
 @given(st.integers(0, 2000), st.integers(1, 255))
-def test_any_changed_byte_is_refused_or_unauthentic(place: int, flip: int) -> None:
+def test_an_entry_with_any_changed_byte_fails_decoding_or_verification(place: int, flip: int) -> None:
     raw = bytearray(signed().raw)
     raw[place % len(raw)] ^= flip
     try:
@@ -57,7 +57,7 @@ def test_random_bytes_are_rejected_with_a_drop_reason(raw: bytes) -> None:
     assert caught.value.drop in {drop.value for drop in Drop}
 
 
-def test_a_second_encoding_of_the_same_content_is_refused() -> None:
+def test_a_non_canonical_encoding_of_an_entry_is_rejected() -> None:
     entry = signed()
     # The array header as a 16-bit length instead of the short form: same content, other bytes.
     longer = b"\xdc\x00\x09" + entry.body[1:] + entry.signature

@@ -55,7 +55,7 @@ def test_an_expired_entry_is_removed_and_rejected() -> None:
         ledger.take(entry.raw, NOW + LEASE + 1)
 
 
-def test_a_deleted_entry_does_not_come_back() -> None:
+def test_a_deleted_entry_is_not_restored_by_an_old_copy() -> None:
     mine, theirs = Ledger(NETWORK), Ledger(NETWORK)
     old = mine.write(ALICE, own(1), NOW).entry
     theirs.take(mine.write(ALICE, own(None), NOW + 1).entry.raw, NOW + 1)
@@ -64,7 +64,7 @@ def test_a_deleted_entry_does_not_come_back() -> None:
     assert list(theirs.read(NOW + 2)) == []
 
 
-def test_an_entry_from_the_far_future_is_refused_and_does_not_move_our_clock() -> None:
+def test_an_entry_from_the_far_future_is_rejected_without_moving_the_clock() -> None:
     ahead, ledger = Ledger(NETWORK), Ledger(NETWORK)
     entry = ahead.write(ALICE, own("future"), NOW + 3600).entry
     with pytest.raises(ProtocolError, match="ahead"):
@@ -98,7 +98,7 @@ def nested(levels: int) -> object:
     return value
 
 
-def test_a_value_nested_too_deeply_is_not_read_and_not_written() -> None:
+def test_the_ledger_rejects_values_that_are_nested_too_deeply() -> None:
     with pytest.raises(ValueError, match="nested over 32 levels"):
         draft(ALICE.peer_id, "values", "deep", nested(500))
     with pytest.raises(ValueError, match="over 64 bits"):
@@ -111,7 +111,7 @@ def test_a_value_nested_too_deeply_is_not_read_and_not_written() -> None:
     assert ledger.get("values", "flat", NOW).content == nested(31)
 
 
-def test_renewals_are_due_after_a_quarter_of_the_lease() -> None:
+def test_an_entry_is_due_for_renewal_after_a_quarter_of_its_lifetime() -> None:
     ledger = Ledger(NETWORK)
     entry = ledger.write(ALICE, own(1), NOW).entry
     assert ledger.renewals(ALICE.peer_id, NOW + LEASE / 4 - 1) == []
@@ -130,7 +130,9 @@ def test_a_node_renews_the_role_that_an_administrator_has_set_for_it() -> None:
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 3), st.integers(0, 5)), max_size=20), st.randoms())
-def test_ledgers_agree_whatever_the_order_of_the_entries(writes: list[tuple[bool, int, int]], random: object) -> None:
+def test_ledgers_converge_regardless_of_the_order_in_which_entries_arrive(
+    writes: list[tuple[bool, int, int]], random: object
+) -> None:
     source = {True: Ledger(NETWORK), False: Ledger(NETWORK)}
     made = []
     for is_alice, key, value in writes:

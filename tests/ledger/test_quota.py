@@ -102,7 +102,7 @@ def test_deletions_that_contain_a_value_count_against_the_value_quota() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_a_node_stops_setting_values_before_the_ledger_is_full_and_says_how_to_free_room() -> None:
+def test_a_node_refuses_new_values_before_the_ledger_is_full() -> None:
     ledger = filled(0.64)
     with pytest.raises(ValueError, match=r"the whole ledger: 1\.3 of 1\.2 MiB.*kairos ledger delete values KEY"):
         write(ledger, "values", "mine", 1)
@@ -141,7 +141,7 @@ def test_creating_and_deleting_too_many_keys_in_a_day_is_refused(monkeypatch: py
 
 
 @pytest.mark.usefixtures("small")
-def test_full_ledgers_with_different_entries_have_equal_digests_and_sync_the_rest_when_there_is_room() -> None:
+def test_full_ledgers_with_different_entries_have_equal_digests() -> None:
     raws = [value(ALICE, f"key {number}", LARGE) for number in range(80)]
     one, other = Ledger(NETWORK), Ledger(NETWORK)
     for ledger, order in ((one, raws), (other, raws[::-1])):
@@ -163,7 +163,7 @@ def test_full_ledgers_with_different_entries_have_equal_digests_and_sync_the_res
 
 
 @pytest.mark.usefixtures("small")
-def test_a_declined_entry_is_forgotten_when_it_expires() -> None:
+def test_an_entry_declined_for_lack_of_space_is_forgotten_when_it_expires() -> None:
     ledger = Ledger(NETWORK)
     for number in range(80):
         take(ledger, value(ALICE, f"key {number}", LARGE))
@@ -173,7 +173,7 @@ def test_a_declined_entry_is_forgotten_when_it_expires() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_a_declined_newer_entry_still_displaces_the_older_one() -> None:
+def test_a_newer_entry_declined_for_lack_of_space_still_displaces_the_older_one() -> None:
     ledger = filled()
     take(ledger, value(BOB, "small", 1))
     assert not take(ledger, value(BOB, "small", LARGE, NOW + 1), NOW + 1)

@@ -26,7 +26,9 @@ def test_the_difference_of_two_sets_is_read_from_their_sketches(ours: set[bytes]
 
 
 @given(IDS, st.randoms())
-def test_adding_and_removing_in_any_order_leaves_the_same_sketch(ids: set[bytes], shuffler: random.Random) -> None:
+def test_a_sketch_does_not_depend_on_the_order_of_additions_and_removals(
+    ids: set[bytes], shuffler: random.Random
+) -> None:
     more = [*ids, *ids, *ids]
     shuffler.shuffle(more)
     sketch = Sketch(NETWORK)
@@ -58,7 +60,7 @@ def test_decoding_with_too_few_cells_returns_none() -> None:
     assert sketch_of(ids).difference(decode_cells(Sketch(NETWORK).encode(0, 32))) is None
 
 
-def test_networks_map_ids_to_different_cells() -> None:
+def test_different_networks_map_entry_ids_to_different_sketch_cells() -> None:
     ids = {bytes([n]) * 8 for n in range(5)}
     assert sketch_of(ids).encode(1, 31) != sketch_of(ids, b"m" * 16).encode(1, 31)
 

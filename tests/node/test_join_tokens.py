@@ -49,7 +49,7 @@ async def test_the_most_recently_rotated_join_token_wins(read):
     assert found.of_masters == [JoinToken(SecretStr("second"), 1)]
 
 
-async def test_a_worker_of_a_cluster_with_one_token_joins_with_it(read):
+async def test_a_worker_joins_with_the_cluster_token_if_there_is_only_one(read):
     assert await read(serves=False, join_token="one") == JoinTokens([JoinToken(SecretStr("one"))], None)
 
 

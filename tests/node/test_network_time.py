@@ -68,7 +68,7 @@ def test_network_time_advances_with_the_monotonic_clock() -> None:
 
 
 @pytest.mark.parametrize(("off", "said"), [(-DAY, "1 days 0 min behind"), (3600 + 120, "1 h 2 min ahead of")])
-def test_the_warning_says_how_far_off_the_clock_is_and_what_to_do(off: float, said: str) -> None:
+def test_the_clock_warning_gives_the_offset_and_the_fix(off: float, said: str) -> None:
     clocks = Clocks(NOW + off)
     clocks.hear(NOW, NOW)
     assert said in (clocks.time.warning or "")
@@ -110,7 +110,7 @@ def test_the_number_of_queried_clocks_is_bounded() -> None:
     assert list(clocks.time.unheard(everybody)) == []
 
 
-def test_all_peers_are_asked_again_after_the_own_clock_jumps() -> None:
+def test_all_peer_clocks_are_queried_again_after_the_local_clock_jumps() -> None:
     clocks = Clocks(NOW - DAY)
     for peer in peers(2):
         clocks.time.heard(peer, int(clocks.wall * 1000))
@@ -125,7 +125,7 @@ def test_all_peers_are_asked_again_after_the_own_clock_jumps() -> None:
 
 
 @pytest.mark.parametrize(("own", "expected"), [(NOW, []), (NOW + DAY, [0, 1, 2, 4, 8, 16, 32, 64, 124])])
-def test_only_an_outvoted_node_rechecks_and_with_exponential_backoff(own: float, expected: list[int]) -> None:
+def test_a_node_whose_clock_is_outvoted_rechecks_with_exponential_backoff(own: float, expected: list[int]) -> None:
     clocks, minutes = Clocks(own), []
     clocks.hear(NOW, NOW)
     for minute in range(int(3 * LAST_RECHECK / 60)):
@@ -136,7 +136,7 @@ def test_only_an_outvoted_node_rechecks_and_with_exponential_backoff(own: float,
 
 
 @pytest.mark.parametrize(("absent", "used"), [(NOW - DAY, NOW), (NOW + DAY, NOW + DAY)])
-def test_offline_peers_outvote_agreeing_live_ones_only_with_a_later_time(absent: float, used: float) -> None:
+def test_clocks_of_offline_peers_outvote_live_ones_only_if_they_are_ahead(absent: float, used: float) -> None:
     clocks, (live, *others) = Clocks(NOW), peers(4)
     for peer in others:
         clocks.time.heard(peer, int(absent * 1000))

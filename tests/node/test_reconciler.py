@@ -42,7 +42,7 @@ def node() -> PureNode:
     return node
 
 
-def test_a_round_is_published_only_after_its_save(node: PureNode) -> None:
+def test_an_election_round_is_published_only_after_it_is_saved(node: PureNode) -> None:
     first = step(node)
     assert first == Ready(durable=first.durable)
     assert node.steering.actions.local.durable == BLANK

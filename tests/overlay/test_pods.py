@@ -45,7 +45,7 @@ def test_each_node_gets_the_packets_for_its_own_pods() -> None:
         *("10.42.0.0/24", "fd42:0:0:1::/64"),  # our own
     ],
 )
-def test_a_pod_network_is_accepted_only_with_our_prefix_length_and_in_our_range(text: str) -> None:
+def test_a_pod_network_must_match_the_clusters_range_and_prefix_length(text: str) -> None:
     assignment = assign_pods(OURS, [claim(A, text)])
     assert not assignment.prefixes
     assert not any(assignment.standby.values())
@@ -55,13 +55,13 @@ def test_a_node_without_a_pod_network_routes_no_pod_traffic() -> None:
     assert not assign_pods(PodPrefixes(), [claim(A, "10.42.1.0/24")]).prefixes
 
 
-def test_a_pod_network_claimed_by_two_live_nodes_is_not_routed_but_is_accepted_from_both() -> None:
+def test_no_packets_are_routed_to_a_pod_network_that_two_live_nodes_claim() -> None:
     assignment = assign_pods(OURS, [claim(A, "10.42.1.0/24"), claim(B, "10.42.1.0/24", "10.42.2.0/24")])
     assert assignment.prefixes == set(prefixes("10.42.2.0/24"))
     assert assignment.standby == {A: prefixes("10.42.1.0/24"), B: prefixes("10.42.1.0/24")}
 
 
-def test_a_claim_that_contradicts_flannel_is_ignored_and_the_owner_keeps_its_route() -> None:
+def test_a_pod_network_claim_that_contradicts_flannel_is_ignored() -> None:
     attacker = claim(B, "10.42.1.0/24", "10.42.3.0/24", denied=("10.42.1.0/24", "10.42.3.0/24"))
     assert routed(claim(A, "10.42.1.0/24"), attacker) == {A: prefixes("10.42.1.0/24")}
 

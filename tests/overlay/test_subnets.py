@@ -25,7 +25,7 @@ def offer(peer: PeerId, *texts: str, is_alive: bool = True, is_router: bool = Fa
     return SubnetOffer(peer, prefixes(*texts), is_alive, is_router)
 
 
-def test_the_live_peer_with_the_lowest_id_gets_the_route_and_the_others_are_on_standby() -> None:
+def test_the_live_peer_with_the_lowest_id_gets_an_advertised_route() -> None:
     offers = [offer(peer, str(SITE), is_alive=peer != LOW) for peer in (HIGH, LOW, MIDDLE)]
     assignment = assign_subnets(offers, ALL)
     assert assignment.routes == {MIDDLE: (SITE,)}
@@ -33,12 +33,12 @@ def test_the_live_peer_with_the_lowest_id_gets_the_route_and_the_others_are_on_s
     assert assignment.prefixes == {SITE}
 
 
-def test_a_route_is_kept_when_all_its_peers_are_dead_so_that_traffic_does_not_leak() -> None:
+def test_a_route_is_kept_when_all_peers_that_advertise_it_are_dead() -> None:
     assignment = assign_subnets([offer(peer, str(SITE), is_alive=False) for peer in (HIGH, LOW)], ALL)
     assert assignment.routes == {LOW: (SITE,)}
 
 
-def test_only_routes_within_accept_routes_are_accepted() -> None:
+def test_only_routes_allowed_by_the_accept_routes_setting_are_accepted() -> None:
     route_filter = RouteFilter(accepted=prefixes("192.168.0.0/16", "fd11::/32"))
     assignment = assign_subnets(
         [offer(LOW, "192.168.5.0/24", "192.0.0.0/8", "172.16.0.0/12", "fd11:0:5::/48", "fd12::/48")], route_filter
@@ -73,7 +73,7 @@ def test_routes_that_would_capture_other_traffic_are_rejected_under_any_policy(r
     assert reason in assignment.refused[LOW, ip_network(route)]
 
 
-def test_a_default_route_is_accepted_only_from_the_router_and_gets_no_kernel_route() -> None:
+def test_a_default_route_is_accepted_only_from_the_configured_router() -> None:
     offers = [offer(LOW, "0.0.0.0/0", str(SITE)), offer(MIDDLE, "0.0.0.0/0", "::/0", is_router=True)]
     assignment = assign_subnets(offers, ALL)
     assert assignment.routes == {LOW: (SITE,), MIDDLE: prefixes("0.0.0.0/0", "::/0")}

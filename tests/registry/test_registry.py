@@ -61,7 +61,7 @@ def test_the_installed_entry_points_are_scanned_when_none_are_given(install: Any
     assert "acme-file" in {record.distribution for record in load_plugins().records}
 
 
-def test_the_factory_gets_its_validated_section(install: Any) -> None:
+def test_a_provider_factory_receives_its_validated_configuration_section(install: Any) -> None:
     plugins = load_plugins(found=install("acme-file", GOOD))
     model = plugins.sections()["p2p.file_discovery"]
     made = plugins.get("discovery", "file").create({"p2p.file_discovery": model(path="/x")})
@@ -183,7 +183,7 @@ def test_disabling_a_plugin_that_is_not_installed_is_a_warning(install: Any) -> 
     assert plugins.warnings == ("p2p.plugins.disabled names 'acme_fiel', which is not installed; installed: acme_file",)
 
 
-def test_an_unknown_provider_name_gets_the_list_of_installed_ones(install: Any) -> None:
+def test_the_error_for_an_unknown_provider_lists_the_installed_ones(install: Any) -> None:
     plugins = load_plugins(found=install("acme-k3s", ENGINE.format(name="k3s")))
     with pytest.raises(PluginError) as caught:
         plugins.choose("engine", "k0s", "k3s")
@@ -199,7 +199,7 @@ def test_the_error_for_an_unknown_provider_names_the_plugin_that_failed(install:
         plugins.choose("engine", "k0s", None)
 
 
-def test_two_providers_with_one_name_are_both_unused_and_named_in_the_error(install: Any) -> None:
+def test_two_providers_with_the_same_name_are_both_rejected(install: Any) -> None:
     install("acme-one", ENGINE.format(name="k3s"))
     install("acme-two", ENGINE.format(name="k3s"))
     plugins = load_plugins(found=install("acme-other", ENGINE.format(name="k0s")))
@@ -210,7 +210,7 @@ def test_two_providers_with_one_name_are_both_unused_and_named_in_the_error(inst
             plugins.choose("engine", wanted, "k3s")
 
 
-def test_two_plugins_cannot_read_one_section(install: Any) -> None:
+def test_two_plugins_cannot_read_the_same_configuration_section(install: Any) -> None:
     install("acme-file", GOOD)
     plugins = load_plugins(found=install("acme-second", GOOD.replace('"file"', '"second"')))
     assert [(r.plugin, r.state) for r in plugins.records] == [
@@ -222,7 +222,7 @@ def test_two_plugins_cannot_read_one_section(install: Any) -> None:
     )
 
 
-def test_choose_returns_the_default_or_the_only_provider_and_otherwise_fails(install: Any) -> None:
+def test_provider_selection_falls_back_to_the_default_or_the_only_provider(install: Any) -> None:
     points = install("acme-a", ENGINE.format(name="a"))
     assert load_plugins(found=[]).choose("engine", None, "k3s") is None
     alone = load_plugins(found=points).choose("engine", None, "k3s")
@@ -236,7 +236,7 @@ def test_choose_returns_the_default_or_the_only_provider_and_otherwise_fails(ins
         several.choose("engine", None, "k3s")
 
 
-def test_select_keeps_the_order_of_the_configuration(install: Any) -> None:
+def test_selected_providers_keep_the_order_of_the_configuration(install: Any) -> None:
     install("acme-a", ENGINE.format(name="a"))
     plugins = load_plugins(found=install("acme-b", ENGINE.format(name="b")))
     assert [offer.name for offer in plugins.select("engine", ["b", "a", "b"])] == ["b", "a"]

@@ -108,7 +108,7 @@ async def echoes(streams: Streams) -> bool:
     return await streams[0].read(1) == b"x"
 
 
-async def test_all_bytes_arrive_and_the_end_of_each_direction_is_passed_on(cluster: Cluster) -> None:
+async def test_the_load_balancer_forwards_all_bytes_and_half_closes(cluster: Cluster) -> None:
     await cluster.start()
     letter, (reader, writer) = await cluster.connect()
     sent = os.urandom(8 << 20)
@@ -117,7 +117,7 @@ async def test_all_bytes_arrive_and_the_end_of_each_direction_is_passed_on(clust
     assert (letter, await reader.read() == sent) == (b"a", True)
 
 
-async def test_a_master_that_refuses_is_skipped_and_without_any_the_client_is_disconnected(cluster: Cluster) -> None:
+async def test_the_load_balancer_skips_a_master_that_refuses_connections(cluster: Cluster) -> None:
     await cluster.start()
     cluster.masters[A].close()
     assert (await cluster.connect())[0] == b"b"
@@ -125,7 +125,7 @@ async def test_a_master_that_refuses_is_skipped_and_without_any_the_client_is_di
     assert (await cluster.connect())[0] == b""
 
 
-async def test_a_server_that_hangs_is_skipped(silent: Address) -> None:
+async def test_the_load_balancer_skips_an_api_server_that_hangs(silent: Address) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         working = Address(*listener.getsockname())
         found = await connect_first([silent, Address("a\0b", 1), working], 60)
@@ -141,7 +141,7 @@ async def test_connections_beyond_the_limit_are_closed(cluster: Cluster, monkeyp
     assert [(await cluster.connect())[0] for _ in range(3)] == [b"a", b"a", b""]
 
 
-async def test_connections_to_a_dead_master_are_closed_only_once_its_api_server_is_down(cluster: Cluster) -> None:
+async def test_connections_to_a_dead_master_stay_open_until_its_api_server_is_down(cluster: Cluster) -> None:
     await cluster.start()
     _, streams = await cluster.connect()
     await cluster.declare_dead(A)
@@ -171,7 +171,7 @@ async def test_connections_to_a_master_that_was_removed_are_closed(cluster: Clus
 
 
 @pytest.mark.system
-async def test_an_agent_also_closes_the_connections_of_other_processes(cluster: Cluster) -> None:
+async def test_the_agent_also_closes_api_server_connections_of_other_processes(cluster: Cluster) -> None:
     await cluster.start(closes_all=True)
     lost, kept = [(await cluster.connect(Address(each.endpoint, each.port)))[1] for each in cluster.view.servers]
     cluster.masters[A].close()
@@ -181,7 +181,7 @@ async def test_an_agent_also_closes_the_connections_of_other_processes(cluster: 
     assert await echoes(kept)
 
 
-async def test_a_taken_port_is_reported_and_used_once_it_is_free(cluster: Cluster) -> None:
+async def test_the_load_balancer_reports_a_busy_port_and_binds_it_once_free(cluster: Cluster) -> None:
     port = balancer_port(cluster.decision.cluster_id)
     with socket.create_server(("127.0.0.1", port)):
         await cluster.start()
@@ -190,7 +190,7 @@ async def test_a_taken_port_is_reported_and_used_once_it_is_free(cluster: Cluste
     assert ((await cluster.connect())[0], cluster.failover.error) == (b"a", "")
 
 
-async def test_the_port_follows_the_cluster(cluster: Cluster) -> None:
+async def test_the_load_balancer_port_changes_with_the_cluster_id(cluster: Cluster) -> None:
     await cluster.start()
     _, streams = await cluster.connect()
     cluster.decision = replace(cluster.decision, cluster_id=free_cluster_id())
@@ -201,7 +201,7 @@ async def test_the_port_follows_the_cluster(cluster: Cluster) -> None:
     assert (await cluster.connect(Address("127.0.0.1", balancer_port(cluster.decision.cluster_id))))[0] == b"a"
 
 
-def test_a_second_process_of_the_cluster_shares_the_port_and_takes_it_over() -> None:
+def test_a_second_load_balancer_process_can_take_over_the_port() -> None:
     cluster_id = free_cluster_id()
     with contextlib.closing(LocalPort(cluster_id)) as first, contextlib.closing(LocalPort(cluster_id)) as second:
         first.open()

@@ -60,7 +60,7 @@ async def run():
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def test_nothing_runs_before_there_is_a_plan(run):
+async def test_the_engine_is_not_started_before_there_is_a_plan(run):
     engine = FakeEngine()
     runner, reported, _ = run(engine)
     await asyncio.sleep(0.01)
@@ -68,7 +68,7 @@ async def test_nothing_runs_before_there_is_a_plan(run):
     assert runner.status.state is EngineState.ABSENT
 
 
-async def test_a_plan_is_applied_once_and_each_state_is_reported_once(run):
+async def test_the_engine_applies_a_plan_only_once(run):
     engine = FakeEngine(delay=3)
     runner, reported, until = run(engine)
     runner.follow(PLAN)
@@ -135,7 +135,7 @@ async def test_a_wrong_join_token_is_reported_with_the_engines_reason(run):
     assert "401 Unauthorized" in runner.status.message
 
 
-async def test_a_dismissed_engine_is_removed_once_and_no_longer_polled(run):
+async def test_an_engine_that_is_no_longer_needed_is_removed_once(run):
     engine = FakeEngine()
     runner, reported, until = run(engine)
     runner.follow(PLAN)
@@ -153,7 +153,7 @@ async def test_a_dismissed_engine_is_removed_once_and_no_longer_polled(run):
     await until(EngineState.READY)
 
 
-async def test_kubernetes_outlives_the_agent_from_the_first_plan_on_until_it_is_dismissed(run):
+async def test_kubernetes_is_set_to_outlive_the_agent_from_its_first_plan_until_removal(run):
     fresh, _, _ = run(FakeEngine())
     before = FakeEngine()
     await before.apply(PLAN)

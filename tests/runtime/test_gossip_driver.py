@@ -94,7 +94,7 @@ async def test_a_failed_save_is_reported_and_retried_with_all_its_entries(world,
     await world.until(lambda: peer.driver.store_error is None)
 
 
-async def test_saved_waits_for_a_save_in_progress(world):
+async def test_waiting_for_the_ledger_to_be_saved_includes_a_save_in_progress(world):
     store = FaultyStore()
     peer = await world.peer("one", store)
     store.may_save.clear()
@@ -153,7 +153,7 @@ async def test_entries_that_expired_while_the_agent_was_stopped_are_deleted_from
         assert peer.reads(*again) == {"n": 2}
 
 
-async def test_entries_expired_only_by_a_wrong_clock_return_once_network_time_is_known(world):
+async def test_entries_expired_by_a_wrong_clock_return_once_network_time_is_known(world):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("one", MemoryStore(disk)) as peer:
         key = peer.write("clusters", "kept")
@@ -166,7 +166,7 @@ async def test_entries_expired_only_by_a_wrong_clock_return_once_network_time_is
         await others[0].until(lambda: others[0].reads("clusters", key) == "kept")
 
 
-async def test_a_value_stays_on_disk_and_reaches_new_nodes_after_its_author_is_gone(world, monkeypatch):
+async def test_a_value_reaches_new_nodes_after_its_author_is_gone(world, monkeypatch):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("author") as author, world.running("one", MemoryStore(disk)) as peer:
         await world.meet(author, peer)
@@ -199,7 +199,7 @@ async def test_a_value_set_with_a_lagging_clock_wins_once_network_time_is_known(
     assert peer.reads("values", "site") == "south"
 
 
-async def test_a_damaged_store_is_recreated_and_the_damage_stays_reported(world):
+async def test_a_damaged_ledger_store_is_recreated_and_reported(world):
     store = FaultyStore(damage=StoreError("the ledger is damaged and was set aside"))
     peer = await world.peer("one", store)
     peer.write("values", 1)
@@ -246,7 +246,7 @@ async def test_a_member_without_any_address_does_not_keep_the_loop_busy(world):
     assert time.thread_time() - began < 1, "seconds of CPU time"
 
 
-async def test_the_timer_task_can_be_cancelled_in_the_same_iteration_as_a_change(world):
+async def test_the_timer_task_can_be_cancelled_while_a_change_is_pending(world):
     peer = await world.peer("one")
     timers = asyncio.create_task(peer.driver._run_timers())
     await asyncio.sleep(0.01)
@@ -310,7 +310,7 @@ async def test_reading_a_topic_does_not_scan_the_whole_ledger(world, monkeypatch
         assert read_topic(one.driver, "reports") == {one.id: {"role": "master"}}
 
 
-async def test_an_expensive_reader_gets_a_burst_of_changes_merged_and_an_urgent_one_does_not(world):
+async def test_bursts_of_changes_are_merged_for_slow_readers_unless_they_are_urgent(world):
     peer = await world.peer("one")
     seen = {True: [], False: []}
 

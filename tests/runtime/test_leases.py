@@ -111,7 +111,7 @@ def by_weight(member, address):
     return addresses.holders(member.leases.claims(), POOL)[address]
 
 
-async def test_a_heavier_claim_never_displaces_the_holder_that_a_witness_has_seen(site):
+async def test_a_claim_with_more_renewals_never_displaces_a_confirmed_address_holder(site):
     async with site.member("witness") as witness, site.member("holder", witness) as holder:
         await holder.host.lease(POOL, FIRST)
         await site.remembered("witness", holder, FIRST)
@@ -127,7 +127,7 @@ async def test_a_heavier_claim_never_displaces_the_holder_that_a_witness_has_see
         guard.cancel()
 
 
-async def test_a_master_keeps_its_address_against_any_weight_and_any_number_of_witnesses(site):
+async def test_a_master_keeps_its_address_against_any_competing_claim(site):
     async with site.member("master") as master, site.member("rival") as rival, site.member("friend", rival) as friend:
         site.masters.add(master.id)
         await master.host.lease(POOL, FIRST)
@@ -138,7 +138,7 @@ async def test_a_master_keeps_its_address_against_any_weight_and_any_number_of_w
         assert {each.holder(FIRST) for each in (master, rival, friend)} == {master.id}
 
 
-async def test_two_partitions_with_a_witness_each_agree_on_one_holder_and_the_other_moves(site, monkeypatch):
+async def test_merged_partitions_agree_on_one_holder_of_a_disputed_address(site, monkeypatch):
     monkeypatch.setattr(leases_module, "GRACE", 0.05)
     async with (
         site.member("a") as a,
@@ -179,7 +179,7 @@ async def test_a_newcomer_avoids_the_address_of_a_machine_whose_lease_has_expire
             assert await back.host.lease(POOL) == preferred
 
 
-async def test_a_running_witness_reserves_an_address_when_its_lease_expires(site, monkeypatch):
+async def test_a_peer_reserves_the_address_of_a_node_whose_lease_expires(site, monkeypatch):
     async with site.member("witness") as witness:
         async with site.member("absent", witness) as absent:
             await absent.host.lease(POOL, FIRST)
@@ -190,7 +190,7 @@ async def test_a_running_witness_reserves_an_address_when_its_lease_expires(site
         assert (witness.leases.holders(), witness.leases.reserved(POOL)) == ({}, {FIRST: absent.id})
 
 
-async def test_a_returning_machine_regains_its_address_from_one_that_ignored_the_reservation(site):
+async def test_a_returning_machine_regains_its_reserved_address_from_another_node(site):
     await site.leave_absent(FIRST)
     async with site.member("witness") as witness, site.member("old", witness) as old:
         old.boast(FIRST)
@@ -230,7 +230,7 @@ async def test_an_address_is_released_when_its_machine_leaves(site, tmp_path):
         assert witness.leases.reserved(POOL) == {}
 
 
-async def test_a_full_pool_gives_up_a_reservation_unless_it_is_a_masters(site):
+async def test_a_full_pool_reuses_reserved_addresses_except_those_of_masters(site):
     absent = await site.leave_absent(FIRST)
     async with site.member("witness") as witness:
         await witness.host.lease(POOL)
@@ -247,7 +247,7 @@ async def test_a_full_pool_gives_up_a_reservation_unless_it_is_a_masters(site):
                     await back.host.lease(POOL)
 
 
-async def test_a_killed_bridge_leaves_no_reservation_and_its_address_can_be_taken(site):
+async def test_the_address_of_a_killed_bridge_is_not_reserved(site):
     async with site.member("witness") as witness:
         await witness.host.lease(POOL, FIRST)
         async with site.member("bridge", witness, is_bridge=True) as bridge:
@@ -262,13 +262,13 @@ async def test_a_killed_bridge_leaves_no_reservation_and_its_address_can_be_take
 
 
 @pytest.mark.parametrize("value", [5, {}, {"holders": "text"}, {"holders": b"short"}])
-async def test_a_malformed_list_of_holders_is_ignored(site, value):
+async def test_a_malformed_list_of_address_holders_is_ignored(site, value):
     async with site.member("one") as one:
         one.peer.write(HOLDERS, value)
         assert one.leases.reserved(POOL) == {}
 
 
-async def test_a_node_that_is_not_drawn_as_a_witness_publishes_only_a_lasting_dispute(site, monkeypatch):
+async def test_a_node_not_chosen_as_lease_witness_reports_only_lasting_address_conflicts(site, monkeypatch):
     monkeypatch.setattr(leases_module, "WITNESSES", 0)
     async with site.member("witness") as witness, site.member("holder", witness) as holder:
         await holder.host.lease(POOL, FIRST)

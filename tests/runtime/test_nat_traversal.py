@@ -30,7 +30,7 @@ class Knowing(Silent):
         return MAPPED
 
 
-def test_the_first_discovery_with_an_address_wins_and_a_broken_one_is_logged_once(caplog):
+def test_the_first_discovery_plugin_that_has_an_address_is_used(caplog):
     traversal = NatTraversal({"silent": Silent(), "broken": Broken(), "knowing": Knowing(RELAYED)})
     for _ in range(3):
         assert traversal.find(GOSSIP, 7373, PEER) == RELAYED
@@ -42,5 +42,5 @@ def test_a_relayed_address_outside_the_relay_range_is_ignored():
     assert NatTraversal({"knowing": Knowing(MAPPED)}).find(GOSSIP, 7373, PEER) is None
 
 
-def test_there_is_no_port_mapping_if_no_discovery_has_one():
+def test_no_port_mapping_is_reported_if_no_discovery_plugin_has_one():
     assert NatTraversal({"silent": Silent()}).mapped(7373) is None

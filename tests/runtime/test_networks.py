@@ -62,7 +62,7 @@ async def run(world, tmp_path):
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def test_networks_are_entered_in_order_and_the_first_gives_the_address(run):
+async def test_network_plugins_start_in_order_and_the_first_provides_the_node_address(run):
     log: list[str] = []
     eip = FakeNetwork("eip", log, attachment=Attachment("eth0", "192.0.2.7", endpoint="192.0.2.99"))
     peer, attachments = await run((FakeNetwork("vpn", log), True), (eip, True))
@@ -73,21 +73,21 @@ async def test_networks_are_entered_in_order_and_the_first_gives_the_address(run
     assert attachments.address.startswith("10.1.0.")
 
 
-async def test_kubernetes_uses_the_lan_when_the_vpn_is_only_for_the_displayed_address(run):
+async def test_kubernetes_uses_the_lan_if_the_vpn_is_not_meant_for_kubernetes(run):
     peer, attachments = await run((FakeNetwork("vpn", []), False))
     await peer.until(lambda: attachments.used)
     assert attachments.used == LAN
     assert attachments.address.startswith("10.1.0.")
 
 
-async def test_without_any_network_the_lan_is_used(run):
+async def test_the_lan_is_used_if_there_is_no_network_plugin(run):
     peer, attachments = await run()
     await peer.until(lambda: attachments.used)
     assert (attachments.used, attachments.address) == (LAN, LAN.node_ip)
 
 
 @pytest.mark.parametrize("failure", [NetworkError("no tunnel here"), RuntimeError("a mistake of the plugin")])
-async def test_a_failed_network_is_reported_and_retried_after_earlier_networks_are_taken_down(run, failure):
+async def test_a_failed_network_plugin_is_retried_after_earlier_ones_are_stopped(run, failure):
     log: list[str] = []
     networks = FakeNetwork("vpn", log, attachment=Attachment("vpn0", "10.1.0.1")), FakeNetwork("eip", log, failure)
     told: list[str | None] = []
@@ -100,7 +100,7 @@ async def test_a_failed_network_is_reported_and_retried_after_earlier_networks_a
     assert attachments.error is None
 
 
-async def test_a_node_that_loses_its_address_reattaches_with_another(run, world):
+async def test_a_node_that_loses_its_address_rejoins_the_network_with_a_new_one(run, world):
     log: list[str] = []
     peer, attachments = await run((FakeNetwork("vpn", log), True))
     await peer.until(lambda: attachments.used)

@@ -27,7 +27,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_ip, "lan_attachment", lambda towards: OWN[SHARED if list(towards) else NAT])
 
 
-async def test_the_node_ip_follows_the_peers_until_kubernetes_runs(world: Any, tmp_path: Path) -> None:
+async def test_the_node_ip_adapts_to_peer_addresses_until_kubernetes_runs(world: Any, tmp_path: Path) -> None:
     one, other = await world.peer("one"), await world.peer("other")
     runs = SimpleNamespace(kubernetes=False)
     found = NodeAddress(one.driver, tmp_path, lambda: runs.kubernetes)
@@ -48,7 +48,7 @@ async def test_the_node_ip_follows_the_peers_until_kubernetes_runs(world: Any, t
     ("engine", "others", "expected"),
     [("ready", "192.168.56.12", NAT), ("absent", "192.168.56.12", SHARED), ("ready", NAT, SHARED)],
 )
-async def test_the_node_ip_of_an_older_version_is_kept_unless_a_peer_has_it(
+async def test_a_node_ip_chosen_by_an_older_release_is_kept_unless_a_peer_has_it(
     engine: str, others: str, expected: str, world: Any, tmp_path: Path
 ) -> None:
     one, other = await world.peer("one"), await world.peer("other")

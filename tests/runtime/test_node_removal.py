@@ -59,7 +59,7 @@ async def remover(
     task.cancel()
 
 
-async def test_each_wanted_node_is_removed_once_and_reported(
+async def test_each_node_marked_for_removal_is_removed_once(
     remover: NodeRemovalDriver, engine: RemovingEngine, reported
 ) -> None:
     remover.want((FIRST, SECOND))
@@ -123,7 +123,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
         yield kubeconfig
 
 
-async def test_the_secrets_of_a_revoked_node_are_reported_once_before_its_drain_even_if_empty(
+async def test_the_secrets_of_a_revoked_node_are_reported_before_it_is_drained(
     cluster: str, remover: NodeRemovalDriver, reported
 ) -> None:
     remover.kubeconfig = SecretStr(cluster)
@@ -156,7 +156,7 @@ async def test_pods_are_deleted_before_a_revoked_node_and_again_after_it(
     assert await objects.list("Pod") == []
 
 
-async def test_a_revoked_node_whose_pods_cannot_be_listed_is_removed_but_not_reported_as_done(
+async def test_removal_of_a_revoked_node_stays_incomplete_if_its_pods_cannot_be_listed(
     remover: NodeRemovalDriver, engine: RemovingEngine, reported
 ) -> None:
     remover.kubeconfig = SecretStr("damaged")

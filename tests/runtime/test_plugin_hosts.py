@@ -38,7 +38,7 @@ async def test_two_nodes_that_lease_concurrently_get_different_addresses(world, 
         assert dict(host.leases(POOL)) == {held[0]: peers[0].id, held[1]: peers[1].id}
 
 
-async def test_a_node_holds_one_address_of_a_pool_and_the_others_are_released(world, tmp_path):
+async def test_a_node_keeps_only_one_address_from_a_pool(world, tmp_path):
     peer = await world.peer("one")
     first = await host_of(peer, tmp_path).lease(POOL, IPv4Address("10.1.0.1"))
     second = await host_of(peer, tmp_path).lease(POOL, IPv4Address("10.1.0.2"))
@@ -55,7 +55,7 @@ async def test_a_restarted_node_gets_the_address_it_had(world, tmp_path):
         assert await host_of(peer, tmp_path).lease(pool) == before
 
 
-async def test_a_node_whose_lease_has_expired_gets_its_address_again_unless_another_holds_it(world, tmp_path):
+async def test_a_node_with_an_expired_lease_regains_its_address_if_it_is_free(world, tmp_path):
     pool, address = IPv4Network("10.1.0.0/16"), IPv4Address("10.1.77.7")
     for wanted in (address, None):  # each start has an empty ledger
         async with world.running("one", MemoryStore({})) as peer:
@@ -77,7 +77,7 @@ async def test_leasing_from_a_full_pool_raises_an_error(world, tmp_path):
         await host_of(peers[2], tmp_path).lease(POOL)
 
 
-async def test_a_static_address_that_another_holds_is_refused(world, tmp_path):
+async def test_a_static_address_held_by_another_node_is_refused(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
     address = await host_of(one, tmp_path).lease(POOL)
@@ -86,13 +86,13 @@ async def test_a_static_address_that_another_holds_is_refused(world, tmp_path):
         await host_of(two, tmp_path).lease(POOL, address)
 
 
-async def test_an_address_outside_the_pool_is_refused_and_not_waited_for(world, tmp_path):
+async def test_an_address_outside_the_pool_is_refused_immediately(world, tmp_path):
     peer = await world.peer("one")
     with pytest.raises(NetworkError, match=r"10.9.9.9 is not in 10.1.0.0/30"):
         await host_of(peer, tmp_path).lease(POOL, IPv4Address("10.9.9.9"))
 
 
-async def test_guard_returns_when_another_node_wins_our_address(world, tmp_path):
+async def test_the_lease_guard_returns_when_another_node_wins_the_address(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     host = host_of(one, tmp_path)
     address = await host.lease(POOL)
@@ -106,7 +106,7 @@ async def test_guard_returns_when_another_node_wins_our_address(world, tmp_path)
     assert await host_of(one, tmp_path).lease(POOL) != address
 
 
-async def test_a_network_is_needed_while_kubernetes_runs_and_the_address_is_ours(world, tmp_path):
+async def test_a_network_stays_needed_while_kubernetes_runs_and_the_lease_is_held(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     runs = [False]
     host = NodeNetworkHost(one.driver, KEYRING, tmp_path, NodeCallbacks(goes_on=lambda: runs[0]))
@@ -120,7 +120,7 @@ async def test_a_network_is_needed_while_kubernetes_runs_and_the_address_is_ours
     assert not host.is_needed
 
 
-async def test_guard_keeps_running_while_no_lease_is_lost(world, tmp_path):
+async def test_the_lease_guard_keeps_running_while_no_lease_is_lost(world, tmp_path):
     peer = await world.peer("one")
     host = host_of(peer, tmp_path)
     await host.lease(POOL)
@@ -140,7 +140,7 @@ async def test_malformed_lease_claims_are_ignored(world, tmp_path):
     assert await host_of(peer, tmp_path).lease(POOL) in POOL
 
 
-async def test_a_network_publishes_its_own_topic_entry_and_reads_those_of_peers(world, tmp_path):
+async def test_a_network_plugin_publishes_its_ledger_entry_and_reads_those_of_peers(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
     host_of(one, tmp_path).publish("topic", {"port": 1})
@@ -152,7 +152,7 @@ async def test_a_network_publishes_its_own_topic_entry_and_reads_those_of_peers(
         host_of(one, tmp_path).publish("topic", {"large": "x" * 20_000})
 
 
-async def test_secrets_depend_on_the_purpose_and_links_exclude_this_node(world, tmp_path):
+async def test_a_network_plugin_gets_a_different_secret_for_each_purpose(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
     host = host_of(one, tmp_path)
@@ -163,7 +163,7 @@ async def test_secrets_depend_on_the_purpose_and_links_exclude_this_node(world, 
     assert one.drops["spoofed"] == 3
 
 
-async def test_a_node_that_is_alone_for_long_announces_the_clock_free_name_too(world, monkeypatch):
+async def test_an_isolated_node_also_announces_the_clock_independent_rendezvous_name(world, monkeypatch):
     one, two = await world.peer("one"), await world.peer("two")
     discovery_host = NodeDiscoveryHost(KEYRING, one.driver, 1, lambda _: None)
     assert discovery_host.names().announce == KEYRING.rendezvous(time.time()).announce
@@ -173,7 +173,7 @@ async def test_a_node_that_is_alone_for_long_announces_the_clock_free_name_too(w
     assert len(discovery_host.names().announce) == 1
 
 
-async def test_an_address_for_a_guest_is_held_beside_the_nodes_own_until_it_is_released(world, tmp_path):
+async def test_a_node_holds_a_guests_address_in_addition_to_its_own(world, tmp_path):
     pool = IPv4Network("10.1.0.0/29")
     peer = await world.peer("one")
     host = host_of(peer, tmp_path)
@@ -189,7 +189,7 @@ async def test_an_address_for_a_guest_is_held_beside_the_nodes_own_until_it_is_r
     assert dict(host.leases(pool)) == {own: peer.id}
 
 
-async def test_a_guests_address_lost_to_another_does_not_end_the_attachment(world, tmp_path):
+async def test_losing_a_guests_address_does_not_disconnect_the_node_from_the_network(world, tmp_path):
     pool = IPv4Network("10.1.0.0/29")
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
@@ -214,7 +214,7 @@ async def test_a_network_host_returns_the_pod_networks_of_the_engine(world, tmp_
     assert host.pods == known[0]
 
 
-async def test_krpc_datagrams_go_to_the_discovery_that_shares_the_socket_and_others_to_gossip(world, tmp_path):
+async def test_dht_datagrams_on_the_shared_socket_go_to_the_discovery_plugin(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     host = one.transport.host
     discovery_host = NodeDiscoveryHost(
@@ -235,7 +235,7 @@ async def test_krpc_datagrams_go_to_the_discovery_that_shares_the_socket_and_oth
     assert len(heard) == 1
 
 
-async def test_datagrams_that_a_discovery_rejects_are_counted_and_its_bugs_are_logged_once(world, tmp_path, caplog):
+async def test_datagrams_that_a_discovery_plugin_rejects_are_counted(world, tmp_path, caplog):
     one, two = await world.peer("one"), await world.peer("two")
     discovery_host = NodeDiscoveryHost(
         KEYRING, one.driver, 1, print, SharedResources(one.transport.host, one.transport.send, print, tmp_path)

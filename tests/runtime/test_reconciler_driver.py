@@ -82,7 +82,7 @@ async def test_a_single_node_becomes_master_and_publishes_its_state(node):
     assert disk.saved[-1] == reconciler.actions.local.durable
 
 
-async def test_a_rotated_join_token_is_shared_with_a_number_and_used_in_the_next_plan(node, world, monkeypatch):
+async def test_a_rotated_join_token_is_shared_and_used_in_the_next_plan(node, world, monkeypatch):
     peer, reconciler, _, start = node
     monkeypatch.setattr(engines_module, "LOOK_RUNNING", 0.01)
     engine = reconciler.engine._engine
@@ -179,7 +179,7 @@ async def test_a_very_long_error_message_is_truncated_in_the_report(node):
     assert 200 < len(peer.reads(REPORTS, str(peer.id))["message"]) < 300
 
 
-async def test_a_published_message_is_cut_at_a_sentence_and_the_local_one_is_complete(node):
+async def test_a_long_status_message_is_truncated_only_in_the_published_copy(node):
     peer, reconciler, _, start = node
     said = "k3s is not installed on this machine. Put it into /usr/local/bin; or set " + "one of many keys, " * 30
     reconciler.attachments.error = said

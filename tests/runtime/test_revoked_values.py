@@ -25,7 +25,7 @@ async def test_only_a_revocation_hides_the_values_of_a_machine(pair, reason, is_
 
 
 @pytest.mark.parametrize("value", [["192.0.2.66"], None])
-async def test_a_hidden_value_can_be_set_again_unchanged_or_deleted(pair, value):
+async def test_a_value_hidden_by_a_revocation_can_be_set_again_or_deleted(pair, value):
     member, stolen = pair
     member.driver.screen.hide(REVOKE, [stolen.id])
     assert member.driver.publish("values", "names/db", value)

@@ -38,7 +38,7 @@ async def ended(stream) -> None:
         ([HELLO, encode_message(Entries((b"short",))), encode_message(Done())], "truncated"),
     ],
 )
-async def test_what_a_peer_says_wrong_ends_its_session_and_is_counted(world, monkeypatch, messages, drop):
+async def test_an_invalid_message_from_a_peer_ends_its_session(world, monkeypatch, messages, drop):
     monkeypatch.setattr(stream_sync, "MAX_ENTRIES", 2)
     one, two = await world.peer("one"), await world.peer("two")
     stream = await two.connect(one)
@@ -49,7 +49,7 @@ async def test_what_a_peer_says_wrong_ends_its_session_and_is_counted(world, mon
     await world.meet(one, two)  # the next one is taken as if nothing had been
 
 
-async def test_a_peer_that_says_nothing_is_let_go(world, monkeypatch):
+async def test_a_silent_peer_is_disconnected(world, monkeypatch):
     monkeypatch.setattr(sessions_module, "SESSION_TIME", 0.02)
     one, two = await world.peer("one"), await world.peer("two")
     stream = await two.connect(one)
@@ -58,7 +58,7 @@ async def test_a_peer_that_says_nothing_is_let_go(world, monkeypatch):
     assert one.drops == {"slow_peer": 1}
 
 
-async def test_a_peer_that_does_not_read_is_let_go_too(world, monkeypatch):
+async def test_a_peer_that_does_not_read_is_disconnected(world, monkeypatch):
     monkeypatch.setattr(sessions_module, "SESSION_TIME", 0.05)
     monkeypatch.setattr("kairos_core.gossip.wire.BATCH_BYTES", 100)
     one, two = await world.peer("one"), await world.peer("two")
@@ -71,7 +71,7 @@ async def test_a_peer_that_does_not_read_is_let_go_too(world, monkeypatch):
     assert one.drops == {"slow_peer": 1}
 
 
-async def test_a_peer_that_leaves_in_the_middle_costs_nothing_and_what_it_gave_is_kept(world):
+async def test_received_entries_are_kept_when_a_peer_disconnects_mid_session(world):
     one, two = await world.peer("one"), await world.peer("two")
     two.write("reports", {"role": "worker"})
     stream = await two.connect(one)
@@ -83,7 +83,7 @@ async def test_a_peer_that_leaves_in_the_middle_costs_nothing_and_what_it_gave_i
     await world.meet(one, two)
 
 
-async def test_a_peer_that_falls_silent_in_the_middle_of_our_dial_ends_it(world, monkeypatch):
+async def test_an_outgoing_session_times_out_if_the_peer_goes_silent(world, monkeypatch):
     monkeypatch.setattr(sessions_module, "SESSION_TIME", 0.05)
     one, two = await world.peer("one"), await world.peer("two")
     two.transport.host.accept = lambda stream: None
@@ -93,7 +93,7 @@ async def test_a_peer_that_falls_silent_in_the_middle_of_our_dial_ends_it(world,
     assert not one.sessions._dialer._dialling
 
 
-async def test_only_so_many_peers_are_answered_at_once(world, monkeypatch):
+async def test_the_number_of_incoming_sessions_is_limited(world, monkeypatch):
     monkeypatch.setattr(sessions_module, "MAX_SESSIONS", 2)
     one, two = await world.peer("one"), await world.peer("two")
     held = [await two.connect(one) for _ in range(2)]
@@ -104,7 +104,7 @@ async def test_only_so_many_peers_are_answered_at_once(world, monkeypatch):
     await world.meet(one, two)
 
 
-async def test_only_so_many_peers_are_dialled_at_once(world, monkeypatch):
+async def test_the_number_of_outgoing_sessions_is_limited(world, monkeypatch):
     one = await world.peer("one")
     under_way: list[Address] = []
     most, release = 0, asyncio.Event()
@@ -126,7 +126,7 @@ async def test_only_so_many_peers_are_dialled_at_once(world, monkeypatch):
     assert most == sessions_module.MAX_DIALS
 
 
-async def test_a_place_that_a_session_has_left_is_given_to_the_next(world, monkeypatch):
+async def test_a_finished_session_frees_its_slot_for_the_next_one(world, monkeypatch):
     monkeypatch.setattr(sessions_module, "MAX_SESSIONS", 1)
     one, two = await world.peer("one"), await world.peer("two")
     for _ in range(5):
@@ -136,7 +136,7 @@ async def test_a_place_that_a_session_has_left_is_given_to_the_next(world, monke
     assert one.drops == {}
 
 
-async def test_a_discovered_node_is_known_before_its_stream_is_open(world):
+async def test_a_discovered_node_becomes_a_peer_before_its_stream_opens(world):
     one, two = await world.peer("one"), await world.peer("two")
     for peer in (one, two):
         peer.write("peers", {"addresses": [str(peer.address)]})
@@ -156,7 +156,7 @@ async def test_a_discovered_node_is_known_before_its_stream_is_open(world):
     assert one.driver.clock._heard, "the stream is for the clocks"
 
 
-async def test_a_peer_that_brings_forged_entries_is_let_go_and_refused_for_a_while(world):
+async def test_a_peer_that_sends_forged_entries_is_disconnected_and_temporarily_blocked(world):
     one, two, three = [await world.peer(name) for name in ("one", "two", "three")]
     await world.meet(one, three)
     two.write("reports", {"role": "worker"})
@@ -178,7 +178,7 @@ async def test_a_peer_that_brings_forged_entries_is_let_go_and_refused_for_a_whi
     await one.until(lambda: one.reads("reports", str(three.id)) is not None)
 
 
-async def test_where_clocks_disagree_further_peers_are_asked_for_theirs(world):
+async def test_more_peers_are_asked_for_their_time_when_clocks_disagree(world):
     one, two, three = [await world.peer(name) for name in ("one", "two", "three")]
     await world.meet(one, two, three)
     late = await world.peer("late", clock=SystemClock(lambda: time.time() - 86_400))
@@ -189,7 +189,7 @@ async def test_where_clocks_disagree_further_peers_are_asked_for_theirs(world):
     assert late.driver.clock.warning is not None
 
 
-async def test_where_clocks_agree_nobody_is_asked(world):
+async def test_no_more_peers_are_asked_for_their_time_when_clocks_agree(world):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
     await world.until(lambda: not one.sessions._dialer._dialling)
@@ -205,7 +205,7 @@ async def test_where_clocks_agree_nobody_is_asked(world):
     assert asked() == [two.address]
 
 
-async def test_invented_announcements_fill_no_memory(world, monkeypatch):
+async def test_fake_discovery_announcements_use_bounded_memory(world, monkeypatch):
     monkeypatch.setattr(dialer, "MAX_WAITING", 4)
     monkeypatch.setattr(dialer, "MAX_REMEMBERED", 8)
     one = await world.peer("one")
@@ -218,7 +218,7 @@ async def test_invented_announcements_fill_no_memory(world, monkeypatch):
 
 
 @pytest.mark.parametrize("lives", [False, True])
-async def test_an_errand_with_a_peer_that_is_heard_does_not_wait_for_a_dial_that_hangs(world, lives):
+async def test_a_request_to_a_live_peer_does_not_wait_for_a_hanging_dial(world, lives):
     one, two = await world.peer("one"), await world.peer("two")
     two.driver.publish("values", "k", 1)
     if lives:
@@ -242,7 +242,7 @@ async def test_an_errand_with_a_peer_that_is_heard_does_not_wait_for_a_dial_that
     await one.until(lambda: one.driver.ledger.digest == two.driver.ledger.digest)
 
 
-async def test_errands_that_come_while_one_is_run_are_run_after_it(world):
+async def test_requests_to_a_peer_are_queued_while_another_is_running(world):
     one, two = await world.peer("one"), await world.peer("two")
     for number in range(4):
         two.driver.publish("values", f"k{number}", number)
@@ -265,7 +265,7 @@ async def test_errands_that_come_while_one_is_run_are_run_after_it(world):
     assert one.sessions._dialer._waiting == {}
 
 
-async def test_an_address_that_leads_nowhere_is_not_dialled_again_at_once(world):
+async def test_an_unreachable_address_is_not_redialled_immediately(world):
     one = await world.peer("one")
     nowhere, dials = Address("10.9.9.9", 1), []
     connect = one.transport.connect
@@ -281,7 +281,7 @@ async def test_an_address_that_leads_nowhere_is_not_dialled_again_at_once(world)
     assert dials == [nowhere]
 
 
-async def test_a_living_peer_that_is_found_again_is_not_dialled(world):
+async def test_a_rediscovered_live_peer_is_not_dialled_again(world):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
     await world.until(lambda: not one.sessions._dialer._dialling)
@@ -289,7 +289,7 @@ async def test_a_living_peer_that_is_found_again_is_not_dialled(world):
     assert not one.sessions._dialer._dialling
 
 
-async def test_a_stranger_gets_no_session(world):
+async def test_a_non_member_cannot_open_a_session(world):
     one, stranger = await world.peer("one"), await world.peer("two", token="another")
     stranger.sessions.reconcile(one.address)
     await world.until(lambda: not stranger.sessions._dialer._dialling)
@@ -297,7 +297,7 @@ async def test_a_stranger_gets_no_session(world):
     assert not one.driver.gossip.membership.members
 
 
-async def test_a_node_whose_clock_is_a_day_off_goes_by_its_peers_and_signs_again_what_it_wrote(world):
+async def test_a_node_with_a_wrong_clock_re_signs_its_entries_with_network_time(world):
     peers = [await world.peer("one"), await world.peer("two")]
     await world.meet(*peers)
     wrong, began = SystemClock(lambda: time.time() + 86_400), time.monotonic()
@@ -313,7 +313,7 @@ async def test_a_node_whose_clock_is_a_day_off_goes_by_its_peers_and_signs_again
     assert peers[0].driver.clock.warning is None
 
 
-async def test_an_address_at_which_was_knocked_is_dialled_when_a_peer_answers_and_not_before(world, monkeypatch):
+async def test_a_probed_address_is_dialled_only_after_a_peer_answers(world, monkeypatch):
     one, two = await world.peer("one"), await world.peer("two")
     for peer in (one, two):
         peer.write("peers", {"addresses": [str(peer.address)]})
@@ -336,7 +336,7 @@ async def test_an_address_at_which_was_knocked_is_dialled_when_a_peer_answers_an
     assert not one.sessions._punching, "it lives"
 
 
-async def test_hundreds_of_invented_addresses_are_knocked_at_a_few_at_a_time_and_never_dialled(world, monkeypatch):
+async def test_fake_addresses_are_probed_in_limited_numbers_and_never_dialled(world, monkeypatch):
     monkeypatch.setattr(sessions_module, "KNOCKS", (0.001,) * 3)
     one, sent = await world.peer("one"), []
     one.write("peers", {"addresses": [str(one.address)]})
@@ -350,7 +350,7 @@ async def test_hundreds_of_invented_addresses_are_knocked_at_a_few_at_a_time_and
 
 
 @pytest.mark.parametrize("takes_datagrams", [True, False])
-async def test_a_peer_is_met_where_its_datagrams_come_from(world, monkeypatch, takes_datagrams):
+async def test_a_peer_is_recorded_at_the_source_address_of_its_datagrams(world, monkeypatch, takes_datagrams):
     one, two = await world.peer("one"), await world.peer("two")
     outside, connect, met = Address("192.0.2.1", 40_000), one.transport.connect, []
 

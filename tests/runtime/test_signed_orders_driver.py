@@ -26,7 +26,7 @@ async def driver_for(world, state, obey=lambda: None):
     return trust, lambda orders: (signed_orders.take(orders), trust.flush())
 
 
-async def test_orders_are_saved_before_they_are_applied_and_are_applied_once(world, tmp_path):
+async def test_signed_orders_are_saved_before_they_are_applied(world, tmp_path):
     saved = []
     _, take = await driver_for(world, tmp_path, lambda: saved.append(raws(opened(tmp_path))))
     for _ in range(2):
@@ -34,20 +34,20 @@ async def test_orders_are_saved_before_they_are_applied_and_are_applied_once(wor
         assert saved == [RAWS]
 
 
-def test_a_damaged_line_in_the_order_file_affects_no_other_order(tmp_path):
+def test_a_damaged_line_in_the_signed_orders_file_affects_no_other_order(tmp_path):
     opened(tmp_path).save(RAWS)
     [file] = tmp_path.iterdir()
     file.write_bytes(b"\xff" + file.read_bytes())
     assert raws(opened(tmp_path)) == RAWS[1:]
 
 
-def test_an_unreadable_order_file_is_an_error(tmp_path):
+def test_an_unreadable_signed_orders_file_is_an_error(tmp_path):
     (tmp_path / "orders-00000000").mkdir()
     with pytest.raises(StoreError, match="cannot read"):
         opened(tmp_path)
 
 
-async def test_orders_apply_while_the_disk_fails_and_are_saved_later(world, tmp_path):
+async def test_signed_orders_take_effect_even_while_the_disk_fails(world, tmp_path):
     obeyed = []
     trust, take = await driver_for(world, tmp_path / "state", lambda: obeyed.append(raws(trust)))
     take(RAWS)
@@ -58,7 +58,7 @@ async def test_orders_apply_while_the_disk_fails_and_are_saved_later(world, tmp_
     assert (trust.save_error, raws(opened(tmp_path / "state"))) == (None, RAWS)
 
 
-def test_saved_orders_survive_two_changes_of_the_key(tmp_path):
+def test_saved_signed_orders_survive_two_changes_of_the_operator_key(tmp_path):
     second, third = Identity(b"2" * 32), Identity(b"3" * 32)
 
     def start(key):

@@ -27,7 +27,7 @@ def supervisor() -> FakeSupervisor:
     return FakeSupervisor()
 
 
-async def test_the_record_lists_the_written_files_and_the_started_service(
+async def test_the_service_record_lists_the_written_files_and_the_started_service(
     disk: Disk, supervisor: FakeSupervisor
 ) -> None:
     await converge_service(supervisor, disk, WANTED)
@@ -80,7 +80,9 @@ async def test_a_change_that_is_excluded_from_the_comparison_causes_no_restart(
     assert supervisor.orders() == ["restart example"]
 
 
-async def test_first_using_compared_files_causes_no_restart(disk: Disk, supervisor: FakeSupervisor) -> None:
+async def test_starting_to_compare_only_selected_file_content_causes_no_restart(
+    disk: Disk, supervisor: FakeSupervisor
+) -> None:
     await converge_service(supervisor, disk, WANTED)
     supervisor.orders()
     steady = replace(WANTED, compared=(replace(UNIT, content="run"),))
@@ -89,7 +91,7 @@ async def test_first_using_compared_files_causes_no_restart(disk: Disk, supervis
         assert supervisor.orders() == ["start example"]
 
 
-async def test_a_start_that_failed_is_tried_again_although_the_files_are_written(
+async def test_a_failed_service_start_is_retried_even_if_no_file_changed(
     disk: Disk, supervisor: FakeSupervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(service: str) -> None:

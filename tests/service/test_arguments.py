@@ -31,13 +31,13 @@ WARY = CommandLine(frozenset(("debug",)), frozenset(("label",)), _split, no_valu
         ([], []),
     ],
 )
-def test_a_flag_has_its_value_in_one_word_or_two_and_a_switch_has_none(
+def test_flags_are_parsed_with_inline_separate_or_no_values(
     command_line: CommandLine, items: list[str], expected: list[Argument]
 ) -> None:
     assert command_line.parse(items) == tuple(expected)
 
 
-def test_a_word_with_dashes_is_a_value_unless_no_value_excludes_it() -> None:
+def test_a_word_with_leading_dashes_is_a_flag_value_only_if_the_syntax_allows_it() -> None:
     assert STRICT.parse(["--name --other"]) == (Argument("name", "--other"),)
     assert WARY.parse(["--name --other"]) == (Argument("name"), Argument("other"))
 

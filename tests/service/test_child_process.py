@@ -60,7 +60,7 @@ def _log(root: Path) -> str:
     return file.read_text() if file.exists() else ""
 
 
-async def test_the_environment_comes_from_the_file_and_the_output_goes_to_the_log(
+async def test_a_child_service_gets_its_environment_file_and_writes_to_its_log(
     tmp_path: Path, child: ChildProcess
 ) -> None:
     _install(tmp_path, child, 'echo "token: $TOKEN"; exec sleep 60')
@@ -181,7 +181,7 @@ async def test_two_supervisors_that_notice_a_crash_together_start_one_process(
         await asyncio.gather(*(each.stop("example") for each in both))
 
 
-async def test_a_stop_takes_effect_while_waiting_for_another_supervisors_start(tmp_path: Path) -> None:
+async def test_a_service_can_be_stopped_while_another_supervisor_is_starting_it(tmp_path: Path) -> None:
     one, other = ChildProcess(HOME, tmp_path, back_off=(0,)), ChildProcess(HOME, tmp_path)
     _install(tmp_path, one, "echo up; exec sleep 60")
     try:
@@ -209,7 +209,9 @@ async def test_a_reused_pid_is_not_mistaken_for_the_service(tmp_path: Path, chil
 
 
 @pytest.mark.parametrize("text", ["", "no number", "1 (", "1 (a) S 0", "\x00" * 20])
-async def test_a_damaged_pid_file_means_not_running(tmp_path: Path, child: ChildProcess, text: str) -> None:
+async def test_a_service_with_a_damaged_pid_file_counts_as_not_running(
+    tmp_path: Path, child: ChildProcess, text: str
+) -> None:
     (tmp_path / "run/kairos").mkdir(parents=True)
     (tmp_path / "run/kairos/example.pid").write_text(text)
     assert not await child.is_running("example")

@@ -75,7 +75,7 @@ async def test_the_last_lines_of_the_log_are_printed(disk: Disk, service: Superv
     assert [line async for line in service.log(3)] == ["line 7", "line 8", "line 9"]
 
 
-async def test_environment_values_are_redacted_in_the_log_except_plain_ones(
+async def test_environment_values_in_the_log_are_redacted_unless_known_to_be_harmless(
     disk: Disk, service: SupervisedService
 ) -> None:
     _write(disk, "joining https://10.1.0.2:6443 with my-own-secret, directly to 10.0.0.0/8")

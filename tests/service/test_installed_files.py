@@ -10,7 +10,7 @@ UNIT = "/etc/systemd/system/example.service"
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")
 
 
-def test_files_are_written_with_their_mode_and_a_wider_mode_is_corrected(tmp_path: Path) -> None:
+def test_installed_files_get_their_mode_even_if_it_was_wider_before(tmp_path: Path) -> None:
     disk, file = Disk(HOME, tmp_path), File(UNIT, "text", 0o600)
     disk.converge([file])
     written = disk.path(UNIT)
@@ -20,7 +20,7 @@ def test_files_are_written_with_their_mode_and_a_wider_mode_is_corrected(tmp_pat
     assert written.stat().st_mode & 0o7777 == 0o600
 
 
-def test_equal_files_are_not_written_again(tmp_path: Path) -> None:
+def test_unchanged_files_are_not_written_again(tmp_path: Path) -> None:
     disk, file = Disk(HOME, tmp_path), File(UNIT, "text")
     disk.converge([file])
     before = disk.path(UNIT).stat().st_ino
@@ -41,7 +41,7 @@ def test_a_replaced_file_is_restored_on_removal(tmp_path: Path) -> None:
     assert disk.state().files == ()
 
 
-def test_forget_removes_the_logs_and_the_record_but_keeps_unrelated_files(tmp_path: Path) -> None:
+def test_forgetting_a_service_deletes_its_logs_and_record_but_no_unrelated_files(tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path)
     disk.remember(service="example")
     for name in ("/var/log/example.log", "/var/log/example.log.1", "/var/log/other.log", "/etc/example/theirs"):
@@ -52,7 +52,7 @@ def test_forget_removes_the_logs_and_the_record_but_keeps_unrelated_files(tmp_pa
     disk.forget()
 
 
-def test_a_damaged_record_is_an_error_that_says_what_to_do(tmp_path: Path) -> None:
+def test_the_error_for_a_damaged_service_record_says_what_to_do(tmp_path: Path) -> None:
     record = Disk(HOME, tmp_path).path(f"{HOME.state}/state.json")
     record.parent.mkdir(parents=True)
     for text in ("{", "[]", '{"files": 1}', '{"files": [], "unknown": 1}'):
@@ -61,7 +61,7 @@ def test_a_damaged_record_is_an_error_that_says_what_to_do(tmp_path: Path) -> No
             Disk(HOME, tmp_path).state()
 
 
-def test_an_unwritable_path_is_an_error_that_names_the_file(tmp_path: Path) -> None:
+def test_the_error_for_an_unwritable_path_names_the_file(tmp_path: Path) -> None:
     (tmp_path / "etc").write_text("a file where a directory should be")
     with pytest.raises(EngineError, match=r"cannot write .*example\.service"):
         Disk(HOME, tmp_path).converge([File(UNIT, "text")])

@@ -45,7 +45,7 @@ def test_warnings_and_errors_before_the_last_start_or_recovery_are_ignored(log: 
     assert JOURNAL.last_complaint(log) is None
 
 
-def test_without_an_is_up_pattern_an_error_is_reported_until_the_next_start() -> None:
+def test_without_a_recovery_pattern_a_log_error_is_reported_until_the_service_restarts() -> None:
     program = LogParser(program="example", start=JOURNAL.start, hopeless={}, join_token=JOURNAL.join_token)
     log = f"{START}\n{ERROR}\n{_line('info', 'example is up')}"
     assert program.last_complaint(log) == LogError("example says: connection refused", is_hopeless=False)
@@ -70,7 +70,7 @@ def test_a_permanent_failure_is_reported_with_advice_at_any_log_level() -> None:
         ([_line("error", r"a \"quoted\" C:\\path")], r'a "quoted" C:\path'),
     ],
 )
-def test_a_fatal_line_wins_and_otherwise_the_latest_error(lines: list[str], told: str | None) -> None:
+def test_a_fatal_log_line_takes_precedence_over_the_latest_error(lines: list[str], told: str | None) -> None:
     complaint = JOURNAL.last_complaint("\n".join([START, *lines]))
     assert (complaint and complaint.message) == (told and f"example says: {told}")
 
@@ -96,7 +96,9 @@ def test_no_part_of_a_secret_is_left_at_the_end_of_a_long_message() -> None:
         (EngineState.FAILED, "oops: no", EngineStatus(EngineState.FAILED, "it starts; example says: no")),
     ],
 )
-def test_a_status_is_explained_by_the_log(state: EngineState, log: str, explained: EngineStatus) -> None:
+def test_the_service_status_includes_the_reason_from_the_log(
+    state: EngineState, log: str, explained: EngineStatus
+) -> None:
     assert JOURNAL.explained(EngineStatus(state, "it starts"), log) == explained
 
 
@@ -106,7 +108,7 @@ def test_a_permanent_failure_in_the_log_makes_the_status_failed() -> None:
     assert status.message.startswith("it starts; give it the right one (")
 
 
-def test_two_exits_for_the_same_reason_are_a_crash_loop_until_the_service_is_up() -> None:
+def test_two_exits_for_the_same_reason_are_reported_as_a_crash_loop() -> None:
     first, second = (f"{START}\n{_line('fatal', f'port {port} is taken')}\npanic: more" for port in (41000, 41001))
     assert JOURNAL.repeated_end(first) is None
     assert JOURNAL.repeated_end(f"{first}\n{START}") is None
@@ -127,9 +129,7 @@ def test_two_exits_for_the_same_reason_are_a_crash_loop_until_the_service_is_up(
         ("no disk", "no route", False),
     ],
 )
-def test_messages_that_differ_only_in_ports_durations_or_counts_are_the_same(
-    one: str, other: str, is_same: bool
-) -> None:
+def test_log_messages_that_differ_only_in_numbers_count_as_the_same(one: str, other: str, is_same: bool) -> None:
     assert is_same_message(one, other) is is_same
 
 

@@ -61,7 +61,7 @@ def test_systemd_verifies_the_engine_unit_without_warnings(tmp_path: Path, notif
     assert "example.service" not in done.stderr
 
 
-def test_each_file_is_marked_as_written_by_kairos_and_only_env_files_contain_secrets() -> None:
+def test_only_the_environment_files_of_a_service_contain_secrets() -> None:
     for supervisor in SUPERVISORS.values():
         for file in supervisor.files(SERVICE, "/usr/local/bin/example"):
             assert ("tricky" in file.content) == file.path.endswith(".env")
@@ -70,7 +70,7 @@ def test_each_file_is_marked_as_written_by_kairos_and_only_env_files_contain_sec
                 assert file.mode == 0o600
 
 
-def test_a_notifying_service_gets_type_notify() -> None:
+def test_a_service_that_notifies_systemd_gets_the_unit_type_notify() -> None:
     told = Service("example", (), {}, notifies=True)
     assert "Type=notify" in Systemd().files(told, "/bin/example")[0].content
     assert "Type=exec" in Systemd().files(SERVICE, "/bin/example")[0].content

@@ -36,7 +36,7 @@ def test_1_concurrent_writers_lose_no_entries() -> None:
     assert all(reads(swarm, f"{number}/{n}") == {n} for number in range(6) for n in range(5))
 
 
-def test_2_healing_a_partition_keeps_the_writes_of_the_quieter_side() -> None:
+def test_2_healing_a_partition_keeps_the_writes_of_the_less_active_side() -> None:
     swarm = settled(6)
     swarm.part(swarm.nodes[:3], swarm.nodes[3:])
     swarm.nodes[0].write("values", "quiet", "one write")
@@ -114,7 +114,7 @@ def test_6_a_deleted_entry_does_not_return_after_its_tombstone_expires() -> None
     assert sum(node.gossip.drops["expired"] for node in swarm.up()) > 0, "it was offered, and refused"
 
 
-def test_7_two_sides_of_a_partition_never_elect_two_initialisers() -> None:
+def test_7_two_sides_of_a_partition_never_elect_two_first_masters() -> None:
     for seed in range(5):
         world = World(seed)
         nodes = [world.add(Rules("kairos", quorum=3, nodes_to_start=2)) for _ in range(5)]

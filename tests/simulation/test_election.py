@@ -25,7 +25,7 @@ def test_five_nodes_that_start_together_elect_one_master(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_the_default_token_in_one_lan_never_gives_two_initialisers(seed: int) -> None:
+def test_the_default_token_in_one_lan_never_gives_two_first_masters(seed: int) -> None:
     world = World(seed, loss=0.02)
     for _ in range(4):
         world.add(Rules("kairos", quorum=2, nodes_to_start=2))
@@ -35,7 +35,7 @@ def test_the_default_token_in_one_lan_never_gives_two_initialisers(seed: int) ->
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_two_islands_at_boot_give_one_cluster_when_the_token_carries_the_quorum(seed: int) -> None:
+def test_two_partitions_at_boot_form_one_cluster_if_the_token_sets_the_quorum(seed: int) -> None:
     world = World(seed)
     nodes = [world.add(Rules("kairos", quorum=3, nodes_to_start=2)) for _ in range(5)]
     world.part(nodes[:2], nodes[2:])
@@ -80,7 +80,7 @@ def test_another_node_completes_the_election_if_its_leader_crashes() -> None:
         assert len(world.initialised) == 1, f"seed {seed}"
 
 
-def test_a_restarted_initialiser_resumes_and_no_other_node_initialises() -> None:
+def test_a_restarted_first_master_resumes_creating_the_cluster() -> None:
     world = World(seed=2)
     for _ in range(3):
         world.add(Rules("kairos", quorum=2, nodes_to_start=3, expected=3))
@@ -104,7 +104,7 @@ def test_a_single_machine_forms_a_cluster_with_a_quorum_of_one() -> None:
     assert roles(world) == ["master"]
 
 
-def test_forced_roles_are_honoured_and_operators_have_no_vote() -> None:
+def test_the_election_respects_forced_roles_and_gives_operators_no_vote() -> None:
     world = World(seed=4)
     rules = Rules("kairos", quorum=2, nodes_to_start=3)
     forced = world.add(rules, wish=Role.MASTER)
@@ -179,7 +179,7 @@ def test_disks_wiped_during_the_election_never_lead_to_two_clusters(seed: int) -
     assert None not in decisions
 
 
-def test_a_wiped_voter_does_not_vote_until_enough_others_have_promised_its_barrier_round() -> None:
+def test_a_wiped_voter_does_not_vote_until_its_recovery_is_complete() -> None:
     world = World(seed=8)
     nodes = [world.add(Rules("kairos", quorum=2, nodes_to_start=3)) for _ in range(3)]
     world.meet_all(within=0.5)
@@ -214,7 +214,7 @@ def wiped_of_two(seed: int) -> tuple[World, SimulatedNode]:
     return world, nodes[1]
 
 
-def test_a_new_generation_unblocks_an_election_that_needs_a_wiped_voter() -> None:
+def test_a_new_cluster_generation_unblocks_an_election_that_needs_a_wiped_voter() -> None:
     world, other = wiped_of_two(seed=3)
     other.ask_for_generation()
     world.run(until=90.0)
@@ -229,7 +229,7 @@ def test_an_additional_machine_unblocks_an_election_that_needs_a_wiped_voter() -
     assert roles(world) == ["master", "worker", "worker"]
 
 
-def test_a_wiped_initialiser_does_not_initialise_a_second_cluster() -> None:
+def test_a_wiped_first_master_does_not_create_a_second_cluster() -> None:
     world = World(seed=9)
     for _ in range(3):
         world.add(Rules("kairos", quorum=2, nodes_to_start=3, expected=3))
@@ -281,7 +281,7 @@ def test_a_lost_sole_master_is_replaced_only_when_a_new_generation_is_requested(
     assert master.role is Role.WORKER
 
 
-def test_a_generation_request_persists_after_its_requester_goes_offline() -> None:
+def test_a_request_for_a_new_cluster_generation_outlives_its_requester() -> None:
     world, master, others = lost_master(seed=3)
     laptop = world.add(Rules("kairos", quorum=2), kind="operator")
     meet_again(world, laptop)

@@ -90,7 +90,7 @@ def test_digests_converge_when_nodes_have_declined_different_entries() -> None:
     assert len({node.ledger.digest for node in nodes}) == 1
 
 
-def test_a_node_limits_its_values_so_that_older_versions_accept_its_system_entries(
+def test_a_node_limits_its_values_so_that_older_releases_accept_its_system_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(quota, "LEFT_PER_AUTHOR", 20)
@@ -107,7 +107,7 @@ def test_a_node_limits_its_values_so_that_older_versions_accept_its_system_entri
     assert len({node.ledger.digest for node in nodes}) == 1
 
 
-def test_older_versions_with_a_full_ledger_cause_little_traffic_and_recover_after_a_delete() -> None:
+def test_older_releases_with_a_full_ledger_cause_little_traffic() -> None:
     world = World(5)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(4)]
     for node in nodes[:2]:

@@ -86,7 +86,7 @@ def test_nodes_back_off_from_a_peer_with_false_digests_and_undecodable_sketches(
     assert {node.reads("values", "still") for node in honest} == {"works"}
 
 
-def test_an_impossible_sketch_is_counted_as_bad_sketch() -> None:
+def test_an_invalid_ledger_sketch_is_counted_as_a_drop() -> None:
     swarm, honest, hostile = honest_and_hostile()
     own = honest[0].ledger.sketch
     # One id too many, in its first cell alone and then in every one: no set has such cells.
@@ -198,7 +198,7 @@ def test_false_suspicions_cannot_get_a_live_node_declared_dead() -> None:
     assert sum(node.gossip.drops["bad_news"] for node in honest) > 0
 
 
-def test_an_entry_from_the_future_costs_a_bounded_number_of_comparisons() -> None:
+def test_an_entry_from_the_future_causes_a_bounded_number_of_ledger_comparisons() -> None:
     swarm = settled(5)
     ahead, honest = swarm.nodes[0], swarm.nodes[1:]
     ahead.skew = 365 * 86_400.0

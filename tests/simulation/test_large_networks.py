@@ -33,14 +33,14 @@ def delivery(swarm: Swarm, node: SwarmNode, value: str = "x" * 100) -> list[floa
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 20, 60, pytest.param(200, marks=pytest.mark.thorough)])
-def test_without_loss_an_entry_reaches_all_nodes_quickly_without_streams(nodes: int) -> None:
+def test_without_packet_loss_an_entry_reaches_all_nodes_quickly_by_datagrams(nodes: int) -> None:
     swarm = settled(nodes, nodes, loss=0.0)
     for _ in range(10):
         assert delivery(swarm, swarm.random.choice(swarm.nodes))[-1] < 0.3
     assert sum(swarm.streams.values()) == 0
 
 
-def test_with_loss_missed_entries_are_repaired_within_seconds() -> None:
+def test_entries_missed_through_packet_loss_arrive_within_seconds() -> None:
     swarm = settled(1, 50, loss=0.05)
     times = [time for _ in range(30) for time in delivery(swarm, swarm.random.choice(swarm.nodes))]
     assert sorted(times)[len(times) // 2] < 0.06
@@ -74,7 +74,7 @@ def test_six_nodes_detect_a_failure_within_a_fixed_bound(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("nodes", "within"), [(3, 8.0), (60, 8.0), (100, 14.0)])
-def test_a_node_that_alone_saw_a_refutation_still_detects_the_later_failure(nodes: int, within: float) -> None:
+def test_a_node_detects_a_failure_after_only_it_saw_an_earlier_suspicion_refuted(nodes: int, within: float) -> None:
     swarm = settled(nodes, nodes)
     lost, witness = swarm.nodes[1], swarm.nodes[2]
     lost.gossip._detector.incarnation += 1
@@ -91,9 +91,7 @@ def test_a_node_that_alone_saw_a_refutation_still_detects_the_later_failure(node
         pytest.param(200, 5, 60.0, marks=pytest.mark.thorough),
     ],
 )
-def test_a_node_that_missed_failure_updates_learns_of_them_from_the_census(
-    nodes: int, gone: int, within: float
-) -> None:
+def test_a_node_learns_of_missed_failures_from_the_membership_summary(nodes: int, gone: int, within: float) -> None:
     swarm = settled(nodes, nodes)
     deaf, lost = swarm.nodes[0], swarm.nodes[1 : 1 + gone]
     for node in lost:
@@ -161,7 +159,7 @@ def test_an_idle_node_sends_one_probe_a_second_and_little_else(nodes: int) -> No
     assert sum(swarm.sent.values()) / nodes / 60 < 270, "bytes per node and second, IP and UDP headers included"
 
 
-def test_a_large_network_forms_from_single_introductions_with_few_streams() -> None:
+def test_a_large_network_forms_when_each_node_knows_one_peer() -> None:
     swarm = Swarm(seed=8, nodes=100, loss=0.01)
     for number, node in enumerate(swarm.nodes[1:], 1):
         swarm.meet(node, swarm.nodes[swarm.random.randrange(number)])

@@ -46,7 +46,7 @@ def test_nodes_whose_answers_take_seconds_stay_alive_and_elect_a_master():
         assert [node.gossip.membership.size for node in nodes] == [5] * 5
 
 
-def test_failures_are_detected_quickly_again_after_a_slow_period():
+def test_failure_detection_speeds_up_again_after_a_slow_period():
     world = World(seed=1, latency=(1.0, 1.5))
     *nodes, victim = start(world, 5)
     world.settle(120.0)

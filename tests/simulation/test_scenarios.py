@@ -63,7 +63,7 @@ def test_seeds_that_once_failed_now_pass(name: str, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_decision_persists_after_all_its_voters_are_gone(seed: int) -> None:
+def test_the_election_result_persists_after_all_its_voters_are_gone(seed: int) -> None:
     world, rules = World(seed=seed), Rules("kairos", quorum=2)
     founders = [world.add(rules) for _ in range(3)]
     world.meet_all(within=1.0)
@@ -97,6 +97,6 @@ def test_a_seed_gives_the_same_fingerprint_in_every_process(name: str) -> None:
 
 
 @pytest.mark.parametrize("seed", [237181233, 237181270])
-def test_a_new_generation_recovers_from_an_initialiser_wiped_before_its_first_start(seed: int) -> None:
+def test_a_new_cluster_generation_replaces_a_first_master_wiped_before_it_started(seed: int) -> None:
     run = play(SCENARIOS["wiped_disk"], seed)
     assert (run.failure, run.initialisations) == (None, 1)

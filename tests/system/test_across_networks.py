@@ -70,7 +70,7 @@ async def test_two_sites_behind_nat_synchronize_their_ledgers(lab: Lab, entries:
     print(f"{entries} entries {time.monotonic() - began:.2f} s after the sites have met")
 
 
-async def test_a_public_machine_and_two_sites_that_know_its_address_need_no_other_server(lab: Lab) -> None:
+async def test_two_sites_connect_through_a_public_member_without_any_other_server(lab: Lab) -> None:
     install_engine(lab)
     public, *sites = [await lab.add("public"), await add_site(lab, "shop"), await add_site(lab, "ship")]
     agents = await launch([public, *sites], Network.new(3), bootstrap=[f"{public.ipv4}:7373"])

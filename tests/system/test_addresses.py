@@ -45,9 +45,7 @@ async def start_rival_bridge(bridge: Agent, program: str, address: str, *flags: 
 
 
 @pytest.mark.timeout(900)
-async def test_a_network_that_mixes_this_version_with_the_last_release_keeps_its_addresses(
-    lab: Lab, released_kairos: Path
-) -> None:
+async def test_vpn_addresses_are_stable_in_a_network_with_mixed_releases(lab: Lab, released_kairos: Path) -> None:
     install_engine(lab)
     old, network = str(released_kairos), Network.new(1)
     master, old_worker = [Agent(await lab.add(name), old) for name in ("master", "old-worker")]
@@ -85,7 +83,7 @@ async def test_a_network_that_mixes_this_version_with_the_last_release_keeps_its
 
 
 @pytest.mark.timeout(600)
-async def test_following_the_advice_for_a_full_pool_adds_addresses_and_changes_none(lab: Lab) -> None:
+async def test_enlarging_a_full_address_pool_as_advised_changes_no_existing_address(lab: Lab) -> None:
     install_engine(lab)
     network, machines = Network.new(1), [await lab.add(f"node-{number}") for number in range(3)]
     agents = await launch(machines[:2], network, role="none", vpn={"subnet": "10.1.0.0/30"})

@@ -153,7 +153,7 @@ async def test_configured_roles_are_used_and_role_none_runs_no_kubernetes(lab: L
 
 
 @pytest.mark.parametrize("attempt", range(repeats(1, 3)))
-async def test_two_machines_that_start_together_never_both_initialise(lab: Lab, attempt: int) -> None:
+async def test_two_machines_that_start_together_never_both_create_a_cluster(lab: Lab, attempt: int) -> None:
     agents, _ = await cluster(lab, 2)
     seen = await statuses(agents)
     assert roles(seen) == ["master", "worker"]

@@ -102,7 +102,7 @@ async def test_a_worker_cannot_promote_itself_to_master(lab: Lab) -> None:
     assert await roles(agents) == before
 
 
-async def test_a_worker_cannot_start_a_new_generation(lab: Lab) -> None:
+async def test_a_worker_cannot_start_a_new_cluster_generation(lab: Lab) -> None:
     agents = await cluster(lab, Network.new(3, 1))
     before = await roles(agents)
     assert await is_refused(agents[0], "cluster", "new-generation", "--yes", "--force")

@@ -222,7 +222,7 @@ async def take_out(operator: Operator, idle: Machine, leaver: Machine) -> None:
     await leaver.run("sh", "-c", "until [ -e /var/lib/kairos/left ]; do sleep 0.2; done")
 
 
-async def test_300_machines_with_malicious_names_render_as_text_without_a_memory_leak(operator: Operator) -> None:
+async def test_the_dashboard_renders_300_malicious_machine_names_safely(operator: Operator) -> None:
     page, crowd = (
         operator.page,
         await operator.start(sys.executable, str(Path(__file__).with_name("large_network_api.py"))),
@@ -329,7 +329,7 @@ async def test_with_an_operator_key_the_dashboard_shows_commands_that_work(lab: 
     await run_the_command()
 
 
-async def test_a_bridge_without_root_shows_commands_that_work(lab: Lab, operator: Operator) -> None:
+async def test_the_dashboard_of_a_rootless_bridge_shows_working_commands(lab: Lab, operator: Operator) -> None:
     laptop, page, node, network = operator.laptop, operator.page, await lab.add("node-1"), Network.new(1)
     await launch([node], network)
     await laptop.run("install", "-d", "-m700", "-o65534", "/run/user")
@@ -362,7 +362,7 @@ window.fetch = async (url, options) => url.endsWith("/overview")
 """Replaces the dashboard's event stream with a single overview."""
 
 
-async def test_with_kernel_wireguard_the_dashboard_shows_commands_to_manage_phones_on_another_node(
+async def test_with_kernel_wireguard_the_dashboard_explains_managing_phones_on_another_node(
     operator: Operator,
 ) -> None:
     page = operator.page

@@ -144,7 +144,9 @@ def kept(tmp_path: Path, number: signal.Signals, *arguments: str) -> Iterator[Ke
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.thorough)])
-def test_a_kept_demo_can_be_entered_and_cleans_up_when_interrupted(tmp_path: Path, number: signal.Signals) -> None:
+def test_a_demo_kept_running_gives_shell_access_and_cleans_up_when_interrupted(
+    tmp_path: Path, number: signal.Signals
+) -> None:
     with kept(tmp_path, number, "--engine", "fake", "--nodes", "1") as running:
         assert running.run("laptop", stdin="hostname; kubectl get nodes").split()[:2] == ["laptop", "NAME"]
         assert "<html" in running.dashboard("/")
@@ -154,7 +156,7 @@ def test_a_kept_demo_can_be_entered_and_cleans_up_when_interrupted(tmp_path: Pat
 @needs_root
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
-def test_the_default_demo_runs_a_real_kubernetes_and_leaves_nothing_when_killed(tmp_path: Path) -> None:
+def test_the_default_demo_runs_a_real_kubernetes_and_cleans_up_when_killed(tmp_path: Path) -> None:
     absent = [path for path in ("/lib/modules", "/opt/cni", "/usr/libexec/kubernetes") if not os.path.exists(path)]
     with kept(tmp_path, signal.SIGKILL) as running:
         assert "with Kubernetes v1.34.3 (kubeadm)" in running.printed
@@ -188,7 +190,7 @@ def test_a_failed_demo_reports_the_reason_and_keeps_the_logs(tmp_path: Path) -> 
     assert not list(tmp_path.glob("kairos-lab-*"))
 
 
-def test_more_masters_than_machines_are_refused() -> None:
+def test_the_demo_refuses_more_masters_than_machines() -> None:
     process = demo("--nodes", "2", "--ha", "2")
     _, stderr = process.communicate(timeout=20)
     assert process.returncode == 1

@@ -59,7 +59,7 @@ def test_k3s_is_downloaded_once_after_a_failed_attempt(releases: Releases) -> No
 
 
 @needs_root
-def test_auto_prefers_a_k3s_on_the_path(programs: Path) -> None:
+def test_automatic_engine_selection_prefers_an_installed_k3s(programs: Path) -> None:
     (programs / "k3s").write_text(K3S)
     (programs / "k3s").chmod(0o755)
     engine, reasons = choose("auto")
@@ -72,7 +72,7 @@ def test_a_fake_k3s_on_the_path_does_not_count_as_real(programs: Path) -> None:
 
 
 @needs_root
-def test_with_too_little_memory_auto_uses_the_fake_and_an_explicit_engine_fails() -> None:
+def test_automatic_engine_selection_uses_the_fake_if_memory_is_low() -> None:
     engine, [reason] = choose("auto", workers=1_000_000)
     assert not engine.is_real
     assert "MiB of memory" in reason
@@ -80,7 +80,7 @@ def test_with_too_little_memory_auto_uses_the_fake_and_an_explicit_engine_fails(
         choose("kubeadm", workers=1_000_000)
 
 
-def test_the_memory_limit_of_a_container_counts(tmp_path: Path) -> None:
+def test_the_memory_check_respects_a_container_limit(tmp_path: Path) -> None:
     limit = tmp_path / "sys/fs/cgroup/memory.max"
     limit.parent.mkdir(parents=True)
     (tmp_path / "proc").mkdir()

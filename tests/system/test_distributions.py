@@ -65,7 +65,7 @@ def test_no_wheel_has_a_direct_url_dependency(wheels: Path) -> None:
         assert not [need for need in metadata(wheel).get_all("Requires-Dist", []) if "@" in need], wheel.name
 
 
-def test_the_bundle_is_an_extra_of_the_core(wheels: Path) -> None:
+def test_the_plugin_bundle_is_an_optional_extra_of_the_core_package(wheels: Path) -> None:
     needs = metadata(next(wheels.glob("kairos_core-*.whl"))).get_all("Requires-Dist", [])
     assert {need.partition("<")[0] for need in needs if need.endswith("extra == 'default'")} == BUNDLE
 
@@ -116,7 +116,7 @@ def repository(tmp_path: Path) -> Path:
     return path
 
 
-def test_an_install_from_git_points_pip_at_the_plugins_in_the_same_repository(
+def test_an_install_from_git_takes_the_plugins_from_the_same_repository(
     tmp_path: Path, repository: Path, libraries: Path
 ) -> None:
     venv = tmp_path / "venv"

@@ -83,7 +83,7 @@ def counted(*names: str) -> Callable[[list[Status]], bool]:
     return lambda seen: all(status["drops"].get(name) for status in seen for name in names)
 
 
-async def test_noise_and_replays_from_a_fourth_machine_are_counted_by_name_and_change_nothing(lab: Lab) -> None:
+async def test_garbage_and_replayed_packets_are_counted_and_have_no_effect(lab: Lab) -> None:
     agents, _ = await cluster(lab, 3)
     before = await until(agents, is_whole, 10, "a whole cluster")
     captured = [agent.machine.directory / "captured" for agent in agents]
@@ -154,7 +154,7 @@ async def test_forged_entries_from_a_member_are_dropped_and_honest_nodes_agree(l
     assert "Traceback" not in agent_log(agents[2])
 
 
-async def test_a_wrong_join_token_shows_as_failed_with_the_k3s_error(lab: Lab) -> None:
+async def test_a_wrong_join_token_is_reported_as_a_failure_with_the_k3s_error(lab: Lab) -> None:
     install_engine(lab)
     await asyncio.gather(*[lab.add(f"node-{number + 1}") for number in range(3)])
     network = Network.new(3)
@@ -221,7 +221,7 @@ async def test_a_killed_data_plane_is_restarted_and_carries_packets(lab: Lab) ->
     assert characters(await until(agents, is_whole, 10, "all go on")) == characters(seen)
 
 
-async def test_machines_with_clocks_a_day_off_join_with_network_time_and_report_it(lab: Lab) -> None:
+async def test_machines_with_clocks_a_day_off_join_using_network_time(lab: Lab) -> None:
     agents, network = await cluster(lab, 2)
     seeds = [f"{agent.machine.ipv4}:{PORT}" for agent in agents]
     for name, seconds in (("behind", -DAY), ("ahead", DAY)):

@@ -119,7 +119,7 @@ async def test_the_firewall_allows_only_the_vpn_pods_replies_and_the_elastic_ip(
     assert await asyncio.gather(*(connects(*each) for each in allowed)) == [True] * len(allowed)
 
 
-async def test_the_ports_stay_closed_from_startup_until_the_setting_or_the_node_is_removed(lab: Lab) -> None:
+async def test_the_firewall_closes_the_ports_from_startup_until_it_is_disabled_or_removed(lab: Lab) -> None:
     install_engine(lab, flannel=True)
     *machines, neighbor = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "neighbor")))
     network = Network.new(2)
@@ -145,7 +145,7 @@ async def test_the_ports_stay_closed_from_startup_until_the_setting_or_the_node_
     await until_table(worker.machine, is_loaded=False)
 
 
-async def test_without_nft_the_cluster_forms_and_warns_until_it_is_installed(lab: Lab) -> None:
+async def test_without_nft_the_cluster_forms_with_a_firewall_warning(lab: Lab) -> None:
     install_engine(lab)
     machine, nft = await lab.add("node-1"), find_nft()
     await shell(machine, "touch /run/nothing", f"mount --bind /run/nothing {nft}")  # no longer executable

@@ -86,7 +86,7 @@ async def test_a_rootless_forward_survives_a_closed_port_and_a_power_cut_of_the_
     await until(agents, lambda seen: len(seen[0]["machines"]) == 1, 30, "the forward has left")
 
 
-async def test_a_forwarded_connection_survives_a_rotation_and_closes_when_its_client_is_excluded(lab: Lab) -> None:
+async def test_a_forwarded_connection_survives_secret_rotation_unless_its_client_is_excluded(lab: Lab) -> None:
     node, laptop, seed = await lab.add("node"), await lab.add("laptop"), secrets.token_bytes(32)
     network = Network(1, token=format_token(new_token(secrets.choice, quorum=1, operator=Identity(seed).peer_id)))
     environment = {"KAIROS_TOKEN": network.token, "KAIROS_OPERATOR_KEY": "/run/operator.key"}

@@ -40,7 +40,7 @@ async def all_say(machines: Sequence[Machine], holds: Callable[[Finding], bool])
             said = await asyncio.gather(*map(judged, machines))
 
 
-async def test_all_nodes_report_a_powered_off_machine_and_an_unplugged_one_reports_itself(lab: Lab) -> None:
+async def test_the_health_summary_reports_powered_off_and_unplugged_machines(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(4)
     for number in range(4):

@@ -138,7 +138,7 @@ async def test_a_machine_with_an_underscore_in_its_hostname_becomes_a_kubernetes
     assert "rpi-node1" in nodes.stdout
 
 
-async def test_a_machine_without_a_default_route_reaches_services_with_the_route_that_doctor_suggests(lab: Lab) -> None:
+async def test_the_route_that_doctor_suggests_makes_services_reachable_without_a_default_route(lab: Lab) -> None:
     """Emulates kube-proxy, which rewrites a Service address only after the kernel has found a route to it."""
     install_engine(lab)
     machine, other = await asyncio.gather(lab.add("node-1"), lab.add("node-2"))

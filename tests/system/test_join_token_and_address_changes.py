@@ -77,7 +77,7 @@ async def start_kubernetes_again(agent: Agent) -> None:
 
 
 @pytest.mark.thorough
-async def test_masters_adopt_a_rotated_join_token_and_workers_keep_joining_with_their_own(lab: Lab) -> None:
+async def test_rotating_the_masters_join_token_does_not_stop_workers_from_joining(lab: Lab) -> None:
     network = Network.new(4, 2)
     agents = await started(lab, 4, network)
     by_role = roles(agents, await until(agents, all_ready, FORMED, "a cluster with three masters"))

@@ -78,7 +78,7 @@ async def of_role(agents: list[Agent], *roles: str) -> Agent:
 
 @pytest.mark.timeout(300)  # three machines leave and rejoin in turn: 40 s on an idle machine
 @pytest.mark.thorough
-async def test_machines_of_every_role_leave_are_replaced_and_come_back_as_new_nodes(lab: Lab) -> None:
+async def test_machines_of_every_role_can_leave_and_rejoin_as_new_nodes(lab: Lab) -> None:
     agents, _ = await formed(lab, 4, Network.new(4, 2))
     # The first master leaves last. Its replacement joins the existing cluster, and so does it when it returns.
     for role in ("worker", "master/ha", "master/clusterinit"):
@@ -132,7 +132,7 @@ async def test_the_only_master_does_not_leave_unless_it_is_forced(lab: Lab) -> N
     await leaves_no_trace(master)
 
 
-async def test_setting_the_role_to_none_removes_a_node_from_the_cluster_reversibly(lab: Lab) -> None:
+async def test_the_role_none_removes_a_node_from_the_cluster_until_it_is_changed(lab: Lab) -> None:
     agents, by_role = await formed(lab, 3, Network.new(3))
     master = by_role["master"]
     worker = by_role["worker"]

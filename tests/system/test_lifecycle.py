@@ -133,7 +133,7 @@ async def test_a_machine_without_p2p_runs_k3s_alone_and_keeps_its_state_after_a_
     assert (character(second), await k3s_pid(agent)) == (character(first), pid)
 
 
-async def test_a_first_master_whose_node_is_deleted_manually_rejoins_without_creating_a_cluster(lab: Lab) -> None:
+async def test_a_first_master_whose_node_was_deleted_rejoins_the_existing_cluster(lab: Lab) -> None:
     agents = await started(lab, 3, Network.new(3, 2))
     seen = await until(agents, all_ready, FORMED, "a cluster with three masters")
     by_role = {status["me"]["role"]: agent for agent, status in zip(agents, seen, strict=True)}
@@ -197,7 +197,7 @@ async def test_an_elastic_ip_works_with_an_api_server_on_another_port(lab: Lab) 
 
 
 @pytest.mark.thorough
-async def test_changing_or_removing_the_elastic_ip_applies_to_all_nodes_at_their_next_start(lab: Lab) -> None:
+async def test_an_elastic_ip_change_takes_effect_when_the_agents_restart(lab: Lab) -> None:
     other, network = "192.168.77.201", Network.new(2)
     agents = await started(lab, 2, network, yaml.safe_dump({"kubevip": {"eip": EIP}}))
     master = await until_master_lacks_its_address(agents)

@@ -31,7 +31,7 @@ async def answers(machine: Machine, address: str, *command: str) -> None:
 
 
 @pytest.mark.timeout(300)
-async def test_machines_and_records_resolve_everywhere_until_kairos_is_uninstalled(lab: Lab) -> None:
+async def test_machine_names_and_dns_records_resolve_on_every_node_until_uninstall(lab: Lab) -> None:
     install_engine(lab)
     machines = one, two, three = [await lab.add(f"node-{number}") for number in (1, 2, 3)]
     await three.run("sh", "-c", "cp /etc/hosts /run/hosts && mount --bind /run/hosts /etc/hosts")  # as in a container

@@ -61,7 +61,7 @@ async def until_paths(agent: Agent, **wanted: str) -> None:
         print(said)
 
 
-async def test_a_machine_finds_the_relay_through_the_address_record_that_the_relay_hosts(lab: Lab) -> None:
+async def test_a_machine_finds_the_relay_through_its_published_address_record(lab: Lab) -> None:
     install_engine(lab)
     relay, network = await add_relay(lab), Network.new(2)
     shop, ship = [await add_site(lab, name, router=Router.SYMMETRIC) for name in ("shop", "ship")]
@@ -91,7 +91,7 @@ async def test_each_nat_type_results_in_the_expected_path_and_reason(lab: Lab) -
 
 
 @pytest.mark.thorough
-async def test_an_idle_tunnel_answers_the_first_ping_although_nat_mappings_expire_after_twenty_seconds(
+async def test_an_idle_tunnel_stays_usable_with_short_nat_timeouts(
     lab: Lab,
 ) -> None:
     """The machines have no Kubernetes, whose own traffic would keep the tunnel open."""

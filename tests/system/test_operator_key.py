@@ -66,7 +66,7 @@ async def fleet(lab: Lab) -> Fleet:
     return Fleet(network, laptop, *sorted(agents, key=lambda agent: roles[agent.name]))
 
 
-async def test_a_compromised_worker_cannot_set_roles_start_a_generation_or_get_the_kubeconfig(fleet: Fleet) -> None:
+async def test_a_compromised_worker_cannot_perform_administrator_actions(fleet: Fleet) -> None:
     attacker, honest = fleet.stolen, [fleet.master, fleet.worker]
     for agent in (fleet.laptop, fleet.master):
         assert "client-key-data" in await kairos(agent, "get-kubeconfig")
@@ -94,7 +94,7 @@ async def test_a_compromised_worker_cannot_set_roles_start_a_generation_or_get_t
         assert now["drops"]["bad_order"] >= 3
 
 
-async def test_the_operator_key_authorizes_guests_routes_roles_and_a_new_generation(fleet: Fleet) -> None:
+async def test_the_operator_key_authorizes_administrator_actions(fleet: Fleet) -> None:
     laptop, worker, other = fleet.laptop, fleet.worker, fleet.stolen
     await kairos(worker, "vpn peer add phone --generate-key", 1)
     await kairos(laptop, "vpn peer add phone --generate-key --allow nodes:22")
@@ -120,7 +120,7 @@ async def test_the_operator_key_authorizes_guests_routes_roles_and_a_new_generat
     await eventually(worker, "k3s kubectl get nodes", other.name, is_there=False)
 
 
-async def test_a_revoked_worker_is_deleted_its_secrets_are_listed_and_it_erases_itself(fleet: Fleet) -> None:
+async def test_a_revoked_worker_is_deleted_from_the_cluster_and_erases_itself(fleet: Fleet) -> None:
     laptop, master, stolen = fleet.laptop, fleet.master, fleet.stolen
     container = {"name": "till", "image": "localhost/till", "imagePullPolicy": "Never"}
     spec = {"nodeName": stolen.name, "containers": [container | {"envFrom": [{"secretRef": {"name": "bank"}}]}]}

@@ -240,7 +240,7 @@ def verdict(status: Status) -> str:
 
 @pytest.mark.thorough
 @pytest.mark.timeout(UNPLUGGED + 6 * FORMED)
-async def test_a_master_that_is_unplugged_for_six_minutes_is_replaced_and_no_other_pod_notices(lab: Lab) -> None:
+async def test_replacing_an_unplugged_master_does_not_affect_pods_on_other_nodes(lab: Lab) -> None:
     agents = await cluster(lab, Network.new(4, 2), 4)
     seen = await until(agents, lambda seen: {*map(verdict, seen)} == {"all 4 machines are ready"}, FORMED, "all well")
     lost = next(agent for agent, status in zip(agents, seen, strict=True) if status["me"]["role"] == "master/ha")
@@ -286,7 +286,7 @@ main()
 """An agent that handles its device like commit abccd5d: it never changes persistence, and stops the data plane."""
 
 
-async def test_a_version_without_persistent_devices_can_restart_after_a_rollback(lab: Lab) -> None:
+async def test_an_older_release_without_persistent_devices_restarts_after_a_rollback(lab: Lab) -> None:
     [agent] = await cluster(lab, Network.new(1), 1)
     await agent.stop(signal.SIGTERM)
     for _ in range(2):

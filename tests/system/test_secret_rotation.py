@@ -90,7 +90,7 @@ def all_ready(seen: list[Status]) -> bool:
     return all(status["me"]["engine"] == "ready" for status in seen)
 
 
-async def test_a_machine_that_missed_two_rotations_rejoins_with_its_read_only_config(lab: Lab) -> None:
+async def test_a_machine_that_missed_two_secret_rotations_rejoins_with_its_old_config(lab: Lab) -> None:
     agents = here, away = await launch(await add_machines(lab, 2), new_network(2), **GOSSIP_ONLY)
     await together(agents, "one network")
     await away.stop()
@@ -107,7 +107,7 @@ async def test_a_machine_that_missed_two_rotations_rejoins_with_its_read_only_co
 
 
 @pytest.mark.thorough
-async def test_after_a_rotation_new_machines_need_the_new_config_an_approval_or_the_operator_key(lab: Lab) -> None:
+async def test_after_a_secret_rotation_the_old_token_alone_admits_no_new_machine(lab: Lab) -> None:
     network, machines = new_network(1), await add_machines(lab, 4)
     install_engine(lab)
     [first] = await launch(machines[:1], network)
@@ -187,7 +187,7 @@ async def test_a_machine_behind_nat_enrolls_through_the_dht_or_a_relay(lab: Lab,
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("victim", ["gets the order", "hears of it"])
-async def test_sigkill_at_any_save_point_of_a_rotation_locks_no_node_out(lab: Lab, victim: str) -> None:
+async def test_killing_an_agent_during_a_secret_rotation_locks_no_node_out(lab: Lab, victim: str) -> None:
     network = new_network(2)
     first, second = await add_machines(lab, 2)
     [steady], fragile = await launch([first], network, **GOSSIP_ONLY), Agent(second)
@@ -235,7 +235,7 @@ def places(seen: Sequence[Status]) -> dict[str, tuple[str, ...]]:
 
 
 @pytest.mark.thorough
-async def test_a_node_revoked_under_load_stays_excluded_while_the_other_four_keep_working(lab: Lab) -> None:
+async def test_revoking_a_node_under_load_does_not_disturb_the_other_nodes(lab: Lab) -> None:
     install_engine(lab)
     network, (*machines, spare) = new_network(5), await add_machines(lab, 6)
     agents = await launch(machines, network)
@@ -288,7 +288,7 @@ async def test_a_node_revoked_under_load_stays_excluded_while_the_other_four_kee
 
 
 @pytest.mark.thorough
-async def test_a_lost_operator_key_is_replaced_in_a_running_cluster_and_revocations_persist(lab: Lab) -> None:
+async def test_a_lost_operator_key_can_be_replaced_in_a_running_cluster(lab: Lab) -> None:
     install_engine(lab)
     network, machines = new_network(1), await add_machines(lab, 4)
     [master] = await launch(machines[:1], network)

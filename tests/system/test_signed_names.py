@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.system, pytest.mark.thorough]
 KEY = {"KAIROS_OPERATOR_KEY": "/run/operator.key"}
 
 
-async def test_only_the_operator_key_can_change_a_signed_record(lab: Lab) -> None:
+async def test_changing_a_signed_dns_record_requires_the_operator_key(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")
     agent = Agent(machine)

@@ -34,7 +34,7 @@ def is_whole(seen: list[Status]) -> bool:
     return sees(6, seen) and all(status["me"]["address"] for status in seen)
 
 
-async def test_sites_that_were_cut_off_for_a_minute_are_one_network_again_within_ten_seconds(lab: Lab) -> None:
+async def test_sites_reconnect_within_ten_seconds_after_a_one_minute_outage(lab: Lab) -> None:
     install_engine(lab)
     machines, public = await make_sites(lab, 3, ROUTERS)
     agents = await launch(machines, Network.new(6), **rendezvous(public))
@@ -56,7 +56,7 @@ async def test_sites_that_were_cut_off_for_a_minute_are_one_network_again_within
 
 
 @pytest.mark.parametrize("minimum", [2, 3])
-async def test_two_groups_that_started_apart_merge_into_one_cluster_or_one_is_fenced(lab: Lab, minimum: int) -> None:
+async def test_separately_started_sites_end_up_with_one_active_cluster(lab: Lab, minimum: int) -> None:
     install_engine(lab)
     public = await lab.add("public")
     bootstrap = rendezvous(public)["bootstrap"]

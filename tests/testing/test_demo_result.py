@@ -44,26 +44,26 @@ def test_the_demo_json_counts_the_workload_checks() -> None:
     assert answers.failures() == ["b -> pod on a"]
 
 
-def test_a_cluster_with_one_master_and_no_lost_ping_has_no_fault() -> None:
+def test_the_demo_passes_with_one_master_and_no_lost_ping() -> None:
     assert result().fault() is None
 
 
-def test_two_initialisers_are_a_fault_that_names_them() -> None:
+def test_the_demo_fails_if_two_nodes_created_a_cluster() -> None:
     second = DemoNode("node-2", "12D3KooWB", "master/clusterinit", "10.1.0.2", True)
     assert "not 2: ['node-1', 'node-2']" in str(result(nodes=(MASTER, second)).fault())
 
 
-def test_no_initialiser_is_a_fault() -> None:
+def test_the_demo_fails_if_no_node_created_a_cluster() -> None:
     assert "not 0" in str(result(nodes=(WORKER,)).fault())
 
 
-def test_a_lost_ping_is_counted_and_is_a_fault_that_names_it() -> None:
+def test_the_demo_fails_if_a_ping_was_lost() -> None:
     lossy = result(pings=PINGS | {("node-1", "node-2"): None})
     assert lossy.document()["ping"]["ok"] == 1
     assert "node-1 -> node-2" in str(lossy.fault())
 
 
-def test_a_network_has_a_new_token_whose_quorum_is_a_majority() -> None:
+def test_a_new_test_network_gets_a_token_with_a_majority_quorum() -> None:
     one, other = Network.new(5), Network.new(5)
     assert one.token != other.token
     terms = parse_token(one.token).kairos

@@ -130,7 +130,7 @@ def test_the_error_names_a_lost_entry_and_the_seed(stores: Callable[[str], str],
         check_survives_kills(stores("Lazy"), directory, seed=7)
 
 
-def test_batches_are_deterministic_and_both_write_and_delete_keys() -> None:
+def test_generated_batches_are_deterministic_and_include_writes_and_deletes() -> None:
     batches = [batch_of(number) for number in range(1000)]
     assert batches == [batch_of(number) for number in range(1000)]
     assert {len(batch.delete) for batch in batches} == {0, 1, 2}

@@ -28,7 +28,7 @@ def test_a_relative_cache_home_is_ignored(monkeypatch: pytest.MonkeyPatch) -> No
     assert cache_directory() == Path.home() / ".cache/kairos"
 
 
-def test_concurrent_runs_fill_an_entry_once(cache: Path) -> None:
+def test_concurrent_runs_fill_a_cache_entry_only_once(cache: Path) -> None:
     filled, all_started = [], threading.Barrier(4)
 
     def fill(directory: Path) -> None:
@@ -44,7 +44,7 @@ def test_concurrent_runs_fill_an_entry_once(cache: Path) -> None:
     assert filled == [cache / "entry"]
 
 
-def test_an_entry_of_a_killed_run_is_filled_again_from_the_start(cache: Path) -> None:
+def test_a_cache_entry_left_by_a_killed_run_is_rebuilt(cache: Path) -> None:
     script = f"import os, {cached.__module__} as c; c.cached('entry', lambda d: ((d / 'half').touch(), os._exit(9)))"
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 9
     assert (cache / "entry/half").exists()
@@ -52,13 +52,13 @@ def test_an_entry_of_a_killed_run_is_filled_again_from_the_start(cache: Path) ->
     assert sorted(path.name for path in entry.iterdir()) == [".complete", "whole"]
 
 
-def test_a_cache_that_cannot_be_written_names_the_variable(cache: Path) -> None:
+def test_the_error_for_an_unwritable_cache_names_the_environment_variable(cache: Path) -> None:
     cache.touch()
     with pytest.raises(LabError, match="Set XDG_CACHE_HOME"):
         cached("entry", lambda directory: None)
 
 
-def test_a_failed_download_gives_one_line_and_leaves_no_entry(cache: Path) -> None:
+def test_a_failed_download_gives_a_one_line_error_and_no_cache_entry(cache: Path) -> None:
     with served() as empty, pytest.raises(LabError, match=r"^cannot download from http://127\.0\.0\.1.*\Z"):
         cached("entry", lambda directory: install_packages(["runc"], directory / "conda", print, empty.url))
     assert empty.asked

@@ -45,7 +45,7 @@ async def test_a_correct_engine_passes_all_machine_checks(make: Make) -> None:
     await check_removal(make("goes too"), {}, meanwhile={}, left=[])
 
 
-async def test_a_master_that_reports_too_few_nodes_is_caught(make: Make) -> None:
+async def test_the_check_fails_a_master_that_reports_too_few_nodes(make: Make) -> None:
     with pytest.raises(AssertionError, match=r"the nodes .'first',., not"):
         await check_cluster(lambda name: make(name, "sees itself alone"))
 
@@ -54,7 +54,9 @@ async def test_a_master_that_reports_too_few_nodes_is_caught(make: Make) -> None
     ("fault", "what"),
     [("restarts what runs", "must not restart"), ("another cluster each time", "must not start another cluster")],
 )
-async def test_an_engine_that_does_not_adopt_a_running_kubernetes_is_caught(make: Make, fault: str, what: str) -> None:
+async def test_the_check_fails_an_engine_that_does_not_adopt_a_running_kubernetes(
+    make: Make, fault: str, what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_adoption(make("a", fault))
 
@@ -68,9 +70,7 @@ async def test_an_engine_that_does_not_adopt_a_running_kubernetes_is_caught(make
         ("another cluster each time", "as the same cluster"),
     ],
 )
-async def test_an_engine_that_does_not_report_or_recover_from_a_crash_is_caught(
-    make: Make, fault: str, what: str
-) -> None:
+async def test_the_check_fails_an_engine_that_mishandles_a_crash(make: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_crash_recovery(make("a", fault))
 
@@ -79,24 +79,24 @@ async def test_an_engine_that_does_not_report_or_recover_from_a_crash_is_caught(
     ("fault", "what"),
     [("names itself", "must name https://localhost:6443"), ("needs a file", "must need no other file")],
 )
-async def test_a_kubeconfig_that_others_cannot_use_is_caught(make: Make, fault: str, what: str) -> None:
+async def test_the_check_fails_a_kubeconfig_that_other_machines_cannot_use(make: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_kubeconfig(make("a", fault))
 
 
-async def test_a_status_that_hides_the_kubernetes_error_is_caught(make: Make) -> None:
+async def test_the_check_fails_a_status_that_hides_the_kubernetes_error(make: Make) -> None:
     with pytest.raises(AssertionError, match="quote the error of Kubernetes: it has ended"):
         await check_unknown_flag(make("a", "says nothing"), "unknown flag")
 
 
 @pytest.mark.parametrize("fault", ["leaves a file", "takes what is not its own"])
-async def test_a_removal_that_deletes_too_few_or_too_many_files_is_caught(make: Make, fault: str) -> None:
+async def test_the_check_fails_a_removal_that_deletes_the_wrong_files(make: Make, fault: str) -> None:
     before = {OWN: "theirs"} if fault.startswith("takes") else {}
     with pytest.raises(AssertionError, match="must delete exactly the files"):
         await check_removal(make("a", fault), before, meanwhile={}, left=[])
 
 
-async def test_a_removal_that_changes_a_foreign_file_or_leaves_the_process_running_is_caught(make: Make) -> None:
+async def test_the_check_fails_a_removal_that_changes_foreign_files_or_leaves_a_process(make: Make) -> None:
     with pytest.raises(AssertionError, match=f"{OWN} must be unchanged"):
         await check_removal(make("a", "spoils what is not its own"), {OWN: "theirs"}, meanwhile={}, left=[])
     runs_on = make("b")
@@ -105,14 +105,14 @@ async def test_a_removal_that_changes_a_foreign_file_or_leaves_the_process_runni
         await check_removal(runs_on, {}, meanwhile={}, left=[])
 
 
-async def test_formed_joins_a_master_and_a_worker_to_the_first_master(make: Make) -> None:
+async def test_the_cluster_helper_joins_a_master_and_a_worker_to_the_first_master(make: Make) -> None:
     trio, engines, join = await formed(make)
     assert [machine.name for machine in trio] == ["first", "second", "worker"]
     assert (await engines[0].status()).nodes == ("first", "second", "worker")
     assert [engine.plan.join for engine in engines] == [None, join, join]
 
 
-async def test_begun_and_joined_return_ready_engines_with_the_given_arguments(make: Make) -> None:
+async def test_the_start_and_join_helpers_return_ready_engines(make: Make) -> None:
     first, other = make("first"), make("other")
     engine, join = await begun(first, "--a", role=Role.MASTER)
     joining = await joined(other, Role.WORKER, join, "--b")
@@ -155,14 +155,14 @@ def with_files(make: Make) -> Any:
     return machine
 
 
-def test_check_secrets_lists_files_with_secrets_and_requires_mode_0600(with_files: Any) -> None:
+def test_the_secrets_check_requires_mode_0600_for_files_with_secrets(with_files: Any) -> None:
     assert check_secrets(with_files, SECRET) == {"key", "env"}
     (with_files.root / "env").chmod(0o640)
     with pytest.raises(AssertionError, match=r"env holds a secret, and has the mode 0640"):
         check_secrets(with_files, SECRET)
 
 
-def test_check_secrets_catches_a_secret_in_the_process_arguments(with_files: Any) -> None:
+def test_the_secrets_check_detects_a_secret_in_process_arguments(with_files: Any) -> None:
     with pytest.raises(AssertionError, match="arguments must hold no secret"):
         check_secrets(with_files, Path("/proc/self/cmdline").read_text().partition("\0")[0])
 

@@ -35,7 +35,7 @@ async def test_datagram_loss_matches_its_rate_and_is_determined_by_the_seed():
     assert await survivors() == first
 
 
-async def test_a_cut_path_loses_datagrams_breaks_streams_and_heals():
+async def test_cutting_a_simulated_path_drops_datagrams_and_breaks_streams():
     network = MemoryNetwork(random.Random(4))
     async with running(make_on(network), RecordingHost("left"), RecordingHost("right")) as (left, right):
         near, far = await left.open_stream(right)

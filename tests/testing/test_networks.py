@@ -42,7 +42,7 @@ async def test_change_notifications_are_coalesced_and_none_is_lost_after_subscri
     assert not bob.published("topic")
 
 
-async def test_a_host_sees_the_others_and_shares_their_secret() -> None:
+async def test_fake_network_hosts_see_each_other_and_share_a_secret() -> None:
     ledger = SharedLedger()
     alice, bob = ledger.host(1), ledger.host(2, Address("192.0.2.2", 7))
     (link,) = alice.links()

@@ -21,7 +21,7 @@ def python(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-W", "error", *words], capture_output=True, text=True, check=False)
 
 
-def test_every_released_name_is_public() -> None:
+def test_every_name_from_earlier_releases_is_still_public() -> None:
     assert set(NAMES) <= set(kairos_core.__all__)
     assert [name for name in NAMES if not hasattr(kairos_core, name)] == []
 
@@ -38,14 +38,14 @@ def test_released_positional_arguments_keep_their_order() -> None:
         assert positional[: len(released)] == released, name
 
 
-def test_every_old_path_is_an_alias_of_the_kit_module_and_not_a_copy() -> None:
+def test_old_import_paths_are_aliases_of_the_test_kit_modules() -> None:
     for path in PATHS:
         module = import_module(path)
         assert module.__spec__.name.startswith("kairos_testing"), path
         assert module is import_module(module.__spec__.name), path
 
 
-def test_old_paths_work_before_the_kit_is_imported_and_hide_no_name_of_a_package() -> None:
+def test_old_import_paths_work_before_the_test_kit_is_imported() -> None:
     """An import binds a submodule in its package, where it would replace a function of the same name."""
     done = python(
         "-c",

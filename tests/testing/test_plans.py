@@ -33,12 +33,12 @@ def launch_of(name: str, number: int) -> Launch:
     return Launch(name, ("run", str(number)), {"TOKEN": SecretStr("t")}, (File("/vip.yaml", "kind: Pod"),))
 
 
-def test_the_table_shows_the_launch_or_the_error_of_each_case() -> None:
+def test_the_plan_table_shows_the_launch_command_or_error_of_each_case() -> None:
     written = table({"one": ("a", 1), "two": ("b", -1)}, launch_of, described)
     assert written == "one\n    a: run 1\n    TOKEN=t\n    /vip.yaml 600\n\ntwo\n    refused: no number\n"
 
 
-def test_described_appends_engine_specific_lines() -> None:
+def test_a_launch_description_includes_engine_specific_lines() -> None:
     assert described(Launch("a"), "x", "y") == "    a: \n    x\n    y"
 
 
@@ -54,7 +54,7 @@ def test_the_plans_for_a_setting_cover_masters_and_workers() -> None:
     assert [plan.role for plan in of_worker.values()] == [Role.WORKER, Role.MASTER]
 
 
-def test_check_hidden_catches_a_secret_in_the_arguments_or_the_repr() -> None:
+def test_the_launch_check_detects_a_secret_in_the_arguments_or_the_repr() -> None:
     check_hidden(Launch("a", ("run",), {"TOKEN": SecretStr("hush")}), ["hush"])
     for shown in (Launch("a", ("--token=hush",)), Launch("a", manifests=(File("hush", ""),))):
         with pytest.raises(AssertionError, match="must show no secret"):

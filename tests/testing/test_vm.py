@@ -63,7 +63,7 @@ async def test_a_qemu_error_names_the_command_and_the_reason(tmp_path: Path) -> 
             await channel.ask("query")
 
 
-async def test_requests_at_the_same_time_get_their_own_answers(tmp_path: Path) -> None:
+async def test_concurrent_qemu_requests_get_their_own_responses(tmp_path: Path) -> None:
     async with served(tmp_path / "guest", lambda asked: line(**{"return": asked["arguments"]["n"]})) as channel:
         assert await asyncio.gather(*[channel.ask("echo", n=number) for number in range(20)]) == list(range(20))
 
@@ -85,7 +85,7 @@ async def test_a_request_without_a_response_times_out(tmp_path: Path) -> None:
             await channel.synchronise(0.05)
 
 
-async def test_the_error_names_a_machine_that_is_off(tmp_path: Path) -> None:
+async def test_the_error_for_a_powered_off_machine_names_the_machine(tmp_path: Path) -> None:
     channel = Channel(tmp_path / "guest")
     with pytest.raises(LabError, match="no connection with guest"):
         await channel.open()
@@ -117,7 +117,7 @@ def test_a_non_root_user_is_told_to_use_sudo(monkeypatch: pytest.MonkeyPatch) ->
         check_requirements()
 
 
-def test_the_link_script_reads_all_kernel_parameters_of_a_cable() -> None:
+def test_the_link_script_reads_all_link_fault_kernel_parameters() -> None:
     script = (Path(requirements.__file__).with_name("root") / "usr/local/sbin/lab-link").read_text()
     words = dict(
         word.removeprefix("lab.").split("=") for word in Cable(delay_ms=20, jitter_ms=5, loss=1).words().split()
@@ -141,7 +141,7 @@ def test_invalid_delay_jitter_or_loss_is_rejected(cable: dict[str, int], said: s
         Cable(**cable)
 
 
-def test_the_kit_is_added_to_the_bundle_unless_a_project_provides_it(tmp_path: Path) -> None:
+def test_the_test_kit_is_added_to_the_vm_disk_unless_a_project_provides_it(tmp_path: Path) -> None:
     add_kit(tmp_path)
     fake = tmp_path / "kairos_testing/k3s/__main__.py"
     assert "def main(" in fake.read_text()

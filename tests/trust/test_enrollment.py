@@ -44,36 +44,36 @@ def talk(client: Side, member: Side, data: bytes = UNREADABLE, lost_after: int =
     return sent
 
 
-def test_a_bundle_is_fetched_once_and_resumes_after_a_lost_datagram() -> None:
+def test_an_enrollment_bundle_transfer_resumes_after_a_lost_datagram() -> None:
     client, member = Side(1), Side(2, BUNDLE)
     assert [talk(client, member, lost_after=22) for _ in range(3)] == [22, 20, 2]
     assert client.fetched == [BUNDLE]
 
 
-def test_the_shortest_gossip_probe_is_long_enough_to_trigger_a_notice() -> None:
+def test_the_shortest_gossip_probe_can_trigger_a_secret_rotation_notice() -> None:
     tag = tag_of(PEER, bytes(16))
     assert len(encode_datagram(tag, Ping(0, 0, Membership(tag).census(0)))) + SEAL_OVERHEAD > NOTICE_SIZE
 
 
-def test_a_network_that_never_rotated_is_silent_and_two_networks_do_not_answer_each_other() -> None:
+def test_no_enrollment_starts_without_a_secret_rotation_or_across_networks() -> None:
     assert talk(Side(1), Side(2)) == 1
     assert talk(Side(1, BUNDLE[1:], network=1), Side(2, BUNDLE)) == 2
 
 
-def test_a_request_with_the_cookie_of_another_address_gets_no_part_of_the_bundle() -> None:
+def test_an_enrollment_request_with_the_cookie_of_another_address_gets_no_data() -> None:
     client, member = Side(1), Side(2, BUNDLE)
     question = client.answer(member.answer(UNREADABLE, client), member)
     assert len(member.answer(question, Side(3))) == len(question) < len(member.answer(question, client))
 
 
-def test_answers_to_one_address_are_limited_and_others_are_still_served() -> None:
+def test_enrollment_answers_are_rate_limited_per_address() -> None:
     greedy, member = Side(1), Side(2, BUNDLE)
     assert sum(bool(member.answer(UNREADABLE, greedy)) for _ in range(1100)) == enrollment.SOURCE_BURST
     assert member.answer(UNREADABLE, Side(3))
 
 
 @pytest.mark.parametrize(("size", "drop"), [(10, "malformed"), (enrollment.MAX_BUNDLE + 1, "oversized")])
-def test_forged_bytes_under_the_real_digest_do_not_block_the_real_bundle(size: int, drop: str) -> None:
+def test_forged_data_does_not_block_the_real_enrollment_bundle(size: int, drop: str) -> None:
     client, liar = Side(1), Side(3, BUNDLE)
     liar.protocol._bundle = bytes(size)
     talk(client, liar)
@@ -81,7 +81,7 @@ def test_forged_bytes_under_the_real_digest_do_not_block_the_real_bundle(size: i
     assert (client.fetched, client.drops) == ([BUNDLE], {drop: 1})
 
 
-def test_a_pending_machine_is_listed_temporarily_with_a_sanitized_name() -> None:
+def test_a_machine_awaiting_approval_is_listed_temporarily_with_a_sanitized_name() -> None:
     client, member = Side(1), Side(2, BUNDLE)
     talk(client, member)
     client.protocol.knock(PEER, "shop\x1b[2J", 0.0)
@@ -104,7 +104,7 @@ def test_random_messages_raise_no_error_and_are_not_amplified() -> None:
     assert member.drops["malformed"]
 
 
-def test_notices_from_many_ports_of_one_host_do_not_evict_another_transfer() -> None:
+def test_rotation_notices_from_one_host_cannot_evict_another_hosts_transfer() -> None:
     client, member, noisy = Side(1), Side(2, BUNDLE), Side(3, BUNDLE[1:])
     question = client.answer(member.answer(UNREADABLE, client), member)
     for port in range(1, 50):

@@ -31,7 +31,7 @@ class Member:
         return [self.write(value, key) for key, value in self.publisher.plan(5, 0, NOW).items()]
 
 
-def test_an_order_is_published_immediately_and_republished_before_its_entry_expires():
+def test_a_signed_order_is_republished_before_its_ledger_entry_expires():
     member = Member(1)
     [entry] = Member(2).give(FIRST)
     member.ledger.take(entry, NOW)
@@ -41,14 +41,14 @@ def test_an_order_is_published_immediately_and_republished_before_its_entry_expi
 
 
 @pytest.mark.parametrize("value", [None, FIRST.raw, SECOND.raw[:-1], 7], ids=["deleted", "older", "cut", "number"])
-def test_a_malicious_publisher_cannot_suppress_an_order_by_replacing_its_copy(value):
+def test_a_malicious_member_cannot_suppress_a_signed_order(value):
     member, hostile = Member(1), Member(2)
     for each in (SECOND.raw, value):
         member.ledger.take(hostile.write(each), NOW)
     assert member.planned() == [SECOND.raw]
 
 
-def test_a_full_ledger_accepts_a_new_order_once_and_nothing_else(monkeypatch):
+def test_a_full_ledger_still_accepts_one_copy_of_a_new_signed_order(monkeypatch):
     monkeypatch.setattr(quota, "MAX_ENTRIES", -quota.RESERVED_ENTRIES)
     member = Member(1)
     member.ledger.take(*Member(2).give(FIRST), NOW)
@@ -58,7 +58,7 @@ def test_a_full_ledger_accepts_a_new_order_once_and_nothing_else(monkeypatch):
     assert list(member.publisher.book) == [FIRST]
 
 
-def test_publishers_withdraw_surplus_copies_and_copies_of_replaced_orders():
+def test_nodes_withdraw_surplus_and_outdated_copies_of_signed_orders():
     members = [Member(number) for number in range(COPIES + 2)]
     for entry in [entry for member in members for entry in member.give(FIRST)]:
         for member in members:

@@ -69,13 +69,13 @@ class Machine:
         return {each.peer for each in self.known.members(())}
 
 
-def test_a_peer_id_converts_to_the_public_half_of_its_recipient_key() -> None:
+def test_a_peer_id_can_be_converted_to_its_public_encryption_key() -> None:
     for identity in (Identity(RANDOM.randbytes(32)) for _ in range(20)):
         assert recipient_key_of(identity.peer_id) == identity.recipient_key().public_key().public_bytes_raw()
     assert not any(can_seal_to(PeerId(y.to_bytes(32, "little"))) for y in (0, 1, 2**255 - 20))
 
 
-def test_a_rotation_replaces_all_keys_but_keeps_the_network_id_and_rendezvous_names() -> None:
+def test_a_secret_rotation_keeps_the_network_id_and_rendezvous_names() -> None:
     a = Machine("a")
     assert a.keyring.accepted(NOON) == FIRST.accepted(NOON)
     a.rotate()
@@ -85,7 +85,7 @@ def test_a_rotation_replaces_all_keys_but_keeps_the_network_id_and_rendezvous_na
     assert a.keyring.rendezvous(NOON) == FIRST.rendezvous(NOON)
 
 
-def test_recipients_switch_to_the_new_secret_and_other_machines_wait_for_approval() -> None:
+def test_only_the_recipients_of_a_rotation_switch_to_the_new_secret() -> None:
     a, b, c = map(Machine, "abc")
     orders = a.rotate(b)
     assert a.hear([]) == b.hear(orders) == Machine("bridge", OPERATOR).hear(orders)
@@ -102,7 +102,7 @@ def test_a_secret_version_takes_effect_only_when_all_its_parts_have_arrived() ->
     assert len(a.rotation.lineage.recipients) == 201
 
 
-def test_concurrent_rotations_exclude_both_attackers_and_the_next_rotation_supersedes_them() -> None:
+def test_two_concurrent_secret_rotations_exclude_both_attackers() -> None:
     a, b, x, y = map(Machine, "abxy")
     crossed = a.rotate(b, x) + b.rotate(a, y)
     assert a.hear(crossed) == b.hear(crossed) not in (x.hear(crossed), y.hear(crossed))
@@ -125,7 +125,7 @@ def test_doctor_reports_a_revocation_without_a_rotation() -> None:
     assert not list(examine_eras(a.rotation, ()))
 
 
-def test_the_secret_in_a_renewed_token_overrides_older_orders_until_the_next_rotation() -> None:
+def test_the_secret_in_a_renewed_token_overrides_older_signed_orders() -> None:
     a = Machine("a")
     older, newer = a.rotate(), a.rotate()
     new = Machine("new", secrets=a.signer.secrets())
@@ -143,7 +143,7 @@ def test_concurrent_first_approvals_create_the_same_secret_version() -> None:
     ("terms", "damage"),
     [({"secrets": (b"\xab" * 32, bytes(32))}, (b"abab", b"abac")), ({"approve": True}, (b"approve", b"apprive"))],
 )
-def test_a_token_of_version_2_is_read_back_and_damage_is_noticed(terms: Any, damage: tuple[bytes, bytes]) -> None:
+def test_a_version_2_token_round_trips_and_detects_damage(terms: Any, damage: tuple[bytes, bytes]) -> None:
     token = replace(TOKEN, kairos=replace(TOKEN.kairos, version=VERSION_WITH_SECRETS, **terms))
     assert parse_token(format_token(token)) == token
     assert "secrets" not in repr(token)
@@ -151,7 +151,7 @@ def test_a_token_of_version_2_is_read_back_and_damage_is_noticed(terms: Any, dam
         parse_token(base64.b64encode(base64.b64decode(format_token(token)).replace(*damage)).decode())
 
 
-def test_identities_without_the_current_secret_are_hidden_and_are_not_known_members() -> None:
+def test_identities_without_the_current_secret_are_not_listed_as_members() -> None:
     a, off, old, copying, nameless = map(Machine, ("a", "off", "old", "copying", "nameless"))
     a.meet(off, old)
     a.known.update()
@@ -178,7 +178,7 @@ def test_a_bridge_learns_of_an_offline_machine_but_not_of_one_that_left() -> Non
     assert [each.name for each in bridge.known.members(())] == ["a", "away"]
 
 
-def test_a_machine_without_a_proof_in_its_entry_cannot_follow_a_rotation() -> None:
+def test_a_machine_without_a_membership_proof_cannot_receive_a_rotated_secret() -> None:
     a, b, old = map(Machine, ("a", "b", "old"))
     a.meet(b)
     a.read(old, PEERS, {"name": "old\x1b"})
@@ -186,7 +186,7 @@ def test_a_machine_without_a_proof_in_its_entry_cannot_follow_a_rotation() -> No
 
 
 @pytest.mark.parametrize("junk", [1, "ab", {"a": 1}, [1], [[b"short", "x"]], [["x" * 32, "x"]], [[1, 2, 3]]])
-def test_malformed_lists_and_bundles_are_left_out(junk: Any) -> None:
+def test_malformed_member_lists_and_enrollment_bundles_are_ignored(junk: Any) -> None:
     a, b = map(Machine, "ab")
     a.read(b, AWAY, {"eras": [], "machines": junk})
     assert a.members == set()
@@ -194,7 +194,7 @@ def test_malformed_lists_and_bundles_are_left_out(junk: Any) -> None:
         decode_bundle(pack(junk))
 
 
-def test_a_fleet_reinstalled_with_a_renewed_token_can_rotate() -> None:
+def test_machines_reinstalled_with_a_renewed_token_can_rotate_the_secret() -> None:
     new = Machine("new", secrets=(bytes(32),))
     assert new.hear([]) != new.hear(new.signer.rotate([new.peer], after=new.rotation.eras))
     assert not new.rotation.is_waiting
@@ -214,7 +214,7 @@ def replace_key(machine: Machine) -> None:
     machine.rotation.update()
 
 
-def test_a_new_key_keeps_the_secret_and_the_revocations_until_it_rotates() -> None:
+def test_replacing_the_operator_key_keeps_the_secret_and_the_revocations() -> None:
     member, absent, stolen = map(Machine, ("member", "absent", "stolen"))
     old = [sign_order(Order(REVOKE, str(stolen.peer), 1), OPERATOR, FIRST.network), *member.rotate(absent)]
     secret = member.hear(old)
@@ -227,7 +227,7 @@ def test_a_new_key_keeps_the_secret_and_the_revocations_until_it_rotates() -> No
     assert sorted(decode_bundle(member.rotation.bundle())) == sorted(order.raw for order in rotation)
 
 
-def test_a_member_with_the_former_key_still_counts_but_blocks_a_rotation() -> None:
+def test_a_member_that_still_trusts_the_old_operator_key_blocks_a_secret_rotation() -> None:
     member, recipient = Machine("member"), Machine("recipient")
     recipient.hear(member.rotate(recipient))
     renewed = Machine("renewed", secrets=member.signer.secrets())
@@ -237,7 +237,7 @@ def test_a_member_with_the_former_key_still_counts_but_blocks_a_rotation() -> No
     assert rows == {"recipient": False, "renewed": False}
 
 
-def test_new_orders_of_a_former_key_are_rejected_and_its_saved_ones_lose_to_the_new_key() -> None:
+def test_new_orders_signed_with_a_replaced_operator_key_are_rejected() -> None:
     member = Machine("member")
     member.hear([sign_order(Order(kind, "a", 2**64 - 1), OPERATOR, FIRST.network) for kind in ("role", "operator")])
     replace_key(member)

@@ -26,27 +26,27 @@ def book_of(*raws):
     return book
 
 
-def test_the_highest_serial_wins_whatever_the_sequence_of_arrival():
+def test_the_signed_order_with_the_highest_serial_number_wins():
     raws = [signed(role="none"), signed(serial=2, role="worker"), signed(serial=2, role="master")]
     [holding] = {order.raw for sequence in permutations(raws) for order in book_of(*sequence)}
     assert holding in raws[1:]
 
 
 @pytest.mark.parametrize("raw", [signed(key=OTHER), signed(network=b"m" * 16)], ids=["key", "network"])
-def test_an_order_of_another_key_or_network_is_refused(raw):
+def test_an_order_signed_with_another_key_or_for_another_network_is_rejected(raw):
     with pytest.raises(ProtocolError, match="bad_order"):
         book_of(raw)
 
 
 @seed(1)
 @given(st.integers(0, len(signed()) - 1), st.binary(max_size=8))
-def test_an_order_with_any_bytes_changed_is_refused(at, others):
+def test_a_signed_order_with_changed_bytes_is_rejected(at, others):
     raw = signed()
     with pytest.raises(ProtocolError):
         book_of(raw[:at] + bytes([raw[at] ^ 1]) + others + raw[at + 1 :])
 
 
-def test_a_grant_expires_and_a_revocation_never_does():
+def test_signed_grants_expire_but_signed_revocations_do_not():
     book = book_of(signed(OPERATOR, until=100), signed(REVOKE), signed(REVOKE, 2, until=100))
     book.expire(99)
     assert len(list(book)) == 2
@@ -67,7 +67,7 @@ def test_adding_an_operator_key_to_a_token_keeps_the_network_id():
 
 
 @pytest.mark.parametrize("change", [(str(KEY.peer_id), str(OTHER.peer_id)), ("operator:", "operatos:")])
-def test_a_token_whose_key_was_changed_or_lost_in_copying_is_refused(change):
+def test_a_token_whose_operator_key_was_damaged_in_copying_is_rejected(change):
     text = base64.b64decode(format_token(new_token(Random(1).choice, operator=KEY.peer_id))).decode()
     with pytest.raises(ConfigError, match=r"kairos\.operator"):
         parse_token(base64.b64encode(text.replace(*change).encode()).decode())

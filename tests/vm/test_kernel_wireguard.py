@@ -114,7 +114,9 @@ async def test_kernel_wireguard_completes_a_handshake_with_the_agent(pair: tuple
 
 
 @pytest.mark.parametrize("from_kernel", [True, False], ids=["from the kernel", "to the kernel"])
-async def test_tcp_carries_every_byte(pair: tuple[VirtualAgent, Kernel], from_kernel: bool) -> None:
+async def test_a_tcp_stream_to_kernel_wireguard_arrives_intact(
+    pair: tuple[VirtualAgent, Kernel], from_kernel: bool
+) -> None:
     agent, kernel = pair
     sender, receiver, address = (
         (kernel.machine, agent.machine, kernel.node) if from_kernel else (agent.machine, kernel.machine, kernel.address)
@@ -133,7 +135,7 @@ async def test_kernel_wireguard_rekeys_during_traffic(pair: tuple[VirtualAgent, 
     assert await kernel.handshake() > before
 
 
-async def test_a_restarted_agent_is_reached_again(pair: tuple[VirtualAgent, Kernel]) -> None:
+async def test_kernel_wireguard_reconnects_to_a_restarted_agent(pair: tuple[VirtualAgent, Kernel]) -> None:
     agent, kernel = pair
     await agent.machine.run("systemctl", "restart", "kairos")
     await until([agent], lambda seen: bool(seen[0]["networks"].get("vpn")), FORMED, "the VPN is up again")

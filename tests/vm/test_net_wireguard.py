@@ -102,7 +102,7 @@ async def test_every_pair_pings_both_ways_through_the_tunnel(agents: list[Virtua
     assert len([row for row in shown.stdout.splitlines() if int(row.split()[1])]) == len(agents) - 1
 
 
-async def test_the_interface_outlives_a_killed_agent_and_the_next_one_takes_it_over(agents: list[VirtualAgent]) -> None:
+async def test_a_restarted_agent_takes_over_the_wireguard_interface_of_a_killed_one(agents: list[VirtualAgent]) -> None:
     killed, other = agents[0].machine, agents[2]
     before = (await link(killed))["ifindex"]
     seen = await form(agents)

@@ -212,7 +212,7 @@ async def test_the_links_have_the_configured_delay_and_loss(nodes: list[Node]) -
         assert f"delay {DELAY_MS}ms  {JITTER_MS}ms loss {LOSS}%" in queues
 
 
-async def test_every_pair_pings_both_ways(nodes: list[Node]) -> None:
+async def test_all_machines_ping_each_other_over_a_bad_network(nodes: list[Node]) -> None:
     for one, other in combinations(nodes, 2):
         for times in await asyncio.gather(ping(one, other, 50), ping(other, one, 50)):
             assert min(times) >= 2 * (DELAY_MS - JITTER_MS)
@@ -236,7 +236,7 @@ async def test_reordered_datagrams_are_delivered_once(nodes: list[Node]) -> None
         assert arrived != sorted(arrived)
 
 
-async def test_tcp_carries_every_byte_of_every_pair_both_ways(nodes: list[Node]) -> None:
+async def test_tcp_streams_between_all_machines_arrive_intact(nodes: list[Node]) -> None:
     for one, other in combinations(nodes, 2):
         streams = [stream(one, other, BLOCKS), stream(other, one, BLOCKS)]
         assert [await each.whole() for each in streams] == [BLOCKS, BLOCKS]

@@ -60,7 +60,7 @@ def test_the_last_value_of_a_kubelet_flag_wins() -> None:
         ),
     ],
 )
-def test_a_k0s_yaml_that_k0s_would_refuse_is_refused(tmp_path: Path, text: str, reason: str) -> None:
+def test_the_fake_rejects_a_k0s_yaml_that_real_k0s_rejects(tmp_path: Path, text: str, reason: str) -> None:
     file = tmp_path / "k0s.yaml"
     file.write_text(text)
     options = K0sOptions(given={"config": [str(file)]})

@@ -29,9 +29,7 @@ def store(tmp_path: Path) -> Store:
     return Store(tmp_path / "state.json", shared=False)
 
 
-def test_deleting_a_manifest_keeps_its_objects_and_removing_them_from_it_deletes_them(
-    store: Store, tmp_path: Path
-) -> None:
+def test_objects_are_deleted_when_removed_from_a_manifest_but_not_with_the_file(store: Store, tmp_path: Path) -> None:
     deployer = Deployer(store, tmp_path / "a")
     deployer.look()
     write(tmp_path / "a", f"{VIP}---\n{ACCOUNT}")

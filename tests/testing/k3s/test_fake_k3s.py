@@ -174,7 +174,7 @@ def test_the_admin_certificate_gives_access_to_health_and_nodes(server: Node) ->
     assert "127.0.0.1" in wide
 
 
-def test_an_agent_joins_and_is_not_ready_when_it_dies(make: Callable[[str], Node]) -> None:
+def test_a_joined_agent_becomes_not_ready_when_it_dies(make: Callable[[str], Node]) -> None:
     first, agent = make("first"), make("agent")
     grace = "--kube-controller-manager-arg=node-monitor-grace-period=1.5s"
     first.start("server", grace, K3S_TOKEN="secret-token")
@@ -210,7 +210,7 @@ def test_three_servers_tolerate_the_loss_of_one_but_not_two(server: Node, make: 
     third.until(lambda: third.run("kubectl", "get", "--raw", "/readyz").stdout.strip() == "ok")
 
 
-def test_without_a_majority_readyz_names_etcd_after_two_seconds(server: Node, second: Node) -> None:
+def test_readyz_reports_etcd_as_failing_two_seconds_after_quorum_loss(server: Node, second: Node) -> None:
     second.kill()
     server.until(lambda: server.run("kubectl", "get", "--raw", "/readyz").returncode == 1, "the loss of the majority")
     files = server.root / "var/lib/rancher/k3s/server/tls"
@@ -290,7 +290,7 @@ def test_a_join_with_a_wrong_token_is_not_authorized(server: Node, make: Callabl
     agent.wait("server is not ready: failed to retrieve configuration from server: not authorized", times=2)
 
 
-def test_with_a_malformed_token_a_server_exits_and_an_agent_retries(server: Node, make: Callable[[str], Node]) -> None:
+def test_a_malformed_token_makes_a_server_exit_and_an_agent_retry(server: Node, make: Callable[[str], Node]) -> None:
     cut = f"K10{server.token[4:]}"
     done = make("b").run("server", "--node-ip=127.0.0.1", K3S_URL=server.url, K3S_TOKEN=cut)
     assert (done.returncode, "invalid token CA hash length" in done.stderr) == (1, True)
@@ -401,9 +401,7 @@ def started_again(node: Node, *argv: str, **environment: str) -> None:
     node.wait("k3s is up and running", times + 1)
 
 
-def test_a_rotated_token_is_written_immediately_and_takes_effect_at_the_next_start(
-    server: Node, make: Callable[[str], Node]
-) -> None:
+def test_a_rotated_token_takes_effect_when_the_server_restarts(server: Node, make: Callable[[str], Node]) -> None:
     second, agent, late = make("second"), make("agent"), make("late")
     second.start("server", K3S_URL=server.url, K3S_TOKEN=server.token)
     second.wait("k3s is up and running")
@@ -433,7 +431,7 @@ def test_a_rotated_token_is_written_immediately_and_takes_effect_at_the_next_sta
     agent.wait("not authorized")
 
 
-def test_after_a_rotation_only_the_rotating_server_restarts_without_a_token(server: Node, second: Node) -> None:
+def test_only_the_server_that_rotated_the_token_can_restart_without_one(server: Node, second: Node) -> None:
     server.run("token", "rotate", f"--server={server.url}")
     assert len(server.token.rpartition(":")[2]) == 32
     started_again(server)
@@ -496,9 +494,7 @@ def test_an_etcd_member_with_a_new_address_can_rejoin_after_its_node_is_deleted(
     server.until(lambda: server.nodes() == {"first": True, "second": True, "third": True})
 
 
-def test_a_deleted_server_rejoins_with_the_server_flag_and_otherwise_starts_a_new_cluster(
-    server: Node, second: Node
-) -> None:
+def test_a_deleted_server_rejoins_only_with_the_server_flag(server: Node, second: Node) -> None:
     for again, everybody in (
         (["server", f"--server={second.url}"], {"first": True, "second": True}),
         (["server", "--cluster-init"], {"first": True}),
@@ -513,7 +509,7 @@ def test_a_deleted_server_rejoins_with_the_server_flag_and_otherwise_starts_a_ne
     assert log.count("please restart k3s to rejoin the cluster") == log.count("tombstone file has been detected") == 2
 
 
-def test_a_removed_server_exits_with_a_shutdown_request_and_no_fatal_line(server: Node, second: Node) -> None:
+def test_a_removed_server_shuts_down_without_a_fatal_log_line(server: Node, second: Node) -> None:
     second.until(lambda: second.run("kubectl", "delete", "node", "first").returncode == 0, "it has a leader")
     assert server.process
     assert server.process.wait(15) == 1
@@ -543,7 +539,7 @@ def test_a_server_exits_if_its_port_is_in_use(server: Node, make: Callable[[str]
     assert "Address already in use" in done.stderr
 
 
-def test_a_node_is_deleted_and_may_come_back_with_another_password(server: Node, make: Callable[[str], Node]) -> None:
+def test_a_deleted_node_may_rejoin_with_another_password(server: Node, make: Callable[[str], Node]) -> None:
     agent = make("agent")
     agent.start("agent", K3S_URL=server.url, K3S_TOKEN=server.token)
     server.until(lambda: "agent" in server.nodes())
@@ -566,7 +562,7 @@ def test_clients_that_send_garbage_do_not_block_other_clients(server: Node, data
         assert _get(server, "/ping") == (200, "pong")
 
 
-def test_a_fake_with_its_own_root_listens_only_on_loopback_and_exits_with_its_installer(tmp_path: Path) -> None:
+def test_a_fake_k3s_with_its_own_root_directory_is_confined_to_its_test(tmp_path: Path) -> None:
     script = """
 import sys
 from pathlib import Path

@@ -30,7 +30,7 @@ def names(store: Store) -> list[str]:
     return [name for name, _, _ in store.nodes(10.0)]
 
 
-def test_heartbeats_on_its_own_server_do_not_restore_a_deleted_node(stores: tuple[Store, Store]) -> None:
+def test_heartbeats_to_a_local_server_do_not_restore_a_deleted_node(stores: tuple[Store, Store]) -> None:
     one, two = stores
     one.forget("b")
     for _ in range(9):

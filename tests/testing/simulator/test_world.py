@@ -14,7 +14,7 @@ def pair(seed: int = 1) -> tuple[World, SimulatedNode, SimulatedNode]:
     return world, one, other
 
 
-def test_events_run_in_time_order_and_ties_in_scheduling_order() -> None:
+def test_simulated_events_run_in_time_order_and_then_in_scheduling_order() -> None:
     world, seen = World(1), []
     for when, name in ((2.0, "late"), (1.0, "first"), (1.0, "second")):
         world.at(when, lambda name=name: seen.append((world.now, name)))
@@ -42,7 +42,7 @@ def test_the_fingerprint_is_equal_for_one_seed_and_differs_between_seeds() -> No
     assert fingerprint(1) == fingerprint(1) != fingerprint(2)
 
 
-def test_a_partition_cuts_both_directions_and_a_block_only_one() -> None:
+def test_a_partition_drops_both_directions_and_a_block_drops_one() -> None:
     world, one, other = pair()
     world.part([one], [other])
     assert not world.network.carries(one.address, other.address)
@@ -54,7 +54,7 @@ def test_a_partition_cuts_both_directions_and_a_block_only_one() -> None:
     assert not world.network.connects(one.address, other.address), "a stream needs both ways"
 
 
-def test_lost_datagrams_never_arrive_and_doubled_ones_arrive_twice() -> None:
+def test_the_simulated_network_loses_and_duplicates_datagrams() -> None:
     world, one, other = pair()
     world.network.conditions = Conditions(loss=1.0)
     assert world.network.arrivals(one.address, other.address) == []
@@ -64,7 +64,7 @@ def test_lost_datagrams_never_arrive_and_doubled_ones_arrive_twice() -> None:
     assert min(delays) > 0.0
 
 
-def test_a_crash_cancels_the_timers_of_a_node() -> None:
+def test_a_simulated_crash_cancels_the_timers_of_a_node() -> None:
     world, one, _ = pair()
     seen: list[str] = []
     one.later(1.0, lambda: seen.append("planned in the first life"))
@@ -77,7 +77,7 @@ def test_a_crash_cancels_the_timers_of_a_node() -> None:
     assert seen == ["planned in the first life", "planned in the second life"]
 
 
-def test_settle_raises_with_the_reason_after_its_timeout() -> None:
+def test_waiting_for_convergence_times_out_with_the_reason() -> None:
     world, *_ = pair()
     with pytest.raises(Violation, match=r"^3 s after the last fault, the ledgers differ"):
         world.settle(3.0)
@@ -85,7 +85,7 @@ def test_settle_raises_with_the_reason_after_its_timeout() -> None:
     assert world.settle(30.0) < 10.0
 
 
-def test_a_value_that_is_lost_is_a_violation() -> None:
+def test_a_lost_ledger_value_violates_an_invariant() -> None:
     world, one, other = pair()
     world.meet_all(within=0.1)
     world.write(one, "colour", "blue")
@@ -95,7 +95,7 @@ def test_a_value_that_is_lost_is_a_violation() -> None:
         world.settle(3.0)
 
 
-def test_a_crash_with_loses_last_save_loses_only_one_save() -> None:
+def test_a_simulated_crash_can_lose_exactly_the_last_save() -> None:
     world, one, _ = pair()
     world.meet_all(within=0.1)
     world.settle(30.0)
