@@ -39,7 +39,7 @@ exec kubelet --config=config.yaml --kubeconfig=/etc/kubernetes/kubelet.conf \
 
 
 class Nodes:
-    """The cluster's nodes, from one `kubectl get --watch` on the master. Repeated requests would take too much CPU."""
+    """Tracks the cluster's nodes with one `kubectl get --watch` on the master. Polling would use too much CPU."""
 
     def __init__(self, machines: Sequence[Machine], kubectl: str, kubeconfig: str) -> None:
         self._machines = machines
@@ -67,7 +67,7 @@ Start = Callable[[Sequence[Machine], Nodes, Distribution | None], Awaitable[None
 
 
 async def by_kairos(machines: Sequence[Machine], nodes: Nodes, kubernetes: Distribution | None) -> None:
-    """Start an agent on every machine, concurrently."""
+    """Form the cluster with Kairos: start an agent on every machine concurrently."""
     if kubernetes is None:
         await launch(machines, Network.new(len(machines)))
     else:
@@ -76,7 +76,7 @@ async def by_kairos(machines: Sequence[Machine], nodes: Nodes, kubernetes: Distr
 
 
 async def by_hand(machines: Sequence[Machine], nodes: Nodes, kubernetes: Distribution | None) -> None:
-    """Make the first machine the master, and the others its workers."""
+    """Form the cluster without Kairos: set up the first machine as master and the others as workers."""
     master, *workers = machines
     if kubernetes is None:
         await master.start("k3s", "server", f"--token={TOKEN}", f"--node-ip={master.ipv4}")
@@ -103,7 +103,7 @@ async def by_hand(machines: Sequence[Machine], nodes: Nodes, kubernetes: Distrib
 
 
 def init_config(master: Machine, kubernetes: Distribution) -> str:
-    """Return kubeadm's configuration, with the settings that Kairos gets too."""
+    """Return a kubeadm configuration with the same settings that the Kairos run uses."""
     settings, version = kubernetes.settings(), {"apiVersion": "kubeadm.k8s.io/v1beta4"}
     init = {
         "kind": "InitConfiguration",
@@ -122,7 +122,7 @@ def init_config(master: Machine, kubernetes: Distribution) -> str:
 
 
 async def connect_pods(machine: Machine, machines: Sequence[Machine], nodes: Nodes) -> None:
-    """Give a node its bridge, and the others a route to it, as soon as it has a pod subnet."""
+    """Once a node has a pod subnet, create its pod bridge and add routes to that subnet on the other nodes."""
     while not (subnet := nodes.seen().get(machine.name, ("",))[0]):  # noqa: ASYNC110
         await asyncio.sleep(0.1)
     machine.path(CNI_CONFIG).parent.mkdir(parents=True, exist_ok=True)
@@ -151,7 +151,7 @@ async def timed(count: int, start: Start, kubernetes: Distribution | None) -> fl
 
 
 async def measure(count: int, rounds: int, kubernetes: Distribution | None) -> None:
-    """Form clusters alternately, and print the medians."""
+    """Form clusters with Kairos and by hand in turn, and print the median times."""
     pairs = []
     for number in range(rounds):
         starts = (by_kairos, by_hand) if number % 2 else (by_hand, by_kairos)

@@ -27,7 +27,7 @@ SETTLE = 30.0
 
 
 async def use_only(worker: Machine, others: list[str]) -> None:
-    """Move a worker's connections away from the API servers at these addresses, which then accept it again."""
+    """Force a worker's connections off the API servers at these addresses, then unblock those servers."""
     rule = f"ip daddr {{ {', '.join(others)} }} tcp dport 6443 reject with tcp reset"
     await worker.run("nft", f"table ip pin {{ chain output {{ type filter hook output priority 0; {rule}; }}; }}")
     for address in others:

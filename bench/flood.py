@@ -68,7 +68,7 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """The results. `oldest` is the greatest age at which a session was renewed under the flood, or None if none was."""
+    """The flood benchmark's results. `oldest` is the highest age of a session renewed during the flood, or None."""
 
     rounds: list[figures.Round]
     rates: list[float]
@@ -103,7 +103,7 @@ class Watch:
         self.oldest: float | None = None
 
     async def look(self, before: float, began: float) -> None:
-        """Record a renewal if the session is younger than the flood. It was `before` seconds old at `began`."""
+        """Record a renewal if the VPN session began during the flood. `before` is its age at time `began`."""
         age, seconds = await self._siege.age(), time.monotonic() - began
         if age < seconds:
             self.oldest = max(self.oldest or 0.0, before + seconds - age)
@@ -156,7 +156,7 @@ def report(noted: Noted, plan: Options) -> dict[str, Any]:
 
 
 def renewal(oldest: float | None, *, is_awaited: bool) -> dict[str, object]:
-    """Check the renewal time. If the run did not wait for a renewal, a missing one is not a failure."""
+    """Check that the VPN session was renewed in time. No renewal is a failure only if the run waited for one."""
     limit = REKEY + LATE
     shown = "not renewed" if oldest is None else f"after {oldest:.0f} s"
     met = None if oldest is None and not is_awaited else oldest is not None and oldest <= limit
@@ -164,7 +164,7 @@ def renewal(oldest: float | None, *, is_awaited: bool) -> dict[str, object]:
 
 
 def table(document: dict[str, Any]) -> str:
-    """Format a table of the values, the flood's ratio to each in brackets, and the data plane's CPU use."""
+    """Format a table of the results, with the flood's ratio to each in brackets, and the data plane's CPU use."""
     lines = ["| | TCP towards the target, Gbit/s | TCP from it, Gbit/s | data plane, cores |", "|---|---|---|---|"]
     for condition in CONDITIONS:
         ratio = document["ratio"].get(condition, {})

@@ -66,7 +66,7 @@ async def set_up_edgevpn(program: str, machines: Sequence[Machine]) -> list[Comm
 
 
 async def ping_all(machine: Machine, node: Process, machines: Sequence[Machine]) -> None:
-    """Wait until the machine has its VPN address, then until each other machine has answered. Raises LabError."""
+    """Wait until the machine has a VPN address and all other machines have answered its pings. Raises LabError."""
     own, deadline = vpn_address(machine), time.monotonic() + MESH_TIMEOUT
     while own not in machine.path("/proc/1/net/fib_trie").read_text().split():
         if not node.is_running or time.monotonic() > deadline:

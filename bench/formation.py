@@ -22,7 +22,7 @@ STAGES = ("discovered", "roles", "vpn", "engine")
 
 async def one_round(nodes: int, ha_masters: int) -> DemoResult:
     async def present(lab: Lab, result: DemoResult) -> None:
-        """Nothing to show."""
+        """Do nothing, since the benchmark does not display the finished cluster."""
 
     wish = DemoOptions(Network.new(nodes, ha_masters), nodes, engine=FakeK3s())
     return await run_demo(wish, lambda progress: None, present)

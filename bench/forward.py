@@ -23,7 +23,7 @@ AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).parents[1] / "tests/
 
 
 async def prepare(lab: Lab) -> tuple[Machine, str]:
-    """Start two agents, iperf3's server and the forward; return the client and the server's VPN address."""
+    """Start two agents, an iperf3 server and `kairos forward`. Return the client and the server's VPN address."""
     client, server, network = await lab.add("client"), await lab.add("server"), Network.new(2)
     agents = await launch([client, server], network, role="none")
     seen = await until(agents, lambda seen: all(each["me"]["address"] for each in seen), VPN_TIMEOUT, "a VPN")
@@ -39,7 +39,7 @@ async def prepare(lab: Lab) -> tuple[Machine, str]:
 
 
 async def compare(rounds: int, seconds: int) -> float:
-    """Print all rounds, and the median ratio of each direction; return the lower of the two."""
+    """Print each round and the median throughput ratio of each direction. Return the lower of the two medians."""
     ratios: dict[str, list[float]] = {direction: [] for direction in DIRECTIONS}
     async with Lab() as lab:
         client, address = await prepare(lab)

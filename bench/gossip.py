@@ -29,7 +29,7 @@ def tell(line: str) -> None:
 
 
 async def one_round(nodes: int, plan: Plan, number: int) -> dict[str, Sample]:
-    """Start both networks, measure them, and stop them."""
+    """Start a Kairos network and a serf network, measure both, and stop them."""
     wire = namespace.Wire(OURS, SERF)
     token, key = fresh_token(), fresh_key()
     with tempfile.TemporaryDirectory(prefix="kairos-bench-") as directory:

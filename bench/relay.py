@@ -72,7 +72,7 @@ def cpu_seconds(pid: int) -> float:
 
 
 def memory_mb(pid: int) -> dict[str, float]:
-    """Return the resident memory, and the part of it that the process does not share."""
+    """Return the resident memory and the private (unshared) memory of a process, in MB."""
     lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()[1:]
     sizes = {line.split(":")[0]: int(line.split()[1]) / 1000 for line in lines}
     return {"rss_mb": sizes["Rss"], "pss_mb": sizes["Pss"]}
@@ -90,13 +90,13 @@ def number(value: int) -> bytes:
 
 
 async def enter(port: int, key: Ed25519PrivateKey, place: int, door: asyncio.Semaphore) -> Ends:
-    """Join a room. Connections are throttled, because a relay limits pending handshakes per host."""
+    """Connect a client to a relay room. Connects are throttled, as a relay limits pending handshakes per host."""
     async with door:
         return await connect(port, key, Hello(Purpose.MEMBER, key.public_key().public_bytes_raw(), number(place)))
 
 
 async def idle(ends: Ends, neighbour: int, sent: Any) -> None:
-    """Send one datagram per second to another member of the room, and read the incoming ones."""
+    """Send one datagram per second to another client in the same relay room, and read incoming datagrams."""
     reader, writer = ends
     frame = encode_frame(Frame(Kind.DATAGRAMS, number(neighbour), bytes(IDLE), size=IDLE))
 
@@ -113,7 +113,7 @@ async def idle(ends: Ends, neighbour: int, sent: Any) -> None:
 
 
 def idle_rooms(port: int, rooms: int, members: int, sent: Any) -> None:
-    """Run the members of some rooms until killed. They begin to send when all are connected."""
+    """Run the clients of some relay rooms until killed. They start sending when all are connected."""
 
     async def run() -> None:
         keys = [Ed25519PrivateKey.generate() for _ in range(rooms)]
@@ -154,7 +154,7 @@ def pump(port: int, seed: bytes, purpose: Purpose) -> None:
 
 
 def open_blocking(port: int, key: Ed25519PrivateKey, hello: Hello) -> socket.socket:
-    """Connect with a plain socket: asyncio at the ends would cost more than the relay."""
+    """Connect to the relay with a blocking socket, since asyncio clients would use more CPU than the relay."""
     connection = socket.create_connection(("127.0.0.1", port))
     challenge = connection.recv(CHALLENGE_SIZE, socket.MSG_WAITALL)
     connection.sendall(encode_hello(hello, challenge.removeprefix(MAGIC), key))

@@ -63,7 +63,7 @@ async def round_trip(client: Machine, address: str, seconds: int) -> str:
 
 
 async def measure(one: Machine, address: str, seconds: int) -> tuple[float, float]:
-    """Print the current path's results, and return the Mbit/s in both directions."""
+    """Print the results for the current VPN path, and return the Mbit/s in both directions."""
     print(f"  round trip           {await round_trip(one, address, seconds)}")
     there, back = await stream(one, address, seconds), await stream(one, address, seconds, "--reverse")
     print(f"  one stream forward   {there:.0f} Mbit/s\n  one stream reverse   {back:.0f} Mbit/s")
@@ -73,7 +73,7 @@ async def measure(one: Machine, address: str, seconds: int) -> tuple[float, floa
 
 
 async def compare(router: Router, delay: float, seconds: int) -> None:
-    """Measure the direct path, then that through the relay, and print the ratio."""
+    """Measure the direct VPN path and then the relayed path, and print the ratio."""
     async with Lab() as lab:
         one, other, address = await make_sites(lab, delay)
         await other.start("iperf3", "--server")

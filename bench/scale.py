@@ -58,7 +58,7 @@ async def started(agents: Sequence[Gossiper]) -> AsyncIterator[namespace.Wire]:
 
 
 async def grow(agents: Sequence[Agent]) -> float:
-    """Let the agents join, AT_ONCE at a time; return the seconds that it took in all."""
+    """Let the agents join the network in batches of AT_ONCE, and return the total seconds."""
     took, joined = 0.0, 1
     while joined < len(agents):
         until = min(len(agents), joined + AT_ONCE)
@@ -82,21 +82,21 @@ async def with_nodes(nodes: int) -> Row:
 
 
 async def agree(agents: Sequence[Gossiper]) -> None:
-    """Wait until all hold the same ledger. Raises TimeoutError."""
+    """Wait until all agents hold the same ledger. Raises TimeoutError."""
     async with asyncio.timeout(AGREEMENT_TIMEOUT):
         while len({(await agent.ask())["digest"] for agent in agents}) > 1:  # noqa: ASYNC110 - other processes
             await asyncio.sleep(0.01)
 
 
 class Meter:
-    """Measures the agents' bytes, CPU time and elapsed time from its creation."""
+    """Measures the agents' traffic, CPU time and elapsed time since this object was created."""
 
     def __init__(self, agents: Sequence[Gossiper], wire: namespace.Wire) -> None:
         self._agents, self._wire = agents, wire
         self._bytes, self._cpu, self._began = wire.sent()["ours"], self._used(), time.monotonic()
 
     def read(self) -> Row:
-        """Return what was spent so far."""
+        """Return the traffic, CPU time and elapsed time measured so far."""
         seconds = time.monotonic() - self._began
         return {"seconds": seconds, "bytes": self._wire.sent()["ours"] - self._bytes, "cpu": self._used() - self._cpu}
 
@@ -152,7 +152,7 @@ async def with_differences(entries: int, rounds: int, directory: Path) -> Row:
 
 
 async def measure(nodes: Sequence[int], entries: Sequence[int], rounds: int) -> dict[str, Any]:
-    """Measure all three series."""
+    """Run the three measurement series: network size, ledger size and ledger differences."""
     document: dict[str, Any] = {"nodes": [], "entries": []}
     for count in nodes:
         document["nodes"].append(await with_nodes(count))

@@ -83,7 +83,7 @@ class Soak:
 
 
 async def measure(minutes: float, loss: float, roam_every: float, mbits: float) -> dict[str, Any]:
-    """Run a soak. Raises LabError."""
+    """Run a soak test of the VPN. Raises LabError."""
     async with Lab() as lab:
         bed = await testbed.lay(lab, "wire", lossy=True)
         ours = Ours()

@@ -49,7 +49,7 @@ async def serve() -> None:
 
 
 async def send(address: Address, messages: int, congestion: str) -> None:
-    """Print how many seconds the messages took."""
+    """Send messages over a stream, and print how many seconds the transfer took."""
     async with running(lambda: TlsTransport(TlsSettings(port=0)), RecordingHost("client")) as (node,):
         stream = await node.transport.connect(address)
         if congestion and not stream.takes_datagrams:

@@ -73,7 +73,7 @@ async def power_cut(lab: Lab) -> float:
 
 
 async def retransmits(lab: Lab) -> float:
-    """Without the VPN's own retransmission this is about 5, because one lost datagram invalidates its whole group."""
+    """Return TCP retransmits per lost datagram: about 5 without VPN retransmission, as a whole GSO packet is lost."""
     need(iperf3="iperf3", ethtool="ethtool")
     vpn, bed = Ours(), await testbed.lay(lab, "wire", lossy=True)
     await vpn.start(bed)

@@ -41,7 +41,7 @@ class Version(Ours):
 
 
 async def race(other: str, profile: str, tests: tuple[str, ...], rounds: int, seconds: float) -> list[Round]:
-    """Bring both versions up and measure the rounds. Raises LabError."""
+    """Start the VPNs of both Kairos versions and measure all rounds. Raises LabError."""
     async with AsyncExitStack() as stack:
         sides = []
         for version in (Version(THIS, str(Path(sys.executable).with_name("kairos"))), Version(OTHER, other)):
@@ -61,7 +61,7 @@ async def race(other: str, profile: str, tests: tuple[str, ...], rounds: int, se
 
 
 def figures_of(rounds: list[Round], test: str) -> dict[str, Any]:
-    """Return medians over the rounds, the median of their ratios, and how often this version was the better one."""
+    """Return each Kairos version's median result, the median ratio, and the number of rounds this version won."""
     ratios = [each[THIS][test].value / each[OTHER][test].value for each in rounds]
     better = sum(ratio < 1 if test in trials.ROUND_TRIPS else ratio > 1 for ratio in ratios)
     spent = [each[THIS][test].cpu / max(each[OTHER][test].cpu, 0.01) for each in rounds]

@@ -40,7 +40,7 @@ exec kairos "$@"
 
 
 class Probed(Ours):
-    """Kairos agents with the probe in their data planes."""
+    """Kairos agents whose data planes run with the profiler."""
 
     def __init__(self, program: Path) -> None:
         super().__init__()
@@ -51,7 +51,7 @@ class Probed(Ours):
 
 
 async def read_probe(machine: Machine, agent: Process) -> dict[str, Any]:
-    """Return the current readings of the probe in a machine's data plane. Raises LabError."""
+    """Return the current readings of the profiler in a machine's data plane. Raises LabError."""
     pid = await data_plane(agent)
     file = machine.path(_TOLD)
     known = {path: path.stat().st_mtime_ns for path in file.glob("*.json")}
@@ -67,7 +67,7 @@ async def read_probe(machine: Machine, agent: Process) -> dict[str, Any]:
 
 
 def units_of(test: str, value: float, seconds: float) -> tuple[float, str]:
-    """Return how many units a test transferred, and the unit's name."""
+    """Return the amount of traffic that a test transferred, and the name of its unit."""
     if test in ("tcp1", "tcp4", "rev"):
         return value * 1e9 / 8 * seconds / SUPER_SEGMENT, "60 kB"
     if test in trials.ROUND_TRIPS:
@@ -76,7 +76,7 @@ def units_of(test: str, value: float, seconds: float) -> tuple[float, str]:
 
 
 async def measure(profile: str, loss: float, test: str, seconds: float, congestion: str) -> dict[str, Any]:
-    """Run one test between two agents with probes."""
+    """Run one test between two agents with the profiler enabled."""
     async with Lab() as lab:
         bed = await testbed.lay(lab, profile, lossy=loss > 0, congestion=congestion)
         program = lab.directory / "kairos-probed"

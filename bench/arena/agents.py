@@ -36,11 +36,11 @@ class Agent(ABC):
 
     @abstractmethod
     async def join(self, seed: Agent) -> None:
-        """Join the seed's network."""
+        """Join the gossip network that the seed agent belongs to."""
 
     @abstractmethod
     async def write(self, update: str) -> None:
-        """Spread a small update."""
+        """Send a small update to all other agents by gossip."""
 
     @abstractmethod
     async def state(self) -> State:

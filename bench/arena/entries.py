@@ -23,7 +23,7 @@ VALUE = 64
 
 
 def write_entries(file: Path, token: str, count: int) -> None:
-    """Write this many entries, signed just now, to a file. Takes 100 us for each."""
+    """Write the given number of newly signed ledger entries to a file. Each entry takes 100 microseconds."""
     network, clock, chance = Keyring(parse_token(token)).network, HybridClock(), random.Random(count)
     raws = []
     for number in range(count):

@@ -30,13 +30,13 @@ def numbers(_context: object, _parameter: object, value: str) -> list[int]:
 
 
 def quantile(values: Sequence[float], share: float) -> float:
-    """Return a quantile of the values, or infinity if there are none."""
+    """Return a quantile of the values, or infinity if there are no values."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else float("inf")
 
 
 def figures_of(samples: Sequence[Sample]) -> Figures:
-    """Return the medians over the rounds: seconds, bytes, bytes per second, share of a core."""
+    """Return the median over all rounds of each metric (seconds, bytes, bytes per second or share of a core)."""
     rows = [
         {
             "delivery_p50": quantile(sample.deliveries, 0.5),
@@ -56,7 +56,7 @@ def figures_of(samples: Sequence[Sample]) -> Figures:
 
 
 def worst_of(samples: Sequence[Sample]) -> Figures:
-    """Return what a median hides: the slowest join and failure detection, and the errors of all rounds."""
+    """Return the worst results of all rounds: the slowest join, the slowest failure detection, and the errors."""
     return {
         "join_max": max(sample.join for sample in samples),
         "kill_detect_max": max(sample.kill_detect for sample in samples),
@@ -80,7 +80,7 @@ def against_edgevpn(ours: Mapping[str, float], nodes: int) -> Figures:
 
 
 def table(rows: Mapping[str, Mapping[str, Figures]]) -> str:
-    """Format the results as a table. `rows` maps NODES/LOSS to ours, serf and ratio."""
+    """Format the results as a table. `rows` maps "NODES/LOSS" to the results of Kairos and serf, and their ratio."""
     lines = [
         "| nodes / loss % | | one delivery p50 / p99, ms | all nodes p50 / p99, ms | bytes/update/node | "
         "idle bytes/s/node | idle CPU | RSS, MB | failure detected, s | join, s |",

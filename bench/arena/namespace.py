@@ -34,14 +34,14 @@ table inet arena {{
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The listening ports of one kind of agent. Their traffic is counted and subject to loss."""
+    """The port range of the Kairos agents or of the serf agents. Traffic is counted and dropped by port range."""
 
     name: str
     first: int
     last: int
 
     def of(self, number: int) -> int:
-        """Return the port of an agent. Raises ValueError when there is none left."""
+        """Return the port of an agent. Raises ValueError if the range has too few ports."""
         if not self.first <= self.first + number <= self.last:
             raise ValueError(f"{self.name} has no port for agent {number}: its range is {self.first} to {self.last}")
         return self.first + number
@@ -98,7 +98,7 @@ class Wire:
         _run("nft", "-f", "-", stdin=text)
 
     def sent(self) -> dict[str, int]:
-        """Return the bytes that each kind of agents has sent so far, IP headers included."""
+        """Return the bytes that the Kairos agents and the serf agents have sent so far, including IP headers."""
         found = json.loads(_run("nft", "-j", "list", "counters", "table", "inet", "arena"))["nftables"]
         return {each["counter"]["name"]: int(each["counter"]["bytes"]) for each in found if "counter" in each}
 

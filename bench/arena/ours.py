@@ -55,7 +55,7 @@ class Gossiper(Agent):
         self.put(f"update-{self.number}", update.ljust(VALUE, "."))
 
     def put(self, key: str, value: str) -> None:
-        """Write an entry."""
+        """Make this agent write a ledger entry."""
         self._say({"write": key, "value": value})
 
     async def state(self) -> State:

@@ -26,7 +26,7 @@ _RPC = 31000
 
 
 def fresh_key() -> str:
-    """Return the key of a new network."""
+    """Return a new encryption key for a serf network."""
     return base64.b64encode(secrets.token_bytes(32)).decode()
 
 

@@ -1,4 +1,4 @@
-"""One round of the gossip benchmark. Both kinds of agents run concurrently, and are measured in turn.
+"""One round of the gossip benchmark. Kairos and serf agents run concurrently, and are measured in turn.
 
 join      time from the join command until every agent sees every other
 updates   agents write a small update in turn; time until each other agent has it
@@ -53,7 +53,7 @@ class Sample:
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """The agents of one kind, and their results."""
+    """All Kairos agents or all serf agents of a round, and their results."""
 
     name: str
     agents: Sequence[Agent]
@@ -70,7 +70,7 @@ class Plan:
 
 
 async def run_round(sides: Sequence[Side], wire: Wire, plan: Plan, tell: Callable[[str], None]) -> None:
-    """Measure one round; the agents are left running. Fills the samples. Raises TimeoutError."""
+    """Measure one round and store the results in the samples. The agents keep running. Raises TimeoutError."""
     for side in sides:
         await asyncio.gather(*[agent.start() for agent in side.agents])
     wire.lose(plan.loss)
@@ -89,14 +89,14 @@ async def run_round(sides: Sequence[Side], wire: Wire, plan: Plan, tell: Callabl
 
 
 async def join(agents: Sequence[Agent], joined: int = 1) -> float:
-    """Make the remaining agents join the first, and return the seconds until all see each other."""
+    """Make all other agents join the first agent, and return the seconds until all see each other."""
     began = time.monotonic()
     await asyncio.gather(*[agent.join(agents[0]) for agent in agents[joined:]])
     return await _when_all(agents, lambda state: state.alive >= len(agents)) - began
 
 
 async def _when_all(agents: Sequence[Agent], is_so: Callable[[State], bool]) -> float:
-    """Poll each agent until it meets the condition once, and return when the last one did."""
+    """Poll each agent until it has met the condition once, and return the time when the last agent met it."""
 
     async def watch(agent: Agent) -> float:
         await asyncio.sleep(random.uniform(0, LOOK))  # spread the polls
@@ -139,7 +139,7 @@ class Arrivals:
 
 
 async def measure_updates(side: Side, wire: Wire, plan: Plan) -> tuple[int, float]:
-    """Spread the updates; return the bytes that all agents sent meanwhile, and how long it took."""
+    """Send the updates by gossip. Return the bytes that all agents sent meanwhile, and the duration."""
     arrivals, others = Arrivals(side.agents), len(side.agents) - 1
     before, began = wire.sent()[side.name], time.monotonic()
     for number in range(plan.updates):
@@ -159,7 +159,7 @@ def note_bytes(side: Side, spent: tuple[int, float], updates: int) -> None:
 
 
 async def measure_rest(sides: Sequence[Side], wire: Wire, seconds: float) -> None:
-    """Record each kind's idle cost, and how many live agents are wrongly declared dead."""
+    """Record the idle cost of Kairos and of serf, and how many live agents are wrongly declared dead."""
     before, cpu, began = wire.sent(), [_cpu(side) for side in sides], time.monotonic()
     await asyncio.sleep(seconds)
     after, took = wire.sent(), time.monotonic() - began

@@ -31,7 +31,7 @@ def rollup_bytes(processes: Iterable[Path], field: str) -> int:
 
 
 def distinct_bytes(processes: list[Path]) -> int:
-    """Return the PSS that processes would have together if no other process mapped their files."""
+    """Return the memory (PSS) that the processes would use together if no other process mapped their files."""
     pages = {page for process in processes for page in _file_pages(process)}
     return rollup_bytes(processes, "Pss_Anon") + PAGE * len(pages)
 

@@ -16,7 +16,7 @@ _GSO = ("gso_max_size", "64800")
 
 
 class Copier(Tunnel):
-    """Copies between TUN and UDP with the same system calls as Kairos, without encryption."""
+    """A tunnel that copies packets between TUN and UDP with the same system calls as Kairos, unencrypted."""
 
     name, interface = "copier", "veth-copy"
     prefix, port, cipher = "10.24.0", 7777, "none"
@@ -46,14 +46,14 @@ class Copier(Tunnel):
 
 
 class SealingCopier(Copier):
-    """The C copier with AES-256-GCM, one record per GSO packet."""
+    """The minimal C tunnel with AES-256-GCM. It encrypts each GSO packet as one unit."""
 
     name, interface = "copier-aes", "veth-copyaes"
     prefix, port, cipher = "10.25.0", 7778, "aes"
 
 
 class PythonCopier(Copier):
-    """The encrypting copier in minimal Python."""
+    """The minimal encrypting tunnel, written in Python."""
 
     name, interface = "copier-py", "veth-copypy"
     prefix, port = "10.26.0", 7779

@@ -36,7 +36,7 @@ SEGMENTS = [(socket.IPPROTO_UDP, UDP_SEGMENT, struct.pack("=H", DATAGRAM))]
 
 
 def open_tun(name: str) -> int:
-    """Return a TUN device without USO, as copier.c has it."""
+    """Open a TUN device without UDP segmentation offload (USO), as copier.c does."""
     tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(tun, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TUN | IFF_NO_PI | IFF_VNET_HDR))
     fcntl.ioctl(tun, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_TSO4 | TUN_F_TSO6)
@@ -55,7 +55,7 @@ def open_udp(ours: str, theirs: str, port: int) -> socket.socket:
 
 
 def copy(tun: int, udp: socket.socket) -> None:
-    """Copy packets forever. This is one function, because a call costs as much as the work."""
+    """Copy packets forever. The loop is one function, because a Python call costs as much as the copying."""
     cipher = AESGCM(KEY)
     seal, unseal, readv, write = cipher.encrypt_into, cipher.decrypt_into, os.readv, os.write
     send, receive, pack, unpack = udp.sendmsg, udp.recv_into, HEADER.pack_into, HEADER.unpack_from

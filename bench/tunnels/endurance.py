@@ -1,4 +1,4 @@
-"""Checks a soak test's results against its limits. Pure."""
+"""Checks a soak test's results against its limits. No I/O."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Noted:
 
 
 def growth(readings: Sequence[int]) -> float:
-    """Return the relative growth from the first readings to the last."""
+    """Return the relative memory growth between the first and the last readings of a soak test."""
     part = max(1, int(len(readings) * PART))
     return median(readings[-part:]) / median(readings[:part]) - 1
 

@@ -1,4 +1,4 @@
-"""Statistics of the VPN benchmarks: medians of values and of same-round ratios, and their targets. Pure."""
+"""Statistics of the VPN benchmarks: median results, ratios between VPNs, and performance targets. No I/O."""
 
 from __future__ import annotations
 
@@ -56,12 +56,12 @@ BOUNDS_AT_LOSS: Mapping[float, Sequence[Bound]] = {1.0: ((Goal(BARE, "tcp1", 1.2
 
 
 def bounds_of(profile: str, loss: float) -> Sequence[Bound]:
-    """Return the targets for this kind of run. Other loss rates have none."""
+    """Return the performance targets for this kind of run. Loss rates that are not listed have no targets."""
     return BOUNDS_AT_LOSS.get(loss, ()) if loss else BOUNDS[profile]
 
 
 def values(rounds: Sequence[Round]) -> dict[str, Figures]:
-    """Return the median of each test of each VPN. Round-trip times exclude the bare link's."""
+    """Return the median result of each test for each VPN. The link's own round-trip time is subtracted."""
     return {
         name: {test: round(median(_value(each, name, test) for each in rounds), 4) for test in tests}
         for name, tests in rounds[0].items()
@@ -69,7 +69,7 @@ def values(rounds: Sequence[Round]) -> dict[str, Figures]:
 
 
 def ratios(rounds: Sequence[Round], subject: str = OURS) -> dict[str, Figures]:
-    """Return the median of the same-round ratios of Kairos to each other VPN. Round-trip times include the link's."""
+    """Return the median per-round ratio of Kairos to each other VPN. Round-trip times include the link's own."""
     ours = [each[subject] for each in rounds]
     return {
         peer: {test: round(median(_ratio(a[test], b[peer][test]) for a, b in zip(ours, rounds, strict=True)), 4)
@@ -94,7 +94,7 @@ def verdicts(found: Mapping[str, Figures], bounds: Sequence[Bound]) -> list[dict
 
 
 def table(medians: Mapping[str, Figures], found: Mapping[str, Figures], spent: Mapping[str, dict[str, Figures]]) -> str:
-    """Format a table of the values, with the ratio of Kairos to each in brackets."""
+    """Format a table of each VPN's results, with the ratio of Kairos to that VPN in brackets."""
     tests = list(next(iter(medians.values())))
     lines = ["| | " + " | ".join(_HEADS[test] for test in tests) + " | Gbit/s per daemon core |"]
     lines.append("|---" * (len(tests) + 2) + "|")
@@ -106,7 +106,7 @@ def table(medians: Mapping[str, Figures], found: Mapping[str, Figures], spent: M
 
 
 def told(verdict: Mapping[str, object]) -> str:
-    """Format a checked target as one line."""
+    """Format a performance target and its result as one line."""
     found = verdict["met"]
     met = "not measured" if found is None else "met" if found else "MISSED"
     return f"{met:>12}  {verdict['bound']}: {verdict['found']}"

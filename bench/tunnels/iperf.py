@@ -1,4 +1,4 @@
-"""Parses the output of iperf3 (JSON) and ping. Pure."""
+"""Parses the output of iperf3 (JSON) and ping. No I/O."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def gbits(document: Mapping[str, Any]) -> float:
 
 
 def kpps(document: Mapping[str, Any], payload: int) -> float:
-    """Return thousands of received datagrams per second. `payload` is their size. Raises ValueError."""
+    """Return the received datagrams per second, in thousands. `payload` is the datagram size. Raises ValueError."""
     received = _received(document)
     seconds = float(received["seconds"])
     if seconds <= 0:

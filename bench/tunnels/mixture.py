@@ -1,4 +1,4 @@
-"""The load of the test `udpmix`, run on the two machines: mixed small flows.
+"""Generates the traffic of the `udpmix` test, a mix of small flows. It runs on both test machines.
 
     python mixture.py serve ADDRESS SECONDS       prints {"received": datagrams, "by_size": {size: datagrams}}
     python mixture.py offer ADDRESS SECONDS       prints {"sent": datagrams, "transactions": number}
@@ -51,7 +51,7 @@ def serve(address: str, seconds: float) -> None:
 
 
 def count(udp: socket.socket, seconds: float) -> Counter[int]:
-    """Count datagrams by size until `seconds` after the first."""
+    """Count received datagrams by size, for `seconds` after the first one arrives."""
     counts: Counter[int] = Counter()
     # Not settimeout(), which costs a poll() before each receive.
     udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", int(START_TIMEOUT), 0))
@@ -85,7 +85,7 @@ def answer(listener: socket.socket) -> None:
 
 
 def offer(address: str, seconds: float) -> None:
-    """Send all flows for some seconds."""
+    """Send the traffic of all flows for the given number of seconds."""
     told, tell = os.pipe()
     asking = [fork_asker(address, seconds, tell) for _ in range(CONNECTIONS)]
     sent = flood(address, seconds)
@@ -117,7 +117,7 @@ def fork_asker(address: str, seconds: float, tell: int) -> int:
 
 
 def connect(address: str) -> socket.socket:
-    """Connect to `serve`, which may be starting still."""
+    """Connect to the server that `serve` runs, retrying while it starts."""
     end = time.monotonic() + START_TIMEOUT
     while True:
         try:
@@ -150,7 +150,7 @@ def flood(address: str, seconds: float) -> int:
 
 
 def exact(connection: socket.socket, size: int) -> bool:
-    """Receive this many bytes; False when the other end closed."""
+    """Receive exactly this many bytes. Return False if the other end closed the connection."""
     while size:
         received = len(connection.recv(size))
         if not received:

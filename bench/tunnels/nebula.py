@@ -1,4 +1,4 @@
-"""nebula, with a certificate authority of its own; the first machine is the lighthouse."""
+"""Runs the nebula VPN for the benchmarks, with its own CA. The first machine is the lighthouse."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""openvpn between two machines, each with a certificate that the other knows by its fingerprint (openvpn 2.6)."""
+"""Runs OpenVPN 2.6 between two machines, which authenticate each other by certificate fingerprint."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ verb 1
 
 
 class Openvpn(Tunnel):
-    """AES-256-GCM over UDP in userspace, no compression, larger buffers and `fast-io` as its manual proposes."""
+    """OpenVPN in userspace: AES-256-GCM over UDP, no compression, and its manual's larger buffers and `fast-io`."""
 
     name, interface = "openvpn", "veth-openvpn"
 

@@ -20,7 +20,7 @@ _TABLE = "99"
 
 
 class OursWithPods(Ours):
-    """Two agents that run Kubernetes, with a pod each; it is measured from VPN address to VPN address."""
+    """Two Kairos agents with Kubernetes and one pod each. Traffic is measured between their VPN addresses."""
 
     is_quiet = False  # Kubernetes has constant traffic
 
@@ -31,7 +31,7 @@ class OursWithPods(Ours):
 
 
 class Pods(Tunnel):
-    """From pod to pod, as the VPN routes them."""
+    """Measures pod-to-pod traffic that the VPN routes directly."""
 
     name, interface = "pods", BRIDGE
     below = frozenset({"ours"})
@@ -53,7 +53,7 @@ class Pods(Tunnel):
 
 
 class Flannel(Pods):
-    """The same through flannel's VXLAN, which has the VPN below it."""
+    """Measures pod-to-pod traffic that goes through flannel's VXLAN on top of the VPN."""
 
     name, interface = "flannel", TUNNEL
     below = frozenset({"ours", "pods"})

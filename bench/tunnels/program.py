@@ -22,7 +22,7 @@ def tell(line: str) -> None:
 
 
 def run_to_the_end(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine. Ctrl-C and SIGTERM clean up and exit with 130 and 143; a KairosError becomes one line.
+    """Run a coroutine. Clean up and exit with 130 on Ctrl-C or 143 on SIGTERM. Print a KairosError as one line.
 
     Both signals get handlers, because a background job may start with SIGINT ignored.
     """

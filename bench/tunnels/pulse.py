@@ -32,7 +32,7 @@ class Silences:
         self._last = time.monotonic()
 
     def end(self) -> None:
-        """Record an arrival, or the end of the measurement."""
+        """Record that traffic arrived or that the measurement ended, which ends the current gap."""
         now = time.monotonic()
         if now - self._last > NOTED:
             self.found.append((round(time.time() - (now - self._last), 3), round(now - self._last, 3)))
@@ -61,7 +61,7 @@ def serve(address: str) -> None:
 
 
 def take(stream: socket.socket, buffer: bytearray) -> int:
-    """Receive part of the stream. Return 0 if it was closed or reset."""
+    """Receive some bytes of the TCP stream. Return 0 if the stream was closed or reset."""
     try:
         return stream.recv_into(buffer)
     except OSError:
@@ -69,7 +69,7 @@ def take(stream: socket.socket, buffer: bytearray) -> int:
 
 
 def beat(address: str, seconds: float, mbits: float) -> None:
-    """Send datagrams and the stream for some seconds, and receive the echoes."""
+    """Send datagrams and a TCP stream for the given seconds, and receive the echoed datagrams."""
     chunk = bytes(int(mbits * 1e6 / 8 * BEAT))
     udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     udp.setblocking(False)
@@ -88,7 +88,7 @@ def beat(address: str, seconds: float, mbits: float) -> None:
 
 
 def connect(address: str) -> socket.socket:
-    """Connect to `serve`, which may be starting still."""
+    """Connect to the server that `serve` runs, retrying while it starts."""
     end = time.monotonic() + CONNECT_TIMEOUT
     while True:
         try:
@@ -103,7 +103,7 @@ def connect(address: str) -> socket.socket:
 
 
 def send(udp: socket.socket, datagram: bytes, target: tuple[str, int]) -> None:
-    """Send a datagram; one that the kernel refuses is lost like any other."""
+    """Send a datagram. If the kernel refuses it, it counts as lost."""
     try:
         udp.sendto(datagram, target)
     except OSError:
@@ -122,7 +122,7 @@ def push(stream: socket.socket, chunk: bytes) -> str:
 
 
 def listen(udp: socket.socket, silences: Silences) -> None:
-    """Receive an echo."""
+    """Receive one echoed datagram."""
     try:
         udp.recv(2048)
     except OSError:  # the peer's machine refused a datagram

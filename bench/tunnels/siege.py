@@ -65,7 +65,7 @@ class Siege:
 
     @asynccontextmanager
     async def attack(self, condition: str) -> AsyncIterator[None]:
-        """Send during the block: to the VPN for `flood`, to an unread port for `control`, and nothing for `quiet`."""
+        """Flood in the `with` block: the VPN port for `flood`, an unread port for `control`, nothing for `quiet`."""
         if condition == "quiet":
             yield
             return
@@ -86,7 +86,7 @@ class Siege:
         self.frames[condition] += told["sent"]
 
     async def age(self) -> float:
-        """Return the session's age, from the first agent's latest statistics. Raises LabError."""
+        """Return the VPN session's age, from the first agent's latest statistics. Raises LabError."""
         deadline = time.monotonic() + START_TIMEOUT
         while (age := self.member()["handshake"]) is None:
             if time.monotonic() > deadline:

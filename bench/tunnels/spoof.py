@@ -1,4 +1,4 @@
-"""The attacker of `./run bench flood`, run on its machine, and the target's socket for the control.
+"""Sends the flood of `./run bench flood`, and opens the unread socket that the control run floods.
 
     python spoof.py flood INTERFACE MAC ADDRESS PORT KEY SOURCES RATE     until SIGTERM; then prints what it has sent
     python spoof.py sink PORT                                             until SIGTERM
@@ -32,14 +32,14 @@ ENDS = {signal.SIGTERM}
 
 
 def initiation(key: bytes, number: int) -> bytes:
-    """Return an initiation with a valid mac1 for the node with this key (WireGuard paper, section 5.4.4)."""
+    """Return a WireGuard handshake initiation with a valid mac1 for this key (WireGuard paper, section 5.4.4)."""
     head = bytes([1, 0, 0, 0]) + struct.pack("<I", number) + hashlib.shake_128(struct.pack("<I", number)).digest(108)
     mac1 = hashlib.blake2s(head, key=hashlib.blake2s(b"mac1----" + key).digest(), digest_size=16).digest()
     return head + mac1 + bytes(16)
 
 
 def frame(payload: bytes, number: int, mac: bytes, target: tuple[str, int]) -> bytes:
-    """Return an Ethernet frame with the datagram, from the source of this number (RFC 791, RFC 768)."""
+    """Wrap a datagram in an Ethernet frame whose source address is chosen by number (RFC 791, RFC 768)."""
     udp = struct.pack("!4H", FIRST_PORT + number, target[1], 8 + len(payload), 0)  # 0: without a checksum
     start = struct.pack("!BBHHHBB", 0x45, 0, 28 + len(payload), 0, 0, 64, socket.IPPROTO_UDP)
     addresses = struct.pack("!I", SOURCE + number) + socket.inet_aton(target[0])
@@ -71,7 +71,7 @@ def flood(tap: socket.socket, frames: list[bytes], rate: int) -> None:
 
 
 def sink(port: int) -> None:
-    """Bind a port with the smallest buffer, and never read it."""
+    """Bind a UDP port with the smallest receive buffer, and never read from it."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)
         udp.bind(("0.0.0.0", port))

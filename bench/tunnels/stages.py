@@ -1,4 +1,4 @@
-"""Computes the time per stage from two readings of the probe (probe/sitecustomize.py). Pure."""
+"""Computes the time per packet-processing stage from two profiler readings (probe/sitecustomize.py). No I/O."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Stage:
 
 
 def between(before: Mapping[str, Any], after: Mapping[str, Any], units: float) -> dict[str, Stage]:
-    """Return each stage's cost per unit between two readings, without the probe's overhead."""
+    """Return each stage's cost per unit of traffic between two profiler readings, minus the profiler's overhead."""
     inside_cost, after_cost = after["own_cost"]
     found = {}
     for name in STAGES:

@@ -52,7 +52,7 @@ class Testbed:
 
     @property
     def hosts(self) -> tuple[str, str]:
-        """Their addresses on the cable."""
+        """The addresses of the two machines on the link between them."""
         return self.one.ipv4, self.two.ipv4
 
 
@@ -106,7 +106,7 @@ async def lose(bed: Testbed, percent: float) -> None:
 
 
 async def answers(bed: Testbed) -> int:
-    """Return how many handshakes were answered since `lose` was called last."""
+    """Return how many VPN handshakes were answered since the last call of `lose`."""
     shown = json.loads(await must_run(_in_hub(bed, "nft", "-j", "list", "counters", "table", "netdev", "testbed")))
     return next(int(each["counter"]["packets"]) for each in shown["nftables"] if "counter" in each)
 

@@ -1,4 +1,4 @@
-"""tinc 1.0 in router mode, over UDP."""
+"""Runs the tinc 1.0 VPN for the benchmarks, in router mode over UDP."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ip link set $INTERFACE up
 
 
 class Tinc(Tunnel):
-    """Ciphers as they are by default (AES-256-CBC, SHA-256), socket buffers of 1 MiB."""
+    """The tinc VPN with its default ciphers (AES-256-CBC, SHA-256) and socket buffers of 1 MiB."""
 
     name, interface = "tinc", "veth-tinc"
 

@@ -122,7 +122,7 @@ async def measure(name: str, bed: Testbed, tunnel: Tunnel, others: Sequence[Tunn
 
 
 def strays(name: str, before: dict[str, Traffic], after: dict[str, Traffic]) -> str | None:
-    """Return the VPN that carried part of another's traffic, or None. The bare link carries all traffic."""
+    """Return the VPN that wrongly carried some traffic of the tested VPN, or None. The bare link is ignored."""
     grown = {each: after[each].octets - before[each].octets for each in before}
     suspects = {each: octets for each, octets in grown.items() if each not in (name, "bare")}
     return next((each for each, octets in suspects.items() if octets > STRAY * grown[name]), None)
@@ -144,7 +144,7 @@ async def _iperf(bed: Testbed, tunnel: Tunnel, seconds: float, *options: str) ->
 
 
 async def _client(client: Machine, server: Process, patience: float, *words: str) -> Any:
-    """Run the client, retrying while the server starts."""
+    """Run a test's client program, retrying while its server starts."""
     deadline = time.monotonic() + 10.0
     while True:
         output = await client.run("iperf3", "--json", "--port", str(PORT), *words, check=False, timeout=patience)

@@ -32,7 +32,7 @@ class Traffic:
 
 
 class Tunnel(ABC):
-    """One VPN between both machines. `interface` is its device on either, `hosts` are its two addresses."""
+    """A VPN between the two test machines. `interface` is its device name, and `hosts` are its two addresses."""
 
     name: str
     interface: str
@@ -47,14 +47,14 @@ class Tunnel(ABC):
 
     @abstractmethod
     async def start(self, bed: Testbed) -> None:
-        """Configure and start it on both machines. Sets `hosts` and `daemons`. Raises LabError."""
+        """Configure and start the VPN on both machines, and set `hosts` and `daemons`. Raises LabError."""
 
     def ends(self, bed: Testbed) -> Testbed:
         """Return the machines or pods on which tests run."""
         return bed
 
     async def is_up(self, bed: Testbed) -> None:
-        """Wait until it carries a ping each way. Raises LabError."""
+        """Wait until a ping through the VPN succeeds in both directions. Raises LabError."""
         ends = self.ends(bed)
         for source, target in ((ends.one, self.hosts[1]), (ends.two, self.hosts[0])):
             deadline = time.monotonic() + TUNNEL_TIMEOUT
@@ -67,7 +67,7 @@ class Tunnel(ABC):
                     raise LabError(f"{self.name} did not answer a ping within {TUNNEL_TIMEOUT:g} s:\n{said}")
 
     async def traffic(self, bed: Testbed) -> Traffic:
-        """Return the counters now."""
+        """Return the current byte counters and CPU time of this VPN."""
         shown = await bed.one.run("ip", "-json", "-statistics", "link", "show", "dev", self.interface)
         counts = json.loads(shown.stdout)[0]["stats64"]
         cpu = sum([cpu_of_tree(await daemon.pid()) for daemon in self.daemons])
@@ -75,7 +75,7 @@ class Tunnel(ABC):
 
 
 class Bare(Tunnel):
-    """No VPN at all."""
+    """The bare link without a VPN, used as the baseline."""
 
     name, interface = "bare", CABLE
 
@@ -110,7 +110,7 @@ class Ours(Tunnel):
         self.hosts = one, two
 
     def agent(self, machine: Machine) -> Agent:
-        """Return the agent of a machine, not started yet."""
+        """Return the Kairos agent for a machine, without starting it."""
         return Agent(machine)
 
 
@@ -123,12 +123,12 @@ async def data_plane(agent: Process) -> int:
 
 
 def address_of(machine: Machine, prefix: str) -> str:
-    """Return the address of a machine in a VPN whose first three numbers are `prefix`."""
+    """Return a machine's VPN address. `prefix` is the first three octets of the address."""
     return f"{prefix}.{machine.link.host}"
 
 
 def write_secret(machine: Machine, inside: str, text: str) -> str:
-    """Write a file of a machine, readable by its root only; return its path inside."""
+    """Write a file that only root can read on a machine, and return its path on that machine."""
     path = machine.path(inside)
     path.parent.mkdir(parents=True, exist_ok=True)
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
@@ -159,7 +159,7 @@ def cpu_of_tree(pid: int) -> float:
 
 
 def cpu_seconds(pid: int) -> float:
-    """Return user and system time, of waited-for children too (proc(5), stat: utime to cstime, in ticks)."""
+    """Return the CPU time of a process and its reaped children (proc(5), stat: utime to cstime, in ticks)."""
     with suppress(OSError):
         return sum(map(int, _stat(pid)[11:15])) / os.sysconf("SC_CLK_TCK")
     return 0.0

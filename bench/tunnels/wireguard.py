@@ -1,4 +1,4 @@
-"""wireguard-go, the userspace WireGuard of the Debian package of this name."""
+"""Runs wireguard-go, Debian's userspace WireGuard, for the benchmarks."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ AllowedIPs = {address}/32
 
 
 class WireguardGo(Tunnel):
-    """One tunnel with two configured peers, MTU 1420 as wg-quick sets it."""
+    """A wireguard-go tunnel between two peers, with the MTU of 1420 that wg-quick sets."""
 
     name, interface = "wireguard-go", "veth-wg"
 

@@ -75,7 +75,7 @@ class Network:
 
 
 class Observed(Protocol):
-    """An agent with a status."""
+    """Any agent whose status can be requested."""
 
     @property
     def name(self) -> str: ...
@@ -84,7 +84,7 @@ class Observed(Protocol):
 
 
 def fork_server() -> ForkServer:
-    """Return a server that forks `kairos` processes on machines, which saves each one a second of imports.
+    """Return a server that starts `kairos` processes by forking, which saves each process a second of imports.
 
     If `install_engine` would install the fake k3s, the server forks its commands too.
     """
@@ -110,7 +110,7 @@ def preload() -> None:
 
 
 def install_engine(lab: Lab, *, flannel: bool = False) -> str:
-    """Provide a `k3s` on the machines: the real one if it is on the PATH, else the fake. Return which one.
+    """Install `k3s` on the machines: the real one if it is on the PATH, else the fake. Return which was used.
 
     With `flannel`, the fake creates the pod network like the real k3s.
     """
@@ -158,7 +158,7 @@ class Agent:
 async def launch(
     machines: Sequence[Machine], network: Network, *, sections: Mapping[str, Any] | None = None, **p2p: Any
 ) -> list[Agent]:
-    """Configure and start agents on all machines at the same time; see `Network.cloud_config` for the rest."""
+    """Configure and start agents on all machines concurrently. `Network.cloud_config` explains the settings."""
     agents = [Agent(machine) for machine in machines]
     for agent in agents:
         agent.configure(network.cloud_config(sections=sections, **p2p))

@@ -1,4 +1,4 @@
-"""A fake `Control`, for tests of clients of the API without a node."""
+"""A fake of the agent's `Control` interface, for testing API clients without a real node."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kairos_core.model import Finding, PeerId, Role, Severity
 
 
 def fake_machine(number: int, role: Role | None = Role.WORKER, *, name: str = "", alive: bool = True) -> MachineStatus:
-    """Return machine `number` (1 to 250): its peer id and addresses follow from the number."""
+    """Return a fake machine whose peer id and addresses are derived from `number` (1 to 250)."""
     return MachineStatus(
         peer=PeerId(bytes([number]) * 32),
         name=name or f"node-{number}",
@@ -73,27 +73,27 @@ class FakeControl(Control):
         return len(self._watchers)
 
     def change(self, **fields: Any) -> None:
-        """Replace fields of the status."""
+        """Replace the given fields of the fake node's status."""
         self.node = replace(self.node, **fields)
 
     def status(self) -> NodeStatus:
-        """Return `node`."""
+        """Return the status stored in the attribute `node`."""
         return self.node
 
     def ledger(self, bucket: str | None = None) -> Mapping[str, Mapping[str, Any]]:
-        """Return `buckets`, or the one named."""
+        """Return the ledger stored in the attribute `buckets`, or only the named bucket."""
         if bucket is None:
             return self.buckets
         return {bucket: self.buckets[bucket]} if bucket in self.buckets else {}
 
     async def put(self, bucket: str, key: str, value: Any) -> None:
-        """Write, or raise `refusal`."""
+        """Write a ledger entry, or raise the error in `refusal` if one is set."""
         self._check()
         self.buckets.setdefault(bucket, {})[key] = value
         self._notify(bucket, key, value)
 
     async def delete(self, bucket: str, key: str) -> None:
-        """Delete, or raise `refusal`."""
+        """Delete a ledger entry, or raise the error in `refusal` if one is set."""
         self._check()
         entries = self.buckets.get(bucket, {})
         entries.pop(key, None)
@@ -112,64 +112,64 @@ class FakeControl(Control):
             self._watchers.discard(queue)
 
     async def set_role(self, peer: PeerId, role: Role | None) -> None:
-        """Record the role in `roles`, or raise `refusal`."""
+        """Record the role in `roles`, or raise the error in `refusal` if one is set."""
         self._check()
         self.roles[peer] = role
 
     async def new_generation(self, *, force: bool = False) -> int:
-        """Increment the generation, or raise `refusal` unless forced."""
+        """Increment the cluster generation. Unless forced, raise the error in `refusal` if one is set."""
         if not force:
             self._check()
         self.change(generation=self.node.generation + 1)
         return self.node.generation
 
     async def adopt(self, cluster_id: str) -> None:
-        """Record the cluster in `adopted`, or raise `refusal`."""
+        """Record the cluster in `adopted`, or raise the error in `refusal` if one is set."""
         self._check()
         self.adopted.append(cluster_id)
 
     async def leave(self, *, at_once: bool = False) -> None:
-        """Record `at_once` in `left` and set the phase to "left", or raise `refusal`."""
+        """Record `at_once` in `left` and set the phase to "left". Raise the error in `refusal` if one is set."""
         self._check()
         self.left.append(at_once)
         self.change(phase="left")
 
     def doctor(self) -> tuple[Finding, ...]:
-        """Return `findings`."""
+        """Return the doctor findings stored in the attribute `findings`."""
         return self.findings
 
     def network(self, name: str) -> Mapping[str, Any]:
-        """Return the state of the network in `states`. Raises ControlError when there is none."""
+        """Return a network plugin's state from the attribute `states`. Raises ControlError if it has none."""
         if name not in self.states:
             raise ControlError(f"this node has no network {name!r}")
         return self.states[name]
 
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Record the request in `orders` and return `answer`, or raise `refusal`."""
+        """Record a network plugin request in `orders` and return `answer`, or raise `refusal` if it is set."""
         self._check()
         self.orders.append((network, dict(order)))
         return self.answer
 
     def kubeconfig(self) -> str:
-        """Return `config`. Raises ControlError while it is None."""
+        """Return the kubeconfig stored in the attribute `config`. Raises ControlError if it is None."""
         if self.config is None:
             raise ControlError("there is no kubeconfig: no master is ready yet. `kairos status` shows the progress.")
         return self.config
 
     def direct_kubeconfig(self) -> str:
-        """Return `direct_config`, or `config` while that is None."""
+        """Return the kubeconfig stored in `direct_config`, or the one in `config` if that is None."""
         return self.direct_config or self.kubeconfig()
 
     def traffic(self) -> Traffic | None:
-        """Return `carried`."""
+        """Return the attribute `carried` as the node's total traffic."""
         return self.carried
 
     def traffic_by_peer(self) -> Mapping[PeerId, Traffic] | None:
-        """Return `carried` for the second machine."""
+        """Return the attribute `carried` as the traffic with the second machine."""
         return {self.node.machines[1].peer: self.carried} if self.carried else None
 
     def traffic_by_lane(self) -> Mapping[str, Traffic] | None:
-        """Return `carried` for datagrams."""
+        """Return the attribute `carried` as the datagram traffic."""
         return {"datagrams": self.carried} if self.carried else None
 
     def _check(self) -> None:

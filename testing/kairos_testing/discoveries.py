@@ -69,7 +69,7 @@ class FakeDiscoveryHost(DiscoveryHost):
         accept: Iterable[int] | None = None,
         wire: Wire | None = None,
     ) -> None:
-        """Announce the name of `epoch`, and accept those of `accept` (default: the epoch and its neighbours).
+        """Announce the rendezvous name of `epoch`, and accept the epochs in `accept` (default: it and adjacent).
 
         With a `wire`, the host provides a shared socket at `HOST` and its port.
         """
@@ -83,7 +83,7 @@ class FakeDiscoveryHost(DiscoveryHost):
         self.turn(epoch, accept)
 
     def turn(self, epoch: int, accept: Iterable[int] | None = None) -> None:
-        """Switch to an epoch, as a real node does when its clock advances."""
+        """Switch to another key rotation period (epoch), as a real node does when its clock advances."""
         accepted = (epoch - 1, epoch, epoch + 1) if accept is None else tuple(accept)
         self._names = RendezvousNames(
             announce=(rendezvous_name(self.network, epoch),),
@@ -135,7 +135,7 @@ class FakeDiscoveryHost(DiscoveryHost):
 
 
 async def check_discovery(make: Callable[[], Discovery], *, within: float = 10.0, wire: Wire | None = None) -> None:
-    """Check that the discovery that `make` returns fulfils the `Discovery` contract. Raises AssertionError.
+    """Check that the discovery plugin from `make` implements the `Discovery` contract. Raises AssertionError.
 
     `make` is called for each of seven nodes in this process. Nodes must find those of their own network and no others,
     and announce new names. Cancellation must withdraw the announcement and leave no task running. `within` is the

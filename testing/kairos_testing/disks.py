@@ -80,7 +80,7 @@ def check_second_agent_is_refused(make: Make, directory: Path) -> None:
 
 
 def check_full_disk(make: Make, disk: Path, least: int = 5) -> None:
-    """On a small, empty disk, check that filling it loses no acknowledged batch, and that saving recovers.
+    """Check that a store loses no acknowledged write when its small disk fills up, and can save again later.
 
     The disk must hold more than `least` batches of 500 bytes. Raises AssertionError.
     """

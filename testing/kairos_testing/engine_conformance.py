@@ -56,7 +56,7 @@ async def check_engine_on_machine(
 
 @dataclass(frozen=True, slots=True)
 class Conformance:
-    """Checks of a running first master. `make` returns a new engine object, as in a restarted agent."""
+    """Conformance checks for a running first master. `make` returns a new engine object, like an agent restart."""
 
     make: Callable[[], Engine]
     plan: NodePlan
@@ -128,7 +128,7 @@ class Conformance:
             assert is_down, f"a master that lost its data must fail or rejoin, not be {status.state} (rejoin={rejoin})"
 
     async def _until(self, engine: Engine, holds: Callable[[EngineStatus], bool]) -> EngineStatus:
-        """Return the first status for which a condition holds, or the last one when the time is up."""
+        """Poll the engine's status until a condition holds or time is up, and return the last status."""
         deadline = time.monotonic() + self.patience
         while not holds(status := await engine.status()) and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(POLL)

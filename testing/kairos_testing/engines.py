@@ -98,7 +98,7 @@ async def _check_restarted_agent(engine: Engine, plan: NodePlan, first: EngineSt
 
 
 async def _check_service(engine: Engine, plan: NodePlan, first: EngineStatus) -> None:
-    """Check the service of an engine object that has applied no plan, as in a CLI command."""
+    """Check that an engine object that has applied no plan, as in a CLI command, can control the service."""
     service = await engine.service()
     if service is None:
         return
@@ -186,7 +186,7 @@ class FakeService(EngineService):
 
 
 class FakeEngine(Engine):
-    """An engine without processes. It is ready at the `delay`-th status call, and fails with a wrong join token.
+    """A fake engine without processes. It is ready after `delay` status calls, and fails with a wrong join token.
 
     Give the engines of one cluster the same `FakeCluster`. `plans` records each changed plan, and `removals` counts the
     calls of `remove`.

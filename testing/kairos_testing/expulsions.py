@@ -1,4 +1,4 @@
-"""For authors of engines: checks that a master drains and removes nodes. They use the machines of `machines`."""
+"""For authors of engines: checks that a master drains and removes nodes. They use `kairos_testing.machines`."""
 
 from __future__ import annotations
 

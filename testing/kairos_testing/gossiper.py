@@ -83,7 +83,7 @@ def make_transport(module: str, host: str, port: int) -> Transport:
 
 
 class Gossiper:
-    """One node's gossip, driven by lines of JSON."""
+    """Runs the gossip of one node, controlled by commands that arrive as JSON lines."""
 
     def __init__(self, wish: dict[str, Any]) -> None:
         keyring = Keyring(parse_token(wish["token"]))

@@ -32,7 +32,7 @@ class FakeJobHost(JobHost):
         self._changed = asyncio.Event()
 
     def wake(self) -> None:
-        """Make `changes` yield."""
+        """Notify the job of a change, so that its `changes` iterator yields."""
         self._changed.set()
         self._changed = asyncio.Event()
 

@@ -39,7 +39,7 @@ Content: TypeAlias = dict[tuple[str, str], bytes]
 
 
 def check_survives_kills(factory: str, directory: Path, kills: int = 200, seed: int | None = None) -> int:
-    """Kill a writer `kills` times at random, and load the store each time. Return the number of batches saved.
+    """Kill a writing process `kills` times, and check the store after each. Return the number of saved batches.
 
     `factory` names the store like an entry point (`package.module:Class`). It is called with `directory`, which starts
     empty. After each kill, the store must hold exactly the acknowledged batches, optionally plus the whole batch in
@@ -62,7 +62,7 @@ def check_survives_kills(factory: str, directory: Path, kills: int = 200, seed: 
 
 
 def batch_of(number: int) -> StoreBatch:
-    """Return batch N: some entries new, some changed, some deleted, with sizes as in a ledger."""
+    """Return write batch number N, which adds, changes and deletes entries of realistic sizes."""
     draw = random.Random(number)
     places = draw.sample([(f"bucket {key % 3}", str(key)) for key in range(KEYS)], 8)
     put = places[: draw.randint(1, 6)]
@@ -80,7 +80,7 @@ def _apply(batch: StoreBatch, content: Content) -> None:
 
 
 def _settle(found: list[bytes], expected: Content, following: int, where: str) -> int:
-    """Check the content. Return 1 if the batch in progress was saved completely, else 0."""
+    """Check the store's content after a kill. Return 1 if the interrupted batch was saved completely, else 0."""
     if sorted(found) == sorted(expected.values()):
         return 0
     acknowledged = set(expected.values())
@@ -143,7 +143,7 @@ def _writer_process(factory: str, directory: Path) -> Iterator[Callable[[int, in
 
 
 def _fork_writers(factory: Callable[..., LedgerStore], directory: Path) -> None:
-    """Fork a writer for each number that is read, and kill it at the next line, or at the end of the input."""
+    """Fork a writer for each number on the input, and kill that writer when the next line or EOF arrives."""
     for first in sys.stdin:
         pid = os.fork()
         if not pid:

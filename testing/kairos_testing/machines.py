@@ -57,7 +57,7 @@ class EngineMachine(ABC):
 
     @abstractmethod
     def plan(self, role: Role, join: Join | None = None) -> NodePlan:
-        """Return the plan for this machine in a role; with `join` it joins, without it initialises a cluster."""
+        """Return this machine's plan for a role. The plan joins a cluster if `join` is given, else creates one."""
 
     def join(self, status: EngineStatus) -> Join:
         """Return the URL and token for joining this ready master."""
@@ -99,7 +99,7 @@ async def knows(engine: Engine, *names: str) -> None:
 
 
 async def _watched(engine: Engine, holds: Callable[[EngineStatus], bool]) -> tuple[EngineStatus, bool]:
-    """Poll an engine until a condition holds or time is up; return its last status, and whether the condition holds."""
+    """Poll an engine until a condition holds or time is up. Return its last status and whether the condition held."""
     end = time.monotonic() + STATE_TIMEOUT
     while True:
         asked = time.monotonic()
@@ -173,7 +173,7 @@ async def formed(make: Callable[[str], M]) -> tuple[tuple[M, M, M], tuple[Engine
 
 
 def check_secrets(machine: EngineMachine, *secrets: str, service: str = "") -> set[str]:
-    """Check that only the owner can read secrets and private keys; return the files that hold any.
+    """Check that files with secrets or private keys are readable only by the file owner. Return those files.
 
     No argument may hold a secret, since every user of a machine can read arguments.
     """
@@ -209,7 +209,7 @@ async def check_adoption(machine: EngineMachine) -> None:
 
 
 async def check_crash_recovery(machine: EngineMachine) -> None:
-    """Check that a killed Kubernetes is reported, and returns as the same cluster."""
+    """Check that the engine reports a killed Kubernetes, and that the same cluster comes back afterwards."""
     engine, join = await begun(machine, role=Role.MASTER)
     pid = machine.pid()
     os.kill(pid, signal.SIGKILL)
@@ -220,7 +220,7 @@ async def check_crash_recovery(machine: EngineMachine) -> None:
 
 
 async def check_kubeconfig(machine: EngineMachine) -> None:
-    """Check that a master's kubeconfig is self-contained and names the endpoint, or the master if there is none."""
+    """Check that a master's kubeconfig is self-contained and points to the cluster endpoint, or else the master."""
     engine, plan = machine.engine(), machine.plan(Role.MASTER)
     for endpoint in (None, "localhost"):
         await engine.apply(replace(plan, attachment=Attachment(node_ip=machine.address, endpoint=endpoint)))

@@ -50,7 +50,7 @@ class MemoryNetwork:
         return None if self.is_cut(source, destination) else self._nodes.get(destination)
 
     def is_lucky(self) -> bool:
-        """Return True if the next datagram is not lost."""
+        """Decide at random whether the next datagram arrives. Return False if it is lost."""
         return self._rng.random() >= self.loss
 
     def latency(self) -> float:

@@ -1,4 +1,4 @@
-"""Pings between all machines of a lab: the time of each pair's first answer, and the round trips."""
+"""Pings between all machines of a lab, and measures each pair's time to first answer and round-trip time."""
 
 from __future__ import annotations
 
@@ -65,14 +65,14 @@ async def reach(addresses: Mapping[Machine, str], timeout: float) -> None:
 
 
 async def ping(source: Machine, address: str, wait: float = 1.0) -> float | None:
-    """Send one echo request and return its round trip in milliseconds, None without an answer."""
+    """Send one ping, and return its round-trip time in milliseconds, or None if there is no answer."""
     output = await source.run("ping", "-n", "-c1", f"-W{wait:g}", address, check=False)
     found = re.search(r"time[=<]([\d.]+) ms", output.stdout)
     return float(found[1]) if found and output.code == 0 else None
 
 
 async def matrix(addresses: Mapping[Machine, str]) -> dict[Pair, float | None]:
-    """Ping every ordered pair once: its round trip in milliseconds, or None."""
+    """Ping between every ordered pair of machines once. Return each round-trip time in milliseconds, or None."""
     turns = asyncio.Semaphore(CONCURRENCY)
 
     async def one(pair: Pair) -> tuple[Pair, float | None]:
@@ -83,6 +83,6 @@ async def matrix(addresses: Mapping[Machine, str]) -> dict[Pair, float | None]:
 
 
 def median_ms(results: Mapping[Pair, float | None]) -> float | None:
-    """Return the median round trip of the pings that came back, None when none did."""
+    """Return the median round-trip time of the answered pings, or None if no ping was answered."""
     times = [result for result in results.values() if result is not None]
     return round(median(times), 3) if times else None

@@ -20,7 +20,7 @@ from kairos_core.model import Address, Attachment, PeerId
 
 
 class SharedLedger:
-    """The state that the hosts of one network share: topics, leases and addresses. Changes are visible immediately."""
+    """An in-memory ledger with the topics, leases and addresses of fake nodes. Changes are visible immediately."""
 
     def __init__(self, token: str = "a token for tests") -> None:
         self.topics: dict[str, dict[PeerId, Mapping[str, Any]]] = {}
@@ -30,7 +30,7 @@ class SharedLedger:
         self._waiting: set[asyncio.Event] = set()
 
     def host(self, number: int, address: Address | None = None, directory: Path | None = None) -> FakeNetworkHost:
-        """Return the host of the node with this number (0 to 255); others reach it at the address."""
+        """Return the fake host of node `number` (0 to 255). Other nodes reach that node at the given address."""
         identity = Identity(bytes([number]) * 32)
         self.link(PeerLink(identity.peer_id, address, alive=True))
         return FakeNetworkHost(self, identity, directory or Path(tempfile.gettempdir()))
@@ -41,7 +41,7 @@ class SharedLedger:
         self.notify()
 
     def write(self, topic: str, author: PeerId, value: Mapping[str, Any] | None) -> None:
-        """Write an entry in the name of an author; a test may write any value for any node."""
+        """Write a ledger entry as the given author. A test may write any value for any node."""
         entries = self.topics.setdefault(topic, {})
         if value is None:
             entries.pop(author, None)
@@ -77,7 +77,7 @@ class SharedLedger:
 
 
 class FakeNetworkHost(NetworkHost):
-    """One node of a SharedLedger. `drops` counts what the network refused."""
+    """A fake node for a network plugin, backed by a SharedLedger. `drops` counts what the plugin rejected."""
 
     def __init__(self, ledger: SharedLedger, identity: Identity, directory: Path) -> None:
         self.ledger = ledger
@@ -131,7 +131,7 @@ class FakeNetworkHost(NetworkHost):
 
 
 async def check_network(make: Callable[[], Network]) -> None:
-    """Check that a network attaches, returns a valid Attachment, cleans up, and can attach again.
+    """Check that a network plugin attaches, returns a valid Attachment, cleans up, and can attach again.
 
     Creates real interfaces, so it needs the same privileges as the network. Raises AssertionError.
     """
@@ -165,7 +165,7 @@ def _check_attachment(attachment: Attachment) -> None:
 
 
 def _check_secrets(host: FakeNetworkHost) -> None:
-    """Check that no published entry holds a key derived from our private key: every member can read them."""
+    """Check that no ledger entry holds a key derived from the node's private key, since all members can read it."""
     published = repr(host.ledger.topics)
     for purpose in ("vpn", "sealing"):
         private = host.identity.exchange_key(purpose).private_bytes_raw()

@@ -34,7 +34,7 @@ NETWORKS: Mapping[str, Attachment] = {
 
 
 def plan_of(role: Role, place: Attachment, join: Join | None = None, datastore: SecretStr | None = None) -> NodePlan:
-    """Return a plan for the node edge-7. It joins with `join`, and otherwise has the cluster token."""
+    """Return a plan for a node named edge-7. The plan joins with `join` if given, else has the cluster token."""
     return NodePlan(
         role,
         "edge-7",
@@ -48,7 +48,7 @@ def plan_of(role: Role, place: Attachment, join: Join | None = None, datastore: 
 
 
 def plans(networks: Mapping[str, Attachment], join: Join, datastore: SecretStr) -> Iterator[tuple[str, NodePlan]]:
-    """Yield a name and a plan for each role that runs Kubernetes in each network, without and with a database."""
+    """Yield a name and a plan for each combination of Kubernetes role, network kind and optional database."""
     for role in (Role.MASTER, Role.CLUSTER_INIT, Role.HA, Role.WORKER):
         joined = join if role in (Role.HA, Role.WORKER) else None
         for network, place in networks.items():
@@ -58,7 +58,7 @@ def plans(networks: Mapping[str, Attachment], join: Join, datastore: SecretStr) 
 
 
 def plans_of_master(block: str, join: Join, datastore: SecretStr) -> Iterator[tuple[str, NodePlan]]:
-    """Yield the plans for testing a setting of a master's block: two for masters, and one for a worker."""
+    """Yield three plans for testing a setting in the master section: two for masters and one for a worker."""
     vpn = NETWORKS["vpn"]
     yield f"master/ha vpn {block}", plan_of(Role.HA, vpn, join)
     yield f"master vpn external_db {block}", plan_of(Role.MASTER, vpn, datastore=datastore)
@@ -66,7 +66,7 @@ def plans_of_master(block: str, join: Join, datastore: SecretStr) -> Iterator[tu
 
 
 def plans_of_worker(block: str, join: Join) -> Iterator[tuple[str, NodePlan]]:
-    """Yield the plans for testing a setting of a worker's block: one for a worker, and one for a master."""
+    """Yield two plans for testing a setting in the worker section: one for a worker and one for a master."""
     vpn = NETWORKS["vpn"]
     yield f"worker vpn {block}", plan_of(Role.WORKER, vpn, join)
     yield f"master vpn {block}", plan_of(Role.MASTER, vpn)
@@ -92,7 +92,7 @@ L = TypeVar("L", bound=Launch)
 
 
 def described(launch: Launch, *others: str) -> str:
-    """Format a launch as text, with extra engine-specific lines. It includes the secrets, which are fake."""
+    """Format how an engine starts Kubernetes as text, plus engine-specific lines. The fake secrets are included."""
     lines = [f"{launch.service}: {' '.join(launch.arguments)}"]
     lines += [f"{name}={secret.get_secret_value()}" for name, secret in launch.environment.items()]
     lines += others
@@ -101,7 +101,7 @@ def described(launch: Launch, *others: str) -> str:
 
 
 def table(cases: Mapping[str, Iterable[Any]], launch_of: Callable[..., L], describe: Callable[[L], str]) -> str:
-    """Format the launch or the error of each case as text. A case is the arguments for `launch_of`."""
+    """Call `launch_of` with the arguments of each case, and format the results or errors as text."""
     parts = []
     for name, given in cases.items():
         try:
@@ -113,6 +113,6 @@ def table(cases: Mapping[str, Iterable[Any]], launch_of: Callable[..., L], descr
 
 
 def check_hidden(launch: Launch, secrets: Iterable[str]) -> None:
-    """Check that a launch has no secret in its arguments, which all users can read, nor in its repr."""
+    """Check that no secret is in a `Launch`'s repr or in its command-line arguments, which all users can read."""
     for shown in (" ".join(launch.arguments), repr(launch)):
         assert not [secret for secret in secrets if secret in shown], "arguments and a repr must show no secret"

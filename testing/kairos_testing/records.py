@@ -23,7 +23,7 @@ from kairos_core.service.installed_files import Disk
 
 @dataclass(frozen=True, slots=True)
 class LeftoverMachine:
-    """A machine with only leftover service files. `make` returns an engine for a root and a supervisor."""
+    """A test machine with service files but no process. `make` creates an engine for a root and a supervisor."""
 
     make: Callable[..., Engine]
     home: Home
@@ -34,7 +34,7 @@ class LeftoverMachine:
         return self.make(root=self.root, supervisor=ChildProcess(self.home, self.root))
 
     def leave(self, service: Service, log: str, **record: Any) -> None:
-        """Write the remains of a crashed service: its files, its log, and a record with these fields."""
+        """Write what a crashed service leaves behind: its files, its log, and a state file with these fields."""
         disk = Disk(self.home, self.root)
         disk.converge(ChildProcess(self.home, self.root).files(service, "/usr/local/bin/program"))
         disk.remember(service=service.name, **record)
@@ -50,7 +50,7 @@ class LeftoverMachine:
 
 
 async def check_no_service(left: LeftoverMachine) -> None:
-    """Check that an engine has no service where no plan was applied."""
+    """Check that an engine reports no service on a machine where no plan was ever applied."""
     assert await left.engine().service() is None, "before apply() there must be no service"
 
 

@@ -1,4 +1,4 @@
-"""A server of k3s releases on 127.0.0.1, with faults that a test can switch on."""
+"""A fake download server for k3s releases on 127.0.0.1, with faults that a test can switch on."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ class _ReleaseHandler(BaseHTTPRequestHandler):
 
 @contextmanager
 def served(certificate: Path | None = None) -> Iterator[Releases]:
-    """Serve releases at `url` in a thread. With `certificate`, a file that also holds the key, use TLS."""
+    """Serve releases at `url` from a thread. Use TLS if `certificate`, a file with certificate and key, is given."""
     releases = Releases()
     handler = type("Handler", (_ReleaseHandler,), {"releases": releases})
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)

@@ -31,7 +31,7 @@ class Answer:
 
     @property
     def code(self) -> str:
-        """The code of a typed error."""
+        """The error code in the body of an error response."""
         return str(self.json["error"]["code"])
 
 
@@ -83,7 +83,7 @@ class ServedNode:
             )
 
     def get(self, path: str) -> Any:
-        """Return the JSON at a path; fails unless the status is 200."""
+        """Send a GET request for a path and return the JSON body. Fails unless the status is 200."""
         answer = self.ask("GET", path)
         assert answer.status == 200, answer.body
         return answer.json

@@ -13,7 +13,7 @@ from kairos_core.interfaces import LedgerStore, StoreBatch
 
 
 class MemoryStore(LedgerStore):
-    """Keeps the ledger in the dict `disk`: give the same dict to the next store to simulate a restart."""
+    """An in-memory ledger store. To simulate a restart, create a new store with the same `disk` dict."""
 
     def __init__(self, disk: dict[tuple[str, str], bytes] | None = None) -> None:
         self._disk = {} if disk is None else disk
@@ -50,7 +50,7 @@ def check_ledger_store(make: Callable[[], LedgerStore]) -> None:
 
 
 def _saved(make: Callable[[], LedgerStore], *batches: StoreBatch) -> list[bytes]:
-    """Save batches, close, and return the entries that a new store loads."""
+    """Save the batches and close the store. Return the entries that a newly opened store loads."""
     store = make()
     try:
         for batch in batches:

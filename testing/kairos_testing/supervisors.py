@@ -7,7 +7,7 @@ from kairos_core.service.supervisor import Supervisor
 
 
 class FakeSupervisor(Supervisor):
-    """Records start, restart and stop calls. Set `runs` for the service's state, and `words` for its log.
+    """A fake init system that records its calls. Set `runs` to the service's state, and `words` to its log.
 
     A service has one file, `/etc/units/NAME`, with its command.
     """
@@ -17,7 +17,7 @@ class FakeSupervisor(Supervisor):
         self._orders: list[str] = []
 
     def orders(self) -> list[str]:
-        """Return and clear the recorded calls, like `restart NAME`."""
+        """Return the recorded calls as strings such as `restart NAME`, and clear the list."""
         orders, self._orders = self._orders, []
         return orders
 

@@ -63,7 +63,7 @@ class SwarmNode:
         return UNIX_START + self.swarm.now + self.skew
 
     def write(self, bucket: str, key: str, value: Any) -> bytes:
-        """Write an entry; return its id."""
+        """Write a ledger entry on this node, and return the entry's id."""
         entry = draft(self.peer, bucket, key, value)
         change = self.gossip.write(entry, self.swarm.now, self.unix_now())
         self.flush()
@@ -129,7 +129,7 @@ class Swarm:
         heapq.heappush(self._queue, (max(when, self.now), next(self._order), action))
 
     def run(self, seconds: float, until: Callable[[], bool] = lambda: False, step: float = 0.05) -> bool:
-        """Advance time; return whether a condition, checked every `step` seconds, ended the run early."""
+        """Advance virtual time. Return True if the condition, checked every `step` seconds, ended the run early."""
         end = self.now + seconds
         while self.now < end:
             if until():
@@ -144,7 +144,7 @@ class Swarm:
         self.now = end
 
     def part(self, *sides: Iterable[SwarmNode]) -> None:
-        """Partition the network: nodes reach only those on their side. `part()` connects all again."""
+        """Partition the network into the given sides. A call without arguments heals the partition."""
         self.side = {node.address: number for number, side in enumerate(sides, 1) for node in side}
 
     def up(self) -> list[SwarmNode]:
@@ -171,7 +171,7 @@ class Swarm:
         self.at(self.now + self.random.uniform(*self.latency), lambda: receiver.receive(datagram, sender.address))
 
     def stream(self, caller: SwarmNode, wanted: SyncWanted) -> None:
-        """Run one session after two round trips."""
+        """Run a ledger sync session between two nodes, after a connection delay of two round trips."""
         self.at(self.now + 4 * self.random.uniform(*self.latency), lambda: self._session(caller, wanted))
 
     def meet(self, one: SwarmNode, other: SwarmNode) -> None:

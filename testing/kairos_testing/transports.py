@@ -69,7 +69,7 @@ class RecordingHost(TransportHost):
         self._drop_came.set()
 
     async def saw_drop(self, *any_of: str) -> str:
-        """Wait for a drop with one of these reasons, or any reason if none is given, and return the reason."""
+        """Wait until the transport reports a drop with one of these reasons (default: any). Return the reason."""
         async with asyncio.timeout(CHECK_TIMEOUT):
             while True:
                 for name in any_of or tuple(self.drops):
@@ -94,14 +94,14 @@ class Running:
 
 
 async def within(awaitable: Awaitable[T], seconds: float = CHECK_TIMEOUT) -> T:
-    """Await a result, for `seconds` at most. Raises TimeoutError."""
+    """Await a result for at most `seconds`. Raises TimeoutError."""
     async with asyncio.timeout(seconds):
         return await awaitable
 
 
 @asynccontextmanager
 async def running(make: MakeTransport, *hosts: RecordingHost) -> AsyncIterator[list[Running]]:
-    """Start one transport for each host, and close them."""
+    """Start one transport for each host, and close them all when the context exits."""
     started: list[Running] = []
     try:
         for host in hosts:
@@ -124,7 +124,7 @@ async def refused(awaitable: Awaitable[object]) -> TransportError:
 
 
 async def check_messages_arrive_whole_and_in_order(make: MakeTransport) -> None:
-    """Messages of all sizes, including empty ones, pass in both directions concurrently."""
+    """Check that messages of all sizes, including empty ones, pass in both directions concurrently."""
     sizes = [0, 1, 5, 1000, 1 << 16, 70_001, *range(1, 200, 7)]
     messages = [random.Random(size).randbytes(size) for size in sizes]
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
@@ -145,7 +145,7 @@ async def check_messages_arrive_whole_and_in_order(make: MakeTransport) -> None:
 
 
 async def check_the_largest_message_arrives_and_a_larger_is_refused(make: MakeTransport) -> None:
-    """`MAX_MESSAGE` bytes pass. One more raises ValueError in the sender, and the stream stays usable."""
+    """Check that a message of `MAX_MESSAGE` bytes arrives. A larger one must raise ValueError and keep the stream."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         near, far = await left.open_stream(right)
         try:
@@ -187,7 +187,7 @@ async def check_a_cancelled_receive_loses_nothing(make: MakeTransport) -> None:
 
 
 async def check_a_sender_waits_for_its_reader(make: MakeTransport) -> None:
-    """A peer that does not read blocks the sender before 64 MiB are queued."""
+    """Check that a sender blocks before 64 MiB are queued if its peer does not read."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         near, far = await left.open_stream(right)
         sent = 0
@@ -212,7 +212,7 @@ async def check_each_side_knows_the_other(make: MakeTransport) -> None:
 
 
 async def check_a_non_member_is_refused(make: MakeTransport) -> None:
-    """A node with another token gets no stream, in either direction, and the called node counts the drop."""
+    """Check that a node with another token can neither open nor accept a stream, and that the refusal is counted."""
     member, non_member = RecordingHost("member"), RecordingHost("non-member", token_for_test("theirs"))
     async with running(make, member, non_member) as (inside, outside):
         await refused(outside.transport.connect(inside.address))
@@ -224,7 +224,7 @@ async def check_a_non_member_is_refused(make: MakeTransport) -> None:
 
 
 async def check_clocks_may_differ(make: MakeTransport) -> None:
-    """Nodes connect if their clocks differ by an epoch, and with the join key if they differ by more."""
+    """Check that nodes connect if their clocks differ by one key epoch, or by more when they use the join key."""
     for wrong in (3600.0, -3600.0, 36_000.0, -NOON):
         right_host = RecordingHost("right", unix_now=NOON + wrong)
         async with running(make, RecordingHost("left"), right_host) as (left, right):
@@ -243,7 +243,7 @@ async def check_a_stream_to_oneself_is_refused(make: MakeTransport) -> None:
 
 
 async def check_datagrams_arrive(make: MakeTransport) -> None:
-    """Datagrams up to `MAX_DATAGRAM` arrive unchanged, and their source is the address for answers."""
+    """Check that datagrams up to `MAX_DATAGRAM` arrive unchanged, and that replies to their source arrive too."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         for datagram in (b"x", random.Random(2).randbytes(MAX_DATAGRAM)):
             received, source = await _deliver(left, datagram, right.address, right.host)
@@ -337,7 +337,7 @@ TRANSPORT_CHECKS: tuple[Callable[[MakeTransport], Awaitable[None]], ...] = (
 
 
 async def check_transport(make: MakeTransport) -> None:
-    """Run all checks. Raises AssertionError, or TimeoutError, at the first that fails."""
+    """Run all transport checks. Raises AssertionError or TimeoutError at the first check that fails."""
     for check in TRANSPORT_CHECKS:
         await check(make)
 

@@ -25,7 +25,7 @@ TRIALS = 20_000
 
 
 class Stopwatch:
-    """Records [calls, ns in the call, ns in the interpreter afterwards] by name."""
+    """Records for each timed function: the call count, ns spent in it, and ns in the interpreter after it."""
 
     def __init__(self) -> None:
         self.stages: dict[str, list[int]] = {}
@@ -86,7 +86,7 @@ def timed_cipher(watch: Stopwatch, kind: type[Any]) -> type[Any]:
 
 
 def timed_file(watch: Stopwatch) -> type[Any]:
-    """Return a class like io.FileIO whose reading into a buffer is timed."""
+    """Return a replacement for io.FileIO that times each read into a buffer."""
     kind = io.FileIO
 
     class Timed:
@@ -101,7 +101,7 @@ def timed_file(watch: Stopwatch) -> type[Any]:
 
 
 def timed_poll(watch: Stopwatch) -> type[Any]:
-    """Return a class like select.poll whose waiting is timed."""
+    """Return a replacement for select.poll that times each wait."""
     kind = select.poll
 
     class Timed:
@@ -116,7 +116,7 @@ def timed_poll(watch: Stopwatch) -> type[Any]:
 
 
 def install(directory: str) -> None:
-    """Install the timers."""
+    """Wrap the data plane's I/O and encryption calls with timers."""
     from cryptography.hazmat.primitives.ciphers import aead
     from kairos_net_vpn.dataplane import confinement
 

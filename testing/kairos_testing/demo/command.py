@@ -149,7 +149,7 @@ def _choose(name: str, masters: int, workers: int) -> DemoEngine:
 
 
 class _DownloadBar:
-    """A progress bar on a terminal, a single line elsewhere. On standard error."""
+    """Shows download progress on standard error: a bar on a terminal, otherwise a single line."""
 
     WIDTH = 30
 
@@ -245,7 +245,7 @@ def _print_result(result: DemoResult, engine: str) -> None:
 
 
 def _way(result: DemoResult, one: str, other: str) -> str:
-    """Return the VPN path between two machines. The demo has only one relay server, so its name is omitted."""
+    """Describe the VPN path between two machines. The relay's name is omitted, since the demo has only one."""
     return result.ways.get((one, other), "-").removesuffix(" p2p.relays")
 
 
@@ -257,7 +257,7 @@ def _cell(result: DemoResult, one: str, other: str) -> str:
 
 
 async def _keep(lab: Lab, result: DemoResult) -> None:
-    """Print how to reach the cluster, and wait."""
+    """Print how to reach the demo cluster, and keep it running until the user ends the demo."""
     executable = sys.argv[0] if os.path.basename(sys.argv[0]) == "kairos" else "kairos"
     enter = shlex.join([*(["sudo"] if "SUDO_USER" in os.environ else []), executable, "demo", "--enter"])
     machines = ", ".join(["laptop", *(node.name for node in result.nodes)])
@@ -269,7 +269,7 @@ async def _keep(lab: Lab, result: DemoResult) -> None:
 
 
 async def _wait_for_enter() -> None:
-    """Wait for a line on standard input. Not in a thread: Ctrl-C must end the wait immediately."""
+    """Wait for a line on standard input. No thread is used, so that Ctrl-C ends the wait immediately."""
     loop, pressed = asyncio.get_running_loop(), asyncio.Event()
     try:
         loop.add_reader(sys.stdin, pressed.set)

@@ -128,7 +128,7 @@ def choose_engine(name: str, masters: int, workers: int, progress: Progress, war
 
 
 def check_memory(masters: int, workers: int, root: Path = Path("/")) -> None:
-    """Raise LabError if the host, or the container that we run in, has too little memory for these nodes."""
+    """Raise LabError if the host or the current container has too little memory for these nodes."""
     found = re.search(r"^MemAvailable: *(\d+) kB", (root / "proc/meminfo").read_text(), re.MULTILINE)
     amounts = [int(found[1]) << 10] if found else []
     for name in _MEMORY_LIMITS:

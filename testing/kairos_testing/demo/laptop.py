@@ -1,4 +1,4 @@
-"""The administrator's laptop: a machine that is not a node, with a bridge, the operator's key and the kubeconfig."""
+"""The demo's administrator laptop: it is not a node, and has `kairos bridge`, the operator key and the kubeconfig."""
 
 from __future__ import annotations
 

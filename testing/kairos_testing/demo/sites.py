@@ -36,7 +36,7 @@ async def make_sites(lab: Lab, count: int, kinds: Mapping[str, Router] = SITES) 
 
 
 def rendezvous(public: Machine | None) -> dict[str, list[str]]:
-    """Return the settings by which machines of several sites find each other."""
+    """Return the discovery settings that let machines in different sites find each other."""
     if public is None:
         return {}
     return {"bootstrap": [f"{public.ipv4}:{RELAY_PORT}"], "relays": [f"{public.ipv4}:{RELAY_PORT}"]}

@@ -1,4 +1,4 @@
-"""The Secrets behind join tokens, and the kubectl commands for them.
+"""The Kubernetes Secrets that store k0s join tokens, and the kubectl commands that manage them.
 
 The internal fake k3s serves no Secrets, so each is kept as a ConfigMap of the same name.
 """

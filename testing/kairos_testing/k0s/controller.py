@@ -68,7 +68,7 @@ class _Controller(Server):
 
 
 def _with_pod_networks(nodes: dict[str, Any], network: dict[str, Any]) -> dict[str, Any]:
-    """Give each node the /24 with the last byte of its address. With a custom provider, none becomes ready."""
+    """Give each node a /24 pod subnet numbered by its address's last byte. With a custom CNI, no node gets ready."""
     pods = ip_network(network.get("podCIDR", "10.244.0.0/16"))
     for node in nodes["items"]:
         number = ip_address(node["status"]["addresses"][0]["address"]).packed[-1]
@@ -80,7 +80,7 @@ def _with_pod_networks(nodes: dict[str, Any], network: dict[str, Any]) -> dict[s
 
 
 def run_controller(options: K0sOptions, stop: threading.Event) -> None:
-    """Run until `stop`. Raises Refused."""
+    """Run the fake k0s controller until `stop` is set. Raises Refused."""
     places = K0sPlaces.of(options)
     spec = read_config(places, options)
     has_etcd = spec.get("storage", {}).get("type", "etcd") == "etcd"
@@ -107,7 +107,7 @@ def run_controller(options: K0sOptions, stop: threading.Event) -> None:
 
 
 def _may_join(token: K0sToken, member: str, stop: threading.Event) -> bool:
-    """Wait silently while etcd has a member of this name, as k0s does; return False when stopped. Raises Refused."""
+    """Wait while etcd already has a member of this name, as k0s does. Return False if stopped. Raises Refused."""
     log("info", f"Joining existing cluster via {token.server}")
     while not stop.is_set():
         try:

@@ -1,4 +1,4 @@
-"""The command line of k0s, as a table, and a parser that refuses what k0s refuses.
+"""The table of k0s command-line flags, and a parser that rejects the same arguments as k0s.
 
 Source: docs.k0sproject.io, pages cli/k0s_controller, cli/k0s_worker, cli/k0s_token_create, cli/k0s_etcd_leave and
 cli/k0s_reset, and pkg/config/cli.go of k0sproject/k0s at 002c392. Parsing is that of spf13/pflag: two dashes for names,

@@ -1,4 +1,4 @@
-"""The files of k0s' kubelet."""
+"""Writes the kubelet's files for the fake k0s."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kairos_testing.k3s.pair import Pair, write_private
 
 
 def save_kubelet_config(places: K0sPlaces, file: Path, server: str, authority: str, client: Pair) -> None:
-    """Write a kubelet's kubeconfig as k0s does: the authority is embedded, and one file holds certificate and key."""
+    """Write a kubelet's kubeconfig as k0s does: with an embedded CA, and one file for certificate and key."""
     pem = places.data / "kubelet/pki/kubelet-client-current.pem"
     write_private(pem, client.certificate + client.key)
     cluster = {"certificate-authority-data": base64.b64encode(authority.encode()).decode(), "server": server}
@@ -23,5 +23,5 @@ def save_kubelet_config(places: K0sPlaces, file: Path, server: str, authority: s
 
 
 def share_node_password(places: K0sPlaces) -> None:
-    """Give all nodes of the internal fake k3s one password: k0s has none, so a wiped machine gets its name back."""
+    """Give all nodes one k3s node password. k0s has no node passwords, so a wiped machine can reuse its name."""
     write_private(places.inside / "etc/rancher/node/password", "k0s")

@@ -19,7 +19,7 @@ _PATH = "/stand-in/members"
 
 
 def etcd(options: K0sOptions) -> int:
-    """List the members, or remove one. Raises Refused."""
+    """Run `k0s etcd`: list the etcd members, or remove one. Raises Refused."""
     places = K0sPlaces.of(options)
     storage = read_config(places, options).get("storage", {})
     if storage.get("type", "etcd") != "etcd":

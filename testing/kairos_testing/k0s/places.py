@@ -53,11 +53,11 @@ class K0sPlaces:
 
     @staticmethod
     def rooted(root: Path, path: str) -> Path:
-        """Prefix a k0s path with the root. Other paths are unchanged."""
+        """Prefix a k0s path with the fake's root directory. Other paths are returned unchanged."""
         return root / path.lstrip("/") if path.startswith(("/etc/k0s", "/var/lib/k0s")) else Path(path)
 
     def path(self, path: str) -> Path:
-        """Prefix a k0s path with the root."""
+        """Prefix a k0s path with the fake's root directory."""
         return self.rooted(self.root, path)
 
     @property
@@ -75,7 +75,7 @@ class K0sPlaces:
 
 
 def read_config(places: K0sPlaces, options: K0sOptions) -> dict[str, Any]:
-    """Return `spec` of k0s.yaml; empty without a file. Raises Refused for a file that k0s would refuse."""
+    """Return the `spec` of k0s.yaml, or an empty one if there is no file. Raises Refused if the file is invalid."""
     import yaml
 
     path = places.path(options.value("config", "/etc/k0s/k0s.yaml"))

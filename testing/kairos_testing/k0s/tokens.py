@@ -54,7 +54,7 @@ class K0sToken:
 
 
 def open_token(text: str, role: str) -> K0sToken:
-    """Return the content of a token for a role. Raises Refused."""
+    """Decode a join token and check that it is for the given role. Raises Refused."""
     import yaml
 
     try:

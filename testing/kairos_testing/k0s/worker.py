@@ -1,4 +1,4 @@
-"""`k0s worker`: joins by a token once, and sends heartbeats from then on."""
+"""The fake `k0s worker` command: it joins the cluster once with a token, and then sends heartbeats."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from kairos_testing.k3s.pair import write_private
 
 
 def run_worker(options: K0sOptions, stop: threading.Event) -> None:
-    """Run until `stop`. Raises Refused."""
+    """Run the fake k0s worker until `stop` is set. Raises Refused."""
     places = K0sPlaces.of(options)
     kept, balanced = places.inside / "joined-token", places.inside / "load-balanced"
     has_joined = kept.exists()  # a worker that has joined ignores a new token
@@ -41,7 +41,7 @@ def run_worker(options: K0sOptions, stop: threading.Event) -> None:
         return
 
     def balance(server: str) -> None:
-        """Point the kubelet to a live server. In k0s this file names a local Envoy, which does the same."""
+        """Point the kubelet's kubeconfig to a live API server. Real k0s uses a local Envoy proxy for this."""
         if balanced.exists():
             save_kubelet_config(places, places.run / "nllb/kubeconfig.yaml", server, token.authority, client)
 

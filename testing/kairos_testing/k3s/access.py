@@ -33,7 +33,7 @@ class Unreachable(Exception):
 
 
 def parse_join_token(token: str) -> tuple[str, str]:
-    """Return (hash of the authority or "", password) of a full or short join token. Raises JoinRefusal."""
+    """Return the CA hash ("" in a short token) and the password of a join token. Raises JoinRefusal."""
     if not token:
         raise JoinRefusal("token must not be empty")
     if not token.startswith("K10"):
@@ -48,7 +48,7 @@ def parse_join_token(token: str) -> tuple[str, str]:
 
 
 class Access:
-    """A joining node's client for a server. `user` is node or server."""
+    """The HTTP client that a joining node uses to reach a k3s server. `user` is "node" or "server"."""
 
     client: Pair | None = None
     """The certificate that the server has issued for an admitted kubelet."""

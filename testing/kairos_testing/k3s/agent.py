@@ -31,7 +31,7 @@ def _pause(began: float) -> float:
 
 
 def run_agent(options: Options, environment: Mapping[str, str], stop: threading.Event) -> None:
-    """Run until `stop`. Raises Fatal."""
+    """Run the fake k3s agent until `stop` is set. Raises Fatal."""
     token = join_token(options)
     if not token:
         raise Fatal("--token is required")
@@ -57,7 +57,7 @@ def run_agent(options: Options, environment: Mapping[str, str], stop: threading.
 
 
 def join_token(options: Options) -> str:
-    """Return the token given by value or by file."""
+    """Return the join token, which is given either directly or in a file."""
     file = options.value("token-file")
     return Path(file).read_text().strip() if file else options.value("token")
 
@@ -108,7 +108,7 @@ def keep_alive(
     moved: Callable[[str], None] = lambda url: None,
     heard: Callable[[list[str]], None] = lambda nodes: None,
 ) -> None:
-    """Send a heartbeat every second to the server that answered last, until `stop`.
+    """Until `stop` is set, send a heartbeat every second to the server that answered last.
 
     `moved` is called with the URL of a new server, for the kubelet's kubeconfig; in k3s that names a load balancer.
     `heard` is called with the addresses of all nodes.

@@ -57,7 +57,7 @@ def issue(authority: Pair, name: str, organization: str, sans: Sequence[str] = (
 
 
 def _common_name(name: str) -> x509.NameAttribute[str]:
-    """Return a common name of any length. Go has no limit, and node names can exceed that of X.520."""
+    """Return an X.509 common name without the X.520 length limit, which Go ignores and node names can exceed."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         return x509.NameAttribute(NameOID.COMMON_NAME, name, _validate=False)

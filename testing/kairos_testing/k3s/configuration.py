@@ -14,7 +14,7 @@ from kairos_testing.k3s.log import log
 
 
 def configured_arguments(command: str, argv: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-    """Return the flags from the files; keys that the command does not know are skipped with a warning.
+    """Return the flags from the config files. Keys that the command does not know are skipped with a warning.
 
     Raises OSError when a named file does not exist.
     """

@@ -31,7 +31,7 @@ _SWITCHES = (
 
 
 def critical_settings(options: Options) -> dict[str, str]:
-    """Return the settings of a server that the others must share, by their names in messages of k3s."""
+    """Return the settings that must be equal on all servers, keyed by the names that k3s uses in its messages."""
     switches = {name: options.is_set(name) for name in _SWITCHES}
     switches["disable-service-lb"] = "servicelb" in options.values("disable")
     given = {name: ",".join(options.values(name)) or usual for name, usual in _DEFAULTS.items()}

@@ -39,7 +39,7 @@ class Deployer:
             self.look()
 
     def look(self) -> None:
-        """Deploy the files that have changed, or all files on the first call."""
+        """Deploy the manifest files that have changed. The first call deploys all of them."""
         files = sorted(self._directory.iterdir()) if self._directory.is_dir() else []
         for file in files:
             if file.suffix not in _SUFFIXES or file.name.startswith("."):

@@ -1,4 +1,4 @@
-"""The command line of `k3s server`, `agent` and `token rotate`, as a table, and a parser that refuses what k3s refuses.
+"""The flags of `k3s server`, `agent` and `token rotate`, and a parser that rejects the same arguments as k3s.
 
 Source: docs.k3s.io, pages cli/server, cli/agent and cli/token (k3s-io/docs at 0243496, 1f023c0 and 01f91e0), and for
 the kind of each flag k3s-io/k3s pkg/cli/cmds/{server,agent,log}.go at 005499a and 00cc29b. Hidden and deprecated flags
@@ -155,7 +155,7 @@ class UsageError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """One flag: `kind` is switch, value, int, or list (given several times, it accumulates)."""
+    """A k3s flag. `kind` is "switch", "value", "int" or "list". A repeated list flag accumulates its values."""
 
     name: str
     short: str
@@ -180,10 +180,10 @@ _TRUE, _FALSE = ("1", "t", "T", "true", "TRUE", "True"), ("0", "f", "F", "false"
 
 
 class Options:
-    """The values of one command: the command line first, then the environment, as k3s reads them."""
+    """The flag values of one k3s command. As in k3s, the command line takes precedence over the environment."""
 
     def __init__(self, command: str, argv: Sequence[str], environment: Mapping[str, str]) -> None:
-        """Parse. Raises UsageError."""
+        """Parse the command line. Raises UsageError."""
         self._flags = FLAGS[command]
         self._values: dict[str, list[str]] = {}
         for flag in self._flags.values():
@@ -192,7 +192,7 @@ class Options:
         self._values.update(_parse(self._flags, argv))
 
     def value(self, name: str, default: str = "") -> str:
-        """Return the value of a flag given once; the last one counts."""
+        """Return the value of a single-value flag. If the flag is repeated, the last value wins."""
         return self._values.get(name, [default])[-1]
 
     def values(self, name: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""The devices and routes of k3s' flannel on a node: its VXLAN, routes to other nodes' pods, and a pod behind a bridge.
+"""Imitates flannel on a k3s node: a VXLAN device, routes to other nodes' pods, and one pod behind a bridge.
 
 For a fake k3s that runs as root in a network namespace, with `KAIROS_STAND_IN_FLANNEL` set. Sources:
 flannel-io/flannel pkg/backend/vxlan and Documentation/backends.md; k3s-io/k3s pkg/agent/flannel; the bridge plugin of
@@ -36,7 +36,7 @@ class Node:
 
     @property
     def tunnel(self) -> str:
-        """The address of the node's end of the VXLAN: the first in the network of its pods."""
+        """The address of the node's VXLAN device, which is the first address of its pod subnet."""
         return str(self.share.network_address)
 
     @property
@@ -86,7 +86,7 @@ def pod_commands(node: Node, mtu: int, namespace: str = POD, addresses: Iterable
 
 @dataclass
 class Flannel:
-    """The flannel of one fake k3s process. Deleted devices are recreated only at the next start."""
+    """The flannel network of one fake k3s process. Deleted devices are recreated only when k3s restarts."""
 
     node: Node
     interface: str

@@ -1,4 +1,4 @@
-"""Confines a fake whose machine is only a directory: it listens only on loopback, and exits with its test.
+"""Confines a fake k3s that runs outside a lab machine: it listens only on loopback, and exits with its test.
 
 Supervised services outlive their supervisor, as Kubernetes must. So the fake monitors its owner, the process that
 installed it, and a killed test leaves no service behind.
@@ -19,13 +19,13 @@ _OWNER = "KAIROS_STAND_IN_OWNER"
 
 
 def settings(root: Path) -> str:
-    """Return shell lines that set a fake's root and, unless it is the host's root, this process as its owner."""
+    """Return shell lines that set a fake's root directory and, unless that is /, tie the fake to this process."""
     lines = f"export KAIROS_STAND_IN_ROOT={shlex.quote(str(root))}\n"
     return lines if root == Path("/") else f"{lines}export {_OWNER}={os.getpid()}\n"
 
 
 def end_with_owner() -> None:
-    """Exit this process when its owner exits, if it has an owner."""
+    """Exit this process when the process that installed the fake exits, if one is recorded."""
     if owner := os.environ.get(_OWNER):
         try:
             descriptor = pidfd_open(int(owner))

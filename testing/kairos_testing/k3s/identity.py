@@ -39,7 +39,7 @@ def issue_identity(authority: Pair, node: str) -> Pair:
 
 @dataclass(frozen=True, slots=True)
 class KubeletIdentity:
-    """The files of a kubelet, in the directory `agent` of k3s' data."""
+    """The certificate and kubeconfig files of a kubelet, in the `agent` subdirectory of the k3s data directory."""
 
     data: Path
 

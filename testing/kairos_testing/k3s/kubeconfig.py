@@ -49,7 +49,7 @@ def format_kubeconfig(server: str, authority: str, client: Pair) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Administrator:
-    """The content of an administrator's kubeconfig: the server, its authority, and the client certificate."""
+    """The content of an administrator's kubeconfig: the API server, its CA, and the client certificate."""
 
     server: str
     authority: str
@@ -66,7 +66,7 @@ class Administrator:
         return cls(cluster["server"], _decoded(cluster["certificate-authority-data"]), client)
 
     def ask(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> tuple[int, str]:
-        """Return the status and the text of the answer. Raises OSError."""
+        """Send a request to the API server, and return the response's status and text. Raises OSError."""
         context = ssl.create_default_context(cadata=self.authority)
         descriptor = memfd_create("client")  # load_cert_chain reads files only, and the key must touch no disk
         with os.fdopen(descriptor, "w") as memory:

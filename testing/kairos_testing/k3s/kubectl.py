@@ -1,4 +1,4 @@
-"""The commands of kubectl that tests need: get, create, label, drain, delete; only simulated flags are accepted.
+"""A fake kubectl for tests, with get, create, label, drain and delete. It rejects flags that it does not simulate.
 
 There are no pods, so drain simulates some: each node has one of a DaemonSet, one with an emptyDir and an unmanaged one.
 A node with the label `stand-in/budget=NAME` has a further pod NAME, whose disruption budget forbids its eviction. On a
@@ -63,7 +63,7 @@ class _Line:
 
 
 def kubectl(argv: Sequence[str], default: Path, *, others: Sequence[str] = ()) -> int:
-    """Run a command line and return the exit code. `others` are valid kinds that never have objects."""
+    """Run a kubectl command and return its exit code. `others` lists valid resource kinds that have no objects."""
     try:
         line = parse(argv)
         file = Path(line.flags.get("kubeconfig") or os.environ.get("KUBECONFIG") or default)
@@ -109,7 +109,7 @@ class Cluster:
         self._administrator = administrator
 
     def ask(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> str:
-        """Return the text of an answer. Raises KubectlError, or OSError."""
+        """Send a request to the API server, and return the response text. Raises KubectlError or OSError."""
         status, text = self._administrator.ask(method, path, body)
         if status == 404 and path.startswith("/api/v1/nodes/"):
             raise KubectlError(f'Error from server (NotFound): nodes "{path.rpartition("/")[2]}" not found')
@@ -203,7 +203,7 @@ def _drain(line: _Line, cluster: Cluster, name: str) -> None:
 
 
 def _what_holds(line: _Line, node: Mapping[str, Any]) -> str:
-    """Return why a node cannot be drained, "" when it can; print the progress as kubectl does."""
+    """Return why a node cannot be drained, or "" if it can be. Print the progress as kubectl does."""
     if not line.is_on("ignore-daemonsets"):
         return "cannot delete DaemonSet-managed Pods (use --ignore-daemonsets to ignore): kube-system/svclb"
     if not line.is_on("delete-emptydir-data"):

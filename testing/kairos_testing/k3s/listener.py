@@ -184,7 +184,7 @@ class _DualListener(_Listener):
 
 
 def listen(bind: str, port: int, api: Api, tls: Path) -> http.server.ThreadingHTTPServer:
-    """Open the TLS port; on all addresses of both families unless `bind` names one. Raises Fatal."""
+    """Open the TLS port on the address `bind`, or by default on all IPv4 and IPv6 addresses. Raises Fatal."""
     authority = (tls / "server-ca.crt").read_text()
     handler = type("Handler", (_ApiHandler,), {"api": api, "authority": authority})
     dual = (not bind and Path("/proc/net/if_inet6").exists()) or ":" in bind

@@ -1,4 +1,4 @@
-"""The log of k3s: logrus' text format on standard error."""
+"""Writes the fake k3s log to standard error, in the text format of logrus."""
 
 from __future__ import annotations
 

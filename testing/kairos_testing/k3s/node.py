@@ -45,7 +45,7 @@ def check_interface(options: Options) -> None:
 
 
 def heartbeat_of(options: Options, places: Places, roles: tuple[str, ...]) -> Heartbeat:
-    """Return the heartbeat of this node. Raises Fatal for an address that k3s would refuse."""
+    """Build the heartbeat message of this node. Raises Fatal for a node address that k3s would reject."""
     name = options.value("node-name") or socket.gethostname().lower()
     if options.is_set("with-node-id"):
         name = f"{name}-{_kept_secret(places.root / 'etc/rancher/node/id', 4)}"
@@ -83,7 +83,7 @@ def serve_kubelet_health(options: Options) -> None:
 
 
 def _serve_health(port: int) -> None:
-    """Serve forever. While the port is in use, log that and retry (cmd/kubelet/app/server.go)."""
+    """Serve /healthz forever. While the port is in use, log that and retry (cmd/kubelet/app/server.go)."""
     while True:
         try:
             server = http.server.ThreadingHTTPServer(("127.0.0.1", port), _Health)

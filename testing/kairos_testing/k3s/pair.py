@@ -1,4 +1,4 @@
-"""Certificates and keys as files, readable by their owner only."""
+"""Stores certificates and keys in files that only the file owner can read."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Pair:
 
 
 def write_private(path: Path, text: str, mode: int = 0o600) -> None:
-    """Replace a file atomically; it never exists with a wider mode."""
+    """Replace a file atomically, so that other users can never read it."""
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(f"{path.name}.{os.getpid()}.new")
     with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "w") as file:

@@ -20,7 +20,7 @@ _WARNING = (
 
 
 def rotate(options: Options, environment: Mapping[str, str]) -> None:
-    """Send the request with the old token, by default that of this machine's server. Raises Fatal, OSError."""
+    """Request a token rotation with the old token (default: the local server's token). Raises Fatal, OSError."""
     print(_WARNING)
     saved = Places.of(options, environment).data / "server" / "token"
     token = options.value("token") or saved.read_text().strip()

@@ -69,7 +69,7 @@ class Server:
         self._port = int(options.value("https-listen-port", "6443"))
 
     def run(self, stop: threading.Event) -> None:
-        """Serve until `stop`. Raises Fatal."""
+        """Run the server until `stop` is set. Raises Fatal."""
         if self._options.is_set("cluster-reset"):
             self._reset()
             return
@@ -97,7 +97,7 @@ class Server:
         listener.shutdown()
 
     def _enter_cluster(self) -> str:
-        """Start a cluster, continue the one on the disk, or join one; return the server password."""
+        """Create a cluster, resume the one saved on disk, or join one. Return the server password."""
         self._end_if_removed()
         token = join_token(self._options) or _saved_token(self._directory)
         if self._store.is_new and self._options.value("server") and self._kind == "etcd":
@@ -159,12 +159,12 @@ class Server:
 
     @property
     def _loopback(self) -> str:
-        """The host under which this machine reaches its own server."""
+        """The host address that this machine uses to reach its own API server."""
         bound = self._options.value("bind-address")
         return _bracketed(bound) if bound not in ("", "0.0.0.0", "::") else "127.0.0.1"
 
     def _become_member(self, stop: threading.Event) -> bool:
-        """Add this server as a member, locally and on the server that it joins. Return True on success.
+        """Add this server as an etcd member, locally and on the server that it joins. Return True on success.
 
         As in k3s (pkg/etcd/etcd.go), an existing etcd member keeps its old address (Test), and a joining one waits
         while another member is unreachable (Start). Raises Fatal.
@@ -181,7 +181,7 @@ class Server:
         return True
 
     def _is_taken_in(self, url: str, stop: threading.Event) -> bool:
-        """Ask the server that we join to add this member, until it does or `stop` is set. Raises Fatal."""
+        """Ask the joined server to add this etcd member, retrying until it does or `stop` is set. Raises Fatal."""
         access = self._access(self._options.value("server"))
         while not stop.is_set():
             try:
@@ -253,7 +253,7 @@ class Server:
             raise Shutdown(_REMOVED)
 
     def _forget_membership(self) -> None:
-        """Move the data of a removed member aside, as k3s does before it joins or begins a cluster.
+        """Move the data of a removed etcd member aside, as k3s does before it joins or creates a cluster.
 
         This is the behaviour of v1.21 and of releases since January 2026 (k3s#4002, k3s#13623). Those between do not
         start at all (k3s#13498), which does less harm.
@@ -323,7 +323,7 @@ class Server:
         write_private(self._directory / "token", f"K10{authority_hash(authority)}::server:{password}\n")
 
     def _be_node(self, api: Api, stop: threading.Event) -> None:
-        """Run the agent that every server contains, unless it is switched off."""
+        """Run the k3s agent that is built into every server, unless it is disabled."""
         is_node, flannel = not self._options.is_set("disable-agent"), self._flannel
         if is_node:
             self._beat(is_first=True)
@@ -350,7 +350,7 @@ class Server:
 
 
 def _times(stop: threading.Event) -> Iterator[None]:
-    """Yield immediately and then at every sync interval, until `stop`."""
+    """Yield immediately and then once per sync interval, until `stop` is set."""
     pause = 0.0
     while not stop.wait(pause):
         yield
@@ -371,7 +371,7 @@ def _saved_token(directory: Path) -> str:
 
 
 def _member(name: str, url: str) -> str:
-    """Return a member as k3s shows it: its name in etcd, which has eight random digits at its end, and its address."""
+    """Return an etcd member as k3s shows it: its name, which ends in eight random digits, and its address."""
     return f"{name}-{hashlib.sha256(name.encode()).hexdigest()[:8]}={_peer_url(url)}"
 
 

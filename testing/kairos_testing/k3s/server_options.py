@@ -53,6 +53,6 @@ def agent_password(options: Options) -> str:
 
 
 def grace_of(options: Options) -> float:
-    """Return the seconds until a node without heartbeats is NotReady: 10 by default, where Kubernetes uses 50."""
+    """Return the seconds until a node without heartbeats is NotReady. The default is 10 (Kubernetes uses 50)."""
     text = options.component("kube-controller-manager-arg", "node-monitor-grace-period", "10s")
     return float(text.removesuffix("s"))

@@ -51,7 +51,7 @@ class Store:
         return "secrets" not in self._state
 
     def initialise(self, kind: str, token: str, secrets: Mapping[str, str]) -> Mapping[str, str]:
-        """Start a cluster with these secrets (by file name), or return those of the existing one.
+        """Create a cluster with these secrets (keyed by file name), or return the existing cluster's secrets.
 
         Raises Fatal when that was started with another token, as in k3s, where the token encrypts the secrets.
         """
@@ -68,19 +68,19 @@ class Store:
             return dict(state["secrets"])
 
     def rotate(self, old: str, new: str) -> None:
-        """Encrypt the cluster's secrets with another token. Raises ValueError for a wrong old one."""
+        """Encrypt the cluster's secrets with a new token. Raises ValueError if the old token is wrong."""
         with self._transaction() as state:
             if not hmac.compare_digest(state["token"], _digest(old)):
                 raise ValueError("bootstrap data already found and encrypted with different token")
             state |= {"token": _digest(new), "rotations": state.get("rotations", 0) + 1}
 
     def certificate(self, node: str) -> str:
-        """Return the password that replaces a node's certificate, or without a name that of the etcd members."""
+        """Return the password that stands in for a node's certificate, or for etcd's if no name is given."""
         key = self._state["secrets"]["server-ca.key"].encode()
         return hmac.new(key, node.encode(), "sha256").hexdigest()
 
     def client_authority(self) -> Pair:
-        """Return the authority that issues the certificates of kubelets and administrators."""
+        """Return the CA that issues the client certificates of kubelets and administrators."""
         secrets = self._state["secrets"]
         return Pair(secrets["client-ca.crt"], secrets["client-ca.key"])
 
@@ -137,7 +137,7 @@ class Store:
                 state["members"][name] = {"change": old["change"] + 1}
 
     def reset_members(self, name: str, url: str) -> None:
-        """Make a server the only member."""
+        """Make the given server the only etcd member."""
         with self._transaction() as state:
             for other, member in state["members"].items():
                 state["members"][other] = {"change": member["change"] + 1}
@@ -145,7 +145,7 @@ class Store:
             state["members"][name] = {"url": url, "change": mine.get("change", 0) + 1}
 
     def members(self) -> dict[str, str]:
-        """Return the servers: name to URL."""
+        """Return a mapping from each server's name to its URL."""
         with self._lock:
             return {name: member["url"] for name, member in self._state["members"].items() if "url" in member}
 
@@ -155,7 +155,7 @@ class Store:
             return "url" not in self._state["members"].get(name, {"url": ""})
 
     def deploy(self, addon: str, checksum: str, objects: tuple[str, ...]) -> None:
-        """Set the objects of an AddOn; its other objects are deleted."""
+        """Set the objects that a k3s AddOn owns, and delete the ones that it owned before but no longer lists."""
         with self._transaction() as state:
             change = state["addons"].get(addon, {}).get("change", 0) + 1
             state["addons"][addon] = {"change": change, "checksum": checksum, "objects": list(objects)}
@@ -172,18 +172,18 @@ class Store:
 
     @contextmanager
     def records(self) -> Iterator[dict[str, Any]]:
-        """Yield the records of the objects created through the API, for reading or changing."""
+        """Yield the stored objects that were created through the API, so that the caller can read or change them."""
         with self._transaction() as state:
             yield state["records"]
 
     def copy(self) -> dict[str, Any]:
-        """Return all state, for another server."""
+        """Return a copy of the whole cluster state, for replication to another server."""
         with self._lock:
             copied: dict[str, Any] = json.loads(json.dumps(self._state))
             return copied
 
     def merge(self, theirs: Mapping[str, Any]) -> None:
-        """Merge newer records from another server."""
+        """Merge another server's copy of the cluster state into this one. Newer data wins."""
         with self._transaction() as state:
             for key in ("kind", "secrets", "token"):
                 state.setdefault(key, theirs.get(key))
@@ -203,7 +203,7 @@ class Store:
                 state["cordons"][name] = max(life, state["cordons"].get(name, life))
 
     def nodes(self, grace: float) -> list[tuple[str, Mapping[str, Any], bool]]:
-        """Return the nodes: name, record, and whether it sent a heartbeat within `grace` seconds.
+        """Return each node's name, its stored data, and whether it sent a heartbeat within `grace` seconds.
 
         Above 25 nodes the grace grows, up to fourfold, because heartbeats slow down with the server.
         """
@@ -219,7 +219,7 @@ class Store:
 
     @contextmanager
     def _transaction(self, *, read_only: bool = False) -> Iterator[dict[str, Any]]:
-        """Yield the state for a change; parts that must outlast a restart are written at the end.
+        """Yield the cluster state for modification, and afterwards save its persistent parts to disk.
 
         A shared file is read first, and locked against the other servers meanwhile.
         """
@@ -236,7 +236,7 @@ class Store:
                 write_private(self._path, json.dumps(self._state))
 
     def _lasting(self) -> str:
-        """Return the text to compare before writing: without heartbeat counts, unless other servers read them."""
+        """Serialize the state to detect changes. Heartbeat counts are omitted unless other servers read them."""
         nodes = self._state["nodes"]
         if not self.shared:
             nodes = {name: {**node, "beats": 0} for name, node in nodes.items()}
@@ -260,12 +260,12 @@ class Store:
 
 
 def _age(node: Mapping[str, Any]) -> tuple[int, int]:
-    """Return the key by which records of a node are compared: the greatest is the latest."""
+    """Return the sort key for versions of a node's stored data. The latest version has the greatest key."""
     return node.get("life", -1), node.get("beats", 0)
 
 
 def _rank(record: Mapping[str, Any]) -> tuple[int, str]:
-    """Return the key by which records of an AddOn or object are compared; it also orders simultaneous writes."""
+    """Return the sort key for versions of an AddOn or object. The key also orders simultaneous writes."""
     return record.get("change", 0), record.get("checksum", "")
 
 

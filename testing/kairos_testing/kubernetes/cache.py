@@ -21,7 +21,7 @@ def cache_directory() -> Path:
 
 
 def cached(name: str, fill: Callable[[Path], None]) -> Path:
-    """Return a directory of the cache. Call `fill` with the empty directory unless an earlier call completed.
+    """Return a cache directory. If no earlier call finished filling it, call `fill` with the empty directory.
 
     The directory is filled in place, because conda packages contain their own path. Raises LabError.
     """

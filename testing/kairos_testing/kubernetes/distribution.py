@@ -43,7 +43,7 @@ _ETCD_PATCH = {
 
 @dataclass(frozen=True, slots=True)
 class Distribution:
-    """Upstream Kubernetes in the cache. Created by `fetch_kubernetes`."""
+    """An upstream Kubernetes that was downloaded into the cache. Created by `fetch_kubernetes`."""
 
     prefix: Path
     containerd: Path
@@ -127,7 +127,7 @@ def fetch_kubernetes(progress: Progress | None = None) -> Distribution:
 
 
 def _images() -> bytes:
-    """Build the images. The large programs are not in them: see `configure_containerd`."""
+    """Build the container images. They omit the large programs, which `configure_containerd` mounts instead."""
     files = busybox_files(fetch_busybox()) | with_libraries("/bin/nft", Path(shutil.which("nft") or "nft"))
     files |= {"/start-coredns": _COREDNS, "/etc/protocols": b"tcp 6 TCP\nudp 17 UDP\nsctp 132 SCTP\n"}
     entry_points = {

@@ -20,7 +20,7 @@ POLL = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Kubectl:
-    """kubectl on `machine`, with the file `kubeconfig` of that machine. For k3s, `command` is `("k3s", "kubectl")`."""
+    """Runs kubectl on `machine` with that machine's `kubeconfig` file. For k3s, `command` is `("k3s", "kubectl")`."""
 
     machine: Machine
     kubeconfig: str

@@ -22,7 +22,7 @@ _RESOLVE = f"timeout {REQUEST_TIMEOUT} nslookup -type=a $1 | grep -Fw $2"
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """What the pods could reach. Keys are node names: (source, target) for `pods`, else the source.
+    """The results of the pods' connectivity checks, keyed by source node (in `pods`: by source and target node).
 
     `dns` is empty if names were not checked.
     """
@@ -93,7 +93,7 @@ class Workload:
         )
 
     async def until_answering(self, nodes: Collection[str], timeout: float = 120.0) -> Answers:
-        """Wait until one `probe` of these nodes has no failure, and return it. Raises LabError with the failures."""
+        """Wait until a `probe` of these nodes fully succeeds, and return its result. Raises LabError on a timeout."""
 
         async def check() -> Answers:
             answers = await self.probe(nodes)

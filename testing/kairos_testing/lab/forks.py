@@ -40,7 +40,7 @@ class Fork:
     """A process that a `ForkServer` started, with the interface of `subprocess.Popen`."""
 
     def __init__(self, told: int) -> None:
-        """`told` is the read end of the pipe with the server's messages. It is closed when the process exits."""
+        """Track a process. `told` is the pipe with the fork server's messages; it closes when the process exits."""
         self._told, self._words = told, b""
         self.returncode: int | None = None
 
@@ -50,12 +50,12 @@ class Fork:
 
     @property
     def pid(self) -> int | None:
-        """The process id as seen from outside the lab; None before it is known, and after a failed start."""
+        """The process id as seen from outside the lab. It is None until it is known, or if the start failed."""
         first, told, _ = self._words.partition(b"\n")
         return int(first) if told else None
 
     def hear(self) -> None:
-        """Wait for a message of the server, and read it."""
+        """Wait for one message from the fork server, and read it."""
         heard = os.read(self._told, 64)
         self._words += heard
         if not heard:
@@ -64,7 +64,7 @@ class Fork:
             self.returncode = int(numbers[1]) if len(numbers) > 1 else 1
 
     def poll(self) -> int | None:
-        """Return the exit code (negative: killed by that signal), None while it runs."""
+        """Return the exit code, or None if the process still runs. A negative code is the signal that killed it."""
         while self.returncode is None and select.select([self], [], [], 0)[0]:
             self.hear()
         return self.returncode
@@ -132,7 +132,7 @@ class Followed:
 
 
 class ForkServer:
-    """Starts Python commands on machines in milliseconds, instead of the second that their imports take.
+    """Starts Python commands on lab machines in milliseconds, by forking a process that has done their imports.
 
         with ForkServer({"kairos": "kairos_core.cli:main"}, ["kairos_testing.agents:preload"]) as forks:
             async with Lab(3, forks=forks) as lab: ...

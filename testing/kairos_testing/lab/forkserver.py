@@ -51,7 +51,7 @@ def serve(orders: socket.socket, preload: Sequence[str]) -> None:
 
 
 def _die_with_parent() -> None:
-    """Let the kernel kill this process with its parent, so no fork outlives the server: PR_SET_PDEATHSIG, prctl(2)."""
+    """Make the kernel kill this process when its parent, the server, exits. See PR_SET_PDEATHSIG in prctl(2)."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 
@@ -112,7 +112,7 @@ def _become(order: Order, stdout: int, stderr: int) -> NoReturn:
 
 
 def _show(argv: Sequence[str]) -> None:
-    """Show this command line in /proc. The server was started with arguments long enough to overwrite."""
+    """Make /proc show this command line, by overwriting the server's own arguments, which are long enough."""
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     start, end = (int(field) for field in fields[45:47])  # arg_start and arg_end, see proc(5)
     words = b"".join(os.fsencode(word) + b"\0" for word in argv)[: end - start - 1]
@@ -120,7 +120,7 @@ def _show(argv: Sequence[str]) -> None:
 
 
 def _outcome(entry: str) -> int:
-    """Call a function and return the exit code of a script that ends with `sys.exit(function())`."""
+    """Call a function, and return the exit code that `sys.exit(function())` would produce."""
     try:
         result = _found(entry)()
     except SystemExit as end:

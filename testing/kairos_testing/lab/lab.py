@@ -28,7 +28,7 @@ _UNLOCKED_GRACE = 60.0
 
 
 class Lab:
-    """Machines joined by a bridge, all in namespaces: nothing appears in the host's network.
+    """A set of test machines on one bridge. They run in namespaces, so the host's network does not change.
 
     `rootless` puts everything into a user namespace (the default for all but root). `tunnel` raises early if
     machines could not open /dev/net/tun. `programs` is a directory that comes first in every machine's PATH; after it
@@ -99,7 +99,7 @@ class Lab:
         return machine
 
     async def partition(self, one: Iterable[Machine], other: Iterable[Machine]) -> None:
-        """Cut all traffic between two groups of machines, both ways; replaces an earlier partition of them."""
+        """Block all traffic between two sets of machines. This replaces an earlier partition of these machines."""
         one, other = list(one), list(other)
         for group, hidden in ((one, other), (other, one)):
             hosts = [machine.link.host for machine in hidden]
@@ -132,7 +132,7 @@ class Lab:
             self._lock = -1
 
     def _environment(self) -> dict[str, str]:
-        """Return the whole environment of a machine, without variables of the caller."""
+        """Return all environment variables for a machine. Only PATH is based on the calling process's environment."""
         path = os.pathsep.join((str(self.programs), sysconfig.get_path("scripts"), os.environ.get("PATH", os.defpath)))
         # /tmp is shared with the host, so a killed process's files there would outlive the lab.
         environment = {"PATH": path, "HOME": "/root", "LANG": "C.UTF-8", "TMPDIR": "/run/tmp", **ISOLATED}

@@ -29,7 +29,7 @@ def mac_of(host: int) -> str:
 
 @dataclass(slots=True)
 class Link:
-    """A machine's Ethernet link. Faults last until they are removed or the power is cut."""
+    """A machine's Ethernet link. Injected faults last until they are removed or the machine is powered off."""
 
     host: int
     hub: Namespaces

@@ -1,4 +1,4 @@
-"""One machine of the lab: its own network, host name, process tree and disk; the code is the host's."""
+"""A lab machine, with its own network, host name, process tree and disk. It runs the host's programs."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _INIT = Path(__file__).with_name("machine.sh")
 
 
 class Kind(StrEnum):
-    """What a machine can run. Each kind includes the one before it."""
+    """The capability level of a lab machine. Each level can run everything that the previous level can."""
 
     PLAIN = "plain"
     CONTAINERS = "containers"

@@ -86,7 +86,7 @@ def check_containers(*, rootless: bool) -> None:
 
 @dataclass(slots=True)
 class Namespaces:
-    """A set of namespaces and the process that holds them; `pid` is process 1 inside, as seen from here."""
+    """A set of namespaces and the process that keeps them alive. `pid` is the outside pid of their process 1."""
 
     pid: int
     rootless: bool
@@ -123,11 +123,11 @@ class Namespaces:
         return ["nsenter", f"--target={self.pid}", *user, *(f"--{kind}" for kind in kinds)]
 
     def paths(self, *kinds: str) -> list[str]:
-        """Return the files by which setns(2) joins these namespaces (`net`, `mnt`, `pid` …), in the order to use."""
+        """Return the files that setns(2) needs to join these namespaces (`net`, `mnt` …), in joining order."""
         return [f"/proc/{self.pid}/ns/{kind}" for kind in (*(["user"] if self.rootless else []), *kinds)]
 
     def proceed(self) -> None:
-        """Send a line to a script that waits for one."""
+        """Send a line to the script in these namespaces, which waits for it before it continues."""
         assert self._holder.stdin is not None
         self._holder.stdin.write(b"\n")
 
@@ -136,7 +136,7 @@ class Namespaces:
         await self._holder.wait()
 
     async def close(self, *, at_once: bool = False) -> None:
-        """Stop the holder and all processes inside, and wait until they have exited. May be called twice.
+        """Stop all processes in these namespaces, and wait until they have exited. May be called twice.
 
         `at_once` kills it like a power cut. Otherwise its script runs to the end.
         """

@@ -41,7 +41,7 @@ class Inside:
 
 @dataclass(slots=True)
 class Mapping:
-    """An external port, its expiry time, and the nonce required to change it."""
+    """A port mapping: its external port, its expiry time, and the nonce required to change it."""
 
     external: int
     until: float
@@ -56,7 +56,7 @@ class PortControl:
         self._outside, self._began, self._only_nat_pmp = outside, began, only_nat_pmp
 
     def respond(self, data: bytes, client: str, now: float) -> bytes:
-        """Return the response to a request; b"" for none."""
+        """Return the response to a PCP or NAT-PMP request, or b"" if the request gets no response."""
         if len(data) < 2 or data[1] & 0x80:
             return b""
         epoch = int(now - self._began)
@@ -109,7 +109,7 @@ class PortControl:
         )
 
     def _map(self, inside: Inside, suggested: int, lifetime: int, nonce: bytes, now: float) -> Mapping | None:
-        """Create, renew or delete a mapping. Return None if it has another owner or an unsupported protocol."""
+        """Create, renew or delete a port mapping. Return None for another client's mapping or a bad protocol."""
         mapping = self.mappings.get(inside)
         if inside.protocol not in NAMES or (mapping is not None and mapping.nonce != nonce):
             return None
@@ -145,7 +145,7 @@ def serve(inside: str, control: PortControl, changed: Callable[[], None]) -> Non
 
 
 def main() -> None:
-    """Serve the machines behind this router."""
+    """Answer PCP and NAT-PMP requests from the machines behind this router."""
     parser = argparse.ArgumentParser()
     parser.add_argument("inside")
     parser.add_argument("outside")

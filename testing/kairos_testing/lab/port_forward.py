@@ -17,7 +17,7 @@ Connect = Callable[[], Awaitable[tuple[StreamReader, StreamWriter]]]
 
 @asynccontextmanager
 async def forward_port(machine: Machine, port: int) -> AsyncIterator[int]:
-    """Yield a free port on the host's 127.0.0.1 that leads to `port` on the machine's. Raises LabError."""
+    """Forward a free port on the host's 127.0.0.1 to `port` on the machine's, and yield it. Raises LabError."""
     path = f"/run/port-{port}.sock"
     inside = await machine.start(sys.executable, "-m", __name__, path, str(port), log="port-forward")
     while not machine.path(path).exists():

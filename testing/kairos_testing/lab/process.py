@@ -18,7 +18,7 @@ class Started(Protocol):
 
     @property
     def returncode(self) -> int | None:
-        """The exit code (negative: killed by that signal), None while it runs."""
+        """The exit code, or None if the process still runs. A negative code is the signal that killed it."""
 
     async def pid(self) -> int | None:
         """Return the pid as seen from outside the lab, or None if the process exited too early."""
@@ -28,7 +28,7 @@ class Started(Protocol):
 
 
 class Entered:
-    """A command run through `nsenter`, which forks it as its only child."""
+    """A command that runs through `nsenter`, as the only child of the `nsenter` process."""
 
     def __init__(self, nsenter: asyncio.subprocess.Process) -> None:
         self._nsenter = nsenter

@@ -36,7 +36,7 @@ class ExpectedValues:
         self.content: dict[tuple[str, str], object] = {}
 
     def change(self) -> None:
-        """On a random machine, set or delete a value or the entry of its VPN peers."""
+        """On a random machine, set or delete a ledger value or the entry that lists the machine's VPN peers."""
         world = self._world
         node = world.random.choice(world.up())
         place = (VALUES, f"key-{world.random.randrange(KEYS)}")
@@ -50,7 +50,7 @@ class ExpectedValues:
         self._wait_for_replica(node, place)
 
     def _wait_for_replica(self, writer: SimulatedNode, place: tuple[str, str]) -> None:
-        """Wait until a second machine has the entry, since an entry that only its writer has is lost with the writer.
+        """Wait until a second machine has the entry, so that it survives the loss of the machine that wrote it.
 
         Just after a partition, a machine still considers all others dead. The wait ends after SPREAD seconds.
         """
@@ -94,7 +94,7 @@ def advance_clocks(world: World, seconds: float) -> None:
 
 @scenario
 def long_absences(world: World) -> None:
-    """Machines are off for up to 100 days, singly or all together, while values are set and deleted."""
+    """Machines are off for up to 100 days, singly or all together, while ledger values are set and deleted."""
     nodes, expected = _settled(world), ExpectedValues(world)
     acts = [_one_is_off, _one_is_off, _all_are_off, _long_partition, _new_machine_joins]
     for _ in range(world.random.randint(2, 4)):

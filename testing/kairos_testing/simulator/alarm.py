@@ -1,4 +1,4 @@
-"""Runs the timer of one part of a node on virtual time."""
+"""Runs the timer of one component of a simulated node in virtual time."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ NEVER = float("inf")
 
 
 class Timed(Protocol):
-    """A part of the pure node that has a timer."""
+    """A component of the node's state machine that has a timer."""
 
     def next_timer(self) -> float: ...
 
@@ -34,7 +34,7 @@ class Alarm:
         self._node, self._part, self._due = node, part, NEVER
 
     def set(self) -> None:
-        """Reschedule the alarm if an input has moved the component's timer forward."""
+        """Reschedule the alarm if the component's timer is now due earlier than before."""
         due = self._part.next_timer()
         if due < self._due:
             self._due = due

@@ -20,7 +20,7 @@ BATCH = 64
 
 @dataclass(slots=True)
 class Cpu:
-    """One node's `share` of a server CPU core, and its queue of unread datagrams."""
+    """The simulated CPU of one node: its `share` of a server core, and its queue of unread datagrams."""
 
     share: float
     busy_until: float = 0.0

@@ -90,7 +90,7 @@ def lost_masters(world: World) -> None:
 
 
 def _check_masters(world: World, decision: Decision, lost: SimulatedNode, *, is_master: bool) -> None:
-    """Check that three masters serve, that etcd has no other members, and whether `lost` is a master again."""
+    """Check that three masters are serving and are the only etcd members, and whether `lost` is a master again."""
     serving = {node.peer for node in _ready_masters(world)}
     if len(serving) != 3 or serving != world.etcd.voters(decision.cluster_id):
         names = [node.name for node in world.nodes if node.peer in world.etcd.voters(decision.cluster_id)]

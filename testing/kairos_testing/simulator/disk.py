@@ -36,7 +36,7 @@ class SimulatedDisk:
             self._previous, self.durable = self.durable, durable
 
     def write(self, changes: Mapping[Place, bytes | None], now: float) -> None:
-        """Save changes of the ledger within SAVE_LAG seconds; None deletes."""
+        """Save ledger changes, which reach the disk within SAVE_LAG seconds. A value of None deletes the entry."""
         while self._young and self._young[0][0] < now - SAVE_LAG:
             self._young.popleft()
         for place, raw in changes.items():
@@ -44,7 +44,7 @@ class SimulatedDisk:
             self._put(place, raw)
 
     def power_off(self, now: float, random: Random) -> None:
-        """Lose some of the changes that may not be on disk yet."""
+        """Simulate a power cut: lose some of the changes that may not have reached the disk yet."""
         while self._young:
             moment, place, before = self._young.pop()
             if moment >= now - SAVE_LAG and random.random() < 0.5:
@@ -62,7 +62,7 @@ class SimulatedDisk:
             self.durable, self._previous = self._previous, None
 
     def wipe(self, durable: DurableState, identity: Identity | None = None) -> None:
-        """Delete everything except the identity, which `identity` replaces if it is given."""
+        """Erase the disk except for the node's identity. If `identity` is given, it replaces the old one."""
         self.identity = identity or self.identity
         self.durable, self._previous, self.entries, self.has_kubernetes = durable, None, {}, False
         self.orders, self.roll = [], None

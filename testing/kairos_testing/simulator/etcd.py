@@ -25,7 +25,7 @@ class Host(Protocol):
 
 
 class Etcd:
-    """The members of each cluster's datastore."""
+    """The simulated etcd membership of each cluster."""
 
     def __init__(self, network: SimulatedNetwork, nodes: Sequence[Host]) -> None:
         self._network, self._nodes = network, nodes
@@ -47,7 +47,7 @@ class Etcd:
         return node.peer in members and 2 * len(self._answering(node, members)) > len(members)
 
     def voters(self, cluster_id: str) -> frozenset[PeerId]:
-        """Return all members, including those that are off."""
+        """Return all etcd members, including those that are powered off."""
         return frozenset(self._members[cluster_id])
 
     def _answering(self, node: Host, members: set[PeerId]) -> list[Host]:

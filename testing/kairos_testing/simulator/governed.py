@@ -35,7 +35,7 @@ class GovernedNode(SimulatedNode):
         return self.governance.book
 
     def flush(self) -> Ready:
-        """Apply the node's `Ready`, and also save its signed orders and known members."""
+        """Process the state machine's pending output (`Ready`), and save its signed orders and known members."""
         ready = super().flush()
         if ready.orders is not None:
             self.disk.orders = ready.orders

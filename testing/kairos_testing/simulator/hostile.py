@@ -1,4 +1,4 @@
-"""Scenarios with a malicious member: absurd rounds and generations, forged votes and replayed entries.
+"""Scenarios with a malicious member: huge election rounds and cluster generations, forged votes and replays.
 
 Like any holder of the token, it can sign any entry under its own name and send any bytes. It never votes twice in a
 reachable round: that can break Paxos, and Kairos gives no guarantee against it.
@@ -34,7 +34,7 @@ from kairos_testing.simulator.world import World
 
 @scenario
 def absurd_claims(world: World) -> None:
-    """A member claims the highest possible rounds and generations, before, during and after the election."""
+    """A member claims the highest election rounds and cluster generations, before, during and after the election."""
     world.outage = 0.0  # as after a long outage, the other nodes support any request for a generation
     quorum = world.random.choice((2, 3, 3, 4))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
@@ -109,7 +109,7 @@ class MaliciousMember:
         self._publish(bucket, f"kairos/{self._node.view().generation}/{me}", claims[bucket])
 
     def claim_a_generation(self) -> None:
-        """Request the highest possible generation, or another very high one."""
+        """Request the highest possible cluster generation number, or another very high one."""
         number = self._world.random.choice(((1 << 32) - 1, 1 << 31, 1 << 20))
         rank = number.to_bytes(GENERATION_BYTES)
         self._publish(buckets.GENERATIONS, f"kairos/{self._node.peer}", [rank, None])

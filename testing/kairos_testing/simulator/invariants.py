@@ -158,7 +158,7 @@ def _generation(node: SimulatedNode, decision: Decision) -> Generation:
 
 
 def unsettled(world: Environment) -> Iterator[str]:
-    """Yield the reasons why the nodes have not converged. Yields nothing if all agree and each has its role."""
+    """Yield the reasons why the nodes have not converged. Yield nothing if all agree and each has its role."""
     running = [node for node in world.nodes if node.is_up]
     if len({node.ledger.digest for node in running}) > 1:
         yield "the ledgers differ"

@@ -55,7 +55,7 @@ class SimulatedNetwork:
         self._sides, self._blocked = {}, set()
 
     def carries(self, source: Address, destination: Address) -> bool:
-        """Return True if datagrams can travel from one address to another."""
+        """Return True if datagrams can travel from the source address to the destination address."""
         if self._sides and self._sides.get(source.host, 0) != self._sides.get(destination.host, 0):
             return False
         return not self._blocked or (source.host, destination.host) not in self._blocked
@@ -65,7 +65,7 @@ class SimulatedNetwork:
         return self.carries(one, other) and self.carries(other, one)
 
     def arrivals(self, source: Address, destination: Address) -> list[float]:
-        """Return the delays in seconds with which a datagram arrives: none, one or two."""
+        """Return the delay in seconds of each delivered copy of a datagram: none if lost, two if duplicated."""
         self.sent += 1
         chance, conditions = self._random.random, self.conditions
         if not self.carries(source, destination) or chance() < conditions.loss:

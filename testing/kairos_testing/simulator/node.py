@@ -63,7 +63,7 @@ JOIN_RETRY = 1.0
 
 
 class Observer(Protocol):
-    """Receives the events of all nodes. `invariants` implements and documents it."""
+    """The interface that receives the events of all nodes. The module `invariants` implements and documents it."""
 
     def saving(self, node: SimulatedNode, durable: DurableState, published: Sequence[Entry]) -> None: ...
     def looked(self, node: SimulatedNode, before: Actions, after: Actions) -> None: ...
@@ -204,12 +204,12 @@ class SimulatedNode:
         return self.actions.role
 
     def unix_now(self) -> float:
-        """Return the wall time that this node uses: its own clock's, or network time."""
+        """Return the wall time that this node uses: its local clock, or the time agreed with its peers."""
         self.tick()
         return self.replica.unix_now
 
     def get(self, bucket: str, key: str) -> Entry | None:
-        """Return the entry that readers see under a key."""
+        """Return the ledger entry that this node's readers see under a key."""
         self.tick()
         return self.replica.get(bucket, key)
 
@@ -220,7 +220,7 @@ class SimulatedNode:
     # -- admin commands -----------------------------------------------------------------------------------------
 
     def publish(self, bucket: str, key: str, value: Any) -> bool:
-        """Write an entry of this node, unless the ledger has its value already. None deletes it."""
+        """Write a ledger entry as this node, unless it already has this value. A value of None deletes it."""
         self.tick()
         is_new = self.replica.publish(bucket, key, value)
         self.flush()
@@ -284,7 +284,7 @@ class SimulatedNode:
         self.flush()
 
     def found(self, address: Address) -> None:
-        """Process a discovered address. If it may not be dialed yet, report it again later, as discoveries do."""
+        """Handle a discovered address. If it cannot be dialed yet, retry later, as discovery plugins do."""
         if (again := self.replica.dialler.not_before(address)) > self.world.now:
             self.at(again, partial(self._found, address))
         self._found(address)
@@ -296,7 +296,7 @@ class SimulatedNode:
             self.flush()
 
     def reconcile(self, address: Address) -> None:
-        """Compare the whole ledger with that of the node at an address."""
+        """Compare this node's whole ledger with the ledger of the node at an address."""
         if self.is_up:
             self.replica.dialler.reconcile(address)
             self.flush()
@@ -304,7 +304,7 @@ class SimulatedNode:
     # -- time ---------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Update the node's clock. Each input starts with this call and ends with `flush`."""
+        """Update the node's clock. The handling of each input starts with this call and ends with `flush`."""
         now, slept, replica = self.world.now, self.world.slept, self.replica
         replica.tick(now, replica.clock.read(UNIX_START + now + slept + self.skew, now + slept))
 
@@ -335,7 +335,7 @@ class SimulatedNode:
         self.later(seconds, run)
 
     def look_soon(self) -> None:
-        """Run the controller after its pause."""
+        """Schedule the next run of the cluster controller for the end of its minimum pause."""
         if not self._will_look:
             self._will_look = True
             self.later(pause_after(len(self.ledger) * LOOK_COST), self._look)
@@ -411,7 +411,7 @@ class SimulatedNode:
     # -- the node's output --------------------------------------------------------------------------------------
 
     def flush(self) -> Ready:
-        """Apply the node's `Ready` and return it. The caller must save its durable state."""
+        """Process and return the state machine's pending output (`Ready`). The caller must save durable state."""
         world, ready = self.world, self.replica.ready()
         if self.cpu is not None:
             self.cpu.spend_on(ready, world.now)
@@ -465,7 +465,7 @@ class SimulatedKubernetes:
         self._expelling: set[NodeRemoval] = set()
 
     def status(self, before: EngineStatus) -> EngineStatus:
-        """Return the status of Kubernetes; `before` while it is not ready."""
+        """Return the status of the simulated Kubernetes, or the status `before` while it is not ready."""
         if self._ready_at is None or self._node.world.now < self._ready_at or self._runs is None:
             return before
         cluster_id, serves = self._runs
@@ -525,13 +525,13 @@ class SimulatedKubernetes:
         node.flush()
 
     def was_expelled(self) -> None:
-        """Sometimes rejoin, as if the init system restarted Kubernetes before the node learned of its removal."""
+        """Sometimes rejoin after a removal, as if Kubernetes restarted before the node learned of the removal."""
         random = self._node.world.random
         if self._runs is not None and random.random() < RETURNS:
             self._node.later(random.uniform(0.0, 2 * END), self._return)
 
     def started_with_machine(self) -> None:
-        """Start at boot, as under an init system, even if the cluster has removed this node meanwhile."""
+        """Start Kubernetes at boot, as an init system does, even if the cluster has removed this node meanwhile."""
         served = self._node.durable.served if self._node.disk.has_kubernetes else None
         if served and self._node.peer not in self._node.world.etcd.voters(served):
             self._node.later(self._node.world.random.uniform(0.0, REJOINS), partial(self._rejoin, served))

@@ -29,14 +29,14 @@ class RotatingNode(GovernedNode):
     """A node with its own keyring, so that it can switch to a new secret."""
 
     def boot(self) -> None:
-        """Start with the keys of the token."""
+        """Start the node with the keys derived from the original token."""
         self.keyring = Keyring(TOKEN)
         super().boot()
 
 
 @scenario
 def rotations(world: World) -> None:
-    """The secret rotates during partitions and outages. All members must get the new secret, and no attacker."""
+    """The network secret rotates during partitions and outages. All members must get it, and no attacker may."""
     world.node_type, world.outage = RotatingNode, 300.0
     for _ in range(MACHINES):
         world.add(Rules("kairos", quorum=3, nodes_to_start=MACHINES, expected=MACHINES))
@@ -81,7 +81,7 @@ class _Fleet:
         revive(self._world, node)
 
     def rotate(self) -> None:
-        """Simulate `kairos revoke` or `kairos rotate` on a node that will not be stolen."""
+        """Simulate `kairos revoke` or `kairos rotate` on a node that no attacker will steal in this scenario."""
         agent = self._running([node for node in self.members if node not in self._exposed])
         if self._exposed and self._random.random() < 0.8:
             stolen = self._exposed.pop()
@@ -110,7 +110,7 @@ class _Fleet:
         victim.flush()
 
     def invent_a_member(self) -> PeerId:
-        """Give a member the peer entry of an identity created with the old token, as an isolated site might."""
+        """Send a member the peer entry of a new identity that has only the old token, as an isolated site might."""
         victim, identity = self._running(self.members), self._attackers[0]
         model = victim.get(PEERS, str(victim.peer))
         assert model is not None

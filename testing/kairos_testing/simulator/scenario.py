@@ -23,7 +23,7 @@ Play = Callable[[World], None]
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """A sequence of events, named after the function that plays it."""
+    """A simulation scenario: a sequence of events, named after the function that runs it."""
 
     name: str
     play: Play
@@ -67,7 +67,7 @@ def boot(world: World, rules: Rules) -> list[SimulatedNode]:
 
 
 def boot_eagerly(world: World, within: float) -> list[SimulatedNode]:
-    """Start the maximum safe number of voters, with rules that let any quorum decide immediately."""
+    """Start as many voters as is safe, with election rules that let any quorum decide immediately."""
     quorum = world.random.choice((2, 2, 3, 3, 4))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
     nodes = [world.add(rules) for _ in range(2 * quorum - 1)]
@@ -91,7 +91,7 @@ def heal(world: World) -> None:
 
 
 def new_generation_if_lost(world: World, nodes: list[SimulatedNode]) -> None:
-    """Request a new generation if no cluster was initialised, and wait until the nodes converge.
+    """Request a new cluster generation if no cluster was created, and wait until the nodes converge.
 
     `settle` has already checked the only valid cause: the elected initialiser lost its disk, so no node can know
     whether it had started a cluster.

@@ -162,7 +162,7 @@ def lossy(world: World) -> None:
 
 @scenario
 def skewed_clocks(world: World) -> None:
-    """Clocks are wrong by up to a year, on less than half of the machines; one jumps while running."""
+    """Fewer than half of the machines have clocks that are wrong by up to a year, and one clock jumps."""
     count = draw_count(world)
     rules = draw_rules(world, count)
     wrong = set(world.random.sample(range(count), (count - 1) // 2))
@@ -212,7 +212,7 @@ def wiped_disk(world: World) -> None:
 
 @scenario
 def late_joiners(world: World) -> None:
-    """A node, a forced worker, a node without a role and a bridge join a running cluster."""
+    """Four machines join a running cluster: a plain node, a forced worker, a node without a role and a bridge."""
     count = world.random.choice((3, 5))
     rules = replace(draw_rules(world, count), quorum=count)  # so that later machines stay within 2q - 1
     boot(world, rules)
@@ -275,7 +275,7 @@ def undetected_failures(world: World) -> Iterator[str]:
 
 
 def thousand_machines(world: World) -> None:
-    """`big_network` with 1,000 machines. Takes 20 minutes, and runs only if selected by name."""
+    """Run `big_network` with 1,000 machines. This takes 20 minutes, and runs only if selected by name."""
     big_network(world, 1000)
 
 

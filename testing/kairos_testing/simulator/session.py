@@ -16,7 +16,7 @@ from kairos_testing.simulator.node import Environment, SimulatedNode
 
 
 class Session:
-    """One sync session, from dial to close."""
+    """One simulated ledger sync session between two nodes, from connect to close."""
 
     def __init__(self, world: Environment, caller: SimulatedNode, listener: SimulatedNode, dial: Dial) -> None:
         self._world, self._caller, self._listener, self._dial = world, caller, listener, dial
@@ -25,7 +25,7 @@ class Session:
         self._lives = (caller.lives, listener.lives)
 
     def begin(self) -> None:
-        """Dial: TCP and TLS take two round trips."""
+        """Open the simulated connection, which takes two round trips for TCP and TLS."""
         self._after(2.0, self._handshake)
 
     def _after(self, round_trips: float, step: Callable[[], None]) -> None:

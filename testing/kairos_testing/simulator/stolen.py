@@ -31,7 +31,7 @@ REPLACE_AFTER = 2.0
 
 @scenario
 def stolen_worker(world: World) -> None:
-    """A stolen worker tries to become a master, set roles, start a generation and read the masters' secrets.
+    """A stolen worker tries to become a master, set roles, start a new cluster and read the masters' secrets.
 
     Half of the networks have an operator key. There the attacker also invents members, and waits for a master to fail.
     """
@@ -65,7 +65,7 @@ def stolen_worker(world: World) -> None:
 
 
 def _false_operator(world: World, attacker: StolenWorker) -> None:
-    """Restart the stolen worker as a bridge, and check that it gains nothing."""
+    """Restart the stolen worker as `kairos bridge`, and check that it gains no privileges."""
     attacker.node.kind = "operator"
     attacker.wish_in_its_file()
     world.run(until=world.now + 3.0)
@@ -87,7 +87,7 @@ def _false_cluster(world: World, attacker: StolenWorker) -> None:
 
 
 def _lost_master(world: World, attacker: StolenWorker) -> None:
-    """Check that no worker replaces a lost master until the administrator names a spare."""
+    """Check that no worker replaces a lost master until the administrator designates a spare node."""
     [spare] = [node for node in world.nodes if node.role is Role.WORKER and node is not attacker.node]
     lost = world.random.choice([node for node in world.nodes if node.role is not Role.WORKER])
     lost.crash()
@@ -108,7 +108,7 @@ def _lost_master(world: World, attacker: StolenWorker) -> None:
 
 @scenario
 def revoked_voter(world: World) -> None:
-    """Two of four voters decide in a partition, while the other side revokes one of them. One cluster must result."""
+    """Two of four voters elect a master in a partition, while the other side revokes one. One cluster must result."""
     world.node_type = GovernedNode
     nodes = [world.add(Rules("kairos", quorum=2, nodes_to_start=2, expected=4)) for _ in range(4)]
     world.meet_all(within=0.2)
@@ -143,7 +143,7 @@ class StolenWorker:
         revive(self._world, self.node)
 
     def set_its_own_role(self) -> None:
-        """Publish the entry of `kairos role set`, bypassing the agent's checks."""
+        """Write the ledger entry that `kairos role set` writes, bypassing the agent's checks."""
         self.node.publish(buckets.ROLES, str(self.node.peer), {"role": Role.HA.value})
 
     def take_the_role_of_a_master(self) -> None:
@@ -157,18 +157,18 @@ class StolenWorker:
         self.node.ask_for_generation()
 
     def sign_an_order(self) -> None:
-        """Sign an order that makes this node a master, with the node's own key."""
+        """Forge a signed order that makes this node a master, using the node's key instead of the operator key."""
         node = self.node
         order = Order(ROLE, str(node.peer), 1 << 60, {"role": Role.HA.value})
         node.publish(buckets.ORDERS, f"role/{node.peer}", sign_order(order, node.identity, node.ledger.network).raw)
 
     def invent_voters(self) -> None:
-        """Request a generation from a quorum of invented identities."""
+        """Request a new cluster generation in the name of a quorum of fake identities."""
         for voter in self._invented():
             self._write_as(voter, buckets.GENERATIONS, "kairos", [(2).to_bytes(GENERATION_BYTES), None])
 
     def claim_a_larger_cluster(self) -> None:
-        """Use invented identities to propose, vote for and decide a cluster of 1,000 machines."""
+        """Use fake identities to elect a fake cluster that claims to have 1,000 machines."""
         voters = self._invented()
         ballot, decision = Ballot(1000, voters[0].peer_id), Decision("kairos-false", voters[0].peer_id, "", seen=1000)
         self._write_as(voters[0], buckets.PROPOSALS, "kairos/1", [ballot.encode(), decision.encode()])

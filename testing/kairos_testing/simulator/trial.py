@@ -49,7 +49,7 @@ class Run:
 
 @dataclass
 class Tally:
-    """The sums over all runs of one scenario."""
+    """The totals of all runs of one scenario."""
 
     seeds: int = 0
     violations: int = 0
@@ -91,7 +91,7 @@ class TrialReport:
 
 
 def play(scenario: Scenario, seed: int, *, traces: bool = False) -> Run:
-    """Run one seed. A violation or any other exception is returned in `Run.failure`.
+    """Run a scenario with one seed. An invariant violation or other exception is returned in `Run.failure`.
 
     With `traces`, the last events of a successful run are kept too.
     """

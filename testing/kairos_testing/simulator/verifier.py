@@ -1,4 +1,4 @@
-"""Decodes each entry once for all nodes of a world, so that a thousand ledgers share their entries."""
+"""Decodes each ledger entry once for all simulated nodes, so that a thousand ledgers share their entries."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class SharedVerifier(Verifier):
         self._vouched: set[bytes] = set()
 
     def decode(self, raw: bytes, network: bytes) -> Entry:
-        """Return the entry. Raises ProtocolError."""
+        """Decode a ledger entry, or return the cached result. Raises ProtocolError."""
         entry = self._entries.get(raw)
         if entry is None:
             entry = self._entries[raw] = super().decode(raw, network)

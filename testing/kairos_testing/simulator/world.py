@@ -108,8 +108,7 @@ class World:
         self.now = max(self.now, until)
 
     def settle(self, within: float, pause: float = 0.5, complaints: Complaints = unsettled) -> float:
-        """Run until `complaints` yields nothing (by default: all nodes agree and have their roles). Return the
-        duration.
+        """Run until `complaints` yields nothing (default: all nodes agree and have roles). Return the duration.
 
         Raises Violation with the first complaint after `within` seconds.
         """
@@ -170,7 +169,7 @@ class World:
 
     @property
     def fingerprint(self) -> str:
-        """A hash of all events: equal for two equal runs."""
+        """A hash of all events so far. Two identical runs have the same hash."""
         digest = self._digest.copy()
         digest.update(f"{self.network.sent} {self.now}".encode())
         return digest.hexdigest()
@@ -190,7 +189,7 @@ class World:
         node.reconcile(address)
 
     def open_session(self, caller: SimulatedNode, dial: Dial) -> None:
-        """Run a session, as long as both ends and the network are up."""
+        """Run a ledger sync session between two nodes. It ends early if a node or the network fails."""
         listener = self._by_host.get(dial.address.host, caller)  # dialing an unknown address fails like dialing oneself
         Session(self, caller, listener, dial).begin()
 

@@ -19,7 +19,7 @@ STAND_IN = (
 
 
 class VirtualAgent:
-    """One machine's agent, installed by `kairos install` or run by the systemd unit `unit`."""
+    """The Kairos agent of a virtual machine. It is installed by `kairos install`, or runs as the given `unit`."""
 
     def __init__(self, machine: VirtualMachine, unit: str | None = None) -> None:
         self.machine, self.name = machine, machine.name

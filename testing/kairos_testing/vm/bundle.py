@@ -35,7 +35,7 @@ def make_bundle(projects: Sequence[Path], system: System, directory: Path) -> Pa
 
 
 def add_kit(tree: Path) -> None:
-    """Copy this kit into a package tree that lacks it, so that the machines can run its fakes."""
+    """Copy the test kit into a package tree that lacks it, so that the virtual machines can run the kit's fakes."""
     kit = Path(__file__).parents[1]
     if not (tree / kit.name).exists():
         shutil.copytree(kit, tree / kit.name, ignore=shutil.ignore_patterns("__pycache__"))
@@ -50,7 +50,7 @@ def _install(wheels: Sequence[Path], tree: Path, version: str) -> None:
 
 
 def _compile(tree: Path, system: System) -> None:
-    """Compile the modules with the machines' own Python: a read-only disk cannot keep bytecode that is made later."""
+    """Precompile the modules with the VMs' Python, since bytecode cannot be cached later on a read-only disk."""
     # The mount is in its own namespace, so it disappears when the command exits.
     script = 'mount --bind "$1" "$2" && exec chroot "$3" python3 -m compileall -q "/$4"'
     must("unshare", "--mount", "sh", "-c", script, "compile", tree, system.tree / PLACE, system.tree, PLACE)

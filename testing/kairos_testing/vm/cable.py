@@ -9,7 +9,7 @@ from kairos_testing.lab import LabError
 
 @dataclass(frozen=True, slots=True)
 class Cable:
-    """The faults that apply at random to each frame that a machine sends.
+    """The delay, jitter and loss that apply at random to each frame that a virtual machine sends.
 
     The delay is `delay_ms` plus or minus up to `jitter_ms`, so jitter reorders frames. `loss` is a percentage. Raises
     LabError for invalid values.

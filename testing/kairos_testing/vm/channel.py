@@ -1,4 +1,4 @@
-"""Requests to QEMU and to the guest agent in a machine: one line of JSON each way, over a unix socket.
+"""Sends requests to QEMU and to the QEMU guest agent of a virtual machine, as JSON lines over a Unix socket.
 
 Source: QEMU's "QMP protocol specification" and "QEMU guest agent protocol reference"; both have this format.
 """

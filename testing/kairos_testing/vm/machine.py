@@ -1,4 +1,4 @@
-"""One virtual machine: the arguments of QEMU, the power switch, and commands inside."""
+"""One virtual machine: its QEMU arguments, its power control, and running commands inside it."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class VirtualMachine:
         await self._booted()
 
     async def _is_monitored(self) -> bool:
-        """Return True if QEMU accepts connections. Its socket file appears slightly earlier."""
+        """Return True if QEMU accepts connections. The existence of its socket file does not prove that."""
         try:
             await self._monitor.open()
         except LabError:
@@ -103,7 +103,7 @@ class VirtualMachine:
         return output
 
     async def write(self, path: str, text: str, mode: int = 0o644) -> None:
-        """Write a file, readable by others only if `mode` says so."""
+        """Write a file on the machine. Other users can read it only if `mode` allows that."""
         script = 'umask 077 && mkdir -p "$(dirname "$1")" && cat >"$1" && chmod "$2" "$1"'
         await self.run("sh", "-c", script, "write", path, f"{mode:o}", stdin=text)
 
@@ -138,7 +138,7 @@ class VirtualMachine:
         await self._booted()
 
     async def journal(self, unit: str, lines: int = 40) -> str:
-        """Return the end of a unit's log in this boot."""
+        """Return the last lines of a systemd unit's journal since the current boot."""
         answer = await self.run(
             "journalctl", "-b", "-u", unit, "-o", "cat", "-n", str(lines), "--no-pager", check=False
         )

@@ -64,7 +64,7 @@ _ports = count(5001)
 
 
 class Stream:
-    """Immediately starts sending `blocks` to an address of the receiver, one every `pause` seconds.
+    """A TCP test stream that immediately starts sending `blocks` to the receiver, one every `pause` seconds.
 
     Create it in a running event loop, and wait for it with `whole` or `end`.
     """
@@ -99,14 +99,14 @@ class Stream:
         self._require_running()
 
     async def whole(self) -> int:
-        """Wait for the end; return the number of blocks received. Raises LabError unless all sent ones arrived."""
+        """Wait until the stream ends, and return the number of received blocks. Raises LabError if any was lost."""
         received, sent = await asyncio.gather(*self._ends)
         if sent != received * 2:
             raise LabError(f"{self!r}: received {received}, but the sender reports {sent}")
         return int(received[0])
 
     async def end(self) -> int:
-        """Stop the sender, which must still be sending, and wait as `whole` does. Raises LabError."""
+        """Stop the running sender, then wait for the remaining blocks as `whole` does. Raises LabError."""
         self._require_running()
         await self._sender.run("touch", f"/run/enough-{self._port}")
         return await self.whole()

@@ -86,7 +86,7 @@ def find_system() -> System:
 
 
 def _recipe() -> str:
-    """Return a hash of the disk's recipe, so that a changed recipe makes a new disk."""
+    """Return a hash of the base disk's build inputs, so that the disk is rebuilt when they change."""
     digest = hashlib.sha256(Path(__file__).read_bytes())
     for path in sorted(ADDED.rglob("*")):
         digest.update(str(path.relative_to(ADDED)).encode() + (path.read_bytes() if path.is_file() else b""))
@@ -103,7 +103,7 @@ def _make(system: System) -> None:
 
 
 def _archive() -> tuple[str, str]:
-    """Return the Debian release and the archive in the configuration of apt."""
+    """Return the Debian release and the package archive that the host's apt is configured to use."""
     fields = "$(ORIGIN) $(COMPONENT) $(CODENAME) $(REPO_URI)"
     for line in must("apt-get", "indextargets", "--format", fields).splitlines():
         origin, component, codename, archive = line.split(maxsplit=3)
@@ -116,7 +116,7 @@ def _archive() -> tuple[str, str]:
 
 
 def _add_kernel(system: System) -> None:
-    """Unpack Debian's kernel; an installation would also make an unused initrd."""
+    """Unpack Debian's kernel package. Installing it would also build an initrd, which is not needed."""
     wanted = must("apt-cache", "depends", KERNEL)
     package = next(line.split()[-1] for line in wanted.splitlines() if "Depends: linux-image-" in line)
     unpacked = system.directory / "kernel"
