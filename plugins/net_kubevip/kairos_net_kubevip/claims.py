@@ -1,4 +1,4 @@
-"""Builds each node's claim (the elastic IP and interface that it publishes), and reports conflicting claims. No I/O.
+"""Builds the elastic IP and interface name that each node publishes, and reports conflicts between nodes. No I/O.
 
 One DaemonSet serves all masters, and k3s deploys the one from the master that started last. It names one interface or
 none; with none, each kube-vip uses its default route's interface. Source: kube-vip v0.4 to v1.2, cmd/kube-vip.go.
@@ -29,7 +29,7 @@ def named_interface(settings: KubeVipSettings, carrier: str | None, default: str
 
 
 def claim_of(settings: KubeVipSettings, named: str | None) -> dict[str, str]:
-    """Return the elastic IP to publish to other nodes, and the interface if kube-vip is a DaemonSet that uses ARP."""
+    """Return the values that this node publishes: the elastic IP and, for a DaemonSet that uses ARP, the interface."""
     claim = {"eip": ",".join(str(ip) for ip in settings.addresses)}
     return claim if settings.static_pod or settings.is_routed else claim | {"interface": named or ""}
 

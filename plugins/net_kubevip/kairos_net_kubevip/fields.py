@@ -150,7 +150,7 @@ def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
 
 
 def lease_of(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return kube-vip's three leader election timings. Those that are not configured get compatible defaults.
+    """Return kube-vip's three leader election timings. A missing timing gets a default that fits the others.
 
     Raises ConfigError for timings that client-go rejects (tools/leaderelection, NewLeaderElector).
     """
@@ -167,7 +167,7 @@ def lease_of(variables: Mapping[str, str]) -> dict[str, str]:
 
 
 def _check_mode(variables: Mapping[str, str], paths: Mapping[str, str]) -> None:
-    """Raise ConfigError if several kube-vip modes are on: kube-vip would exit, leaving no VIP (cmd/kube-vip.go)."""
+    """Raise ConfigError if several modes are enabled, because kube-vip would then exit (see its cmd/kube-vip.go)."""
     if variables.get("vip_wireguard") == "true":
         raise ConfigError(
             f"kubevip.config.{paths['vip_wireguard']} is not supported: the elastic IP is announced by ARP, BGP or the "

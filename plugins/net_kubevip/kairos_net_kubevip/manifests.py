@@ -34,7 +34,7 @@ _WORKLOADS = {"DaemonSet", "Deployment", "Pod", "StatefulSet"}
 def manifests_of(
     settings: KubeVipSettings, interface: str | None, downloaded: str | None = None
 ) -> tuple[Manifest, ...]:
-    """Return kube-vip's manifests for these settings. Without `interface`, kube-vip detects the interface.
+    """Return kube-vip's manifests for these settings. If no `interface` is given, kube-vip detects the interface.
 
     `downloaded` (from `manifest_url`) replaces the built-in RBAC, as in upstream Kairos. If it contains a workload, it
     replaces the built-in DaemonSet or Pod too.

@@ -25,7 +25,7 @@ class KubeVip(Network):
         self._host: NetworkHost | None = None
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
-        """Check the elastic IP, then provide the API endpoint, node IP and manifests (none without an elastic IP).
+        """Check the elastic IP, then provide the API endpoint, node IP and manifests. These require an elastic IP.
 
         Raises NetworkError on entry: another host uses the address, the configured interface is missing or
         has no address, or the manifest cannot be fetched.

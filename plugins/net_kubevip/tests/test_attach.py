@@ -170,7 +170,7 @@ class TestOnALan:
         attachment = lan[0].do(lambda: attach(host, eip=EIP))
         assert (attachment.interface, attachment.node_ip) == ("eth0", "10.66.0.1")
 
-    def test_the_interface_in_the_subnet_of_the_elastic_ip_is_preferred_to_the_default_route(self, lan, host) -> None:
+    def test_the_interface_in_the_elastic_ips_subnet_is_preferred(self, lan, host) -> None:
         for name, address in (("docker0", "10.66.0.50/24"), ("eth1", "172.20.0.1/24")):
             lan[0].ip("link", "add", name, "type", "bridge")
             lan[0].ip("addr", "add", address, "dev", name)
@@ -197,7 +197,7 @@ class TestOnALan:
         with pytest.raises(NetworkError, match="Check that the interface is up"):
             lan[0].do(lambda: attach(host, eip=EIP, interface="eth0"))
 
-    def test_an_ipv6_elastic_ip_pins_the_node_ip_to_a_global_ipv6_address(self, lan, host) -> None:
+    def test_with_an_ipv6_elastic_ip_the_node_ip_is_a_global_ipv6_address(self, lan, host) -> None:
         lan[0].ip("addr", "add", "fd66::1/64", "dev", "eth0", "nodad")
         attachment = lan[0].do(lambda: attach(host, eip="fd66::110"))
         assert (attachment.interface, attachment.node_ip) == ("eth0", "fd66::1")

@@ -96,21 +96,21 @@ def test_with_bgp_configured_values_override_the_defaults() -> None:
         ({"renewDeadline": 2}, ["5", "2", "1"]),
     ],
 )
-def test_missing_leader_election_timings_get_defaults_compatible_with_the_configured_ones(
+def test_default_leader_election_timings_adapt_to_the_configured_ones(
     config: dict[str, int], expected: list[str]
 ) -> None:
     found = variables(**config)
     assert [found[name] for name in ("vip_leaseduration", "vip_renewdeadline", "vip_retryperiod")] == expected
 
 
-def test_the_debounce_time_is_passed_as_a_flag() -> None:
+def test_the_debounce_time_setting_becomes_a_kube_vip_command_line_flag() -> None:
     settings = KubeVipSettings(eip="10.9.9.9", config={"debounceTime": "300ms"})
     (container,) = daemonset(settings, None)["spec"]["template"]["spec"]["containers"]
     assert container["args"] == ["manager", "--debounceTime=300ms"]
     assert "debounce_time" not in variables(debounceTime="300ms")
 
 
-def test_a_manifest_is_marked_static_only_for_a_static_pod() -> None:
+def test_only_the_static_pod_manifest_has_the_static_pod_flag() -> None:
     assert [manifest.static_pod for manifest in manifests_of(PLAIN, "eth0")] == [False, False]
     assert [manifest.static_pod for manifest in manifests_of(STATIC, "eth0")] == [True]
 

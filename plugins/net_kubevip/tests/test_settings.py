@@ -32,7 +32,7 @@ def test_a_manifest_url_with_an_unsupported_scheme_is_rejected() -> None:
         KubeVipSettings.checked({"manifest_url": "ftp://example/rbac.yaml"})
 
 
-def test_an_unknown_field_of_kube_vip_is_refused_when_the_configuration_is_read() -> None:
+def test_loading_the_configuration_rejects_an_unknown_kube_vip_field() -> None:
     with pytest.raises(ConfigError, match="did you mean lbPort"):
         KubeVipSettings.checked({"config": {"lbPrt": 6443}})
 

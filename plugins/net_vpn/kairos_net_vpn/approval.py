@@ -16,7 +16,7 @@ GUEST, ROUTES = "guest", "routes"
 
 @contextmanager
 def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Iterator[None]:
-    """Approve `guest` before the block, and afterwards revoke other keys with its name (all keys if it is None).
+    """Approve `guest`, run the block, then revoke the other keys approved under its name (all, if `guest` is None).
 
     Sets the guest's `allow` to the signed rules. Does nothing without an operator key. Raises KairosError.
     """
@@ -54,7 +54,7 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
 @click.argument("routes", metavar="[CIDR]…", nargs=-1)
 @api_option
 def approve_routes(node: str, routes: tuple[str, ...], api: str | None) -> None:
-    """Sign an approval for exactly these routes of a node. Nodes with `p2p.vpn.accept_routes: approved` need it."""
+    """Sign an approval of exactly these routes of a node. `p2p.vpn.accept_routes: approved` requires this approval."""
     signer, networks = Signer.require(ApiClient(api), "approve routes"), _networks(routes)
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(ROUTES, peer, {"routes": networks}))

@@ -177,7 +177,7 @@ def remove_peer(name: str, via: str | None, api: str | None) -> None:
 
 
 def _with_address(rule: str, api: str | None) -> str:
-    """Replace a node's name in a rule with its VPN address, because any member could claim that name later."""
+    """Replace the node name in a guest's access rule with its VPN address, since another node could take the name."""
     name, colon, ports = rule.partition(":")
     with suppress(ValueError):
         GuestAccess.parse([rule])

@@ -241,7 +241,7 @@ async def bridge(ledger: SharedLedger) -> AsyncIterator[AdminRequests]:
     serving.cancel()
 
 
-async def test_a_bridge_asks_a_node_to_add_and_remove_guests(bridge: AdminRequests, ledger: SharedLedger) -> None:
+async def test_kairos_bridge_adds_and_removes_guests_via_a_node(bridge: AdminRequests, ledger: SharedLedger) -> None:
     node = ledger.host(2)
     answer = await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY}})
     assert (answer["key"], set(node.published("vpn-peers"))) == (KEY, {node.identity.peer_id})
@@ -250,7 +250,7 @@ async def test_a_bridge_asks_a_node_to_add_and_remove_guests(bridge: AdminReques
     assert not any(node.published(topic) for topic in ("vpn-peers", "vpn-requests", "vpn-answers"))
 
 
-async def test_a_bridge_reports_why_a_node_failed_its_guest_request(
+async def test_kairos_bridge_reports_why_a_node_failed_a_guest_request(
     bridge: AdminRequests, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for via, reason in (
@@ -263,7 +263,7 @@ async def test_a_bridge_reports_why_a_node_failed_its_guest_request(
             await bridge.handle({"via": via, "peer_add": {"name": "Bad Name", "key": KEY}})
 
 
-async def test_a_bridge_never_asks_an_outdated_node_to_add_a_restricted_guest(
+async def test_kairos_bridge_never_asks_an_outdated_node_to_add_a_restricted_guest(
     bridge: AdminRequests, ledger: SharedLedger
 ) -> None:
     ledger.host(3).publish("vpn", {"key": bytes([3]) * 32})
@@ -274,7 +274,7 @@ async def test_a_bridge_never_asks_an_outdated_node_to_add_a_restricted_guest(
         assert answer["allow"] == rules
 
 
-async def test_a_node_accepts_forwarded_guest_requests_only_from_a_bridge(
+async def test_a_node_accepts_remote_guest_requests_only_from_kairos_bridge(
     bridge: AdminRequests, ledger: SharedLedger
 ) -> None:
     await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY}})

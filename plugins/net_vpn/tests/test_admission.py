@@ -64,7 +64,7 @@ def admitted(tunnel: Any, peer: Any, one: bytes) -> tuple[bytes | None, dict[Vpn
     value=st.integers(0, 255),
     size=st.integers(11, 400),
 )
-def test_a_modified_frame_gets_the_same_verdict_with_and_without_the_cache(
+def test_the_header_cache_does_not_change_whether_a_frame_is_accepted(
     tunnel_with_peer: Any, kind: str, place: int, value: int, size: int
 ) -> None:
     good = KINDS[kind](ALICE, bytes(range(200)))

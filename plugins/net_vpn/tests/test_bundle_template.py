@@ -30,7 +30,7 @@ def frames_of(octets: memoryview, to: memoryview) -> list[memoryview]:
     return frames
 
 
-def test_a_parsing_template_locates_the_nonce_ciphertext_and_frames_of_a_datagram() -> None:
+def test_a_cached_datagram_layout_locates_the_nonce_ciphertext_and_frames() -> None:
     octets = datagram(FRAME, FRAME)
     octets[:HEADER_SIZE] = bytes(range(HEADER_SIZE))
     to = opened(octets)
@@ -46,7 +46,7 @@ def test_a_parsing_template_locates_the_nonce_ciphertext_and_frames_of_a_datagra
     assert template.traits.unpack_from(template.plain) != template.admitted
 
 
-def test_no_parsing_template_is_built_for_frames_that_need_full_validation() -> None:
+def test_no_datagram_layout_is_cached_for_frames_that_need_full_validation() -> None:
     super_packet, ipv6 = b"\1\1" + FRAME[2:], FRAME[:10] + b"\x60" + FRAME[11:]
     for octets in (
         datagram(super_packet),
@@ -64,7 +64,7 @@ SIZES = st.lists(st.integers(0, 9), min_size=1, max_size=MAX_FRAMES)
 
 
 @given(SIZES, SIZES, st.integers(0, 400), st.integers(0, 255), st.data())
-def test_datagrams_matching_one_parsing_template_have_frames_at_the_same_offsets(
+def test_datagrams_matching_one_cached_layout_have_frames_at_the_same_offsets(
     sizes: list[int], others: list[int], at: int, value: int, data: st.DataObject
 ) -> None:
     frames = [FRAME + bytes(size) for size in sizes]

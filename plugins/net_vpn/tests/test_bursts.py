@@ -50,7 +50,7 @@ def payloads(frame: bytes | memoryview) -> list[bytes]:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(st.integers(1, 900), st.integers(0, 7)), min_size=1, max_size=64))
-def test_nearly_full_packet_bundles_are_padded_to_full_size_except_the_last(
+def test_nearly_full_datagrams_are_padded_to_full_size_except_the_last(
     packets: list[tuple[int, int]],
 ) -> None:
     frames = [udp(bytes([i]) * size, port) for i, (size, port) in enumerate(packets)]
@@ -97,7 +97,7 @@ def test_valid_frames_in_a_partly_malformed_datagram_are_delivered_intact() -> N
 
 
 @pytest.mark.parametrize(("count", "size"), [(64, 64), (60, 1350), (200, 400)])
-def test_packets_of_the_main_flow_in_a_burst_are_merged_into_gso_packets(count: int, size: int) -> None:
+def test_packets_of_a_bursts_largest_flow_are_merged_into_gso_packets(count: int, size: int) -> None:
     frames = [udp(i.to_bytes(2) * (size // 2)) for i in range(count)]
     stray = udp(b"stray", port=7)
     pieces, others = split_bulk(find_runs(views([*frames[:9], stray, *frames[9:]])), ROOM)

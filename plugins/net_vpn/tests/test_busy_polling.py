@@ -159,7 +159,7 @@ def test_busy_polling_stops_when_the_callers_timeout_expires() -> None:
     assert polling.wait(0.0) == []
 
 
-def test_there_is_no_polling_before_the_first_packet_or_after_a_timeout() -> None:
+def test_busy_polling_is_not_used_while_no_packets_arrive() -> None:
     world = World()
     polling = world.polling()
     assert polling.wait(0.5) == []
@@ -167,7 +167,7 @@ def test_there_is_no_polling_before_the_first_packet_or_after_a_timeout() -> Non
     assert world.looked == 0
 
 
-def test_there_is_no_polling_between_rapid_packets_from_one_source() -> None:
+def test_busy_polling_is_not_used_between_rapid_packets_from_one_source() -> None:
     """Packets that arrive during a sleep are then handled together."""
     world = World()
     polling = world.polling()
@@ -183,7 +183,7 @@ def test_there_is_no_polling_between_rapid_packets_from_one_source() -> None:
     assert world.slept == 11
 
 
-def test_there_is_no_polling_after_simultaneous_events_or_long_work() -> None:
+def test_busy_polling_is_skipped_after_simultaneous_events_or_slow_packet_processing() -> None:
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)

@@ -123,7 +123,7 @@ def test_pod_routing_is_reported_only_when_other_nodes_have_pods() -> None:
     assert (finding.verdict, "eth0" in finding.message) == (Severity.NOTE, True)
 
 
-def test_a_pod_routing_problem_is_an_error_when_flannel_provides_no_fallback() -> None:
+def test_a_pod_routing_problem_is_an_error_in_a_cluster_without_flannel() -> None:
     direct, lost = member("node-1") | {"pods": "vpn"}, member("node-2") | {"pods": "unreachable"}
     conditions = (condition(direct), condition(direct, lost), condition(direct, pods_trouble="the pod range overlaps"))
     findings = [found(replace(each, has_fallback=False))["VPN pods"] for each in conditions]

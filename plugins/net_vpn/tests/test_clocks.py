@@ -46,7 +46,7 @@ def test_a_node_restarted_with_its_clock_a_year_behind_reconnects_immediately(wi
     assert pair[1 - who].tunnel.drops.keys() <= {VpnDrop.STALE_TIMESTAMP}
 
 
-def test_replayed_handshake_initiations_trigger_at_most_one_handshake_every_few_seconds(wire: Any, pair: Any) -> None:
+def test_handshakes_triggered_by_replayed_initiations_are_rate_limited(wire: Any, pair: Any) -> None:
     alice, bob = pair
     ((number, initiation, _),) = [sent for sent in wire.sent if sent[1][0] == 1]
     receiver, sender = (bob, alice) if number == alice.number else (alice, bob)

@@ -80,7 +80,7 @@ def test_a_host_with_a_cookie_still_has_a_rate_limit() -> None:
     assert refused.value.drop is VpnDrop.FLOODED
 
 
-def test_the_under_load_state_ends_a_second_after_a_flood() -> None:
+def test_a_node_stops_requiring_cookies_one_second_after_a_flood() -> None:
     checker = loaded_checker(10.0)
     assert checker.is_under_load(10.9)
     assert checker.admit(MESSAGE, SOURCE, HOST, 11.1) is None
@@ -105,7 +105,7 @@ def exhausted_checker(now: float = 10.0) -> CookieChecker:
     return checker
 
 
-def test_the_cookie_reply_limit_affects_only_cookieless_handshakes_under_load() -> None:
+def test_under_load_only_handshakes_without_a_cookie_hit_the_reply_limit() -> None:
     assert not CookieChecker(PUBLIC, entropy).is_exhausted(MESSAGE, 10.0)
     assert not loaded_checker().is_exhausted(MESSAGE, 10.0)
     checker = exhausted_checker()
@@ -238,7 +238,7 @@ def test_a_peer_that_is_added_during_a_flood_can_connect(wire: Any) -> None:
     assert alice.knows(bob).current is not None
 
 
-def test_an_initiator_under_load_requires_a_cookie_from_the_responder(wire: Any) -> None:
+def test_an_overloaded_node_also_requires_a_cookie_in_handshake_responses(wire: Any) -> None:
     alice, bob, _ = wire.add(), wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice, is_eager=False)

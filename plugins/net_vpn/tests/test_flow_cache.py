@@ -220,14 +220,14 @@ def test_a_cached_flow_adapts_when_the_peers_endpoint_or_datagram_size_changes(s
     assert stream.one.tunnel.drops == {VpnDrop.NO_ENDPOINT: 1}
 
 
-def test_a_cached_flow_stops_sending_when_the_peer_loses_its_address(stream: Stream) -> None:
+def test_a_cached_flow_stops_sending_when_the_peers_vpn_address_is_removed(stream: Stream) -> None:
     peer = stream.one.knows(stream.other).peer
     stream.one.tunnel.table.set_routes(peer, frozenset())
     assert stream.send(1) is None
     assert stream.one.tunnel.drops == {VpnDrop.NO_ROUTE: 1}
 
 
-def test_a_cached_flow_stops_accepting_when_the_peer_loses_its_address(stream: Stream) -> None:
+def test_a_cached_flow_rejects_packets_after_the_peers_vpn_address_is_removed(stream: Stream) -> None:
     stream.other.tunnel.table.set_routes(stream.other.knows(stream.one).peer, frozenset())
     assert not stream.carry(1)
     assert stream.kernel.written == []

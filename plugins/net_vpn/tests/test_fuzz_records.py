@@ -48,7 +48,7 @@ def test_the_fuzzer_corpus_exercises_both_packet_delivery_and_sending() -> None:
     assert reached == {"packets", "super-packets", "relayed", "answered"}
 
 
-def test_the_fuzzer_oracle_detects_forged_and_malformed_frames() -> None:
+def test_the_fuzzers_own_checks_detect_forged_and_malformed_frames() -> None:
     packet = b"\x45\0\0\x1e" + bytes(4) + b"\x40\xfd\0\0" + b"\x0a\1\0\1\x0a\1\0\x09"
     frame = bytes(10) + packet + b"ABCDEFGHIJ"
     assert frames.is_made_of(frame, [b"xx" + frame])

@@ -96,7 +96,7 @@ def test_a_guest_cannot_use_the_public_key_of_a_node() -> None:
     assert admitted_guests({MEMBER: entry(phone=PHONE)}, {ADDRESS: MEMBER}, [KEY, ["unhashable"]])[0] == {}
 
 
-def test_if_two_nodes_add_the_same_guest_the_lower_peer_id_wins() -> None:
+def test_a_guest_added_twice_belongs_to_the_node_with_the_lower_id() -> None:
     second = Guest(KEY, IPv4Address("10.1.0.10"))
     leases = {ADDRESS: OTHER, second.address: MEMBER}
     entries = {OTHER: entry(phone=PHONE), MEMBER: entry(phone=second)}

@@ -102,7 +102,7 @@ def test_a_replayed_packet_does_not_match_the_cached_header_template() -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.data())
-def test_a_corrupted_packet_is_handled_identically_with_and_without_header_templates(data: st.DataObject) -> None:
+def test_the_header_cache_does_not_change_how_corrupted_packets_are_handled(data: st.DataObject) -> None:
     templated, parsing = Ends(), Ends()
     length, members = data.draw(st.sampled_from([5000, 20000, 58000])), data.draw(st.sampled_from([2, 8, 64]))
     first, wire = templated.seal(tcp(length), members), bytearray(templated.seal(tcp(length), members))
@@ -130,7 +130,7 @@ def test_a_corrupted_packet_is_handled_identically_with_and_without_header_templ
 
 @settings(max_examples=200, deadline=None)
 @given(st.data())
-def test_a_partly_received_packet_is_reassembled_identically_with_and_without_header_templates(
+def test_the_header_cache_does_not_change_how_packets_are_reassembled(
     data: st.DataObject,
 ) -> None:
     """The opener without templates gets the same datagrams one by one, the last one first."""

@@ -146,7 +146,7 @@ def test_a_gso_packet_too_large_for_the_ip_length_field_is_rejected(packet: Any)
 
 
 @pytest.mark.parametrize("stride", [1441, 5000, 60000])
-def test_a_gap_inside_a_gso_packet_cannot_expose_old_buffer_content(packet: Any, stride: int) -> None:
+def test_a_partly_lost_gso_packet_cannot_leak_old_buffer_content(packet: Any, stride: int) -> None:
     victim = victims.Victim()
     whole = bytearray(virtio(NEEDS_CSUM, GSO_TCPV4, 1360, 20, 16) + tcp(packet, bytes(1440 - 50)))
     whole[12:14] = (len(whole) - 10 + stride).to_bytes(2)

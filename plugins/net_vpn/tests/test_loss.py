@@ -12,7 +12,7 @@ from kairos_net_vpn.records.loss import (
 )
 
 
-def test_datagram_groups_missing_between_two_loss_reports_are_counted_as_lost() -> None:
+def test_encrypted_chunks_missing_between_two_loss_reports_are_counted_as_lost() -> None:
     losses = LossCounter()
     assert not losses.is_due(5.0)
     losses.note(2, 3, 24)
@@ -25,7 +25,7 @@ def test_datagram_groups_missing_between_two_loss_reports_are_counted_as_lost() 
     assert losses.datagrams == 64
 
 
-def test_an_incomplete_datagram_group_counts_as_lost_only_after_reassembly_is_abandoned() -> None:
+def test_an_incomplete_encrypted_chunk_counts_as_lost_only_when_reassembly_fails() -> None:
     losses = LossCounter()
     losses.note(9, 7, 56)  # three are missing, two of them incomplete
     assert losses.take(1.0, 2) == (1, 56)

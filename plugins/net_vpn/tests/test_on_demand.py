@@ -26,7 +26,7 @@ def eager_peers(me, count, remote=()):
     return {key[0] for key, peer in roster.peers.items() if peer.eager}
 
 
-def test_a_small_lan_opens_all_tunnels_in_advance():
+def test_a_node_in_a_small_lan_opens_all_tunnels_in_advance():
     assert eager_peers(1, 9) == set(range(2, 10))
 
 
@@ -34,5 +34,5 @@ def test_a_node_in_a_large_lan_opens_only_a_few_tunnels_in_advance():
     assert eager_peers(2, 50) == {48, 49, 50, 1, 3, 4, 5, 6}
 
 
-def test_tunnels_across_a_router_always_open_in_advance():
+def test_tunnels_to_peers_outside_the_lan_are_always_opened_in_advance():
     assert eager_peers(2, 50, remote=range(20, 40)) >= set(range(20, 40))

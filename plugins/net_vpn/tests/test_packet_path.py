@@ -96,7 +96,7 @@ def test_the_first_packet_after_an_idle_period_needs_only_one_read_call(paths: A
         assert [read.calls for read in reads] == [turn, turn]
 
 
-def test_an_immediate_reply_is_sent_in_the_same_call_that_delivers_the_request(paths: Any, packet: Any) -> None:
+def test_the_data_plane_sends_an_immediate_reply_without_polling_again(paths: Any, packet: Any) -> None:
     one, other = paths
     wire, answer = one.node.wire, packet(other.node.address, one.node.address)
     for _ in range(3):
@@ -350,7 +350,7 @@ def test_the_receiver_sends_loss_reports_while_data_flows(paths: Any, packet: An
     assert 0.0 < members.share < INITIAL_LOSS
 
 
-def test_the_first_received_frame_confirms_a_new_session(wire: Any, packet: Any) -> None:
+def test_a_new_session_becomes_active_when_its_first_frame_arrives(wire: Any, packet: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob, is_eager=False)
     bob.meet(alice, is_eager=False)

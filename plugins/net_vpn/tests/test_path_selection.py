@@ -96,7 +96,7 @@ def test_a_relay_that_dies_is_replaced_within_four_seconds(mesh: Any) -> None:
     assert alice.way_to(bob).relay != relay
 
 
-def test_pings_to_a_dead_peer_stop_and_resume_with_new_data(mesh: Any) -> None:
+def test_pings_to_a_dead_peer_stop_until_there_is_data_to_send(mesh: Any) -> None:
     net = mesh(2)
     alice, bob = net.hosts
     net.meet()
@@ -373,7 +373,7 @@ def test_pings_to_a_silent_peer_back_off(mesh):
     assert sender.node.knows(silent.node).peer.path.rounds <= 10
 
 
-def test_probing_a_peer_through_a_relay_does_not_trigger_probes_of_the_relay(mesh):
+def test_pinging_a_peer_through_a_relay_causes_no_pings_to_the_relay(mesh):
     net = mesh(3)
     net.meet()
     sender, relay, silent = net.hosts

@@ -14,7 +14,7 @@ from kairos_testing.networks import FakeNetworkHost, SharedLedger
 THEIRS = ip_network("10.42.1.0/24")
 
 
-def test_pod_routes_are_added_immediately_when_flannel_provides_no_fallback(
+def test_pod_routes_are_added_immediately_in_a_cluster_without_flannel(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     routes = PodRoutes(SharedLedger().host(1), "kairos0", "vpn")

@@ -136,7 +136,7 @@ def test_a_public_key_that_yields_no_shared_secret_is_rejected(wire: Any) -> Non
         alice.tunnel.set_peer(PeerState(bytes(32), (), frozenset(), is_eager=True), wire.now)
 
 
-def test_a_reassigned_address_belongs_to_the_peer_that_got_it_last(wire: Any, pair: Any, packet: Any) -> None:
+def test_a_reassigned_vpn_address_is_routed_to_its_new_peer(wire: Any, pair: Any, packet: Any) -> None:
     alice, bob = pair
     carol = wire.add()
     carol.address = bob.address

@@ -224,7 +224,7 @@ def test_no_retransmission_is_requested_after_a_long_burst_of_losses() -> None:
         assert line.opener.check_requests_at(line.now) is None, "nothing is waited for"
 
 
-def test_heavy_loss_is_not_hidden_from_tcp() -> None:
+def test_retransmit_requests_are_rate_limited_under_heavy_packet_loss() -> None:
     line = Line(lambda place: place % 8 == 0)
     for number in range(400):
         line.send(tcp(number))
@@ -275,7 +275,7 @@ def test_occasional_late_answers_do_not_pause_retransmit_requests(late: float) -
     assert not missing or late > retransmit_requests.REORDER_TIMEOUT
 
 
-def test_the_receiver_holds_gso_packets_longer_when_retransmissions_are_slow() -> None:
+def test_the_reorder_timeout_grows_when_retransmissions_are_slow() -> None:
     line = Line(lambda place: place % 40 == 0)
     for number in range(250):
         line.delay = 2 * retransmit_requests.REORDER_TIMEOUT if number % 2 else 0.0003
@@ -285,7 +285,7 @@ def test_the_receiver_holds_gso_packets_longer_when_retransmissions_are_slow() -
     assert line.frames[-120:] == [tcp(number) for number in range(130, 250)]
 
 
-def test_a_second_loss_at_the_end_of_a_packet_is_detected_by_timeout() -> None:
+def test_the_loss_of_a_packets_last_datagram_is_detected_by_timeout() -> None:
     line = Line(lambda place: place in (3, 14))  # no datagram follows the second loss, so only a timeout detects it
     line.send(tcp(0))
     line.rest(3 * retransmit_requests.MAX_RTT)

@@ -67,12 +67,12 @@ def test_a_peers_endpoint_through_a_relay_server_is_tried_last() -> None:
     assert bob.endpoints == (), "its VPN is down"
 
 
-def test_a_peers_vpn_address_comes_from_its_lease_not_its_own_claim() -> None:
+def test_a_peers_vpn_address_is_taken_only_from_its_lease() -> None:
     (bob,) = make_roster(view({BOB: entry(address="10.1.0.1")})).peers.values()
     assert bob.addresses == ("10.1.0.2",)
 
 
-def test_a_peer_without_a_port_has_no_endpoints_but_may_still_connect() -> None:
+def test_a_peer_that_publishes_no_port_is_configured_without_endpoints() -> None:
     (bob,) = make_roster(view({BOB: {"key": BOBS_KEY}})).peers.values()
     assert bob.endpoints == ()
 
@@ -83,7 +83,7 @@ def test_no_handshake_is_started_with_a_peer_that_gossip_reports_dead() -> None:
     assert not bob.eager
 
 
-def test_keepalives_are_sent_to_a_peer_behind_a_router_but_not_in_the_lan() -> None:
+def test_keepalives_are_sent_only_to_peers_outside_the_lan() -> None:
     lan = (ConnectedNetwork("eth0", ip_network("192.0.2.0/24")),)
     (near,) = make_roster(view({BOB: entry()}, networks=lan)).peers.values()
     assert near.keepalive == 0
@@ -209,7 +209,7 @@ def test_a_route_that_overlaps_an_address_or_network_in_use_is_rejected() -> Non
         assert expected in reasons
 
 
-def test_a_route_is_kept_when_gossip_reaches_the_peer_through_that_route() -> None:
+def test_an_installed_subnet_route_is_kept_when_gossip_traffic_uses_it() -> None:
     entries = {BOB: entry(routes=[str(SITE)])}
     links = (PeerLink(BOB, Address("192.168.5.2", 7373), alive=True),)
     roster = make_roster(view(entries, policy=ALL, links=links))

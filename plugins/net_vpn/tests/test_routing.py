@@ -96,7 +96,7 @@ def test_the_most_specific_available_route_is_used(wire: Any) -> None:
     assert next_hop(alice, "192.168.5.7") is alice.knows(bob).peer
 
 
-def test_a_route_moves_to_another_peer_whichever_peer_is_updated_first(wire: Any) -> None:
+def test_a_route_moves_between_two_peers_regardless_of_update_order(wire: Any) -> None:
     alice, bob, carol = (wire.add() for _ in range(3))
     route = prefixes("192.168.5.0/24")
     alice.meet(bob, routes=route)
@@ -108,7 +108,7 @@ def test_a_route_moves_to_another_peer_whichever_peer_is_updated_first(wire: Any
     assert next_hop(alice, "192.168.5.7") is alice.knows(bob).peer
 
 
-def test_a_standby_router_may_send_from_a_subnet_but_receives_no_traffic_for_it(pair: Any, send: Any) -> None:
+def test_a_standby_subnet_router_may_send_but_receives_no_subnet_traffic(pair: Any, send: Any) -> None:
     alice, bob = pair
     alice.meet(bob, standby=prefixes("192.168.5.0/24"))
     assert send(bob, "192.168.5.7", alice.address) in alice.arrived

@@ -11,7 +11,7 @@ from kairos_net_vpn.wireguard.spec import Timing
 # -- establishing sessions
 
 
-def test_peers_marked_as_eager_connect_before_any_packet_is_sent(wire: Any, pair: Any) -> None:
+def test_always_connected_peers_complete_a_handshake_before_any_packet_is_sent(wire: Any, pair: Any) -> None:
     alice, bob = pair
     assert alice.say(bob) is not None
     assert bob.say(alice, b"answer") is not None
@@ -26,7 +26,7 @@ def test_two_nodes_need_only_one_handshake_to_connect(wire: Any, pair: Any) -> N
     assert (wire.count(spec.INITIATION), wire.count(spec.RESPONSE)) == (1, 1)
 
 
-def test_the_higher_key_node_starts_the_handshake_if_its_peer_cannot_reach_it(wire: Any) -> None:
+def test_nodes_connect_even_if_one_sides_handshake_initiations_are_lost(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     lower = min(alice, bob, key=lambda node: node.local.public)
     wire.lose = lambda sender, datagram: sender is lower and datagram[0] == spec.INITIATION
@@ -37,7 +37,7 @@ def test_the_higher_key_node_starts_the_handshake_if_its_peer_cannot_reach_it(wi
     assert bob.say(alice) is not None
 
 
-def test_a_peer_that_learns_of_this_node_late_connects_within_two_seconds(wire: Any) -> None:
+def test_a_peer_connects_within_two_seconds_after_it_discovers_this_node(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     wire.run(5)
@@ -99,7 +99,7 @@ def test_unanswered_handshakes_are_retried_with_backoff_and_then_stop(wire: Any)
     assert not alice.tunnel.table.pending
 
 
-def test_handshakes_to_a_peer_marked_as_eager_are_retried_at_a_low_rate(wire: Any) -> None:
+def test_handshakes_to_an_always_connected_peer_are_retried_at_a_low_rate(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     alice.meet(bob)
     wire.run(1000)

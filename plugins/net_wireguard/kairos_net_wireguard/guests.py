@@ -1,4 +1,4 @@
-"""Builds the WireGuard settings of guests added by the `vpn` plugin: pre-shared key, keepalive and filter. No I/O."""
+"""Builds the pre-shared key, keepalive and packet filter for guests that the `vpn` plugin has added. No I/O."""
 
 from __future__ import annotations
 

@@ -130,7 +130,7 @@ class Interface:
 
 
 def clamped(key: bytes) -> bytes:
-    """Clamp a private key as the kernel does (RFC 7748, section 5). An unclamped key would reset all sessions."""
+    """Set the fixed bits of a private key, as the kernel does (RFC 7748, 5). Otherwise all sessions would be reset."""
     return bytes((key[0] & 248, *key[1:31], key[31] & 127 | 64))
 
 

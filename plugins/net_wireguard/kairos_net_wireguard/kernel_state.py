@@ -95,7 +95,7 @@ class EndpointSelection:
         self._peers: dict[bytes, _Peer] = {}
 
     def choose(self, wanted: Mapping[bytes, WantedPeer], state: KernelState, now: float) -> dict[bytes, Address]:
-        """Return the endpoint to try now for each unresponsive peer that has any. Other peers keep their endpoint."""
+        """Return the next endpoint to try for each unresponsive peer. The endpoints of other peers are not changed."""
         self._peers = {key: self._peers.get(key, _Peer()) for key in wanted}
         chosen = {}
         for key, peer in wanted.items():

@@ -79,7 +79,7 @@ class AttachedNode:
 
     @property
     def made(self) -> str:
-        """An ID (boot ID and interface index) that tells this interface from an earlier one with the same name."""
+        """An ID (boot ID and interface index) that distinguishes this interface from an earlier one of that name."""
         return f"{boot_id()}.{self._state.index}"
 
     @asynccontextmanager

@@ -40,7 +40,7 @@ def test_a_guest_without_an_endpoint_becomes_a_peer_without_keepalive() -> None:
     assert found.psk == guest_psk(PSK, KEY) != PSK
 
 
-def test_the_guest_psk_matches_the_one_that_the_vpn_plugin_hands_out() -> None:
+def test_the_wireguard_and_vpn_plugins_derive_the_same_guest_psk() -> None:
     # From `kairos vpn peer show`: HKDF-SHA256 of the network's key with the guest's public key.
     assert guest_psk(PSK, KEY).hex() == "30c48d96b5dc8c7e765e90d1970636b95e7f80ebbf0ad85250f390c75ed54f90"
 

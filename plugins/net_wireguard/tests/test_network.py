@@ -75,7 +75,7 @@ async def test_the_published_key_address_and_port_match_the_interface(
     assert host.published("vpn")[host.identity.peer_id] == {"key": entry["key"], "last_port": 4711}
 
 
-async def test_a_node_running_the_vpn_plugin_is_a_peer_while_its_ledger_entry_exists(
+async def test_a_node_with_the_vpn_plugin_is_a_wireguard_peer_while_registered(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path
 ) -> None:
     host = ledger.host(1, directory=tmp_path)
@@ -115,7 +115,7 @@ async def test_routes_to_the_pod_networks_of_other_nodes_are_added(
         assert entry["pods"] == {"own": ["10.42.0.0/24"], "ranges": ["10.42.0.0/16"]}
 
 
-async def test_pod_routes_are_added_immediately_when_flannel_provides_no_fallback(
+async def test_pod_routes_are_added_immediately_in_a_cluster_without_flannel(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local_pods, "ROUTE_DELAY", 3600)
@@ -144,7 +144,7 @@ async def test_the_wireguard_plugin_accepts_more_subnet_routes_than_the_vpn_plug
         assert len(interfaces[0].routes) == len(nodes) * MAX_ROUTES > MAX_ACCEPTED
 
 
-async def test_the_interface_is_kept_while_kubernetes_keeps_running(
+async def test_stopping_the_plugin_keeps_the_interface_if_kubernetes_still_runs(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = ledger.host(1, directory=tmp_path)

@@ -46,7 +46,7 @@ def test_preflight_checks_nothing_when_the_vpn_is_disabled(tmp_path: Path) -> No
     assert verdicts(tmp_path, VpnSettings(create=False)) == {}
 
 
-def test_a_configured_port_is_checked_unless_the_interface_already_exists(tmp_path: Path) -> None:
+def test_preflight_checks_the_configured_port_unless_the_interface_already_exists(tmp_path: Path) -> None:
     settings = VpnSettings(port=51820)
     assert verdicts(tmp_path, settings)["VPN port"] is Severity.OK
     (tmp_path / "sys/class/net/kairos0").mkdir(parents=True)

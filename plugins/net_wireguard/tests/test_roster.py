@@ -133,7 +133,7 @@ def test_a_pod_network_is_routed_only_if_kubernetes_could_have_assigned_it(claim
     assert (ip_network(claimed) in roster.peers[key(1)].allowed) is bool(routes)
 
 
-def test_a_pod_network_with_conflicting_owners_is_left_to_flannel() -> None:
+def test_a_pod_network_claimed_by_two_nodes_gets_no_wireguard_route() -> None:
     ours = PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),))
     claims = [entry(number, pods={"own": ["10.42.1.0/24"]}) for number in (1, 2)]
     assert roster_of(view(*claims, pods=ours)).pods == frozenset()
@@ -141,7 +141,7 @@ def test_a_pod_network_with_conflicting_owners_is_left_to_flannel() -> None:
     assert roster_of(view(claims[0])).pods == frozenset(), "this node has no pods itself"
 
 
-def test_kubernetes_routes_decide_between_two_nodes_that_claim_one_pod_network() -> None:
+def test_kubernetes_routes_decide_which_node_owns_a_disputed_pod_network() -> None:
     ours, contested = (
         PodPrefixes((ip_network("10.42.0.0/24"),), (ip_network("10.42.0.0/16"),)),
         ip_network("10.42.1.0/24"),

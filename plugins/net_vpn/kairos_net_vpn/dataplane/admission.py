@@ -1,4 +1,4 @@
-"""Checks that a decrypted packet has a source address of its peer and a destination on this node. No I/O.
+"""Checks that a decrypted packet has a source IP allowed for its sender, and a destination on this node. No I/O.
 
 It also checks which offloads a frame requests from the kernel. The frames of a stream have the same addresses and
 offloads. So the headers of an admitted frame are cached, and the next frame with them takes a fifth of the time.
@@ -66,7 +66,7 @@ class Admission:
             return None
 
     def _check_and_cache(self, frame: memoryview, peer: Peer) -> memoryview:
-        """Check a frame and return it without padding. Cache its headers if they decide the result. Raises Refused."""
+        """Validate a frame and return it without padding, or raise Refused. Cache the result for plain IPv4 headers."""
         frame = self._check_frame(frame, peer)
         if frame[VNET_HEADER] == PLAIN_IPV4 and not peer.has_subnets and not self._inside.routes:
             if len(peer.admitted) >= MAX_ADMITTED_HEADERS:

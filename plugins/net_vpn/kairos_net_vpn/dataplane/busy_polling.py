@@ -113,7 +113,7 @@ class BusyPoll:
         return events
 
     def _was_single(self) -> bool:
-        """Return True if the last wait brought a single packet, after which a reply may come.
+        """Return True if the last wait returned only one packet. A reply to that packet is then likely.
 
         Called before the next wait: at the end of the last one it would have delayed that packet.
         """
@@ -122,7 +122,7 @@ class BusyPoll:
         return self._source != NO_SOURCE and is_other
 
     def _poll_reply(self, timeout: float) -> Events | None:
-        """Busy-poll for a reply until the timeout or time budget ends. Return None if several packets came before."""
+        """Busy-poll for a reply until the timeout or time budget ends. Return None if recent traffic was a burst."""
         began = self._clock()
         worked = began - self.woke
         if worked >= MAX_SINGLE_WORK:

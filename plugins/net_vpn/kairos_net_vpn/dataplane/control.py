@@ -75,7 +75,7 @@ class Handover:
 
 
 class ControlChannel:
-    """The data plane's connection to the agent, and its socket for a new agent. Only `configuration` blocks."""
+    """The data plane's control sockets, for its agent and for a restarted agent. Only `configuration()` blocks."""
 
     def __init__(self, connection: socket.socket, handover_socket: socket.socket | None) -> None:
         self.is_over = False
@@ -109,12 +109,12 @@ class ControlChannel:
             lines = self._lines.feed(received or b"")
         configure = messages.decode(lines[0])
         if not isinstance(configure, Configure):
-            raise ValueError("the first message to the data plane must configure it")
+            raise ValueError("the first message to the data plane was not a Configure message")
         self.early_messages = [message for line in lines[1:] if (message := self._read(line)) is not None]
         return configure
 
     def accept_claims(self, handover: Handover, linger: float) -> None:
-        """Allow a new agent to take over. If none does, the data plane exits `linger` seconds after its agent."""
+        """Allow a new agent to take over. The data plane waits `linger` seconds for one after its agent has exited."""
         self._handover, self._linger = handover, linger
         if self._handover_socket is not None:
             self._register(self._handover_socket)
@@ -130,7 +130,7 @@ class ControlChannel:
         return []
 
     def reply(self, message: Message) -> None:
-        """Send a message to the agent, without blocking. The rest is sent when its socket is writable.
+        """Send a message to the agent without blocking. Unsent bytes are queued until the socket is writable.
 
         An agent that reads nothing is disconnected at MAX_LINE unsent bytes.
         """
@@ -200,7 +200,7 @@ class ControlChannel:
     # -- the handover socket
 
     def _accept_claimant(self) -> None:
-        """Accept a connection on the handover socket from our own user. It replaces an earlier, possibly stuck one."""
+        """Accept a handover connection from the same Unix user. It replaces an earlier one, which may be stuck."""
         assert self._handover_socket is not None
         try:
             claimant, _ = self._handover_socket.accept()

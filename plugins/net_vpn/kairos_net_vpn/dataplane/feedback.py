@@ -24,7 +24,7 @@ class Feedback:
         """Sessions with open retransmit requests."""
 
     def send(self, session: Session, opener: Opener, now: float) -> None:
-        """Send a loss report and retransmit requests if they are due.
+        """Send a packet loss report and retransmit requests to a peer, if these messages are due.
 
         Callers on the fast path check the times before they call, which costs less.
         """
@@ -34,7 +34,7 @@ class Feedback:
             self.send_requests(session, opener, now)
 
     def handle_timer(self, now: float) -> None:
-        """Repeat retransmit requests, deliver timed-out packets from the reorder buffer, and update `wake`."""
+        """Repeat retransmit requests, deliver packets that waited too long for reordering, and set the next timer."""
         sessions, self._sessions_to_check, self.wake = self._sessions_to_check, set(), NEVER
         for session in sessions:
             opener = session.opener

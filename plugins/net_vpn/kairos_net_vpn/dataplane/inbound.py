@@ -126,7 +126,7 @@ class InboundPipeline:
             self.feedback.send(session, opener, now)
 
     def _admit_bundle(self, flow: BundleFlow, template: BundleTemplate, length: int, now: float) -> None:
-        """Check the frames of one datagram and write them to the TUN device. Cache the layout if all pass unchanged."""
+        """Validate a datagram's frames and write them to the TUN device. Cache their layout if all are valid as is."""
         frames: list[memoryview] = []
         are_whole = True
         try:
@@ -167,7 +167,7 @@ class InboundPipeline:
         return True
 
     def _receive_fragment(self, session: Session, wire: ReceiveBuffer, source: Endpoint, now: float) -> bool:
-        """Store a received fragment of a GSO packet. Return False if its headers match no cached template."""
+        """Store a received fragment of a GSO packet. Return False if its headers do not match any cached headers."""
         fragments = session.opener.store_fragment(wire)
         if fragments is None:
             return False
@@ -218,7 +218,7 @@ class InboundPipeline:
             at = end
 
     def _receive_many(self, wire: ReceiveBuffer, source: Endpoint, now: float) -> None:
-        """Handle a batch of datagrams: in one step if they are a GSO packet with known headers, else one by one."""
+        """Handle a batch of datagrams. A GSO packet with cached headers takes one step; other data goes one by one."""
         session = self._tunnel.peek_session(int.from_bytes(wire.octets[_INDEX], "little"), now)
         is_fragment = wire.count < wire.octets[_MEMBERS]
         opened = session.opener.open_by_known_template(wire) if session is not None and not is_fragment else None
@@ -259,7 +259,7 @@ class InboundPipeline:
         return session
 
     def _admit_and_write(self, frame: memoryview, session: Session, now: float, buffer: Buffer | None = None) -> bool:
-        """Write a frame to the TUN device if its peer may send it. Return True if accepted and without padding.
+        """Write a frame to the TUN device if its peer may send it. Return True if it was valid and had no padding.
 
         `buffer` is the pool's buffer that the frame lies in, if any. It is given back to the pool.
         """
@@ -271,7 +271,7 @@ class InboundPipeline:
         return admitted is frame
 
     def _write_in_order(self, frame: memoryview, opener: Opener, now: float, buffer: Buffer | None) -> None:
-        """Write an accepted frame to the TUN device. A TCP GSO packet after a gap waits in the reorder buffer."""
+        """Write a valid frame to the TUN device. A TCP GSO packet is held back while earlier data is missing."""
         held = opener.held
         if (opener.waiting or held) and frame[1] not in _UNORDERED:
             before = opener.first_awaited(now)
@@ -334,7 +334,7 @@ class InboundPipeline:
     def _handle_control_frames(
         self, session: Session, frames: Sequence[bytes], size: int, source: Endpoint, now: float
     ) -> None:
-        """Handle control frames. `size` is the number of received bytes that are not counted yet."""
+        """Handle received control frames, and add `size` bytes that are not counted yet to the traffic statistics."""
         if size:
             is_data = any(map(control_frames.is_data, frames))
             is_probe = not is_data and frames[0][:1] != _RETRANSMIT

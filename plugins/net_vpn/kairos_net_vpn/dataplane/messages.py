@@ -22,7 +22,7 @@ MAX_LINE = 4 << 20
 
 
 class OtherVersion(ValueError):
-    """A message uses a different version of the protocol between agent and data plane."""
+    """Raised when the agent and the data plane use different versions of their control protocol."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Configure:
 
 @dataclass(frozen=True, slots=True)
 class SetPeer:
-    """Add a peer, or replace its configuration: public key, possible endpoints, inner addresses.
+    """Tells the data plane to add or update a peer: its public key, possible endpoints and VPN addresses.
 
     Packets for `routes` and `pods` go to the peer; packets from `standby` are accepted from it. `eager` asks for a
     session without waiting for a packet. `records` marks a Kairos node. `psk` is a pre-shared key for this
@@ -91,7 +91,7 @@ class Moved:
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Request a Stats message. Each request gets one reply, in order."""
+    """Asks the data plane for its statistics. The data plane answers each request with one Stats message, in order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +176,7 @@ _BYTES = frozenset({"private_key", "psk", "key", "digest"})
 
 
 def encode(message: Message) -> bytes:
-    """Encode a message as one line."""
+    """Encode a control message as one line of JSON."""
     document = {"v": VERSION, "kind": _NAMES[type(message)], **_plain(message)}
     return json.dumps(document, separators=(",", ":")).encode() + b"\n"
 

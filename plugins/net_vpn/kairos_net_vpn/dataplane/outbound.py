@@ -166,7 +166,7 @@ class OutboundPipeline:
             self._retransmits.copy(name, wire, layout.size)
 
     def _find_flow(self, frame: memoryview, key: FlowKey, now: float) -> OutboundFlow | None:
-        """Find and cache the session and datagram layout for a GSO packet that is not in the flow cache.
+        """Find the session and datagram layout for a GSO packet of a new flow, and add them to the flow cache.
 
         Returns None if the GSO packet was dropped or queued, or has been sent to a standard WireGuard peer.
         """
@@ -236,7 +236,7 @@ class OutboundPipeline:
             self._send_runs(session, runs, now)
 
     def _send_acknowledgements(self, frames: list[memoryview], now: float) -> bool:
-        """Send a few TCP frames for one host in one datagram. Return False, and send nothing, for other frames."""
+        """Send a few TCP frames for one host in one datagram. For other frames, send nothing and return False."""
         host_flow = self._hosts.get(HOST_FIELDS.unpack_from(frames[0])) if len(frames[0]) >= MIN_HOST_FRAME else None
         if host_flow is None or now >= host_flow.until:
             return False

@@ -1,4 +1,4 @@
-"""Extends the UDP transport with relaying: datagrams for a `Via` path go to the relay in RELAY frames."""
+"""Adds relaying to the UDP transport: datagrams for a relayed peer are sent to the relay inside RELAY frames."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class RelaySocket(Underlay):
         self._send_control_frame(target, frame, now)
 
     def unwrap(self, session: Session, plain: bytes, source: Endpoint) -> tuple[RelayFrame, Via] | None:
-        """Return a RELAYED frame's datagrams and the path to their sender. If rejected, count a drop; return None."""
+        """Return the datagrams in a RELAYED frame and the path to their sender, or None after counting a drop."""
         try:
             return self._tunnel.relaying.unwrap(session, plain, source)
         except Refused as refused:

@@ -25,7 +25,7 @@ _USO = TUN_F_USO4 | TUN_F_USO6  # one without the other is EINVAL
 
 
 class Tun:
-    """Reads and writes frames. `vnet`, `tso` and `uso` say which offloads the kernel supports."""
+    """Reads and writes frames on the TUN device. The flags `vnet`, `tso` and `uso` show the kernel's offloads."""
 
     def __init__(self, descriptor: int, allowed: Offloads, drops: Counter[VpnDrop]) -> None:
         self._descriptor = descriptor

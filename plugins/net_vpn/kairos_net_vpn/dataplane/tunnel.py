@@ -116,7 +116,7 @@ class Tunnel:
                 self._send_keepalive(peer, now)
 
     def take_outbox(self) -> list[tuple[bytes, Endpoint]]:
-        """Return the handshake messages, keepalives and PINGs to send now, and empty the outboxes."""
+        """Remove and return the queued handshake messages, keepalives and PINGs, which the caller must send now."""
         if not (self._handshakes.outbox or self.paths.outbox):
             return []
         taken = self._handshakes.outbox + self.paths.outbox
@@ -177,7 +177,7 @@ class Tunnel:
             self._wake_for(peer)
 
     def count_sent_on_flow(self, peer: Peer, size: int, now: float) -> None:
-        """Count the bytes sent on a cached flow. Skips the rekey check, since cached flows expire at rekey time."""
+        """Count the bytes sent on a cached flow. No key renewal check is needed: the flow expires when one is due."""
         peer.sent += size
         peer.owes_answer_since, peer.path.used_at = None, now
         if peer.awaits_answer_since is None:
@@ -214,7 +214,7 @@ class Tunnel:
             raise Refused(VpnDrop.UNKNOWN_KIND)
 
     def _begin_session(self, peer: Peer, now: float) -> None:
-        """Start using a new session: search for the best path, send the queued packet, and start the data timers."""
+        """Start using a new session: search for the best path, send the queued packet, and start the timeout timers."""
         has_data = peer.queued_packet is not None
         self.paths.start_search(peer, now)
         self._handshakes.send_queued(peer, now)
@@ -249,7 +249,7 @@ class Tunnel:
         return session if session is not None and now < session.born + self._reject_after else None
 
     def inbound_flow_until(self, session: Session) -> float:
-        """Return when a session's cached inbound flows expire, which is when its initiator starts a new handshake."""
+        """Return the expiry time of a session's cached inbound flows: the time at which the session is renewed."""
         return session.born + self._refresh_after
 
     def count_received(  # noqa: PLR0913 - the two flags are keyword-only
@@ -279,7 +279,7 @@ class Tunnel:
     def count_received_on_flow(
         self, peer: Peer, size: int, source: Endpoint, now: float, *, is_data: bool = True
     ) -> bool:
-        """Fast path: count authenticated datagrams from a peer's known endpoint while no path check is pending.
+        """Count authenticated datagrams from a peer's known endpoint. Use this fast path if no path check is pending.
 
         Returns False, and counts nothing, for others: those need `count_received`. The caller has checked that no rekey
         is due.
@@ -359,7 +359,7 @@ class Tunnel:
     # -- time
 
     def handle_timer(self, now: float) -> None:
-        """Handle all due timers and update `wake`. Call this only at time `wake`, because it visits every peer."""
+        """Handle all due timers, and set `wake` to the next deadline. This scans all peers, so do not call it early."""
         for peer in self.table:
             if peer.wake <= now:
                 self._handle_peer(peer, now)

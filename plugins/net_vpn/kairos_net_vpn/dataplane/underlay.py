@@ -152,7 +152,7 @@ class Underlay:
             self._handle_error(error, parts if is_many else (), size, endpoint)
 
     def _handle_error(self, error: OSError, parts: Sequence[memoryview], size: int, endpoint: Endpoint) -> None:
-        """Handle a failed send: send its datagrams one by one if that may work, else count a drop."""
+        """Handle a failed send call. Retry its datagrams one by one if that could succeed; otherwise count a drop."""
         if error.errno in _UNSUPPORTED and parts and self.gso:
             for datagram in split(parts, size):
                 self._send_equal_sizes((datagram,), size, [], endpoint)

@@ -140,7 +140,7 @@ def _boot_id() -> str:
 
 
 def open_tun(name: str, *, vnet: bool = True, may_exist: bool = False) -> int:
-    """Create a TUN device and return its descriptor; `vnet` asks for the virtio header that offloads need.
+    """Create a TUN device and return its descriptor. If `vnet` is set, frames have the virtio header for offloads.
 
     With `may_exist` an existing device of this name is opened, if no process holds it. Raises NetworkError.
     """

@@ -16,7 +16,7 @@ _log = logging.getLogger(__name__)
 
 
 def ensure_forwarding(routes: Iterable[Prefix], *, enable: bool) -> None:
-    """Log a warning if the kernel does not forward packets for these networks. With `enable`, turn forwarding on.
+    """Turn IP forwarding on if `enable` is set. Log a warning if these networks need forwarding and it is off.
 
     Forwarding is never turned off again, because other software may depend on it by then.
     """

@@ -8,7 +8,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Offloads:
-    """The offloads that are in use, or in a Configure message are allowed. The data plane tests each at startup.
+    """Flags that show which kernel offloads are in use, or (in a Configure message) allowed. Each is tested at startup.
 
     A missing offload only costs speed: the data plane then segments, merges or sends packets itself. Only tests need to
     disable one.

@@ -15,7 +15,7 @@ _UDP = 17
 
 @dataclass
 class Inside:
-    """The addresses inside the tunnel: this node's own, the VPN's subnets, and the networks that this node forwards to.
+    """The IP addresses inside the tunnel: this node's addresses, the VPN subnets, and the networks behind this node.
 
     `addresses` are this node's, packed; `subnets` hold all nodes' addresses; `routes` are the networks that this node
     advertises; `port` is the data plane's UDP port. `carry` adds this machine's pod networks later.
@@ -34,16 +34,16 @@ class Inside:
         self._forwarded = self.sources((*self.routes, *pods))
 
     def is_ours(self, destination: bytes) -> bool:
-        """Return True if this node accepts a packet from the tunnel for this packed address."""
+        """Return True if this node accepts tunnel packets with this destination IP address (in binary form)."""
         return destination in self.addresses or self._forwarded.find(destination) is True
 
     def holds(self, address: bytes) -> bool:
-        """Return True if a packed address is in the VPN's subnets, so its datagrams came through the tunnel."""
+        """Return True if a binary IP address is in a VPN subnet, so that its datagrams came through the tunnel."""
         return self._nodes.find(address) is True
 
     def sources(self, prefixes: Iterable[Prefix]) -> Prefixes[bool]:
-        """Return the source addresses that these prefixes allow. Node addresses are excluded, so that a peer cannot
-        impersonate another node."""
+        """Return the source addresses that a peer with these subnets may use. The VPN addresses of nodes are excluded,
+        so that the peer cannot impersonate another node."""
         barred = dict.fromkeys((*NEVER_ROUTED, *self.subnets), False)
         return Prefixes({**dict.fromkeys(prefixes, True), **barred})
 

@@ -1,4 +1,4 @@
-"""Sets the kernel's reverse path filter (RFC 3704) to loose on the VPN's and flannel's interfaces, for pods' packets.
+"""Sets the reverse path filter (RFC 3704) to loose on the VPN and flannel interfaces, so that pod traffic passes.
 
 While one of two nodes sends pods' packets through the VPN and the other still through flannel's tunnel, each receives
 them on another interface than its route back uses, and a strict filter drops them. A loose one accepts any route back.

@@ -1,1 +1,1 @@
-"""The agent's view of the VPN's members: nodes and guests, with their addresses and state."""
+"""The agent's information about the VPN's nodes and guests: their addresses and their state."""

@@ -148,7 +148,7 @@ class AdminRequests:
         return address
 
     def _parse(self, fields: Mapping[str, Any], address: IPv4Address, before: Guest | None) -> Guest:
-        """Parse a request. Without `allow`, an existing guest keeps its rules, and a new one gets the default."""
+        """Parse a guest request. If `allow` is missing, an existing guest keeps its rules; a new one gets defaults."""
         try:
             key = base64.b64decode(str(fields.get("key", "")), validate=True)
         except binascii.Error:
@@ -186,7 +186,7 @@ class AdminRequests:
         return {"name": name}
 
     def _find_on_offline_node(self, name: str) -> bytes | None:
-        """Find an offline node's guest by name. Return the value to publish in `dismissed` to remove that guest."""
+        """Find a guest of an offline node by name. Return the ID that this node must publish to remove the guest."""
         alive = {link.peer for link in self._host.links() if link.alive}
         others = ((node, admitted[name]) for node, admitted in self._admitted().items() if name in admitted)
         return next((node.public_key + peer.key for node, peer in others if node not in alive), None)
@@ -261,7 +261,7 @@ def names_of(host: NetworkHost) -> dict[PeerId, str]:
 
 
 def _valid_guests(entry: Mapping[str, Any]) -> dict[str, Guest]:
-    """Return the guests in a node's entry; empty if the entry is malformed."""
+    """Return the guests listed in a node's ledger entry. A malformed entry has no guests."""
     try:
         return guests.parse_guests(entry)
     except ValueError:

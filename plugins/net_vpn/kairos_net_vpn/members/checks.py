@@ -49,7 +49,7 @@ ACTIONABLE_DROPS: Mapping[str, tuple[str, str]] = MappingProxyType(
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """The state of the VPN that `diagnose` checks."""
+    """A snapshot of the VPN's state, which is the input of the health checks in `diagnose`."""
 
     report: Mapping[str, Any]
     """The result of `members.report.report`."""

@@ -1,4 +1,4 @@
-"""Lets a bridge (an administrator's machine) ask a node to add or remove a guest, so the guest outlives the bridge.
+"""Lets a machine that runs `kairos bridge` ask a node to add or remove a guest. The change outlasts that command.
 
 The bridge publishes `{"to": PEER, "id": TEXT, "request": {…}}`. The node executes the request once and publishes `{ID:
 error}`, where an empty error means success. Then both entries are deleted. Neither contains a secret.
@@ -31,7 +31,7 @@ Request = Mapping[str, Any]
 
 
 class Delegation:
-    """Sends guest requests from a bridge (an administrator's machine) to a node, which runs them with `carry_out`."""
+    """Sends guest requests from a `kairos bridge` machine to a node. The node executes them by calling `carry_out`."""
 
     def __init__(self, host: NetworkHost, carry_out: Callable[[Request], Awaitable[object]]) -> None:
         self._host, self._carry_out, self._me = host, carry_out, host.identity.peer_id
@@ -50,7 +50,7 @@ class Delegation:
         return found[0]
 
     async def ask(self, node: PeerId, request: Request, is_done: Callable[[], bool]) -> None:
-        """Send a request, and wait until the node confirms it and `is_done` returns True. Raises NetworkError."""
+        """Send a guest request to a node. Wait until it confirms and `is_done()` is true. Raises NetworkError."""
         name = secrets.token_hex(_ID_LENGTH // 2)
         async with self._lock:
             self._host.publish(REQUESTS_TOPIC, {"to": str(node), "id": name, "request": request})
@@ -71,7 +71,7 @@ class Delegation:
                 self._host.publish(REQUESTS_TOPIC, None)
 
     async def serve(self) -> None:
-        """Answer the guest requests that bridges send to this node, until the task is cancelled."""
+        """Answer requests to manage guests from machines that run `kairos bridge`, until the task is cancelled."""
         given = dict(self._host.published(ANSWERS_TOPIC).get(self._me, {}))  # not executed again after a restart
         async for _ in self._host.changes():
             asked = dict(islice(self._requests().items(), MAX_REQUESTS))

@@ -1,4 +1,4 @@
-"""Advertises this node as an exit node, or routes its traffic through the selected one. The selection is persistent.
+"""Advertises this node as an exit node, or routes its traffic through another exit node. The choice is saved.
 
 For the data plane, an exit node is a peer with a default route, like the node in `env.ROUTER`.
 """
@@ -49,7 +49,7 @@ class Exits:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Act as an exit node if configured, and load the saved exit node choice. Restore routing after the block."""
+        """Start the configured exit node role, and load the saved choice of exit node. Restore routing at the end."""
         with suppress(OSError, ValueError):
             self._chosen = PeerId.parse(str(self._file.readlink()))
         try:
@@ -71,7 +71,7 @@ class Exits:
             self._offered.unlink()
 
     def choose(self, name: object) -> None:
-        """Select the exit node by name, VPN address or peer id. None stops using one. Raises NetworkError."""
+        """Select the exit node by name, VPN address or peer id; pass None to use no exit node. Raises NetworkError."""
         peer = None if name is None else self._find(str(name))
         if peer is not None and (fault := self._fault(peer)):
             raise NetworkError(f"{self._name(peer)!a} {fault}. To list the exit nodes, run: kairos vpn exit")
@@ -99,10 +99,10 @@ class Exits:
             mark_sockets()
             exit_rules.install(self._node.interface, self._node.address, has_ipv6=self._node.ula is not None)
         except OSError as error:
-            self._route_error = f"cannot route into {self._node.interface}: {error}"
+            self._route_error = f"cannot add exit node routes to {self._node.interface}: {error}"
 
     def policy(self, configured: RoutePolicy) -> RoutePolicy:
-        """Return the route policy, with the selected exit node in place of `env.ROUTER`."""
+        """Return the policy for accepting routes. A selected exit node replaces the default router `env.ROUTER`."""
         if self._chosen is None:
             return configured
         leases = self._host.leases(self._node.pool)
@@ -122,7 +122,7 @@ class Exits:
         }
 
     def examine(self) -> Iterator[Finding]:
-        """Yield findings about acting as an exit node and about the selected exit node."""
+        """Yield health findings about this node's role as an exit node, and about the exit node that it uses."""
         if self._offer_error:
             yield Finding(_CHECK, Severity.WRONG, self._offer_error, "install nftables, then restart the agent")
         if self._chosen is None:
@@ -161,7 +161,7 @@ class Exits:
         draft.replace(self._file)
 
     def _find(self, name: str) -> PeerId:
-        """Find a node by peer id, VPN address or name, in that order, so that a name cannot imitate an id."""
+        """Find a node by peer id, VPN address or name. Names are tried last, so that a name cannot imitate an id."""
         names, leases = names_of(self._host), self._host.leases(self._node.pool)
         found = (
             [peer for peer in names if str(peer) == name]

@@ -19,7 +19,7 @@ CHECK_INTERVAL = 5.0
 def configure_guests(
     peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedGuest], secret: bytes
 ) -> dict[bytes, SetPeer]:
-    """Return the peers, with each guest's own pre-shared key and keepalive.
+    """Return the list of VPN peers, after setting each guest's pre-shared key and keepalive interval.
 
     Phones are often offline. So the data plane starts a handshake with a guest only when it has a packet for it, or
     when the guest has both an endpoint and a keepalive.
@@ -43,7 +43,7 @@ class GuestRules:
         self._changed = asyncio.Event()
 
     def restrict(self, peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedGuest]) -> dict[bytes, SetPeer]:
-        """Return the data plane's peers. A guest whose firewall rules are not loaded has a session but no address."""
+        """Return the peers for the data plane. A guest gets no IP address until its firewall rules are loaded."""
         guests = {
             key: FilteredGuest(
                 access=admission.peer.access,

@@ -34,7 +34,7 @@ def report(
     state: DataPlaneState,
     guests: GuestFilter,
 ) -> dict[str, Any]:
-    """Return this node's settings and counters, and under `members` the state of each peer."""
+    """Return the VPN status: this node's settings and counters, and the state of each peer (key `members`)."""
     stats = state.stats
     found = {each.key: each for each in stats.peers} if stats else {}
     owners = _owners_by_key(host, admitted)

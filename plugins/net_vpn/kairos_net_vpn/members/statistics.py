@@ -30,7 +30,7 @@ class DeadPeerDetection:
         self._silent: dict[bytes, _Silence] = {}
 
     def note(self, stats: Stats, now: float) -> None:
-        """Update the unresponsive peers from new statistics."""
+        """Update the list of unresponsive peers from the data plane's latest statistics."""
         before, self._before = self._before, {peer.key: peer for peer in stats.peers}
         silent, self._silent = self._silent, {}
         for key, peer in self._before.items():
@@ -55,7 +55,7 @@ class RecentDrops:
         self._counts: deque[tuple[float, Mapping[str, int]]] = deque()
 
     def note(self, stats: Stats, now: float) -> None:
-        """Add new statistics, and discard those older than the window."""
+        """Store the data plane's latest drop counters, and discard samples that are older than the time window."""
         self._counts.append((now, stats.drops))
         while self._counts[0][0] < now - self._window:
             self._counts.popleft()

@@ -22,7 +22,7 @@ class Endpoints:
         self._is_ipv6 = family == socket.AF_INET6
 
     def parse_all(self, texts: tuple[str, ...]) -> tuple[Endpoint, ...]:
-        """Return the endpoints that this socket can reach, in order, at most MAX_CANDIDATES."""
+        """Parse a peer's endpoints, and return the first MAX_CANDIDATES of them that this socket can reach."""
         parsed = (self.parse(text) for text in texts)
         return tuple(endpoint for endpoint in parsed if endpoint is not None)[:MAX_CANDIDATES]
 
@@ -48,7 +48,7 @@ class Endpoints:
         return f"[{host}]:{endpoint[1]}" if ":" in host else f"{host}:{endpoint[1]}"
 
     def host_of(self, endpoint: Endpoint) -> bytes:
-        """Return the rate limit key of an endpoint's host: the IPv4 address, or the first 64 bits for IPv6."""
+        """Return the part of an endpoint that rate limits apply to: the IPv4 address, or the IPv6 /64 prefix."""
         return self.address_of(endpoint)[:8]
 
     def address_of(self, endpoint: Endpoint) -> bytes:
@@ -59,7 +59,7 @@ class Endpoints:
         return socket.inet_aton(host)
 
     def is_detour(self, endpoint: Endpoint) -> bool:
-        """Return True if an endpoint is a relayed address: a loopback address that leads to a peer through a relay."""
+        """Return True if an endpoint is a special loopback address that leads to a peer through a relay server."""
         return _unmapped(endpoint).startswith(_DETOURS)
 
     def header_size(self, endpoint: Endpoint) -> int:

@@ -1,4 +1,4 @@
-"""The flow cache: for packets of a known flow, one look-up replaces routing, session choice and admission. No I/O.
+"""The flow cache: one look-up replaces routing, session selection and validation for a known packet flow. No I/O.
 
 Cached flows depend on routes, sessions and admitted headers. `table.py` clears the cache when one of these changes. The
 packet path checks everything else at each use: time, endpoints, and the sizes of datagrams and groups.
@@ -41,7 +41,7 @@ FlowKey: TypeAlias = tuple[int, tuple[bytes | int, ...]]
 
 
 class HostFlow(NamedTuple):
-    """The cached session for packets to one host. It expires at `until`, when a rekey is due or the session ends."""
+    """The cached session for packets to one host. `until` is its expiry time: the key renewal or the session's end."""
 
     session: Session
     peer: Peer
@@ -49,7 +49,7 @@ class HostFlow(NamedTuple):
 
 
 class OutboundFlow(NamedTuple):
-    """The cached session and datagram layout for one flow's GSO packets, encrypted in groups of `members` datagrams.
+    """The cached session and datagram layout for a flow's GSO packets. Each encrypted chunk has `members` datagrams.
 
     Valid until `until`, as long as the peer's sizes of datagrams and groups do not change.
     """
@@ -63,7 +63,7 @@ class OutboundFlow(NamedTuple):
 
 
 class InboundFlow(NamedTuple):
-    """The cached session and header template for single-group GSO packets with the same first 8 bytes and length.
+    """The cached session and headers for GSO packets, encrypted in one piece, with the same first 8 bytes and length.
 
     A frame whose header fields `traits` equal `admitted` needs no further check.
     """
@@ -78,13 +78,13 @@ class InboundFlow(NamedTuple):
     admitted: tuple[bytes | int, ...]
 
     def admits(self, session: Session, frame: memoryview) -> bool:
-        """Return True if a frame needs no admission check, because this session had one with the same headers."""
+        """Return True if a frame needs no validation, because this session already had one with the same headers."""
         return session is self.session and self.traits.unpack_from(frame) == self.admitted
 
 
 class BundleFlow(NamedTuple):
-    """The cached session for datagrams of small frames. It applies to those that have the same first 8 bytes and are
-    the first datagram of their record."""
+    """The cached session for received datagrams that contain small frames. It matches datagrams that have the same
+    first 8 bytes and are the first of their send call."""
 
     session: Session
     opener: Opener
@@ -117,7 +117,7 @@ class FlowCache:
         self.bundles.clear()
 
     def cache_outbound(self, frame: memoryview, key: FlowKey, flow: OutboundFlow) -> None:
-        """Cache the flow of an outgoing GSO packet, if its flow key fully determines the session and the layout.
+        """Cache the session and datagram layout of an outgoing GSO packet, if they hold for its whole flow.
 
         The caller has checked that its host has a cached flow.
         """
@@ -127,7 +127,7 @@ class FlowCache:
             self.outbound[key] = flow
 
     def cache_bundles(self, wire: ReceiveBuffer, session: Session, until: float) -> None:
-        """Cache the flow of a received datagram of small frames, if it is the first datagram of its record."""
+        """Cache the session of a received datagram with small frames, if it was the first datagram of a send call."""
         peer, (kind, _, _, group) = session.peer, wire.octets[4:WORD]
         if session is peer.current and not group:
             if len(self.bundles) >= MAX_FLOWS:
@@ -138,7 +138,7 @@ class FlowCache:
     def cache_template(
         self, flow: BundleFlow, template: BundleTemplate, length: int, frames: Sequence[memoryview]
     ) -> None:
-        """Cache the layout of a datagram whose frames were all accepted, once its length has been seen twice."""
+        """Cache the positions of the frames in a valid datagram, if a datagram of that length was seen before."""
         templates = flow.templates
         if length in templates:
             is_simple = not (flow.peer.has_subnets or self.has_routes)
@@ -151,7 +151,7 @@ class FlowCache:
     def cache_inbound(
         self, wire: ReceiveBuffer, match: tuple[Session, float, HeaderTemplate], frame: memoryview
     ) -> None:
-        """Cache the flow of a received GSO packet, `frame`, that has passed the admission check.
+        """Cache the session and headers of a received GSO packet, `frame`, that has passed validation.
 
         Does so only for a record of one group whose traits have all fields that decide its admission. `match` is the
         session, the time until which the flow is valid, and the template that matched.
@@ -183,5 +183,5 @@ def is_plain(frame: memoryview) -> bool:
 
 
 def flow_key(octets: memoryview, length: int) -> FlowKey:
-    """Return the flow key of a GSO packet of `length` bytes, which starts a buffer of at least 43 bytes."""
+    """Return the flow cache key of a GSO packet of `length` bytes. Its buffer must have at least 43 bytes."""
     return length, (UDP_FLOW_FIELDS if octets[1] == GSO_UDP_L4 else TCP_FLOW_FIELDS).unpack_from(octets)

@@ -70,7 +70,7 @@ class Handshakes:
     # -- initiations to peers
 
     def start(self, peer: Peer, now: float, *, everywhere: bool = False) -> None:
-        """Begin a handshake, unless one is under way. `everywhere` sends the first initiation to all endpoints."""
+        """Begin a handshake, unless one is in progress. If `everywhere` is set, contact all endpoints at once."""
         if peer.trying_since == NEVER:
             peer.trying_since = now
             peer.attempts = 1 if everywhere else 0
@@ -150,7 +150,7 @@ class Handshakes:
         peer.attempts, peer.min_retry_pause = 0, 0.0
 
     def _stamp(self) -> bytes:
-        """Return a timestamp above all earlier ones, even if the clock stands still or was set back."""
+        """Return a handshake timestamp that is later than all earlier ones, even if the clock was set back."""
         stamp = noise.tai64n(self._environment.unix_now())
         if stamp <= self._last_stamp:
             stamp = (int.from_bytes(self._last_stamp) + 1).to_bytes(12)
@@ -167,7 +167,7 @@ class Handshakes:
         return not self._cookie_checker.has_reply_for(self._host_of(source), now)
 
     def _update_peer_hosts(self, now: float) -> None:
-        """Update the cookie checker's peer hosts, at most once per PEER_HOSTS_LIFETIME (0.5 us per endpoint)."""
+        """Refresh the peer addresses for cookie replies, at most once per PEER_HOSTS_LIFETIME (0.5 us each)."""
         if now >= self._hosts_expire_at:
             self._hosts_expire_at = now + PEER_HOSTS_LIFETIME
             places = (place for peer in self._table for place in (peer.endpoint, *peer.candidates) if place)
@@ -181,7 +181,7 @@ class Handshakes:
         return source.relay if isinstance(source, Via) else self._environment.host_of(source)
 
     def receive_initiation(self, message: bytes, source: Endpoint, now: float) -> Peer:
-        """Respond to an initiation. Raises Refused, and then stores nothing.
+        """Respond to a handshake initiation. If the message is rejected, raise Refused and store nothing.
 
         Its source does not become the peer's endpoint, since the message may be a replay from before our start. The
         peer's first datagram under the new session shows its endpoint.
@@ -240,7 +240,7 @@ class Handshakes:
         return pending.peer
 
     def _slow_down(self, index: int, now: float) -> None:
-        """Increase the handshake retry interval, because a response arrived after its initiation was replaced.
+        """Increase the handshake retry interval, because a response arrived only after the next retry was sent.
 
         The response itself is useless, since a responder keeps only the keys of the newest initiation.
         """
@@ -286,7 +286,7 @@ class Handshakes:
         peer.last_handshake = now
 
     def send_queued(self, peer: Peer, now: float) -> None:
-        """Send the packet that waited for the handshake. If there is none, the initiator confirms with a keepalive."""
+        """Send the packet that was queued during the handshake. Without one, the initiator sends a keepalive."""
         session, packet = peer.current, peer.queued_packet
         if session is None or peer.endpoint is None:
             return

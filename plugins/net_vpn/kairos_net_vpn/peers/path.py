@@ -1,4 +1,4 @@
-"""The state of the underlay path to one peer. The logic is in `path_selection.py`."""
+"""The state of the network path to one VPN peer. The logic is in `path_selection.py`."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Path:
         self.probe_at = NEVER  # when to look for a better endpoint
 
     def stop_timers(self) -> None:
-        """Stop all timers, since there is no session in which to send PINGs."""
+        """Stop all timers of this path. This is used when the peer has no session, so no PING can be sent."""
         self.check_at = self.probe_at = NEVER
         self.mtu.stop()
         self.rounds = 0

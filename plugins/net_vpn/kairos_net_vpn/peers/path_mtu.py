@@ -45,7 +45,7 @@ class PathMtuSearch:
         """Whether no search has begun on this path since it was last used."""
 
     def start(self, now: float) -> None:
-        """Begin a path MTU search, at most once per MIN_SEARCH_INTERVAL. `found` is kept until there is a result."""
+        """Begin a path MTU search, at most once per MIN_SEARCH_INTERVAL. The old MTU is used until the search ends."""
         if now < self._started + MIN_SEARCH_INTERVAL:
             return
         self._started = self.due = now

@@ -71,7 +71,7 @@ class UnderlayFacts:
 
 
 class PathSelection:
-    """Chooses the endpoint of each Kairos peer. A standard WireGuard peer is reached at the source of its data."""
+    """Chooses the endpoint of each Kairos peer. For a standard WireGuard peer, its last source address is used."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class PathSelection:
     # -- events from the tunnel
 
     def note_data_sent(self, peer: Peer, now: float) -> None:
-        """Schedule a path check and a path MTU search when data is first sent to a peer and is not yet answered."""
+        """Schedule a connectivity check and a path MTU search, because data was sent and the peer has not replied."""
         path = peer.path
         if path.check_at == NEVER:  # the PINGs had stopped: one more round
             path.check_at, path.rounds = now + CHECK_AFTER, min(path.rounds, MAX_ROUNDS - 1)
@@ -159,7 +159,7 @@ class PathSelection:
             peer.wake = min(peer.wake, peer.path.mtu.due)
 
     def relays(self, peer: Peer, turn: int, now: float) -> list[Endpoint]:
-        """Return a few relayed paths to a peer. Each value of `turn` selects other directly connected relays."""
+        """Return a few relayed paths to a peer. The number `turn` rotates through the directly connected relays."""
         able = sorted(other.remote.public for other in self._table if other is not peer and self.can_relay(other, now))
         first = turn * MAX_RELAYS % len(able) if able else 0
         chosen = (able[first:] + able[:first])[:MAX_RELAYS]
@@ -219,7 +219,7 @@ class PathSelection:
         self._use_if_better(peer, ping.endpoint, now - ping.at, now)
 
     def _use_if_better(self, peer: Peer, endpoint: Endpoint, rtt: float, now: float) -> None:
-        """Use an endpoint that has answered, if it is better than the one in use."""
+        """Switch a peer to an endpoint that has answered a PING, if that endpoint is better than the current one."""
         path, current = peer.path, peer.endpoint
         if endpoint != current:
             if self._is_relayed(endpoint):
@@ -352,6 +352,6 @@ class PathSelection:
 
 
 def check_relay_target(source: Endpoint, peer: Peer) -> None:
-    """Raise Refused (relay_forged) if the sender that a relay reports is not the peer that encrypted the datagram."""
+    """Raise Refused (relay_forged) if a relay names a different sender than the peer that encrypted the datagram."""
     if type(source) is Via and source.target != peer.remote.public:
         raise Refused(VpnDrop.RELAY_FORGED)

@@ -219,7 +219,7 @@ class Peer:
 
     @property
     def check_at(self) -> float:
-        """The time of the next path check: CHECK_AFTER seconds after unanswered data, and later `path.check_at`."""
+        """The time of the next connectivity check. The first check is CHECK_AFTER seconds after unanswered data."""
         if self.path.check_at is not None:
             return self.path.check_at
         return (
@@ -304,14 +304,14 @@ class Session:
 
     @property
     def is_spent(self) -> bool:
-        """Whether all counters are used up, so that the session can send nothing more."""
+        """Whether the session has used up its nonce counters, and therefore cannot send any more data."""
         counter = self._sealer.counter if self._sealer is not None else 0
         return self.sent >= spec.REJECT_AFTER_MESSAGES or counter >= MAX_COUNTER
 
     @property
     def is_nearly_spent(self) -> bool:
-        """Whether more than half of the counters are used. Packets then bypass the flow cache, which does not check
-        `is_spent`."""
+        """Whether the session has used over half of its nonce counters. Its packets then bypass the flow cache, because
+        the cache does not check `is_spent`."""
         counter = self._sealer.counter if self._sealer is not None else 0
         return self.sent >= spec.REKEY_AFTER_MESSAGES // 2 or counter >= MAX_COUNTER // 2
 

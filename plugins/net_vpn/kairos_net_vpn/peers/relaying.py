@@ -35,7 +35,7 @@ class Relaying:
         can_relay: Callable[[Peer, float], bool],
         connect: Callable[[Peer, float], None] = lambda peer, now: None,
     ) -> None:
-        """`connect` opens a tunnel to a target peer, so that the sender's next datagram can be relayed to it."""
+        """Set up relaying. The callback `connect` opens a tunnel to a peer, so that datagrams can be relayed to it."""
         self._connect = connect
         self._table = table
         self._can_relay = can_relay

@@ -1,4 +1,4 @@
-"""The lookup tables of the tunnel: peers by public key, inner address and prefix; sessions by index.
+"""The tunnel's lookup tables. They find a peer by public key, VPN address or subnet, and a session by its index.
 
 The agent's messages and handshakes change them. The packet path only reads.
 """
@@ -77,7 +77,7 @@ class Table:
         return self._pods.find(address) if self._pods is not None else None
 
     def cache_host(self, host: tuple[bytes, bytes], host_flow: HostFlow) -> None:
-        """Cache the flow to a host, if the host is the peer itself or one of its pods, and needs no MSS clamping."""
+        """Cache the session for a destination that is a peer or one of its pods, unless it needs MSS clamping."""
         peer, hosts = host_flow.session.peer, self.flows.hosts
         if not (peer.has_subnets or self.inside.routes) and peer is (self.find_host(host[1]) or self.find_pod(host[1])):
             if len(hosts) >= MAX_HOST_FLOWS:
@@ -99,7 +99,7 @@ class Table:
         standby: tuple[Prefix, ...] = (),
         pods: tuple[Prefix, ...] = (),
     ) -> None:
-        """Set a peer's VPN addresses (packed) and prefixes. Any other peer that had one of them loses it.
+        """Assign VPN addresses (binary) and subnets to a peer, and remove them from any other peer that had them.
 
         Packets from `standby` are admitted from the peer. Packets to them go to another peer, which has the route.
         """
@@ -147,7 +147,7 @@ class Table:
             peer.pending = None
 
     def add_next(self, session: Session) -> None:
-        """Store the session from a handshake that this node answered. It stays in `next` until the peer uses it."""
+        """Store the session from a handshake that this node answered. It becomes active when the peer first uses it."""
         self.flows.clear()
         peer = session.peer
         self._retire(peer.next)

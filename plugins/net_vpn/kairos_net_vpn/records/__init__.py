@@ -1,8 +1,8 @@
-"""The format of the data that two Kairos nodes encrypt with the keys of a session. Its unit is the record. No I/O.
+"""The format of encrypted data between two Kairos nodes. The data of one send call is called a record. No I/O.
 
     GSO packet    or super-packet: kernel plaintext with one TCP or UDP header and several packets' payload (vnet.py)
     record        the data of one send call: a GSO packet, some whole packets, a loss report or a control frame
-    group         the part of a record that the cipher seals in one call, with one tag; a record has one or more
+    group         an encrypted chunk: the part of a record sealed in one call, with one tag; a record has one or more
 
 The ciphertext of a group is fragmented into `members` datagrams, all of one size but the last. Every datagram starts
 with a header of 16 bytes:

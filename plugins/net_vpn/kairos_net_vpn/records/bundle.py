@@ -55,7 +55,7 @@ MAX_MERGED = 64
 
 
 def bundle(runs: Iterable[FlowRun], room: int) -> Iterator[bytes]:
-    """Pack the frames of all flows into bundles of at most `room` bytes. A larger frame gets a bundle of its own.
+    """Pack frames into datagram payloads of at most `room` bytes. A larger frame gets a payload of its own.
 
     The packets of a run are merged into GSO packets. That loses their IPv4 identification, which has no meaning in a
     packet that may not be fragmented (RFC 6864).
@@ -105,7 +105,7 @@ def bundle_tcp(frames: Iterable[memoryview], room: int) -> bytes | None:
 
 
 def unbundle(plain: memoryview, frames: list[memoryview]) -> None:
-    """Split a bundle of small frames and append each to `frames`. Raises Refused (malformed) at the first bad entry."""
+    """Split a datagram payload into frames and append them to `frames`. Raises Refused (malformed) at a bad one."""
     at, end, unpack = 0, len(plain), _LENGTH.unpack_from
     while at < end - 1:
         size = unpack(plain, at)[0]
@@ -121,7 +121,7 @@ def unbundle(plain: memoryview, frames: list[memoryview]) -> None:
 
 
 def find_runs(frames: Iterable[memoryview]) -> list[FlowRun]:
-    """Sort frames into lists (runs) by UDP flow. The lists are in the order of their first frames."""
+    """Return one list of frames per UDP flow. The lists are ordered by the position of their first frame."""
     runs: list[FlowRun] = []
     open_runs: dict[tuple[bytes, ...], FlowRun] = {}
     for frame in frames:
@@ -144,7 +144,7 @@ def _can_merge(flow: tuple[bytes, ...]) -> bool:
 
 
 def split_bulk(runs: list[FlowRun], room: int) -> tuple[list[FlowRun], list[FlowRun]]:
-    """Separate the UDP flow that has more than half of a burst's frames from the other flows.
+    """Find the UDP flow that has more than half of the frames in a burst, and separate it from the other flows.
 
     Returns this run in pieces that become a GSO packet each, and the other runs. A GSO packet costs both ends one
     call of the cipher, and the receiver one system call. There are no pieces if no run has more than half, or if the

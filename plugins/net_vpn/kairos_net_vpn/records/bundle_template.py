@@ -25,7 +25,7 @@ _MIN_FRAME = struct.calcsize("<" + _ENTRY_FIELDS) - 2
 
 
 class BundleTemplate(NamedTuple):
-    """A prepared decryption: `decrypt(*arguments)` writes the plaintext of a datagram to `plain`.
+    """The cached arguments for decrypting a datagram. `decrypt(*arguments)` writes the plaintext to `plain`.
 
     If the header fields `traits` then equal `admitted`, the datagram contains `frames` and needs no admission check.
     """
@@ -42,14 +42,14 @@ _NO_FIELDS = struct.Struct("")
 
 
 def prepare(datagram: memoryview, to: memoryview, decrypt: Decrypt) -> BundleTemplate:
-    """Return a template, still without frames, that decrypts a datagram to the start of the buffer `to`."""
+    """Return a template for decrypting a datagram into the buffer `to`. The template lists no frames yet."""
     plain = to[: len(datagram) - HEADER_SIZE - TAG]
     arguments = datagram[4:HEADER_SIZE], datagram[HEADER_SIZE:], None, plain
     return BundleTemplate(plain, decrypt, arguments, _NO_FIELDS, (), ())
 
 
 def with_frames(template: BundleTemplate, frames: Sequence[memoryview]) -> BundleTemplate | None:
-    """Add a datagram's frames to its template. All frames must have passed the admission check unchanged.
+    """Add a datagram's frames to its cached layout. All frames must have passed validation without changes.
 
     Returns None if their admission depended on fields outside `traits`, or the datagram contains more than these
     frames.

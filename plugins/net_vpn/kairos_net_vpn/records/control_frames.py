@@ -52,7 +52,7 @@ class RelayFrame(NamedTuple):
 
 
 class RetransmitRequest(NamedTuple):
-    """A request to resend lost datagrams. It identifies them by record number, group number and member numbers."""
+    """A request to resend lost datagrams. It identifies one encrypted chunk and that chunk's missing datagrams."""
 
     number: int
     group: int
@@ -89,7 +89,7 @@ def token_of(plain: bytes) -> bytes:
 
 
 def text_of(plain: bytes) -> str:
-    """Return the endpoint that a PONG reports, as unvalidated text from the peer."""
+    """Return the endpoint text in a PONG frame. The text comes from the peer and is not validated."""
     return plain[1 + TOKEN :].decode("ascii", "replace")
 
 

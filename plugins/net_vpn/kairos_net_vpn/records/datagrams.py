@@ -50,7 +50,7 @@ def allocate(size: int) -> memoryview:
 
 
 class Buffer:
-    """A piece of memory with two views: as bytes, and as words of 8 bytes."""
+    """A memory buffer that can be accessed as bytes or as 8-byte words."""
 
     __slots__ = ("octets", "words")
 
@@ -65,8 +65,8 @@ WHOLE = slice(None)
 
 
 class Overlay(NamedTuple):
-    """The positions, in 8-byte words, where datagram headers overwrite ciphertext and where that ciphertext is saved.
-    They cover each header of a datagram group but the first. A header has two words, called halves."""
+    """The buffer positions (in 8-byte words) where datagram headers overwrite ciphertext, and where that ciphertext is
+    saved. The first header of an encrypted chunk overwrites nothing. A header has two words, called halves."""
 
     first_halves: slice
     second_halves: slice
@@ -81,7 +81,7 @@ def can_overlay(size: int, members: int) -> bool:
 
 @lru_cache(maxsize=1024)
 def overlay(start: int, size: int, members: int) -> Overlay:
-    """Return the header positions for datagrams that start at byte `start`, a multiple of 8. Requires `can_overlay`."""
+    """Return the header positions for datagrams that start at byte `start` (a multiple of 8). See `can_overlay`."""
     begin, stride = start // WORD, size // WORD
     end, others = begin + stride * members, members - 1
     return Overlay(

@@ -23,7 +23,7 @@ OPENED_SIZE = 4 * MAX_GROUP
 
 
 class BufferPool:
-    """A pool of reassembly buffers, each for one datagram group. A released buffer is readable until the next `take`.
+    """A pool of reassembly buffers, one per encrypted chunk. A released buffer stays readable until the next `take`.
 
     Plaintext that is delivered immediately is decrypted into `opened`, and is valid until the next receive call.
     """
@@ -44,7 +44,7 @@ class BufferPool:
 
 
 class Fragment(NamedTuple):
-    """The part of a datagram group (one encrypted message) that arrived in one receive call.
+    """The datagrams of one encrypted chunk that arrived in a single receive call.
 
     `received` has their numbers in the group, ascending. `name` is the header of the group's first datagram. The group
     has `members` datagrams of `size` bytes; the last may be shorter.
@@ -58,7 +58,7 @@ class Fragment(NamedTuple):
 
 
 class FragmentBuffer:
-    """Collects the datagrams of one encrypted message (a group), each with its header at its position in `buffer`."""
+    """Collects the datagrams of one encrypted chunk. Each datagram is stored, with its header, in order in `buffer`."""
 
     __slots__ = (
         "_arrived",
@@ -79,7 +79,7 @@ class FragmentBuffer:
     )
 
     def __init__(self, name: bytes, members: int, counter: int, group: int, buffer: Buffer) -> None:
-        """Create an empty buffer for a record's datagram group number `group`. `name` is the group's first header."""
+        """Start reassembling an encrypted chunk. `group` is the chunk's number, and `name` is its first header."""
         self.name, self.members = name, members
         self._arrived = 0
         """Bit i is set when datagram i of the group has arrived."""
@@ -107,7 +107,7 @@ class FragmentBuffer:
 
     @property
     def is_front(self) -> bool:
-        """Whether the datagrams received so far start at the first one and have no gap."""
+        """Whether the datagrams received so far are the beginning of the encrypted chunk, without any gap."""
         return not self._arrived & self._arrived + 1
 
     @property
@@ -134,7 +134,7 @@ class FragmentBuffer:
         return members
 
     def add_members(self, first: int, count: int, wire: memoryview, size: int) -> None:
-        """Add `count` consecutive datagrams of `size` bytes. The last datagram of a group may be shorter.
+        """Add `count` consecutive datagrams of `size` bytes. The last datagram of an encrypted chunk may be shorter.
 
         Raises Refused (malformed) for sizes that no group can have. Members that arrived before stay.
         """
@@ -180,7 +180,7 @@ class FragmentBuffer:
         self._arrived |= has
 
     def close(self) -> None:
-        """Move the last datagram into place once all have arrived. Raises Refused (malformed) above MAX_GROUP bytes."""
+        """Finish reassembly: move the last datagram into place. Raises Refused (malformed) above MAX_GROUP bytes."""
         if self._tail:
             at = (self.members - 1) * self.size
             self.length = at + len(self._tail)
@@ -214,5 +214,5 @@ _ALL = [frozenset(range(members)) for members in range(MAX_MEMBERS + 1)]
 
 
 def max_group_length(members: int) -> int:
-    """Return the maximum total size in bytes of `members` datagrams that form one group, including headers."""
+    """Return the maximum size in bytes, including headers, of an encrypted chunk that has `members` datagrams."""
     return MAX_GROUP + members * HEADER_SIZE

@@ -21,7 +21,7 @@ _MEMBERS = bytes(range(MAX_MEMBERS))
 
 
 class TemplateViews(NamedTuple):
-    """Memory views of the fields in the receive buffer, for a record that was encrypted in one piece.
+    """Memory views of the fields in the receive buffer, for a GSO packet that was encrypted in one piece.
 
     `second` is the second half of the first header. There are `others` further headers, whose first halves must equal
     `expected`; `first_halves` and `second_halves` are their halves, `first_saved` and `second_saved` the ciphertext
@@ -42,7 +42,7 @@ class TemplateViews(NamedTuple):
 
 
 class HeaderTemplate:
-    """The expected headers of one encrypted GSO packet: `datagrams` datagrams of `size` bytes at a buffer's start."""
+    """The cached datagram headers of an encrypted GSO packet. The packet has `datagrams` datagrams of `size` bytes."""
 
     __slots__ = (
         "_expected",
@@ -96,7 +96,7 @@ class HeaderTemplate:
         return True
 
     def views(self, wire: ReceiveBuffer, frame: memoryview) -> TemplateViews:
-        """Return memory views of a matching single-group record in a receive buffer. `frame` receives the plaintext."""
+        """Return memory views of a received GSO packet that was encrypted in one piece. `frame` gets the plaintext."""
         octets, words, (begin, place) = wire.octets, wire.words, self.places[0]
         return TemplateViews(
             self,
@@ -113,7 +113,7 @@ class HeaderTemplate:
         )
 
     def find_fragment(self, wire: ReceiveBuffer) -> Fragment | None:
-        """Return the received datagrams as a Fragment if they are part of a matching single-group record, else None.
+        """Return the received datagrams as a Fragment if they belong to a matching one-chunk GSO packet, else None.
 
         After a lost datagram the kernel's GRO begins a new receive for IPv4, but not for IPv6. So datagrams may be
         missing in the middle.
@@ -146,7 +146,7 @@ class HeaderTemplate:
         return Fragment(self._first_half + second, int.from_bytes(second[2:], "little"), received, datagrams, size)
 
     def restore(self, words: memoryview) -> None:
-        """Write the datagram headers of the last match back over the ciphertext."""
+        """Write the headers of the last matched datagrams back into the receive buffer, over the ciphertext."""
         second = self._stride + self.number.to_bytes(6, "little")
         words[self.first_halves] = memoryview(self._expected).cast("Q")
         words[self._second_halves] = memoryview(second * self.datagrams).cast("Q")
@@ -170,7 +170,7 @@ class HeaderTemplates:
         return latest if latest is not None and latest.datagrams == datagrams else self._known.get(datagrams)
 
     def learn(self, run: GroupRun) -> None:
-        """Cache the headers of `run` as a template, if it is a complete record at the start of the receive buffer.
+        """Cache the datagram headers of `run`, if it is a complete message at the start of the receive buffer.
 
         The size of its datagrams must be a multiple of 8.
         """

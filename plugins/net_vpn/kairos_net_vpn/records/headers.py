@@ -25,7 +25,7 @@ _COLUMN = [bytes([value]) * MAX_DATAGRAMS for value in range(256)]
 
 @lru_cache(maxsize=4096)
 def _columns(members: int, count: int, group: int) -> tuple[bytes, bytes, bytes, int]:
-    """Return the fields `members`, `member` and `group` for `count` headers, and where the last group begins."""
+    """Return three header fields (`members`, `member`, `group`) for `count` datagrams, and the last chunk's start."""
     last = (count - 1) // members * members
     sizes = bytes([members]) * last + bytes([count - last]) * (count - last)
     groups = bytes((group + i // members) & 0xFF for i in range(count))
@@ -45,7 +45,7 @@ def build_headers(head: bytes | bytearray, members: int, count: int, *, is_last:
 
 
 def read_report(plain: memoryview) -> tuple[int, int]:
-    """Parse a loss report: the counts of lost datagram groups and of received datagrams. Raises Refused (malformed)."""
+    """Parse a loss report into counts of lost encrypted chunks and received datagrams. Raises Refused (malformed)."""
     if len(plain) < REPORT_BODY.size:
         raise Refused(VpnDrop.MALFORMED)
     lost, arrived = REPORT_BODY.unpack_from(plain)

@@ -12,7 +12,7 @@ from kairos_net_vpn.records.datagrams import Overlay
 
 
 class GroupSizes(NamedTuple):
-    """The sizes of the pieces (groups) into which a GSO packet is split for encryption.
+    """The sizes of the chunks (called groups) into which a GSO packet is split for encryption.
 
     `members` is the number of datagrams in a group, `header` the bytes of the GSO packet's headers, `stride` the
     bytes of payload in a group, `plain` the bytes of its plaintext.

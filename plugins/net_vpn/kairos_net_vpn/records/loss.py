@@ -1,4 +1,4 @@
-"""Reports packet loss to the sender, which then adapts how many datagrams it encrypts as one group. No I/O.
+"""Reports packet loss to the sender. The sender then adapts the number of datagrams per encrypted chunk. No I/O.
 
 A group is lost when one of its datagrams is lost and not retransmitted (`retransmit_requests.py`). Large groups need
 less CPU time (one cipher call, one copy of the headers); small groups lose less data. While data flows, the receiver
@@ -50,7 +50,7 @@ class LossCounter:
         """The earliest time of the next report."""
 
     def note(self, counter: int, groups: int, datagrams: int) -> None:
-        """Count `groups` decrypted datagram groups with `datagrams` datagrams in all. `counter` is the last group's."""
+        """Count received data: `groups` encrypted chunks in `datagrams` datagrams. `counter` is the last chunk's."""
         if counter > self.highest:  # noqa: PLR1730 - max() takes three times as long, for each packet
             self.highest = counter
         self.opened += groups
@@ -64,7 +64,7 @@ class LossCounter:
         return arrived >= EARLY_REPORT_DATAGRAMS or (arrived > 0 and now >= self._due)
 
     def take(self, now: float, waiting: int = 0) -> tuple[int, int]:
-        """Return how many datagram groups were lost and how many datagrams arrived since the last loss report.
+        """Return how many encrypted chunks were lost and how many datagrams arrived since the last loss report.
 
         `waiting` groups are incomplete and not counted as lost.
         """
@@ -114,7 +114,7 @@ class LossEstimate:
         self._open_probes = max(0, self._open_probes - 1)
 
     def learn(self, lost: int, arrived: int) -> int:
-        """Update the loss estimate from a report. Return the number of lost datagram groups, without MTU probes.
+        """Update the loss estimate from a report. Return the number of lost encrypted chunks, excluding MTU probes.
 
         A report about few datagrams has less weight.
         """

@@ -52,7 +52,7 @@ def fit_one_send(frame: memoryview) -> None:
 
 @lru_cache(maxsize=256)
 def _fitting(mss: int, ip_header: int) -> int:
-    """Return the largest MSS up to `mss` with which a GSO packet of full segments fits in MAX_ONE_SEND bytes.
+    """Return the largest MSS, at most `mss`, that keeps a GSO packet of full segments within MAX_ONE_SEND bytes.
 
     Returns `mss` if no nearby value fits, which is always the case below 970 bytes.
     """

@@ -74,7 +74,7 @@ class Opener:
         return self._requests.choose(self.reassembler, self.losses, now)
 
     def first_awaited(self, now: float) -> int | None:
-        """Return the counter of the first incomplete datagram group that later GSO packets wait for, or None."""
+        """Return the counter of the oldest incomplete encrypted chunk that delays later GSO packets, or None."""
         return self._requests.first_awaited(self.waiting.values(), now) if self.waiting else None
 
     def check_requests_at(self, now: float) -> float | None:
@@ -83,7 +83,7 @@ class Opener:
         return now + self._requests.timeout if is_awaited else None
 
     def take_report(self, now: float) -> tuple[int, int]:
-        """Return the counts of lost groups and received datagrams since the last report. Call if `losses.is_due`."""
+        """Return the numbers of lost encrypted chunks and received datagrams. Call this when a loss report is due."""
         return self.losses.take(now, self.reassembler.count_before(self.losses.highest) if self.waiting else 0)
 
     def open(self, wire: ReceiveBuffer, span: Span) -> Iterator[memoryview]:
@@ -105,7 +105,7 @@ class Opener:
             at += used
 
     def open_by_template(self, views: TemplateViews, decrypt: Decrypt, to: Buffer | None = None) -> memoryview | None:
-        """Fast path: decrypt a single-group GSO packet whose first 8 bytes, length and datagram size match `views`.
+        """Decrypt a one-chunk GSO packet quickly. Its first 8 bytes, length and datagram size must match `views`.
 
         Decrypts into `to` if given. Returns None, and changes nothing, if a header differs from the template, the
         counter is not the highest so far, or authentication fails; then `open` must parse the datagrams. Four times as
@@ -177,7 +177,7 @@ class Opener:
         return self._out[:length], template
 
     def _open_slices(self, wire: ReceiveBuffer, template: HeaderTemplate, end: int) -> bool:
-        """Decrypt the slices of a GSO packet in reverse order. Return False for a replay. Raises InvalidTag."""
+        """Decrypt the chunks of a GSO packet in reverse order. Return False for a replay. Raises InvalidTag."""
         octets, out, is_fresh = wire.octets, self._out, self._window.is_fresh
         if not all(is_fresh(template.number + group) for group in range(template.groups)):
             return False
@@ -191,7 +191,7 @@ class Opener:
         return True
 
     def store_fragment(self, wire: ReceiveBuffer) -> FragmentBuffer | None:
-        """Store the received part of a GSO packet, if it matches a header template.
+        """Store the received part of a GSO packet for reassembly, if its headers match the cached ones.
 
         Returns the fragment buffer with all datagrams of the group so far; None without a match.
         """
@@ -210,7 +210,7 @@ class Opener:
         return None
 
     def open_reassembled(self, fragments: FragmentBuffer, to: Buffer) -> memoryview | None:
-        """Decrypt a reassembled single-group GSO packet into `to`. If it is rejected, count a drop and return None."""
+        """Decrypt a reassembled one-chunk GSO packet into `to`. If it is rejected, count a drop and return None."""
         octets, members, counter = fragments.buffer.octets, fragments.members, fragments.counter
         begin, end = HEADER_SIZE * members, fragments.length
         restore_covered(fragments.buffer.words, overlay(0, fragments.size, members))
@@ -254,7 +254,7 @@ class Opener:
         return (self._chacha if kind & CHACHA else self._aes).decrypt_into
 
     def open_by_bundle_template(self, wire: ReceiveBuffer, template: BundleTemplate) -> bool:
-        """Decrypt one datagram, the first of its record, using a cached template. Return False if it is rejected."""
+        """Decrypt the first datagram of a send call, using its cached layout. Return False if it is rejected."""
         window = self._window
         counter = _SECOND_HALF.unpack_from(wire.octets)[0] >> 16
         is_next = counter == window.highest + 1
@@ -277,7 +277,7 @@ class Opener:
         return True
 
     def open_packets(self, wire: ReceiveBuffer, span: Span) -> list[memoryview]:
-        """Decrypt a range of datagrams and return their frames. `count_single` has checked that each is standalone."""
+        """Decrypt datagrams that each hold complete packets (as checked by `count_single`), and return their frames."""
         frames: list[memoryview] = []
         for place in range(span.first, span.end):
             start = place * wire.size
@@ -313,7 +313,7 @@ class Opener:
             raise Refused(VpnDrop.MALFORMED)
 
     def _open_super(self, run: GroupRun, last_size: int, frames: list[memoryview]) -> None:
-        """Decrypt the slices of a GSO packet in reverse order, and append the frame. Raises Refused (malformed)."""
+        """Decrypt the chunks of a GSO packet in reverse order, and append the frame. Raises Refused (malformed)."""
         stride, plain, end = run.head.stride, run.ciphertext_size - TAG, run.groups
         has_gaps = end > 1 and stride > plain  # a gap would expose old plaintext of another peer
         if has_gaps or (end - 1) * stride + run.ciphertext_size > 2 * MAX_GROUP:
@@ -328,7 +328,7 @@ class Opener:
             self._templates.learn(run)
 
     def _open_accepted(self, run: GroupRun, last_size: int, frames: list[memoryview]) -> None:
-        """Decrypt a GSO packet with some rejected slices. Each series of valid slices becomes its own GSO packet.
+        """Decrypt a GSO packet in which some chunks are invalid. Each series of valid chunks becomes a GSO packet.
 
         A rejected group has overwritten the headers of the next group, so that one is decrypted again. Earlier groups
         will overwrite the start of the following frame, so that frame is copied. Raises Refused.
@@ -348,7 +348,7 @@ class Opener:
             frames.append(self._finish(run, (0, end), last_size if end == run.groups else plain))
 
     def _finish(self, run: GroupRun, part: tuple[int, int], last_size: int) -> memoryview:
-        """Mark a GSO packet's slices from `first` to `end` (exclusive) as received, and return them as one frame.
+        """Mark a GSO packet's chunks from `first` to `end` (exclusive) as received, and return them as one frame.
 
         Corrects the headers if the groups are not a complete GSO packet. Raises Refused (malformed).
         """
@@ -368,13 +368,13 @@ class Opener:
         return frame
 
     def _open_group(self, run: GroupRun, i: int, at: int) -> None:
-        """Decrypt datagram group `i` to byte `at` of the output buffer. Raises Refused (replayed, unseal)."""
+        """Decrypt chunk number `i` into the output buffer at offset `at`. Raises Refused (replayed, unseal)."""
         if not self._window.is_fresh(run.counter + i):
             raise Refused(VpnDrop.REPLAYED)
         self._decrypt(run, i, at)
 
     def _decrypt(self, run: GroupRun, i: int, at: int) -> None:
-        """Decrypt datagram group `i` to offset `at`. After Refused (unseal), discard the unauthenticated output."""
+        """Decrypt chunk number `i` to offset `at`. If this raises Refused (unseal), the output must be discarded."""
         sealed = run.sealed(i)
         nonce, out = run.nonce + i * run.nonce_step, self._out[at : at + len(sealed) - TAG]
         try:
@@ -383,7 +383,7 @@ class Opener:
             raise Refused(VpnDrop.UNSEAL) from None
 
     def _accept(self, run: GroupRun, first: int, end: int) -> None:
-        """Mark the datagram groups from `first` to `end` (exclusive) as received, and count them."""
+        """Mark the encrypted chunks from `first` to `end` (exclusive) as received, and count them."""
         counter = run.counter
         self.last_counter = counter + end - 1
         self._window.accept_all(counter + first, end - first)

@@ -1,4 +1,4 @@
-"""Reassembles received datagrams into groups. A group is the set of datagrams that is decrypted in one call. No I/O.
+"""Reassembles received datagrams into encrypted chunks (called groups). Each chunk is decrypted in one call. No I/O.
 
 A *group run* is opened together. It has either one group of any kind, or consecutive groups of one GSO packet whose
 datagrams arrived in order. An incomplete group waits for its missing datagrams; `retransmit_requests.py` requests them.
@@ -56,7 +56,7 @@ class Header(NamedTuple):
 
 
 class GroupRun(NamedTuple):
-    """Consecutive complete datagram groups that are decrypted together: `datagrams` datagrams of `size` bytes.
+    """A series of complete encrypted chunks that are decrypted together. It has `datagrams` datagrams of `size` bytes.
 
     They lie from byte `start` to `end` in `buffer`. Group i begins `i * step` bytes behind group 0; the last group may
     be shorter. Its nonce is the 12 bytes of `headers` from `nonce + i * nonce_step` on, its counter is `counter + i`.
@@ -78,7 +78,7 @@ class GroupRun(NamedTuple):
     nonce_step: int
 
     def sealed(self, group: int) -> memoryview:
-        """Return a view of a datagram group's ciphertext, after restoring the bytes that the headers overwrote."""
+        """Return the ciphertext of one encrypted chunk, after restoring the bytes that datagram headers overwrote."""
         start = self.start + group * self.step
         end = min(start + self.step, self.end)
         members = -(-(end - start) // self.size)
@@ -88,18 +88,18 @@ class GroupRun(NamedTuple):
 
     @property
     def ciphertext_size(self) -> int:
-        """The ciphertext size in bytes of each datagram group except the last."""
+        """The ciphertext size in bytes of each encrypted chunk except the last."""
         return self.step - HEADER_SIZE * (self.step // self.size)
 
     @property
     def last_ciphertext_size(self) -> int:
-        """The ciphertext size in bytes of the last datagram group."""
+        """The ciphertext size in bytes of the last encrypted chunk."""
         size = self.end - self.start - (self.groups - 1) * self.step
         return size - HEADER_SIZE * -(-size // self.size)
 
 
 class Reassembler:
-    """Reassembles a session's datagrams into groups that can be decrypted, and stores the incomplete groups.
+    """Reassembles a session's datagrams into encrypted chunks, and stores the chunks that are still incomplete.
 
     `is_fresh` returns True for a counter that is not a replay. Incomplete groups use buffers from the pool `buffers`.
     """
@@ -125,7 +125,7 @@ class Reassembler:
         return len(self.waiting)
 
     def give_up(self, name: bytes) -> None:
-        """Drop a datagram group that still lacks datagrams, and count the drop as `incomplete`."""
+        """Drop an encrypted chunk that still lacks datagrams, and count the drop as `incomplete`."""
         self._forget(name)
         self._drops[VpnDrop.INCOMPLETE] += 1
 
@@ -135,11 +135,11 @@ class Reassembler:
         self._buffers.give_back(fragments.buffer)
 
     def count_before(self, counter: int) -> int:
-        """Return how many incomplete datagram groups have a counter less than or equal to `counter`."""
+        """Return how many incomplete encrypted chunks have a counter less than or equal to `counter`."""
         return sum(fragments.counter <= counter for fragments in self.waiting.values())
 
     def next_run(self, wire: ReceiveBuffer, at: int, span: Span) -> tuple[GroupRun | None, int]:
-        """Return the complete datagram groups that begin at datagram `at`, and the number of datagrams consumed.
+        """Return the complete encrypted chunks that begin at datagram `at`, and the number of datagrams consumed.
 
         The run is None while its group is incomplete: then the datagrams are stored. Raises Refused (malformed).
         """
@@ -197,14 +197,14 @@ class Reassembler:
         return fragments
 
     def _complete(self, fragments: FragmentBuffer) -> None:
-        """Remove a completed datagram group from `waiting`. The caller now owns the group's buffer."""
+        """Remove a completed encrypted chunk from `waiting`. The calling code then owns the chunk's buffer."""
         del self.waiting[fragments.name]
         fragments.is_over = True
         if fragments.requests:
             self._note_recovered(fragments)
 
     def _store_members(self, wire: ReceiveBuffer, at: int, head: Header, span: Span) -> tuple[GroupRun | None, int]:
-        """Store the datagrams of an incomplete group. Return a GroupRun once all of them have arrived.
+        """Store the datagrams of an incomplete encrypted chunk. Return a GroupRun when the chunk is complete.
 
         Consecutive datagrams are stored together: a receive often ends in the middle of a group.
         """
@@ -275,7 +275,7 @@ _LAST_SUPER = frozenset({SUPER | LAST, SUPER | LAST | CHACHA})
 
 
 def count_single(wire: ReceiveBuffer, at: int, end: int) -> int:
-    """Count the consecutive datagrams of one record, starting at `at`, that each hold whole small packets."""
+    """Count the consecutive datagrams, from index `at`, that were sent together and hold only complete packets."""
     start = at * wire.size
     if wire.octets[start + 4 : start + 7].tobytes() not in SINGLE_PACKETS:
         return 0
@@ -317,7 +317,7 @@ def _size_of(wire: ReceiveBuffer, first: int, end: int, span: Span) -> int:
 
 
 def _count_members(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int:
-    """Count the consecutive datagrams, starting at `at`, that were encrypted together as one group."""
+    """Count the consecutive datagrams, from index `at`, that belong to the same encrypted chunk."""
     most = min(head.members - head.member, end - at)
     place = HEADER_SIZE * at
     expected = wire.headers[place : place + HEADER_SIZE] * most
@@ -327,7 +327,7 @@ def _count_members(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int:
 
 
 def _count_in_order(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int:
-    """Count the datagrams, starting at `at`, that arrived in order and form complete groups of one record.
+    """Count the datagrams, from index `at`, that arrived in order and form complete chunks of the same message.
 
     Usually these are all datagrams with the record's number, which one comparison shows. Else the groups before the
     first unexpected header count.
@@ -355,7 +355,7 @@ def _first_difference(one: bytes | bytearray, other: bytes | bytearray) -> int:
 
 
 def _is_whole(wire: ReceiveBuffer, at: int, members: int, end: int) -> bool:
-    """Return True if the `members` datagrams starting at `at` are one complete encrypted message, in order."""
+    """Return True if `members` datagrams, from index `at`, form one complete encrypted chunk in the right order."""
     if members > end - at:
         return False
     place = HEADER_SIZE * at

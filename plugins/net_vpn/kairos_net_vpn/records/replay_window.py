@@ -9,7 +9,7 @@ _MASK = (1 << WINDOW_SIZE) - 1
 
 
 class ReplayWindow:
-    """Accepts each counter once.
+    """Detects replayed datagrams by accepting each nonce counter only once.
 
     Nearly all counters arrive in sequence. So the window stores the first and the highest counter of the latest
     sequence without a gap. The counters before it are bits of one integer, which is shifted when a gap appears.

@@ -44,7 +44,7 @@ class RetransmitBuffer(Generic[B]):
         self._at = 0
 
     def exchange(self, name: tuple[int, int], wire: memoryview, size: int, buffer: B) -> B:
-        """Store a sent GSO packet and keep its buffer. Evict the oldest packet, and give its buffer to the caller."""
+        """Store a sent GSO packet without copying it. Evict the oldest packet, and return its buffer for reuse."""
         record = self._forget_oldest()
         old = record.buffer
         record.name, record.wire, record.size, record.buffer = name, wire, size, buffer

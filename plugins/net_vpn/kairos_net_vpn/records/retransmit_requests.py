@@ -159,7 +159,7 @@ class RetransmitRequests:
             self._due = 0.0
 
     def _close_lost(self, now: float) -> list[FragmentBuffer]:
-        """Close the retransmit requests that were lost or timed out, and return their incomplete datagram groups."""
+        """Close the retransmit requests that were lost or timed out, and return their incomplete encrypted chunks."""
         open_requests, lost = self._open, []
         self._due = NEVER
         while open_requests:
@@ -174,7 +174,7 @@ class RetransmitRequests:
         return lost
 
     def _open_request(self, fragments: FragmentBuffer, missing: list[int], now: float) -> RetransmitRequest:
-        """Create and return a retransmit request for the missing datagrams of a group."""
+        """Create and return a retransmit request for the missing datagrams of an encrypted chunk."""
         self._last_id += 1
         self._credit -= len(missing)
         fragments.request_id, fragments.requested_at = self._last_id, now
@@ -188,14 +188,14 @@ class RetransmitRequests:
         return RetransmitRequest(fragments.counter - fragments.group, fragments.group, bytes(missing))
 
     def first_awaited(self, waiting: Iterable[FragmentBuffer], now: float) -> int | None:
-        """Return the counter of the first incomplete datagram group that later GSO packets wait for, or None."""
+        """Return the counter of the oldest incomplete encrypted chunk that delays later GSO packets, or None."""
         first = self._awaited
         if now >= self._awaited_until or (first is not None and first.is_over):
             self._awaited, self._awaited_until = first, _ = self._find_first(waiting, now)
         return None if first is None else first.counter
 
     def _find_first(self, waiting: Iterable[FragmentBuffer], now: float) -> tuple[FragmentBuffer | None, float]:
-        """Return the first incomplete datagram group that later GSO packets wait for, and the deadline of that wait."""
+        """Return the oldest incomplete encrypted chunk that delays later GSO packets, and the deadline for it."""
         first, since = None, now - self._reorder_timeout
         if self._min_rtt <= REORDER_TIMEOUT:
             for fragments in waiting:

@@ -67,7 +67,7 @@ class Sealer:
         return wire
 
     def layout(self, frame: memoryview, size: int, members: int) -> RecordLayout:
-        """Plan how to split a GSO packet into datagrams of `size` bytes, encrypted in groups of about `members`.
+        """Compute how to split a GSO packet into encrypted chunks of about `members` datagrams of `size` bytes.
 
         Raises Refused (malformed, oversized).
         """
@@ -84,7 +84,7 @@ class Sealer:
         return RecordLayout(sizes, groups, datagrams, size, sizes.stride, firsts, group)
 
     def seal_slices(self, frame: memoryview, length: int, layout: RecordLayout, to: Buffer) -> memoryview:
-        """Encrypt a GSO packet of `length` bytes in several slices into the buffer `to`, and return its datagrams.
+        """Encrypt a GSO packet of `length` bytes in several chunks into the buffer `to`, and return its datagrams.
 
         Each group has the headers of the GSO packet and a slice of its payload. The slices are sealed from front to
         back: after each one, the headers are written over its end, directly before the next slice. A group is filled up
@@ -124,7 +124,7 @@ class Sealer:
         return head + self._cipher.encrypt(head[4:], plain, None)
 
     def seal_bundles(self, bundles: Sequence[bytes], size: int, to: Buffer) -> list[memoryview]:
-        """Encrypt bundles of small frames as one record into the buffer `to`, and return its datagrams.
+        """Encrypt several payloads of small frames into the buffer `to`. Return the datagrams, for one send call.
 
         There are at most MAX_DATAGRAMS. A bundle that does not fit one datagram takes several.
         """
@@ -157,7 +157,7 @@ class Sealer:
     def _seal_group(
         self, kind_and_group: tuple[int, int], plain: bytes, size: int, place: tuple[Buffer, int]
     ) -> list[memoryview]:
-        """Encrypt a plaintext in one cipher call, and return it as a group of datagrams of `size` bytes.
+        """Encrypt a plaintext in one cipher call, and return the ciphertext split into datagrams of `size` bytes.
 
         `kind_and_group` has the group's kind and its number in the record, `place` a buffer and the byte to begin at.
         """
@@ -177,7 +177,7 @@ class Sealer:
 
 
 def _choose_sizes(frame: memoryview, size: int, members: int) -> GroupSizes:
-    """Return the sizes of a GSO packet's slices. TCP may be split anywhere, UDP only between packets.
+    """Return the chunk sizes for encrypting a GSO packet. TCP may be split anywhere, UDP only between packets.
 
     Raises Refused (malformed, oversized).
     """
@@ -187,7 +187,7 @@ def _choose_sizes(frame: memoryview, size: int, members: int) -> GroupSizes:
 
 @lru_cache(maxsize=256)
 def _sizes_for(header: int, unit: int, size: int, members: int) -> GroupSizes:
-    """Return the slice sizes for a GSO packet with `header` header bytes that may be split every `unit` bytes.
+    """Return the chunk sizes for a GSO packet. `header` is its header size; it can be split every `unit` bytes.
 
     A group gets more than `members` datagrams if one unit would not fit otherwise. Raises Refused (oversized).
     """

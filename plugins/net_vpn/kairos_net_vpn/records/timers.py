@@ -1,4 +1,4 @@
-"""The deadline of a timer that is not running. Times are monotonic seconds."""
+"""Defines NEVER, the deadline value of a timer that is not running. Times are monotonic seconds."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ def _has_transport_at(frame: memoryview, protocol: int, start: int) -> bool:
 
 
 def check_offloads(frame: memoryview) -> None:
-    """Check that the offloads of a peer's frame touch only the payload of its packet, not the IP header.
+    """Check that the offloads requested in a peer's frame can change only the IP payload, not the IP header.
 
     Otherwise the kernel could write a checksum over the addresses that `admission` has checked. The caller has checked
     that the IP header is whole. Raises Refused (malformed).

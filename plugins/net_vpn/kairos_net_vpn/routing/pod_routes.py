@@ -28,7 +28,7 @@ class PodRoutes(LocalPods):
 
     @property
     def fallback_ranges(self) -> frozenset[Prefix]:
-        """The current and former pod ranges that flannel also routes. Kairos can safely remove its routes in these."""
+        """The current and former pod ranges that flannel also routes. Kairos can safely delete its own routes there."""
         return self._ranges if self.pods.has_fallback else frozenset()
 
     def refresh(self, networks: Iterable[ConnectedNetwork]) -> bool:

@@ -14,7 +14,7 @@ _log = logging.getLogger(__name__)
 
 
 class Routes:
-    """This node's routes into the tunnel. A change or a failure is logged once, not at each `repair`."""
+    """This node's kernel routes into the tunnel. Each change or failure is logged only once."""
 
     def __init__(self, interface: str) -> None:
         self.wanted: Mapping[Prefix, Ip | None] = {}
@@ -26,7 +26,7 @@ class Routes:
         self._failed: dict[Prefix, str] = {}
 
     def update(self, subnets: SubnetAssignment, pods: Mapping[Prefix, Ip | None], ranges: frozenset[Prefix]) -> None:
-        """Set the kernel routes to the assigned subnets and to `pods`. Flannel has fallback routes within `ranges`.
+        """Update the kernel routes to peers' subnets and pods. `ranges` lists the pod ranges that flannel also routes.
 
         The kernel's table is written only when a route changed.
         """

@@ -100,7 +100,7 @@ class DataPlaneSupervisor:
         return self._process.pid if self._process is not None else None
 
     async def start(self, running: RunningDataPlane | None = None) -> None:
-        """Start a data plane and wait until it carries packets, or adopt the `running` one. Raises NetworkError."""
+        """Start a data plane and wait until it is ready. If `running` is given, take it over. Raises NetworkError."""
         if running is None:
             await self._launch()
         else:
@@ -142,7 +142,7 @@ class DataPlaneSupervisor:
         self._send(*map(ForgetPeer, gone), *changed)
 
     def _kept_peers(self) -> frozenset[bytes]:
-        """Return the peers that the previous agent configured, and that are kept for a while without confirmation."""
+        """Return the peers inherited from the previous agent. The set becomes empty after a grace period."""
         return self._previous_peers if asyncio.get_running_loop().time() < self._kept_until else frozenset()
 
     def set_linger(self, seconds: float) -> None:
@@ -236,7 +236,7 @@ class DataPlaneSupervisor:
             self._kept_until = asyncio.get_running_loop().time() + PREVIOUS_PEERS_KEPT
 
     def _known_pods(self) -> tuple[SetPods, ...]:
-        """Return the SetPods message, if any. Without it, a data plane that was taken over keeps its pod networks."""
+        """Return the message that sets the pod networks, if known. Otherwise the data plane keeps its old networks."""
         return (self._pods,) if self._pods is not None else ()
 
     async def _expect_ready(self, reader: asyncio.StreamReader) -> None:
@@ -282,7 +282,7 @@ class DataPlaneSupervisor:
                 return failures
 
     async def _stop(self) -> None:
-        """Send Leave to the data plane, and kill it if it has not exited within EXIT_TIMEOUT."""
+        """Ask the data plane to exit, and kill it if it is still running after EXIT_TIMEOUT."""
         self._reader = None
         self._send(Leave())
         if self._writer is not None:

@@ -56,7 +56,7 @@ def _mac(key: bytes, message: bytes) -> bytes:
 
 
 class CookieJar:
-    """Stores the last cookie from one peer, which is needed to compute the mac2 of handshake messages to that peer."""
+    """Stores the last cookie received from a peer. Handshake messages to that peer need it for their mac2 field."""
 
     __slots__ = ("_cookie", "_key", "_last_mac1", "_received_at")
 
@@ -100,14 +100,14 @@ class CookieChecker:
         return now < self._loaded_until
 
     def is_exhausted(self, message: bytes, now: float) -> bool:
-        """Return True if, under load, a message has no mac2 and the rate limit for cookie replies is reached.
+        """Return True if this node is overloaded, a message has no cookie (mac2), and no cookie replies are left.
 
         Called first, together with `has_reply_for`. So most messages of a large flood cost no hash.
         """
         return now < self._loaded_until and message[-spec.MAC :] == spec.NO_MAC2 and not self._replies.has(None, 1, now)
 
     def has_reply_for(self, host: bytes, now: float) -> bool:
-        """Return True if this host belongs to a peer, and the peers' separate rate limit allows a cookie reply."""
+        """Return True if a cookie reply may be sent to this host under the separate rate limit for known peers."""
         return host in self.peer_hosts and self._peer_replies.has(None, 1, now)
 
     def admit(self, message: bytes, source: bytes, host: bytes, now: float) -> bytes | None:

@@ -259,7 +259,7 @@ def check(local: LocalKeys, message: bytes, size: int) -> None:
 
 
 def receiver_of(message: bytes) -> int:
-    """Return the receiver's index in a response or cookie reply. The caller has checked the size."""
+    """Return the receiver's session index from a handshake response or cookie reply of a valid size."""
     start = 4 if message[0] == spec.COOKIE else 8
     return int.from_bytes(message[start : start + 4], "little")
 

@@ -1,4 +1,4 @@
-"""The constants of WireGuard's specification. In `Timing`, "Kairos only" marks values that are not from it.
+"""The constants of WireGuard's specification. Timers that Kairos adds are marked "Kairos only" in `Timing`.
 
 Source: Donenfeld, "WireGuard: Next Generation Kernel Network Tunnel" (2017), sections 5.4 to 6.5.
 

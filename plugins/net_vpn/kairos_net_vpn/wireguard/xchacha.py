@@ -35,7 +35,7 @@ def hchacha20(key: bytes, nonce: bytes) -> bytes:
 
 
 class CountingCipher:
-    """Encrypts many plaintexts under one key, with nonces that count up from `first`, 24 random bytes.
+    """Encrypts many messages with one key. The nonce starts at `first` (24 random bytes) and increases each time.
 
     All nonces have the same first 16 bytes, and so one subkey, which is computed once: 3 us for a plaintext instead of
     15. No nonce repeats within 2**64 plaintexts. Two instances share nonces with a probability of 2**-128.

@@ -65,7 +65,7 @@ def test_changing_the_wall_clock_by_a_year_loses_no_packets(lab: Any, wait: Any,
     wait(lambda: 0 < age(alice, bob) < 2.5, 5, "sessions are renewed")
 
 
-def test_a_relay_keeps_relaying_after_suspend_without_new_sessions(lab: Any, wait: Any, run: Any, talk: Any) -> None:
+def test_a_relay_node_reuses_its_sessions_after_a_system_suspend(lab: Any, wait: Any, run: Any, talk: Any) -> None:
     """After the suspend its two kernel clocks differ, and by one of them every timer is long overdue."""
     alice, bob, carol = (lab.add() for _ in range(3))
     carol.wrapper = ("unshare", "--time", "--boottime", "1000000")

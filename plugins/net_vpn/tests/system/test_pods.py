@@ -125,7 +125,7 @@ def test_pod_traffic_continues_after_a_vpn_setting_changes(pods: Any, wait: Any)
     assert "mtu 1400" in two.run("ip", "link", "show", "kairos0")
 
 
-def test_the_vpn_interface_remains_after_a_data_plane_without_an_agent_exits(pods: Any, wait: Any) -> None:
+def test_the_vpn_interface_remains_after_an_orphaned_data_plane_exits(pods: Any, wait: Any) -> None:
     one, two = pods
     pid = two.status["pid"]
     two.stop()
@@ -157,7 +157,7 @@ def test_pod_traffic_uses_the_vpn_directly_without_flannel(routed: Any, wait: An
     assert not watched(two, one).lost()
 
 
-def test_a_node_reaches_pods_from_the_address_that_flannel_would_use(routed: Any, wait: Any) -> None:
+def test_a_node_contacts_pods_with_the_same_source_address_as_flannel(routed: Any, wait: Any) -> None:
     one, two = routed
     assert source_of(one, two) == "10.42.1.0"
     assert not one.lab.ping(one.namespace, pod_of(two)).lost()
@@ -206,7 +206,7 @@ def test_a_strict_reverse_path_filter_does_not_interrupt_pod_traffic(
         assert max([ping.lost() for ping in pings]) <= 1
 
 
-def test_a_node_cannot_claim_the_pod_network_of_a_node_that_publishes_none(lab: Any, run: Any, wait: Any) -> None:
+def test_a_node_cannot_take_over_another_nodes_unpublished_pod_network(lab: Any, run: Any, wait: Any) -> None:
     with machines_with_pods(lab, run, knows=(True, False)) as (one, two):
         eve = lab.add()
         eve.start(needed=True, pods=str(flannel.Node(two.address).share))
@@ -221,7 +221,7 @@ def test_a_node_cannot_claim_the_pod_network_of_a_node_that_publishes_none(lab: 
         assert not watched(one, two).lost()
 
 
-def test_pod_routes_survive_an_agent_restart_when_flannel_provides_no_fallback(lab: Any, run: Any, wait: Any) -> None:
+def test_pod_routes_survive_an_agent_restart_in_a_cluster_without_flannel(lab: Any, run: Any, wait: Any) -> None:
     with machines_with_pods(lab, run, knows=(False, False), strict=True) as (one, two):
         one.run("ip", "address", "add", "10.42.200.1/24", "dev", "eth0")
         for machine, other in ((one, two), (two, one)):

@@ -316,7 +316,7 @@ def test_a_node_that_advertises_no_default_route_is_not_used_as_router(lab: Any,
     assert not probes(alice, HOST)
 
 
-def test_routing_the_underlay_into_the_tunnel_does_not_cause_a_packet_loop(lab: Any, wait: Any) -> None:
+def test_a_route_that_sends_vpn_datagrams_into_the_tunnel_causes_no_loop(lab: Any, wait: Any) -> None:
     alice, bob = lab.add(), lab.add()
     bob.start(routes=["0.0.0.0/0"], forward=True)
     alice.start(env={"ADDRESS": alice.address, "ROUTER": bob.address})

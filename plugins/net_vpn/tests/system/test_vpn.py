@@ -228,7 +228,7 @@ def test_no_secret_appears_in_process_arguments_environment_or_logs(three: Any) 
 # -- conflicts with this machine's configuration
 
 
-def test_the_error_for_a_pool_that_overlaps_the_lan_suggests_a_fix(lab: Any) -> None:
+def test_the_error_for_a_vpn_subnet_overlapping_the_lan_suggests_a_fix(lab: Any) -> None:
     alice = lab.add()
     alice.run("ip", "addr", "add", "10.1.7.7/16", "dev", "eth0")
     with pytest.raises(AssertionError) as failed:
